@@ -16,6 +16,7 @@ pub mod lsn;
 mod timestamp;
 mod unit;
 mod terminal;
+mod shell;
 mod failure;
 mod danger;
 mod backoff;

@@ -1,0 +1,70 @@
+//! Shell commands that are printed for an operator to paste.
+//!
+//! Their arguments can come from outbox rows, so a command is always built from a list of words, never by formatting.
+
+use std::borrow::Cow;
+
+/// Joins `words` into a POSIX shell command line in which each of them is exactly one argument.
+///
+/// The result contains no backtick, so a message can delimit it with backticks.
+pub fn command<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> String {
+    let quoted: Vec<String> = words.into_iter().map(|word| quote(word.as_ref()).into()).collect();
+    quoted.join(" ")
+}
+
+fn quote(word: &str) -> Cow<'_, str> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@%=,+".contains(c);
+    // zsh expands a leading `=`.
+    if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
+        return Cow::Borrowed(word);
+    }
+    if !word.contains(|c: char| c == '`' || c.is_control()) {
+        return Cow::Owned(format!("'{}'", word.replace('\'', r"'\''")));
+    }
+    // A terminal interprets control characters even inside quotes, so `printf` produces them.
+    // Command substitution strips trailing newlines; those stay literal.
+    let (body, newlines) = word.split_at(word.trim_end_matches('\n').len());
+    let escape = |byte: u8| match byte {
+        _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
+        _ => format!("\\{byte:03o}"),
+    };
+    let format: String = body.bytes().map(escape).collect();
+    let tail = if newlines.is_empty() { String::new() } else { format!("'{newlines}'") };
+    Cow::Owned(format!("\"$(printf '{format}')\"{tail}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    #[test]
+    fn only_words_that_need_it_are_quoted() {
+        assert_eq!(
+            command(["ls", "--width=3", "a b", "", "it's"]),
+            r"ls --width=3 'a b' '' 'it'\''s'"
+        );
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_shell_receives_each_word_unchanged(
+            words in prop::collection::vec("[-q1ü '\"`$(){}\\\\%!*~#;=\n\t\u{1b}]{0,8}", 1..6),
+        ) {
+            let line = command(&words);
+            prop_assert!(!line.contains(['`', '\u{1b}']), "{line}");
+            let expected: String = words.iter().map(|word| format!("{word}\0")).collect();
+            for shell in ["sh", "bash"] {
+                let script = format!(r"printf '%s\0' {line}");
+                let output = Command::new(shell).args(["-c", &script]).output().unwrap();
+                prop_assert_eq!(&String::from_utf8_lossy(&output.stdout), &expected, "{}", line);
+            }
+        }
+    }
+}
