@@ -82,6 +82,8 @@ pub struct Health {
     pub gap: Option<Failure>,
     /// How often its reader has turned: several times a second while it is alive.
     pub turns: u64,
+    /// The stored state was migrated: a new session would enable more features.
+    pub needs_reopen: bool,
 }
 
 /// A running source. Its changes come through a channel of their own.

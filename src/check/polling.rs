@@ -8,7 +8,7 @@ use super::{Context, Finding, Level, Preflight, slot, table, with_file};
 use crate::config::{SourceMode, TableConfig};
 use crate::failure::Failure;
 use crate::postgres::{SqlSession, listen};
-use crate::replication::marker::{self, Marker};
+use crate::replication::marker::{self, Marker, StateFormat};
 use crate::replication::publication;
 use crate::replication::quote::{TableName, literal};
 use crate::routing::Router;
@@ -49,6 +49,7 @@ pub(super) async fn ask(
         findings.extend(found.into_iter().map(mild));
     }
     let name = source.slot.as_deref().unwrap_or_default();
+    StateFormat::require_current(session, name).await?;
     if let Some(unusable) = slot::own_tables(context).await? {
         findings.push(unusable);
         return Ok(());

@@ -5,7 +5,7 @@ use postgres_protocol::escape::escape_identifier;
 use super::{Context, Finding, Level, Preflight};
 use crate::failure::Failure;
 use crate::lsn::Lsn;
-use crate::replication::marker::{self, Decision, Marker, TableState, Unsent};
+use crate::replication::marker::{self, Decision, Marker, StateFormat, TableState, Unsent};
 use crate::replication::publication::Coverage;
 use crate::replication::quote::literal;
 use crate::replication::slot::{self, PLUGIN, SlotInfo};
@@ -25,7 +25,15 @@ pub(super) async fn ask(
 ) -> Result<(), Failure> {
     let Preflight { findings, slot, marker, decision, coverage, .. } = preflight;
     *slot = slot::describe(context.session, name).await?;
-    let refused = match own_tables(context).await? {
+    let unusable = match StateFormat::read(context.session, name).await? {
+        StateFormat::V0 => {
+            let finding = Finding::of(&StateFormat::migration_needed());
+            findings.push(Finding { severity: Level::Warning, ..finding });
+            None
+        }
+        StateFormat::V1 => own_tables(context).await?,
+    };
+    let refused = match unusable {
         Some(unusable) => {
             findings.push(unusable);
             never_usable(context, name, slot.as_ref(), None).await?

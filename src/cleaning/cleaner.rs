@@ -16,6 +16,7 @@ use crate::config::{Config, TableConfig};
 use crate::failure::{Class, Failure, with_file};
 use crate::metrics::Metrics;
 use crate::postgres::{Settings, SqlSession, connect};
+use crate::replication::marker::StateFormat;
 use crate::replication::publication;
 use crate::replication::quote::TableName;
 
@@ -117,6 +118,7 @@ impl CleaningWork {
     /// Cleans every table, and gives the pause until the next time.
     async fn round(&mut self) -> Result<Duration, Failure> {
         let session = self.session().await?;
+        StateFormat::require_current(&session, &self.slot).await?;
         let tables = publication::tables(&session, &self.config.source).await?;
         drop(session);
         let (mut overdue, mut missing) = (0, 0);

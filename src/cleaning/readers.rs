@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 use crate::postgres::SqlSession;
+use crate::replication::marker::StateFormat;
 use crate::replication::quote::literal;
 use crate::replication::rows::Rows;
 
@@ -63,6 +64,7 @@ impl TableReader {
         rows: &Rows,
     ) -> Result<Vec<Self>, Failure> {
         let doing = format!("asking who reads `{}`", rows.table);
+        StateFormat::require_none_newer(session).await?;
         let readers: Vec<Self> = session.read(&doing, READERS, &[&slot, &rows.table.sql()]).await?;
         if readers.iter().any(|reader| reader.is_own) {
             return Ok(readers);

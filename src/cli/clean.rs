@@ -13,6 +13,7 @@ use crate::cleaning::{CleanedTable, Cleaning, CleaningReport, CleaningStep, Clea
 use crate::config::{Config, RetentionConfig, TableConfig};
 use crate::failure::{Failure, with_file as fix_with_file};
 use crate::postgres::{Settings, SqlSession, connect};
+use crate::replication::marker::StateFormat;
 use crate::replication::publication;
 use crate::replication::quote::TableName;
 use crate::unit::counted;
@@ -62,6 +63,7 @@ impl CleanArgs {
         })?;
         let settings = Settings::of(config)?;
         let session = connect(&settings, "pgoutbox clean").await?;
+        StateFormat::require_current(&session, slot).await?;
         let (mut screen, mut reports, mut is_any) = (Screen::new(true), Vec::new(), false);
         for table in publication::tables(&session, &config.source).await? {
             let Some(retention) = self.retention(&table) else { continue };

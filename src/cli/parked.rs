@@ -23,6 +23,7 @@ use crate::failure::Failure;
 use crate::parked::{self, Fate, ParkedFilter, ParkedLine, Place};
 use crate::postgres::{Settings, SqlSession, connect};
 use crate::relay::desk::{ParkedAnswer, ParkedRequest};
+use crate::replication::marker::StateFormat;
 use crate::unit::counted;
 
 /// Rows that are read at a time where all of them count.
@@ -252,6 +253,7 @@ impl Table {
             note(&format!("events that wait only in the relay's memory may be missing: {failure}"));
         }
         let session = connect(&Settings::of(config)?, "pgoutbox parked").await?;
+        StateFormat::require_current(&session, &slot).await?;
         Ok(Self { session, slot })
     }
 

@@ -15,7 +15,7 @@ use crate::check::{suitable_server, with_file as fix_with_file, wrong_kind};
 use crate::config::{Config, Secret, SourceMode};
 use crate::failure::{Class, Failure};
 use crate::postgres::{Settings, SqlSession, connect};
-use crate::replication::marker::{self, Marker, Published, TableState, Unsent};
+use crate::replication::marker::{self, Marker, Published, StateFormat, TableState, Unsent};
 use crate::replication::publication;
 use crate::replication::rows::Rows;
 use crate::replication::slot::{self, Holder};
@@ -159,6 +159,7 @@ async fn relay_marker<'a>(
             return Err(Failure::definite("without `slot`, each start begins with a new slot"));
         }
     };
+    StateFormat::require_current(session, name).await?;
     let states = marker::table_states(session).await?;
     let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
     match marker::read(session, name).await?.filter(|_| is_ready) {

@@ -20,6 +20,7 @@ use crate::failure::Failure;
 use crate::lsn::Lsn;
 use crate::postgres::{Settings, SqlSession, connect};
 use crate::relay::desk::ParkedRequest;
+use crate::replication::marker::StateFormat;
 use crate::replication::marker::wal_end;
 use crate::resend::{self, ResendFilter, ResendJob, ResendProgress, ResendTable, ResendTotals};
 use crate::routing::{Destination, ResendTarget, Router};
@@ -108,6 +109,7 @@ impl ResendArgs {
             )
         })?;
         let session = connect(&Settings::of(config)?, "pgoutbox resend").await?;
+        StateFormat::require_current(&session, slot).await?;
         if self.cancel {
             if !resend::cancel(&session, slot).await? {
                 return Err(nothing());

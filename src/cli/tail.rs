@@ -23,6 +23,7 @@ use crate::failure::Failure;
 use crate::metrics::Metrics;
 use crate::outbox::Transaction;
 use crate::postgres::Settings;
+use crate::replication::marker::StateFormat;
 use crate::routing::Router;
 use crate::source::wal::{Subscription, Wal};
 use crate::source::{Batch, Change, Source};
@@ -134,6 +135,7 @@ async fn start(
         partitions: report.coverage.map(|it| it.partitions).unwrap_or_default(),
         interval: config.monitor.interval,
         source: config.source,
+        format: StateFormat::default(),
     };
     let metrics = Metrics::new(&config.name, []).map_err(|error| {
         Failure::configuration("there can be no metrics of this name").cause(error)

@@ -15,6 +15,7 @@ use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::postgres::{Settings, connect};
+use crate::replication::marker::StateFormat;
 use crate::verify::{VerifyReport, VerifyWish, verify};
 
 const EXAMPLES: &str = "\
@@ -72,6 +73,9 @@ pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
 impl VerifyArgs {
     async fn verify(&self, config: &Config) -> Result<VerifyReport, Failure> {
         let session = connect(&Settings::of(config)?, "pgoutbox verify").await?;
+        if let Some(slot) = &config.source.slot {
+            StateFormat::require_current(&session, slot).await?;
+        }
         let wish = VerifyWish {
             since: moment(&session, self.since.as_deref()).await?,
             until: moment(&session, self.until.as_deref()).await?,

@@ -181,7 +181,8 @@ impl<'a> Session<'a> {
                     self.publish();
                     let mut outgoing = self.relay.outgoing.iter();
                     let has_new_lanes = outgoing.any(|outgoing| outgoing.sink.has_new_lanes());
-                    if has_new_lanes && matches!(self.phase, Phase::Running) {
+                    let must_renew = has_new_lanes || self.source.health().needs_reopen;
+                    if must_renew && matches!(self.phase, Phase::Running) {
                         self.drain(Phase::Renewing, RENEWAL_GRACE);
                     }
                     // What there is no room for is read again by the next session.
@@ -320,6 +321,11 @@ impl<'a> Session<'a> {
         }
         self.has_room = true;
         self.go_on_with_ask(now);
+    }
+
+    /// The relay has a slot, but no table for parked events until `init` migrates its state.
+    fn awaits_migration(&self) -> bool {
+        self.keeper.is_none() && self.relay.config.source.slot.is_some()
     }
 
     fn is_connected(&self) -> bool {

@@ -26,7 +26,7 @@ use crate::lsn::Lsn;
 use crate::parked::{ParkedTotals, ParkedUnit, ParkingHolder};
 use crate::postgres::{self, Settings};
 use crate::replication::Identity;
-use crate::replication::marker::{self, Decision, Mismatch, Unsent};
+use crate::replication::marker::{self, Decision, Mismatch, StateFormat, Unsent};
 use crate::replication::publication;
 use crate::replication::slot;
 use crate::resend;
@@ -121,7 +121,12 @@ impl Relay {
         }
         let name = format!("pgoutbox:{}", config.name);
         let session = postgres::connect(&self.settings, &format!("{name} guard")).await?;
-        let resume = match &self.lost {
+        let format = match &config.source.slot {
+            Some(slot) => StateFormat::read(&session, slot).await?,
+            None => StateFormat::default(),
+        };
+        // Format 0 leaves no trace of another relay that read the slot in between.
+        let resume = match self.lost.as_ref().filter(|_| format != StateFormat::V0) {
             Some(lost) => lost.resume(&config.source, &report, &session).await?,
             None => None,
         };
@@ -135,6 +140,7 @@ impl Relay {
             needed: report.needed.clone(),
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),
             interval: config.monitor.interval,
+            format,
         };
         let (window, metrics) = (self.window.clone(), Arc::clone(&self.metrics));
         let started = Wal::start(subscription, resume, window, metrics).await;
@@ -156,15 +162,17 @@ impl Relay {
             None => None,
         };
         let confirmed = Position::from(confirmed.unwrap_or_default()).max(wal.start);
-        let (parking, keeper, resender) = match &config.source.slot {
+        let slot = config.source.slot.as_ref().filter(|_| format != StateFormat::V0);
+        let (parking, keeper, resender) = match slot {
             Some(slot) => {
+                marker::set_rollback_probe(&session, slot).await?;
                 let holder = ParkingHolder::take(&session, slot).await?;
                 self.open_table(&session, holder, confirmed.lsn()).await?
             }
             None => Default::default(),
         };
         wal.watch(session, marker.as_ref());
-        if let Some(marker) = RowMarker::new(&self.settings, config) {
+        if let Some(marker) = slot.and_then(|_| RowMarker::new(&self.settings, config)) {
             wal.accompany(|published| marker.run(published));
         }
         let source = Source::Wal(wal);

@@ -6,11 +6,15 @@
 //! distinguishes them, and so keeps the relay from starting at "now" and losing what lies between
 //! (docs/guarantees.md, 12 and 13). It is not a position: that is in the slot alone.
 
+mod format;
+mod rollback;
 mod decision;
 mod unsent;
 mod write;
 
 pub use decision::{Decision, Mismatch, judge, refusal};
+pub use format::{ADD_VERSION, StateFormat};
+pub use rollback::set_rollback_probe;
 pub use unsent::Unsent;
 pub use write::{
     LEAST_AHEAD, begin_polling, close, forget_places, keep, raise_limit, set_last_limit, set_limit,
@@ -30,7 +34,8 @@ use crate::postgres::SqlSession;
 /// Creates the schema and the relay's tables, or adds what tables of an earlier release lack.
 pub const CREATE: &str = concat!(
     include_str!("../../migrations/0002_relay.sql"),
-    include_str!("../../migrations/0005_parked.sql")
+    include_str!("../../migrations/0005_parked.sql"),
+    include_str!("../../migrations/0010_format.sql")
 );
 
 /// The relay's own tables, with the columns that their first release lacked.
@@ -64,13 +69,18 @@ FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
 WHERE nspname = 'pgoutbox' AND relname = $2";
 
 const READ: &str = "\
-SELECT system_identifier, timeline, created_lsn, created_at::text, slot_limit AS limit,
+SELECT system_identifier, timeline, created_lsn, created_at::text, $limit$ AS limit,
        home::bigint, polled IS NOT NULL AS polls,
        CASE WHEN published_to IS NOT NULL AND published_at IS NOT NULL THEN json_build_object(
            'snapshot', published_to::text,
            'at', published_at::text,
            'of', coalesce(published_of::json, '{}')
        ) END AS published
+FROM pgoutbox.relay
+WHERE slot = $1";
+
+const READ_V0: &str = "\
+SELECT system_identifier, timeline, created_lsn, created_at::text, false AS polls
 FROM pgoutbox.relay
 WHERE slot = $1";
 
@@ -204,7 +214,14 @@ async fn ask<T: DeserializeOwned>(
 }
 
 pub async fn read(session: &SqlSession, slot: &str) -> Result<Option<Marker>, Failure> {
-    ask(session, &format!("reading the marker of slot `{slot}`"), READ, &[&slot]).await
+    let doing = format!("reading the relay state of slot `{slot}`");
+    match StateFormat::read(session, slot).await? {
+        StateFormat::V0 => Ok(session.read(&doing, READ_V0, &[&slot]).await?.pop()),
+        StateFormat::V1 => {
+            let sql = READ.replace("$limit$", rollback::EFFECTIVE_LIMIT);
+            ask(session, &doing, &sql, &[&slot]).await
+        }
+    }
 }
 
 #[derive(Deserialize)]

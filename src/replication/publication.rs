@@ -47,10 +47,10 @@ SELECT EXISTS (SELECT FROM pg_publication_tables
                WHERE pubname = $1::text::name AND schemaname = $2::text::name
                  AND tablename = $3::text::name)";
 
-// A place begins with `pg_class.oid`, which a table keeps when it is renamed.
+// A place begins with `pg_class.oid`, which a table keeps when it is renamed. Format 0 lacks the column.
 const OURS: &str = "\
 SELECT EXISTS (SELECT FROM pgoutbox.relay
-               CROSS JOIN LATERAL json_each_text(published_of::json) AS place
+               CROSS JOIN LATERAL json_each_text((to_json(relay) ->> 'published_of')::json) AS place
                WHERE slot = $1 AND split_part(place.value, '/', 1) = $2::oid::text)";
 
 /// The statement that makes the publication, for `tables`.

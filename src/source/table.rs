@@ -169,7 +169,12 @@ impl TableSource {
 
     pub(super) fn health(&self) -> Health {
         let heard = *self.seen.position.lock();
-        Health { heard, gap: None, turns: self.seen.turns.load(Ordering::Relaxed) }
+        Health {
+            heard,
+            gap: None,
+            needs_reopen: false,
+            turns: self.seen.turns.load(Ordering::Relaxed),
+        }
     }
 
     pub(super) async fn ended(&mut self) -> Failure {

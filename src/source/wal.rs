@@ -40,7 +40,7 @@ use crate::lsn::Lsn;
 use crate::metrics::Metrics;
 use crate::postgres::{Settings, SqlSession, connect};
 use crate::replication::Identity;
-use crate::replication::marker::Marker;
+use crate::replication::marker::{Marker, StateFormat};
 use crate::replication::quote::TableName;
 use crate::window::Window;
 
@@ -67,9 +67,15 @@ pub struct Subscription {
     pub partitions: HashMap<TableName, TableName>,
     /// How often the catalogue is looked at while nothing requires it.
     pub interval: Duration,
+    pub format: StateFormat,
 }
 
 impl Subscription {
+    /// The slot, if its progress is stored in `pgoutbox.relay`.
+    fn checkpointed_slot(&self) -> Option<&str> {
+        self.source.slot.as_deref().filter(|_| self.format != StateFormat::V0)
+    }
+
     /// Opens an ordinary connection. Its name must differ from that of the one that holds the slot.
     async fn connect(&self) -> Result<SqlSession, Failure> {
         connect(&self.settings, &format!("{} guard", self.application_name)).await
@@ -132,7 +138,7 @@ impl Wal {
         let (started_to, started) = oneshot::channel();
         let (ended_to, ended) = oneshot::channel();
         let marks = Arc::new(Watermarks::default());
-        if subscription.source.slot.is_none() {
+        if subscription.checkpointed_slot().is_none() {
             marks.lift_limit();
         }
         let channels = Channels {
@@ -210,6 +216,7 @@ impl Wal {
         Health {
             heard: self.marks.heard.get().into(),
             gap: self.marks.gap(),
+            needs_reopen: self.marks.is_migrated.load(Ordering::Relaxed),
             turns: self.marks.turns.load(Ordering::Relaxed),
         }
     }

@@ -83,7 +83,9 @@ async fn deleted_at_once(context: &Context<'_>) -> Result<Option<Finding>, Failu
     let Context { config, session, .. } = context;
     let Some(slot) = &config.source.slot else { return Ok(None) };
     // Events may be in no table at all, and without a marker nobody knows of any.
-    if !config.source.messages.is_empty() || marker::read(session, slot).await?.is_none() {
+    if !config.source.messages.is_empty()
+        || marker::read(session, slot).await?.is_none_or(|it| it.published.is_none())
+    {
         return Ok(None);
     }
     let doing = "asking when events were sent";

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use crate::config::{Origin, SourceConfig, TableConfig};
 use crate::failure::Failure;
 use crate::postgres::SqlSession;
-use crate::replication::marker::{self, TableState};
+use crate::replication::marker::{self, StateFormat, TableState};
 use crate::replication::quote::literal;
 use crate::replication::slot::{self, PLUGIN, SlotInfo};
 
@@ -50,6 +50,7 @@ impl Leaving {
         configured: &SourceConfig,
         named: Option<&str>,
     ) -> Result<Self, Failure> {
+        StateFormat::require_none_newer(session).await?;
         let states = marker::table_states(session).await?;
         if let Some((table, _)) =
             states.iter().find(|(_, state)| matches!(state, TableState::Lacks(_)))

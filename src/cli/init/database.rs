@@ -1,5 +1,6 @@
 //! The steps of `init` on a live server, each of which first looks whether it is done.
 
+mod state;
 mod polling;
 mod existing;
 mod partitions;
@@ -14,7 +15,7 @@ use crate::check::{self, Context, Finding, Level};
 use crate::config::{Config, SourceMode};
 use crate::failure::Failure;
 use crate::postgres::{self, Settings};
-use crate::replication::marker::{self, Decision, TableState, Unsent};
+use crate::replication::marker::{self, Decision, StateFormat, Unsent};
 use crate::replication::publication::{self, Places};
 use crate::replication::quote::TableName;
 use crate::replication::rows::Rows;
@@ -48,6 +49,10 @@ pub(super) async fn prepare(
         return Err(Failure::fixable(format!("role `{user}` does not exist"))
             .fix(format!("`CREATE ROLE {role} LOGIN REPLICATION PASSWORD '…'`")));
     };
+    if let Some(slot) = &config.source.slot {
+        // Refuses a newer format before anything is changed.
+        StateFormat::read(session, slot).await?;
+    }
     let context = Context { config, settings, session };
     let mut init = Init { context, admin, plan, out };
     init.tables().await?;
@@ -220,25 +225,6 @@ impl Init<'_> {
                 "name another one in `source.postgres.publication`, or let both read this one: \
                  `pgoutbox init --share-publication`",
             ));
-        }
-        Ok(())
-    }
-
-    async fn own_tables(&mut self) -> Result<(), Failure> {
-        let states = marker::table_states(self.context.session).await?;
-        // Even with IF NOT EXISTS the statements need the privilege to create.
-        if states.iter().any(|(_, state)| *state != TableState::Ready) {
-            // Two relays may begin at once, and IF NOT EXISTS does not keep them from each other.
-            let create = alone(marker::CREATE);
-            self.context.session.batch("creating tables in `pgoutbox`", &create).await?;
-        }
-        for (name, state) in states {
-            let verb = match state {
-                TableState::Ready => "exists",
-                TableState::Missing => "created",
-                TableState::Lacks(_) => "updated",
-            };
-            self.say(verb, &format!("table pgoutbox.{name}"))?;
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use crate::relay::desk::{Ask, ParkedAnswer, ParkedRequest};
 use crate::relay::keeper::{KeeperJob, TableContent};
 use crate::relay::parking::Ripe;
 use crate::relay::resender::Resender;
+use crate::replication::marker::StateFormat;
 use crate::unit::counted;
 
 /// Writing what waits in memory may take this long; then the request finds what is there.
@@ -33,6 +34,9 @@ pub(super) struct Asking {
 
 impl Session<'_> {
     pub(super) fn begin_ask(&mut self, ask: Ask) {
+        if self.awaits_migration() {
+            return drop(ask.answer.send(Err(StateFormat::migration_needed())));
+        }
         if self.keeper.is_none() {
             let message = "without a `slot` nothing is parked: there is no table to keep it in";
             return drop(ask.answer.send(Err(Failure::fixable(message))));

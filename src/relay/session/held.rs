@@ -94,7 +94,7 @@ impl Session<'_> {
             return;
         }
         let is_final = cause.failure.class() == Class::Poison;
-        let fate = match self.relay.router.refused(Some(event.event.route)) {
+        let fate = match self.policy(Some(event.event.route)) {
             Refused::Drop if is_final => return self.drop_refused(number, &cause),
             Refused::DeadLetter(_) if is_final => {
                 warn!(event = cause.event, reason = %cause.failure, "refused: a dead letter");
@@ -117,6 +117,14 @@ impl Session<'_> {
         self.hold(id, held, cause, now);
         if is_answer && !self.outgoing(sink).has_out(&destination) {
             self.parking.refuses(id, destination);
+        }
+    }
+
+    /// What to do with a rejected live event of this route.
+    fn policy(&self, route: Option<RouteIndex>) -> &Refused {
+        match self.relay.router.refused(route) {
+            Refused::Park | Refused::DeadLetter(_) if self.awaits_migration() => &Refused::Halt,
+            policy => policy,
         }
     }
 
@@ -224,7 +232,7 @@ impl Session<'_> {
         let Undeliverable { id, event, route, sink, destination, ordering_key, is_unread, .. } =
             event;
         let is_final = cause.failure.class() == Class::Poison;
-        let fate = match self.relay.router.refused(route) {
+        let fate = match self.policy(route) {
             Refused::Drop if is_final => return self.drop_refused(number, &cause),
             Refused::DeadLetter(_) if is_final => {
                 self.relay.metrics.events_dead.inc();

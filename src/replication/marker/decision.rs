@@ -1,5 +1,6 @@
 //! What slot and marker together mean (docs/guarantees.md, 12 and 13).
 
+use super::rollback::PROBE_TIMELINE;
 use super::{Marker, Server, Unsent, read, server};
 use crate::config::SourceConfig;
 use crate::failure::Failure;
@@ -81,7 +82,8 @@ fn decide(marker: &Marker, slot: Option<&SlotInfo>, server: &Server) -> Result<D
     if marker.limit.is_some_and(|limit| slot.confirmed_flush_lsn > Some(limit)) {
         return Err(Mismatch::Strange);
     }
-    Ok(if marker.timeline == server.timeline { Decision::Run } else { Decision::RunOnNewTimeline })
+    let is_current = [server.timeline, PROBE_TIMELINE].contains(&marker.timeline);
+    Ok(if is_current { Decision::Run } else { Decision::RunOnNewTimeline })
 }
 
 /// Why the relay does not run, what may be missing, and the fix.
@@ -98,6 +100,7 @@ pub async fn refusal(
     let known = (mismatch != Mismatch::OtherSystem).then_some(marker);
     let unsent = Unsent::count(session, source, known).await?;
     let Marker { system_identifier, timeline, created_lsn, limit, .. } = marker;
+    let timeline = if *timeline == PROBE_TIMELINE { &server.timeline } else { timeline };
     let fix = unsent.fix();
     Ok(match mismatch {
         Mismatch::OtherSystem => Failure::definite(format!(

@@ -3,7 +3,7 @@
 use tokio_postgres::types::ToSql;
 use tracing::debug;
 
-use super::{Decision, Published, Server, read, server};
+use super::{Decision, Published, Server, StateFormat, read, server};
 use crate::failure::Failure;
 use crate::lsn::Lsn;
 use crate::postgres::SqlSession;
@@ -26,6 +26,13 @@ ON CONFLICT (slot) DO UPDATE
 SET timeline = EXCLUDED.timeline, updated_at = now()
 WHERE relay.system_identifier = EXCLUDED.system_identifier";
 
+const WRITE_V0: &str = "\
+INSERT INTO pgoutbox.relay AS relay (slot, system_identifier, timeline, created_lsn, created_at)
+VALUES ($1, $2, $3, $4::text::pg_lsn, $5::text::timestamptz)
+ON CONFLICT (slot) DO UPDATE
+SET timeline = EXCLUDED.timeline, updated_at = now()
+WHERE relay.system_identifier = EXCLUDED.system_identifier";
+
 /// Writes the marker of a slot that is at `position`. One that is there keeps its position and time,
 /// and only gets the timeline. Unless the slot was `created` just now, it is unknown since when it exists.
 pub async fn write(
@@ -43,7 +50,11 @@ pub async fn write(
     let system = &server.system_identifier;
     let parameters: [&(dyn ToSql + Sync); 6] =
         [&slot, system, &timeline, &position, &began_at, &snapshot];
-    session.query(&doing, WRITE, &parameters).await.map(drop)
+    let sql = match StateFormat::of_table(session).await? {
+        StateFormat::V0 => WRITE_V0,
+        StateFormat::V1 => WRITE,
+    };
+    session.query(&doing, sql, &parameters).await.map(drop)
 }
 
 // What is there before counts as sent.
@@ -166,7 +177,11 @@ fn json(places: &Places) -> Result<String, Failure> {
     Ok(literal(&text))
 }
 
+/// Does nothing under format 0, which has none of the columns.
 async fn update(session: &SqlSession, slot: &str, set: &str) -> Result<(), Failure> {
+    if StateFormat::of_table(session).await? == StateFormat::V0 {
+        return Ok(());
+    }
     update_where(session, set, &format!("slot = {}", literal(slot))).await
 }
 

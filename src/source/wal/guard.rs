@@ -12,6 +12,7 @@
 //! *Record*: the slot's marker is kept up to date, see [`record`](super::record).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -22,7 +23,7 @@ use super::record::Record;
 use super::watermarks::Watermarks;
 use crate::failure::Failure;
 use crate::postgres::SqlSession;
-use crate::replication::marker;
+use crate::replication::marker::{self, StateFormat};
 use crate::replication::publication::{self, Coverage, coverage};
 use crate::replication::quote::TableName;
 use crate::source::Position;
@@ -121,6 +122,12 @@ impl Guard {
         if is_complete {
             self.marks.covered.raise(idle);
         }
+        if self.subscription.format == StateFormat::V0
+            && let Some(slot) = &self.subscription.source.slot
+            && StateFormat::read(session, slot).await? != StateFormat::V0
+        {
+            self.marks.is_migrated.store(true, Ordering::Relaxed);
+        }
         Ok(())
     }
 
@@ -166,7 +173,7 @@ impl Guard {
 /// no relay runs is then noticed at once. Gives the end of that write, for which an idle position is on its
 /// way; `None` if it could not be written, and the earlier limit holds. The guard must have ended.
 pub(super) async fn finish(subscription: &Subscription, marks: &Watermarks) -> Option<Position> {
-    let slot = subscription.source.slot.as_ref()?;
+    let slot = subscription.checkpointed_slot()?;
     let written = async {
         let session = subscription.connect().await?;
         let limit = marker::set_last_limit(&session, slot).await?;

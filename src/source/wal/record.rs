@@ -121,11 +121,11 @@ struct Now {
 }
 
 impl Record {
-    /// `None` for a temporary slot, which has no marker.
+    /// `None` for a temporary slot, which has no marker, and under state format 0.
     pub(super) fn new(subscription: &Arc<Subscription>, walsender: i32) -> Option<Self> {
         Some(Self {
             subscription: Arc::clone(subscription),
-            slot: subscription.source.slot.clone()?,
+            slot: subscription.checkpointed_slot()?.to_owned(),
             walsender,
             warned_of: None,
             ahead: FIRST,

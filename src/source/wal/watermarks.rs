@@ -1,7 +1,7 @@
 //! What the reader and the guard know of each other.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -61,6 +61,8 @@ pub(super) struct Watermarks {
     pub(super) transactions: AtomicU64,
     /// How often the reader's loop has turned.
     pub(super) turns: AtomicU64,
+    /// `init` has migrated the stored state since this session began.
+    pub(super) is_migrated: AtomicBool,
     written: Mutex<Written>,
     /// The guard is to look at the catalogue now.
     pub(super) look_wanted: Notify,

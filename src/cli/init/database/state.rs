@@ -1,0 +1,53 @@
+//! Creates or migrates the tables that hold the relay's state.
+
+use tokio_postgres::error::SqlState;
+
+use super::{Init, alone};
+use crate::config::SourceMode;
+use crate::failure::{Failure, with_file};
+use crate::replication::marker::{self, StateFormat, TableState};
+
+impl Init<'_> {
+    pub(super) async fn own_tables(&mut self) -> Result<(), Failure> {
+        let (config, session) = (self.context.config, self.context.session);
+        let states = marker::table_states(session).await?;
+        let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
+        // Even with IF NOT EXISTS the statements need DDL privileges.
+        if !is_ready || !StateFormat::is_recorded(session).await? {
+            let runs_on_v0 = config.source.mode == SourceMode::Wal
+                && StateFormat::of_table(session).await? == StateFormat::V0;
+            // Two relays may begin at once, and IF NOT EXISTS does not keep them from each other.
+            let sql = alone(if is_ready { marker::ADD_VERSION } else { marker::CREATE });
+            // A deployment that runs `init` as the relay's role on every start must survive an upgrade.
+            match session.batch("creating tables in `pgoutbox`", &sql).await {
+                Err(failure) if is_denied(&failure) && is_ready => {}
+                Err(failure) if is_denied(&failure) && runs_on_v0 => return self.warn_unmigrated(),
+                result => result?,
+            }
+        }
+        for (name, state) in states {
+            let verb = match state {
+                TableState::Ready => "exists",
+                TableState::Missing => "created",
+                TableState::Lacks(_) => "updated",
+            };
+            self.say(verb, &format!("table pgoutbox.{name}"))?;
+        }
+        Ok(())
+    }
+
+    fn warn_unmigrated(&mut self) -> Result<(), Failure> {
+        // Under `run --init`, the relay logs this warning.
+        if !self.plan.is_typed {
+            return Ok(());
+        }
+        let failure = StateFormat::migration_needed();
+        let fix =
+            with_file(failure.known_fix().unwrap_or_default(), self.context.config.file.as_deref());
+        self.say("warning", &format!("{failure}; {fix}"))
+    }
+}
+
+fn is_denied(failure: &Failure) -> bool {
+    failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code())
+}
