@@ -80,6 +80,8 @@ pub struct Options {
     pub is_reload: bool,
     /// What is remembered of the relays before it in this process.
     pub journal: Journal,
+    /// IDs of events to skip if they are undeliverable (`run --skip`).
+    pub skip: Vec<String>,
 }
 
 /// One relay, from its configuration to its end.
@@ -90,6 +92,8 @@ pub struct Relay {
     pub metrics: Arc<Metrics>,
     pub liveness: Liveness,
     pub journal: Journal,
+    /// See [`Options::skip`].
+    pub skip: Vec<String>,
     router: Router,
     publisher: Publisher,
     /// The memory that unsettled events may hold.
@@ -138,6 +142,7 @@ impl Relay {
                 options.journal.clone(),
             ),
             journal: options.journal,
+            skip: options.skip,
             metrics,
             window: Window::new(source.window_bytes),
             held_window: Window::new(source.window_bytes / HELD),

@@ -97,6 +97,10 @@ impl Status {
             oldest_unacknowledged_seconds: oldest_age(&relay, now),
             monitor_age_seconds: monitor.looked_at.map(|at| now.seconds_since(at)),
             alerts: alerts.iter().filter(|alert| alert.state == "firing").cloned().collect(),
+            hint: match &relay.state {
+                State::Halted { fix, .. } => fix.clone(),
+                _ => None,
+            },
             relay,
             monitor,
         }
@@ -111,6 +115,8 @@ pub struct StatusAnswer {
     pub version: String,
     #[serde(flatten)]
     pub relay: RelayStatus,
+    /// Deprecated alias of `fix`.
+    pub hint: Option<String>,
     /// Since it began with the configuration in force.
     pub uptime_seconds: f64,
     /// Events that it has read in that time.

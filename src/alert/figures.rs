@@ -232,7 +232,7 @@ impl Readings {
                 (headline, vec![(effect.to_owned(), None)], Some(CHECK.to_owned()))
             }
             M::PublicationGap => {
-                let PublicationGap { reason, fix } = relay.publication_gap.as_ref()?;
+                let PublicationGap { reason, fix, .. } = relay.publication_gap.as_ref()?;
                 let effect = "until that is fixed, events may be missed, and no idle position is \
                               confirmed";
                 (reason.clone(), vec![(effect.to_owned(), None)], fix.clone())

@@ -1,5 +1,7 @@
 //! Logs: text on a terminal, JSON lines otherwise; never payloads, never secrets.
 
+mod hint;
+
 use std::env::{self, VarError};
 use std::io::{self, IsTerminal};
 
@@ -9,6 +11,7 @@ use tracing_subscriber::filter::{Directive, LevelFilter, filter_fn};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use self::hint::WithHint;
 use crate::failure::Failure;
 
 /// What is logged: `info,pgoutbox::relay=debug`. A mistake in it is an error.
@@ -51,7 +54,8 @@ pub(super) fn init(is_direct: bool) -> Result<(), Failure> {
     drop(if io::stderr().is_terminal() {
         builder.finish().with(heard).try_init()
     } else {
-        builder.with_ansi(false).json().flatten_event(true).finish().with(heard).try_init()
+        let json = builder.with_ansi(false).json().flatten_event(true);
+        json.map_event_format(WithHint).finish().with(heard).try_init()
     });
     Ok(())
 }

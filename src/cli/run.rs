@@ -55,6 +55,9 @@ pub(super) struct RunArgs {
     /// With `--init` or `--url`: create the outbox table too, if it is missing.
     #[arg(long, requires = "prepared")]
     create_table: bool,
+    /// Skip this event if it is undeliverable; repeatable. Deprecated: use `pgoutbox parked skip`
+    #[arg(long, value_name = "ID")]
+    skip: Vec<String>,
 }
 
 impl RunArgs {
@@ -65,11 +68,12 @@ impl RunArgs {
 }
 
 pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
-    let RunArgs { config, url, direct, init, create_table } = arguments;
+    let RunArgs { config, url, direct, init, create_table, skip } = arguments;
+    let options = Options { skip, ..Options::default() };
     let Some(url) = url else {
         let config = config.load()?;
         let plan = InitPlan { create_table, timeout: INIT_TIMEOUT, ..InitPlan::default() };
-        return start(&config, init.then_some(plan), None);
+        return start(&config, options, init.then_some(plan), None);
     };
     let mut direct = runtime()?.block_on(Direct::find(direct, &url))?;
     let config = direct.decide(create_table)?;
@@ -81,7 +85,8 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
         timeout: INIT_TIMEOUT,
         ..InitPlan::default()
     };
-    let code = start(&config, Some(plan), Some((direct.reading(&config), direct.broker())))?;
+    let code =
+        start(&config, options, Some(plan), Some((direct.reading(&config), direct.broker())))?;
     direct::write(&direct.next_steps());
     Ok(code)
 }
@@ -89,11 +94,12 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
 /// Runs a relay to its end, after what `init` does. `told` is what [`direct::tell`] needs.
 fn start(
     config: &Config,
+    options: Options,
     init: Option<InitPlan>,
     told: Option<(String, Option<String>)>,
 ) -> Result<ExitCode, Failure> {
     let runtime = runtime()?;
-    let outcome = runtime.block_on(run_relay(config, init, told));
+    let outcome = runtime.block_on(run_relay(config, options, init, told));
     // Nothing that is still running holds the exit up.
     runtime.shutdown_background();
     outcome.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, config))
@@ -101,11 +107,12 @@ fn start(
 
 async fn run_relay(
     config: &Config,
+    options: Options,
     init: Option<InitPlan>,
     told: Option<(String, Option<String>)>,
 ) -> Result<(), Failure> {
     info!(relay = config.name, version = env!("CARGO_PKG_VERSION"), "starting");
-    let relay = Relay::new(config.clone(), Options::default())?;
+    let relay = Relay::new(config.clone(), options)?;
     let service = Service::start(&relay).await?;
     let mut asked = signals::listen(config.file.is_some())?;
     if let Some(plan) = init {

@@ -159,6 +159,8 @@ pub struct RelayStatus {
     pub sinks: Vec<SinkStatus>,
     /// What could not be delivered, and why.
     pub parked: ParkedStatus,
+    /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
+    pub halted_events: Vec<HaltedEvent>,
     /// What the publication leaves out: while it does, idle positions are not confirmed.
     pub publication_gap: Option<PublicationGap>,
     /// What last went wrong; it stays when that is over.
@@ -251,6 +253,22 @@ pub struct PublicationGap {
     pub reason: String,
     /// What to type.
     pub fix: Option<String>,
+    /// Deprecated alias of `fix`.
+    pub hint: Option<String>,
+}
+
+impl PublicationGap {
+    pub fn new(reason: String, fix: Option<String>) -> Self {
+        Self { reason, hint: fix.clone(), fix }
+    }
+}
+
+/// An undeliverable event that holds back the confirmed position.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct HaltedEvent {
+    pub id: String,
+    pub destination: String,
+    pub reason: String,
 }
 
 #[cfg(test)]

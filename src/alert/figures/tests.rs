@@ -378,7 +378,7 @@ fn what_the_slot_shows_is_named() {
     figures.active = false;
     slot.walsender =
         Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
-    let gap = PublicationGap { reason: "no table".to_owned(), fix: Some("ALTER …".to_owned()) };
+    let gap = PublicationGap::new("no table".to_owned(), Some("ALTER …".to_owned()));
     let readings = read(RelayStatus { publication_gap: Some(gap), ..relay() }, slot);
     check(&readings, M::SlotWalStatus, 2.0);
     check(&readings, M::SlotActive, 0.0);
@@ -398,7 +398,7 @@ fn whatever_is_wrong_has_words() {
         Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
     let relay = RelayStatus {
         state: State::Halted { reason: "no grant".to_owned(), fix: None },
-        publication_gap: Some(PublicationGap { reason: "no table".to_owned(), fix: None }),
+        publication_gap: Some(PublicationGap::new("no table".to_owned(), None)),
         window_full: true,
         ..relay()
     };

@@ -20,7 +20,7 @@ use crate::cleaning::Cleaner;
 use crate::config::{Config, InputFile};
 use crate::failure::Failure;
 use crate::http::{self, HttpServer};
-use crate::journal::{Journal, Tone};
+use crate::journal::Tone;
 use crate::relay::state::State;
 use crate::relay::{Options, Relay, Stop};
 use crate::slot_monitor::SlotMonitor;
@@ -128,10 +128,11 @@ async fn run_one(
     asked: &mut Asked,
 ) -> Result<Option<Next>, Failure> {
     let (metrics, journal) = (Arc::clone(&relay.metrics), relay.journal.clone());
+    let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
     let status = relay.status();
     let stands_by = move || matches!(status.borrow().state, State::Standby { .. });
     let _cleaner = Cleaner::start(config, &relay.settings, Arc::clone(&metrics), stands_by);
-    let prepare = || tokio::spawn(prepare(config.clone(), listen, journal.clone()));
+    let prepare = || tokio::spawn(prepare(config.clone(), listen, options.clone()));
     let (ask, stop) = Stop::new();
     let mut relay = pin!(relay.run(stop));
     let (mut trial, mut next, mut pause) = (None, None, LOOK);
@@ -178,7 +179,7 @@ async fn run_one(
 async fn prepare(
     running: Config,
     listen: Option<SocketAddr>,
-    journal: Journal,
+    options: Options,
 ) -> Result<Next, Failure> {
     let (name, file) = (&running.name, running.file.clone().unwrap_or_default());
     info!(file = %file.display(), "reading the configuration again");
@@ -188,7 +189,7 @@ async fn prepare(
         let fix = "the name is in every metric and on the server: start the relay again";
         return Err(Failure::configuration(message).fix(fix));
     }
-    let next = Relay::new(config, Options { is_reload: true, journal })?;
+    let next = Relay::new(config, options)?;
     next.try_start(&running).await?;
     let bound = match next.config.http_listen {
         Some(new) if listen.is_none_or(|listen| !overlap(new, listen)) => {

@@ -6,7 +6,9 @@ use super::obstacle::code;
 use super::{HeldEvent, Parking};
 use crate::failure::{Class, Failure};
 use crate::parked::Fate;
-use crate::relay::state::{BlockedDestination, ObstacleStatus, ParkedStatus, State, decide};
+use crate::relay::state::{
+    BlockedDestination, HaltedEvent, ObstacleStatus, ParkedStatus, State, decide,
+};
 use crate::routing::SinkIndex;
 
 /// More obstacles than these are counted but not listed.
@@ -102,8 +104,8 @@ impl Parking {
         })
     }
 
-    /// The relay's state, if an event with `refused: halt` waits: the oldest ones are named.
-    pub(in crate::relay) fn state(&self) -> Option<State> {
+    /// Number, ID, destination and failure of each event that waits under `refused: halt`, oldest first.
+    fn halting(&self) -> Vec<(u64, &String, &String, &Failure)> {
         let in_memory = self.awake.values().flat_map(|awake| &awake.waiting);
         let mut halting: Vec<_> = in_memory
             .filter(|event| event.fate == Fate::Halted)
@@ -119,6 +121,25 @@ impl Parking {
             let tried = tried.filter(|it| it.trying > 0).map(|it| &it.cause);
             halting = tried.map(|it| (0, &it.event, &it.destination, &it.failure)).collect();
         }
+        halting
+    }
+
+    pub(in crate::relay) fn halted_events(&self) -> Vec<HaltedEvent> {
+        self.halting()
+            .into_iter()
+            .filter(|(.., failure)| failure.class() != Class::Transient)
+            .take(LISTED)
+            .map(|(_, id, destination, failure)| HaltedEvent {
+                id: id.clone(),
+                destination: destination.clone(),
+                reason: failure.to_string(),
+            })
+            .collect()
+    }
+
+    /// The relay's state, if an event with `refused: halt` waits: the oldest ones are named.
+    pub(in crate::relay) fn state(&self) -> Option<State> {
+        let mut halting = self.halting();
         let more = halting.len().saturating_sub(NAMED);
         halting.truncate(NAMED);
         let (_, oldest, ..) = halting.first()?;

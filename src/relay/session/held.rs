@@ -93,6 +93,9 @@ impl Session<'_> {
         if self.settle_kept(number, event.place, &event.event.id) {
             return;
         }
+        if cause.failure.is_of_event() && self.skip_if_listed(&cause) {
+            return self.marks.settle(number);
+        }
         let is_final = cause.failure.class() == Class::Poison;
         let fate = match self.policy(Some(event.event.route)) {
             Refused::Drop if is_final => return self.drop_refused(number, &cause),
@@ -128,6 +131,16 @@ impl Session<'_> {
         }
     }
 
+    /// Logs and counts an undeliverable event if `run --skip` names it. The caller then settles it.
+    pub(super) fn skip_if_listed(&self, Cause { event, destination, failure, .. }: &Cause) -> bool {
+        let is_listed = self.relay.skip.contains(event);
+        if is_listed {
+            warn!(event, destination, reason = %failure, "skipped an undeliverable event named by `--skip`");
+            self.relay.metrics.events_skipped.inc();
+        }
+        is_listed
+    }
+
     fn hold(&mut self, id: QueueId, event: HeldEvent, cause: Cause, now: Instant) {
         // Of a destination that takes nothing, one line is enough.
         if event.fate == Fate::Halted && cause.failure.class() == Class::Poison {
@@ -141,6 +154,9 @@ impl Session<'_> {
     /// An event that is in the table was refused again.
     fn refused_again(&mut self, event: Unsettled, cause: Cause, refusal: Refusal, now: Instant) {
         let Some(tried) = event.tried else { return };
+        if cause.failure.is_of_event() && self.skip_if_listed(&cause) {
+            return self.parking.delivered(tried, event.place, false);
+        }
         if cause.failure.class() == Class::Poison {
             match self.relay.router.refused(Some(event.event.route)) {
                 Refused::Drop => return self.drop_stored(tried, event.place, &cause),
@@ -231,6 +247,9 @@ impl Session<'_> {
         self.relay.journal.see(&event.event, &event.destination, SeenOutcome::Refused, &why);
         let Undeliverable { id, event, route, sink, destination, ordering_key, is_unread, .. } =
             event;
+        if self.skip_if_listed(&cause) {
+            return self.marks.settle(number);
+        }
         let is_final = cause.failure.class() == Class::Poison;
         let fate = match self.policy(route) {
             Refused::Drop if is_final => return self.drop_refused(number, &cause),

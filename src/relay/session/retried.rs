@@ -128,6 +128,9 @@ impl Session<'_> {
                     let cause = self.why_undeliverable(&event);
                     let again = refusal_of(refusal.as_ref(), &cause.failure, 1);
                     match self.relay.router.refused(event.route) {
+                        _ if self.skip_if_listed(&cause) => {
+                            self.parking.delivered(tried, place, false)
+                        }
                         it if !it.gives_up(&cause.failure) => {
                             self.put_back(tried, place, cause, again, now);
                         }

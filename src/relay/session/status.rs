@@ -102,10 +102,10 @@ impl Session<'_> {
             status.sinks = self.sinks_status();
             status.parked = parked;
             status.window_full = is_full;
-            status.publication_gap = health.gap.map(|failure| PublicationGap {
-                reason: failure.to_string(),
-                fix: failure.known_fix().map(str::to_owned),
+            status.publication_gap = health.gap.map(|failure| {
+                PublicationGap::new(failure.to_string(), failure.known_fix().map(str::to_owned))
             });
+            status.halted_events = self.parking.halted_events();
         });
         self.show_traffic();
         debug!(unsettled, %confirmed, "tick");

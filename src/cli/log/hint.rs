@@ -1,0 +1,37 @@
+//! Repeats the `fix` field of a JSON log line as `hint`, its deprecated name.
+
+use std::fmt;
+
+use serde_json::Value;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
+
+/// Wraps a formatter that writes one flat JSON object per line.
+pub(super) struct WithHint<F>(pub(super) F);
+
+impl<S, N, F> FormatEvent<S, N> for WithHint<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        if event.metadata().fields().field("fix").is_none() {
+            return self.0.format_event(context, writer, event);
+        }
+        let mut line = String::new();
+        self.0.format_event(context, Writer::new(&mut line), event)?;
+        let fields: Value = serde_json::from_str(&line).unwrap_or_default();
+        match (line.trim_end().strip_suffix('}'), fields.get("fix")) {
+            (Some(open), Some(fix)) => writeln!(writer, r#"{open},"hint":{fix}}}"#),
+            _ => writer.write_str(&line),
+        }
+    }
+}
