@@ -13,7 +13,9 @@ use crate::postgres::{self, Settings, SqlSession};
 use crate::replication::Connection;
 use crate::replication::slot::{self, PLUGIN, SlotInfo};
 use crate::source::Source;
-use crate::source::table::{PolledTable, Polling, Progress, TableSource, Takeover, take_lease};
+use crate::source::table::{
+    Incarnation, PolledTable, Polling, Progress, TableSource, Takeover, take_lease,
+};
 
 impl Relay {
     /// The same as for a slot: `None` if another process reads slot or tables, which the state then names.
@@ -38,6 +40,7 @@ impl Relay {
             self.publisher.state(State::Standby { holder });
             return Ok(None);
         }
+        let incarnation = Incarnation::read(&session).await?;
         let holder = ParkingHolder::take(&session, name).await?;
         let mut progress = Progress::read(&session, name).await?;
         let has_polled = report.marker.as_ref().is_some_and(|marker| marker.polls);
@@ -73,8 +76,14 @@ impl Relay {
             self.open_table(&session, holder.clone(), confirmed.lsn()).await?;
         let (settings, source) = (settings.clone(), config.source.clone());
         let polling = Polling { settings, application_name, source };
-        let (table, changes) =
-            TableSource::start(polling, session, holder, progress, self.window.clone())?;
+        let (table, changes) = TableSource::start(
+            polling,
+            session,
+            holder,
+            incarnation,
+            progress,
+            self.window.clone(),
+        )?;
         let source = Source::Table(table);
         Ok(Some(Started { source, changes, confirmed, parking, keeper, resender }))
     }

@@ -13,6 +13,7 @@ mod snapshot;
 mod polled_table;
 mod places;
 mod page;
+mod incarnation;
 mod lease;
 mod ledger;
 mod round;
@@ -53,6 +54,7 @@ use crate::window::Window;
 
 pub use backlog::Backlog;
 pub use chosen::{ChosenRow, read_chosen, until_seen};
+pub use incarnation::Incarnation;
 pub use lease::take as take_lease;
 pub use ledger::Progress;
 pub use page::PINNED as READING;
@@ -121,6 +123,7 @@ impl TableSource {
         polling: Polling,
         session: SqlSession,
         holder: ParkingHolder,
+        incarnation: Incarnation,
         progress: Progress,
         window: Window,
     ) -> Result<(Self, mpsc::Receiver<Batch>), Failure> {
@@ -134,7 +137,7 @@ impl TableSource {
         seen.hear(start);
         let slot = progress.slot().cloned();
         let poller = Poller {
-            ledger: Ledger::new(holder, progress.clone(), &polling.source),
+            ledger: Ledger::new(holder, incarnation, progress.clone(), &polling.source),
             window,
             changes: changes_to,
             confirmed: confirmed_seen,
@@ -149,7 +152,6 @@ impl TableSource {
             listed: Vec::new(),
             denied: BTreeSet::new(),
             looked_at: None,
-            life: None,
             pause: SHORTEST,
             wakeup: Wakeup::default(),
             handover: (polling.source.mode == SourceMode::Wal).then(|| Handover::new(slot)),

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, Instant};
 use tokio_postgres::types::ToSql;
 
+use super::incarnation::Incarnation;
 use super::lease::{LEASE, ThisProcess};
 use super::page::id_array;
 use super::polled_table::{PolledTable, ReadOnce, RowMark};
@@ -38,7 +39,7 @@ SET created_lsn = $3::text::pg_lsn, created_at = now(), slot_limit = NULL,
     published_from = $4::text::pg_snapshot, published_to = $4::text::pg_snapshot,
     published_at = $5::text::timestamptz, published_of = NULL,
     polled = NULL, held_by = NULL, held_until = NULL, updated_at = now()
-WHERE slot = $1 AND epoch = $2
+WHERE slot = $1 AND epoch = $2 AND $same_server$
 RETURNING set_config('synchronous_commit', 'local', true)";
 
 const READ: &str = "\
@@ -52,7 +53,7 @@ UPDATE pgoutbox.relay
 SET published_to = $3::text::pg_snapshot, published_at = $4::text::timestamptz, published_of = NULL,
     polled = $5, held_by = $6, held_until = clock_timestamp() + $7 * interval '1 second',
     updated_at = now()
-WHERE slot = $1 AND epoch = $2
+WHERE slot = $1 AND epoch = $2 AND $same_server$
 RETURNING set_config('synchronous_commit', 'off', true)";
 
 /// How far a relay is: everything that the snapshot `seen` sees is settled, and of a later one what `polled` says.
@@ -164,6 +165,8 @@ struct PolledStep {
 #[derive(Debug)]
 pub(super) struct Ledger {
     holder: ParkingHolder,
+    /// The server that `progress` belongs to.
+    pub(super) incarnation: Incarnation,
     me: ThisProcess,
     steps: VecDeque<PolledStep>,
     /// As of the last confirmed step.
@@ -181,11 +184,17 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// The lease has just been taken, to poll the tables of `source`.
-    pub(super) fn new(holder: ParkingHolder, progress: Progress, source: &SourceConfig) -> Self {
+    pub(super) fn new(
+        holder: ParkingHolder,
+        incarnation: Incarnation,
+        progress: Progress,
+        source: &SourceConfig,
+    ) -> Self {
         let names = source.tables.iter().map(|table| TableName::from(table).sql());
         Self {
             tables: source.patterns.is_empty().then(|| names.collect()),
             holder,
+            incarnation,
             me: ThisProcess::new(),
             steps: VecDeque::new(),
             once: progress.once().cloned(),
@@ -327,12 +336,18 @@ impl Ledger {
         }
         let ParkingHolder { slot, epoch, .. } = &self.holder;
         let ours: [&(dyn ToSql + Sync); 2] = [slot, epoch];
-        let written = session.query_opt(WRITING, sql, &[&ours, parameters].concat()).await?;
+        let sql = sql.replace("$same_server$", &self.incarnation.condition());
+        let written = session.query_opt(WRITING, &sql, &[&ours, parameters].concat()).await?;
         if has_marks {
-            session.batch(WRITING, "COMMIT").await?;
+            // On another server, the same IDs may belong to rows that were never read.
+            session.batch(WRITING, if written.is_some() { "COMMIT" } else { "ROLLBACK" }).await?;
+        }
+        if written.is_none() {
+            self.incarnation.verify(session).await?;
+            return Err(self.superseded());
         }
         self.marked.clear();
-        written.map(drop).ok_or_else(|| self.superseded())
+        Ok(())
     }
 }
 

@@ -27,8 +27,9 @@ const KEPT_VALUE: usize = 8 * 1024;
 const UNDEFINED_COLUMN: &str = "42703";
 
 /// Changes whenever the server may have forgotten transactions that a snapshot has seen: then it gives their numbers to
-/// others. After a crash it has lost its statistics, and a server that takes over has its own.
-pub(super) const LIFE: &str = "SELECT coalesce(stats_reset::text, '') FROM pg_stat_wal";
+/// others. After a crash it has lost its statistics, and a server that takes over has its own start time.
+pub(super) const LIFE: &str = "\
+SELECT concat(extract(epoch FROM pg_postmaster_start_time()), '/', extract(epoch FROM stats_reset)) FROM pg_stat_wal";
 
 // Whatever a role, a database or a pooler's other clients have set. `row_security = off` makes hidden rows an error, and
 // without sequential scans a table is never read as a whole while an index will do.

@@ -14,6 +14,7 @@ use tracing::debug;
 
 use super::handover::{Handover, OVER};
 use super::held::DENIED;
+use super::incarnation::{RESTARTED, restarted};
 use super::ledger::{Ledger, Progress};
 use super::page::{LIFE, PageLimits};
 use super::places::RowPlaces;
@@ -46,9 +47,6 @@ const CLOSING: Duration = Duration::from_secs(2);
 /// How long nothing at all may be done.
 const TURN: Duration = Duration::from_secs(1);
 
-/// The code of the failure after which only what is written in `pgoutbox.relay` can be trusted.
-const FORGETFUL: &str = "restarted";
-
 // The snapshot is the statement's own, and so older than the WAL's end.
 const NOW: &str = "\
 SELECT pg_current_snapshot()::text, now()::text, pg_current_wal_insert_lsn()::text";
@@ -75,8 +73,6 @@ pub(super) struct Poller {
     /// Those that could not be read since they were looked at, by their names in SQL.
     pub(super) denied: BTreeSet<String>,
     pub(super) looked_at: Option<Instant>,
-    /// See [`LIFE`].
-    pub(super) life: Option<String>,
     pub(super) pause: Duration,
     pub(super) wakeup: Wakeup,
     /// If the relay goes back to the WAL.
@@ -165,7 +161,7 @@ impl Poller {
     /// Whether another connection may help, and nobody else can have taken over.
     fn may_go_on(&self, failure: &Failure) -> bool {
         let is_final =
-            [Some(FORGETFUL), Some(OTHER_HOLDER), Some(OVER)].contains(&failure.peer_code());
+            [Some(RESTARTED), Some(OTHER_HOLDER), Some(OVER)].contains(&failure.peer_code());
         failure.class() == Class::Transient && !is_final && !self.ledger.has_lapsed()
     }
 
@@ -268,10 +264,10 @@ impl Poller {
         let doing = "looking for new transactions";
         let answer = session.texts(doing, &format!("{LIFE}; {NOW}")).await?;
         let text = |row: usize, column| answer.get(row).and_then(|row| row.get(column));
-        self.check_life(text(0, 0).unwrap_or_default())?;
+        self.ledger.incarnation.check(text(0, 0).unwrap_or_default())?;
         let lsn: Lsn = text(1, 2).and_then(|lsn| lsn.parse().ok()).unwrap_or_default();
         if lsn < self.progress.position().lsn {
-            return Err(forgetful("its WAL ends before the last position"));
+            return Err(restarted("its WAL ends before the last position"));
         }
         let to_at = text(1, 1).unwrap_or_default().to_owned();
         Ok(Present { to: snapshot(text(1, 0).unwrap_or_default())?, to_at, lsn })
@@ -335,7 +331,7 @@ impl Poller {
             }
             read => read?,
         };
-        self.check_life(&page.life)?;
+        self.ledger.incarnation.check(&page.life)?;
         if page.rows.is_empty() {
             round.take(&table, (page, done));
             self.round = Some(round);
@@ -382,18 +378,6 @@ impl Poller {
         Ok(())
     }
 
-    fn check_life(&mut self, life: &str) -> Result<(), Failure> {
-        match &self.life {
-            Some(known) if known != life => {
-                Err(forgetful("it has lost its statistics, or another one has taken over"))
-            }
-            _ => {
-                self.life = Some(life.to_owned());
-                Ok(())
-            }
-        }
-    }
-
     async fn close(mut self) -> Result<(), Failure> {
         let closed = async {
             let session = self.session().await?;
@@ -408,11 +392,4 @@ impl Poller {
 /// The end, too, where the relay's end of the channel is gone.
 fn order(order: &watch::Receiver<PollerOrder>) -> PollerOrder {
     if order.has_changed().is_err() { PollerOrder::End } else { *order.borrow() }
-}
-
-fn forgetful(why: &str) -> Failure {
-    let message = format!(
-        "the server may have forgotten transactions: {why}; going on from `pgoutbox.relay`"
-    );
-    Failure::transient(message).code(FORGETFUL)
 }
