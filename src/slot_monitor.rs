@@ -202,7 +202,7 @@ impl Monitor {
     async fn count_on(&mut self, job: &Job, failures: &mut u32) -> Result<(), Failure> {
         let (config, source) = (&job.config, &job.config.source);
         let session = connect(&job.settings, &format!("pgoutbox:{} monitor", config.name)).await?;
-        let tables = PolledTable::all(&session, source, None).await?;
+        let (tables, _) = PolledTable::survey(&session, source, None).await?;
         let renew_at = Instant::now() + renew_after(source.wal_sender_timeout);
         let mut ticks = interval(config.monitor.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -151,6 +151,7 @@ impl TableSource {
             tables: Vec::new(),
             listed: Vec::new(),
             denied: BTreeSet::new(),
+            unreadable: Vec::new(),
             looked_at: None,
             pause: SHORTEST,
             wakeup: Wakeup::default(),

@@ -42,6 +42,17 @@ impl Poller {
         Ok(())
     }
 
+    /// Keeps the current round from passing the rows of tables that could not be described.
+    pub(super) fn hold_unreadable(&mut self) {
+        let Some(round) = &mut self.round else { return };
+        for (table, failure) in &self.unreadable {
+            let name = table.sql();
+            if round.has_yet_to_read(&name) && round.pin(name) {
+                warn!(%table, %failure, fix = failure.known_fix(), "cannot poll a table; its rows stay unpublished");
+            }
+        }
+    }
+
     /// Whether a table has waited that may be tried again.
     pub(super) fn may_try_held(&self) -> bool {
         let held = self.progress.held();

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
-use tracing::debug;
+use tracing::warn;
 
 use super::snapshot::PgSnapshot;
 use crate::config::{MarkConfig, SourceConfig, SourceMode, TableConfig};
-use crate::failure::Failure;
+use crate::failure::{Class, Failure};
 use crate::outbox::{Column, Role, RoleSource, Shape, types};
 use crate::postgres::{Settings, SqlSession};
 use crate::replication::publication;
@@ -189,23 +189,41 @@ impl PolledTable {
         Self::all(session, source, Some(&ReadOnce::default())).await
     }
 
-    /// All that are configured, those that fit a pattern too, in the order in which they are read.
+    /// The readable tables, for a caller that looks only once: a transient failure is an error, any other a warning.
     pub async fn all(
         session: &SqlSession,
         source: &SourceConfig,
         once: Option<&ReadOnce>,
     ) -> Result<Vec<Self>, Failure> {
-        let mut tables = Vec::new();
+        let (tables, unreadable) = Self::survey(session, source, once).await?;
+        for (table, failure) in unreadable {
+            if failure.class() == Class::Transient {
+                return Err(failure);
+            }
+            warn!(%table, %failure, fix = failure.known_fix(), "cannot read a table that matches a pattern");
+        }
+        Ok(tables)
+    }
+
+    /// All configured tables in read order, and separately those that match a pattern but cannot be described: one
+    /// tenant must not stop the others.
+    pub async fn survey(
+        session: &SqlSession,
+        source: &SourceConfig,
+        once: Option<&ReadOnce>,
+    ) -> Result<(Vec<Self>, Vec<(TableName, Failure)>), Failure> {
+        let (mut tables, mut unreadable) = (Vec::new(), Vec::new());
         for (index, table) in publication::tables(session, source).await?.iter().enumerate() {
             match Self::describe(session, source, table, source.mode, once).await {
                 Ok(table) => tables.push(table),
-                // One tenant's table keeps no other from being read; `check` names it.
-                Err(failure) if index >= source.tables.len() => debug!(%failure, "left out"),
+                Err(failure) if index >= source.tables.len() => {
+                    unreadable.push((table.into(), failure))
+                }
                 Err(failure) => return Err(failure),
             }
         }
         tables.sort_by_key(|table| table.name.sql());
-        Ok(tables)
+        Ok((tables, unreadable))
     }
 }
 

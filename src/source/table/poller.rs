@@ -28,6 +28,7 @@ use crate::failure::{Class, Failure};
 use crate::lsn::Lsn;
 use crate::parked::OTHER_HOLDER;
 use crate::postgres::{SqlSession, connect};
+use crate::replication::quote::TableName;
 use crate::source::{Batch, Change, Position};
 use crate::window::{Share, Window};
 
@@ -72,6 +73,8 @@ pub(super) struct Poller {
     pub(super) listed: Vec<TableConfig>,
     /// Those that could not be read since they were looked at, by their names in SQL.
     pub(super) denied: BTreeSet<String>,
+    /// Those that match a pattern but could not be described, and so are not in `tables`.
+    pub(super) unreadable: Vec<(TableName, Failure)>,
     pub(super) looked_at: Option<Instant>,
     pub(super) pause: Duration,
     pub(super) wakeup: Wakeup,
@@ -169,6 +172,7 @@ impl Poller {
         let session = self.session().await?;
         self.tend(&session).await?;
         self.look_at_tables(&session).await?;
+        self.hold_unreadable();
         let Some(round) = self.round.clone() else { return self.begin(&session).await };
         let Some(table) = round.table(&self.tables).cloned() else {
             return Ok(self.end_round(round));
@@ -222,7 +226,13 @@ impl Poller {
     async fn look_at_tables(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if self.looked_at.is_none_or(|at| at.elapsed() >= LOOK) {
             let once = self.ledger.once();
-            let tables = PolledTable::all(session, &self.polling.source, once).await?;
+            let (tables, unreadable) =
+                PolledTable::survey(session, &self.polling.source, once).await?;
+            // A slot may take over only after every table has been read.
+            if let Some((_, failure)) = unreadable.first().filter(|_| self.handover.is_some()) {
+                return Err(failure.clone());
+            }
+            self.unreadable = unreadable;
             self.tables = tables.into_iter().map(Arc::new).collect();
             if self.handover.is_none() {
                 self.wakeup.look(session, &self.polling).await?;

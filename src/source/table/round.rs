@@ -61,11 +61,13 @@ impl Round {
 
     /// The table to read from now, of `tables` in their order.
     pub(super) fn table<'a>(&self, tables: &'a [Arc<PolledTable>]) -> Option<&'a Arc<PolledTable>> {
+        tables.iter().find(|table| self.has_yet_to_read(&table.name.sql()))
+    }
+
+    /// Whether the round has not finished the table with this SQL name.
+    pub(super) fn has_yet_to_read(&self, name: &str) -> bool {
         let (reached, after) = &self.reached;
-        tables.iter().find(|table| {
-            let name = table.name.sql();
-            name > *reached || name == *reached && after.is_some()
-        })
+        name > reached.as_str() || name == reached && after.is_some()
     }
 
     /// Reads the next rows of `table`; those of `under_way` are not wanted. Also gives the last place of what is done then;
@@ -81,6 +83,7 @@ impl Round {
         let after = after.filter(|_| table.name.sql() == *reached);
         let held = self.held.get(&table.name.sql()).map(|from| snapshot(from)).transpose()?;
         let from = held.unwrap_or_else(|| self.from.clone());
+        let only = table.only.as_ref().filter(|(first, _)| *first == from);
         let (xid, order, from) = match &table.way {
             PollingWay::Transaction { xid, order } => {
                 (escape_identifier(xid), escape_identifier(order), from)
@@ -95,7 +98,6 @@ impl Round {
                 return Ok(with_rest(page, limits));
             }
         };
-        let only = table.only.as_ref().filter(|(first, _)| *first == self.from);
         let only = match only {
             Some((_, condition)) => format!("{} AND ({condition})", table.are_events),
             None => table.are_events.clone(),
@@ -184,6 +186,11 @@ impl Round {
     pub(super) fn hold(&mut self, table: &PolledTable) -> bool {
         let name = table.name.sql();
         self.reached = (name.clone(), None);
+        self.pin(name)
+    }
+
+    /// Keeps the table with this SQL name at its last completed snapshot. Returns whether it was not pinned before.
+    pub(super) fn pin(&mut self, name: String) -> bool {
         let is_new = !self.held.contains_key(&name);
         if is_new {
             self.held.insert(name, self.from.to_string());

@@ -6,7 +6,7 @@ use std::io::{self, BufRead, IsTerminal};
 use super::Init;
 use crate::cli::init::Existing;
 use crate::config::SourceMode;
-use crate::failure::Failure;
+use crate::failure::{Class, Failure};
 use crate::replication::marker;
 use crate::source::table::{PolledTable, PollingWay, Recovery};
 use crate::unit::counted;
@@ -21,8 +21,12 @@ impl Init<'_> {
     /// How the relay begins if they are to be sent first.
     pub(super) async fn existing(&mut self) -> Result<Option<Recovery>, Failure> {
         let (source, session) = (&self.context.config.source, self.context.session);
-        // `run` says what is wrong with a table that cannot be read.
-        let tables = PolledTable::unpolled(session, source).await.unwrap_or_default();
+        let tables = match PolledTable::unpolled(session, source).await {
+            // Otherwise the rows of a table that cannot be read now would count as published.
+            Err(failure) if failure.class() == Class::Transient => return Err(failure),
+            // `run` says what is wrong with a table that cannot be read.
+            tables => tables.unwrap_or_default(),
+        };
         let (mut found, mut only) = (Vec::new(), BTreeMap::new());
         for table in tables {
             // There the mark says it.
