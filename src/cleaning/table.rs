@@ -108,7 +108,10 @@ impl CleanedTable {
             SourceMode::Table => {
                 let polled =
                     PolledTable::describe(session, source, config, source.mode, None).await?;
-                polled.is_unsent.filter(|_| matches!(polled.way, PollingWay::Mark(_)))
+                match polled.way {
+                    PollingWay::Mark(mark) => Some(mark.lacks_sent_value),
+                    _ => None,
+                }
             }
             SourceMode::Wal => None,
         };

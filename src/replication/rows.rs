@@ -44,6 +44,39 @@ FROM (
       AND attribute.attnum > 0
       AND NOT attribute.attisdropped) AS attributes";
 
+/// Makes a transaction print values as they are read for events, whatever the role or a pooler's other clients have set.
+pub const TEXT_FORMAT: &str = "\
+SET LOCAL datestyle = 'ISO, MDY'; SET LOCAL intervalstyle = 'postgres'; SET LOCAL extra_float_digits = 1;
+SET LOCAL bytea_output = 'hex'; SET LOCAL timezone = 'UTC';
+";
+
+// A unique index does not span inheritance children.
+const UNIQUE_KEY: &str = "\
+SELECT key.columns
+FROM pg_index AS index
+JOIN pg_class AS class ON class.oid = index.indrelid
+JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
+CROSS JOIN LATERAL (
+    SELECT array_agg(attname::text ORDER BY attnum) AS columns, bool_and(attnotnull OR attname = $3) AS is_total
+    FROM pg_attribute
+    WHERE attrelid = class.oid AND attnum = ANY (index.indkey[0:index.indnkeyatts - 1])) AS key
+WHERE schema.nspname = $1::text::name AND class.relname = $2::text::name
+  AND index.indisunique AND index.indisvalid AND index.indpred IS NULL AND index.indexprs IS NULL AND key.is_total
+  AND (class.relkind = 'p' OR NOT EXISTS (SELECT FROM pg_inherits WHERE inhparent = class.oid))
+ORDER BY key.columns = ARRAY[$3] DESC, index.indisprimary DESC, index.indexrelid
+LIMIT 1";
+
+/// Columns that identify a row of `table`, preferably the event ID column `id` alone. `None` without a unique index.
+pub async fn unique_key(
+    session: &SqlSession,
+    table: &TableName,
+    id: &str,
+) -> Result<Option<Vec<String>>, Failure> {
+    let doing = format!("reading the indexes of `{table}`");
+    let row = session.query_opt(&doing, UNIQUE_KEY, &[&table.schema, &table.table, &id]).await?;
+    Ok(row.map(|row| row.get(0)))
+}
+
 /// What a table's columns say about its rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Rows {

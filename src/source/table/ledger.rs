@@ -13,7 +13,7 @@ use tokio_postgres::types::ToSql;
 use super::incarnation::Incarnation;
 use super::lease::{LEASE, ThisProcess};
 use super::page::id_array;
-use super::polled_table::{PolledTable, ReadOnce, RowMark};
+use super::polled_table::{PolledTable, PollingWay, ReadOnce, RowMark};
 use super::round::{snapshot, whole_xid};
 use crate::config::SourceConfig;
 use crate::failure::Failure;
@@ -21,6 +21,7 @@ use crate::lsn::Lsn;
 use crate::parked::{OTHER_HOLDER, ParkingHolder};
 use crate::postgres::SqlSession;
 use crate::replication::quote::TableName;
+use crate::replication::rows::TEXT_FORMAT;
 use crate::replication::slot::SlotStart;
 use crate::source::Position;
 
@@ -151,6 +152,8 @@ pub(super) struct MarkedRows {
     pub(super) table: Arc<PolledTable>,
     pub(super) mark: RowMark,
     pub(super) ids: Vec<String>,
+    /// See [`RowMark::identity`]; empty if the ids are unique.
+    pub(super) identities: Vec<String>,
 }
 
 /// What holds once `position` is confirmed.
@@ -257,11 +260,14 @@ impl Ledger {
         Failure::transient(message).code(OTHER_HOLDER)
     }
 
-    /// Rows of `table` that have no mark yet and must not be read again.
+    /// Rows of `table` that have no mark yet and must not be read again: their identities, or their ids if those are unique.
     pub(super) fn under_way(&self, table: &PolledTable) -> Vec<String> {
         let steps = self.steps.iter().filter_map(|step| step.marked.as_ref());
         let all = steps.chain(&self.marked).filter(|marked| marked.table.name == table.name);
-        all.flat_map(|marked| &marked.ids).cloned().collect()
+        let is_by_id = matches!(&table.way, PollingWay::Mark(RowMark { identity: None, .. }));
+        all.flat_map(|marked| if is_by_id { &marked.ids } else { &marked.identities })
+            .cloned()
+            .collect()
     }
 
     /// Whether another process may have taken over by now.
@@ -353,10 +359,18 @@ impl Ledger {
 
 impl MarkedRows {
     async fn write(&self, session: &SqlSession) -> Result<(), Failure> {
-        let Self { table, mark: RowMark { is_unsent, set, id, id_type, .. }, ids } = self;
+        let Self {
+            table,
+            mark: RowMark { is_unsent, set, id, id_type, identity, .. },
+            ids,
+            identities,
+        } = self;
+        let was_read = identity.as_ref().map_or("true".to_owned(), |identity| {
+            format!("{identity} = ANY ({})", id_array(identities, "text"))
+        });
         let sql = format!(
-            "SET LOCAL timezone = 'UTC'; SET LOCAL synchronous_commit = off; \
-             UPDATE {} SET {set} WHERE {id} = ANY ({}) AND {is_unsent}",
+            "{TEXT_FORMAT}SET LOCAL synchronous_commit = off; \
+             UPDATE {} SET {set} WHERE {id} = ANY ({}) AND {was_read} AND {is_unsent}",
             table.name.sql(),
             id_array(ids, id_type)
         );

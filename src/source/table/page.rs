@@ -109,6 +109,8 @@ pub(super) struct PolledRow {
     /// Its place in the table's order.
     pub(super) place: i64,
     pub(super) xid: u32,
+    /// See [`RowMark::identity`].
+    pub(super) identity: Option<String>,
     pub(super) event: OutboxEvent,
 }
 
@@ -161,6 +163,7 @@ fn polled_row(table: &PolledTable, row: &SimpleQueryRow) -> Option<PolledRow> {
     Some(PolledRow {
         place: row.get(0)?.parse().ok()?,
         xid: u32::try_from(xid).ok()?,
+        identity: row.get(columns + 5).map(str::to_owned),
         event: OutboxEvent { shape: Arc::clone(&table.shape), tuple },
     })
 }
@@ -178,6 +181,8 @@ fn statement(table: &PolledTable, wanted: WantedRows<'_>, limits: PageLimits) ->
         format!("0{}", sizes.collect::<String>())
     };
     let found = found(table, wanted, rows);
+    let identity =
+        if matches!(wanted, WantedRows::Unmarked(..)) { "identity" } else { "NULL::text" };
     let texts = each(&|n, length| match length {
         ValueLength::Printed => {
             format!("CASE num_nulls(c{n}) WHEN 0 THEN concat(c{n}) END AS c{n}")
@@ -200,7 +205,7 @@ fn statement(table: &PolledTable, wanted: WantedRows<'_>, limits: PageLimits) ->
          ), stored AS (
              SELECT *, sum({}) OVER (ORDER BY place) AS total FROM found
          ), texts AS MATERIALIZED (
-             SELECT place, writer, {texts} FROM stored
+             SELECT place, writer, {identity} AS identity, {texts} FROM stored
              WHERE total <= {bytes} OR place = (SELECT min(place) FROM found)
          ), sized AS (
              SELECT *, {} AS size FROM texts
@@ -211,7 +216,8 @@ fn statement(table: &PolledTable, wanted: WantedRows<'_>, limits: PageLimits) ->
                 CASE WHEN size > {event} THEN ARRAY[{lengths}]::text END,
                 (SELECT count(*) FROM found),
                 (SELECT string_agg(atttypid::text, ',' ORDER BY attnum) = '{}' FROM pg_attribute
-                 WHERE attrelid = {}::regclass AND attnum > 0 AND NOT attisdropped)
+                 WHERE attrelid = {}::regclass AND attnum > 0 AND NOT attisdropped),
+                identity
          FROM summed
          WHERE total <= {bytes} OR place = (SELECT min(place) FROM found)
          ORDER BY place",
@@ -289,14 +295,21 @@ fn found(table: &PolledTable, wanted: WantedRows<'_>, rows: usize) -> String {
                  FROM {name} WHERE {id} IN ({ids})"
             )
         }
-        WantedRows::Unmarked(RowMark { is_unsent, order, id, id_type, .. }, under_way) => {
-            let others = match under_way {
-                [] => String::new(),
-                ids => format!(" AND {id} <> ALL ({})", id_array(ids, id_type)),
+        WantedRows::Unmarked(
+            RowMark { is_unsent, order, id, id_type, identity, .. },
+            under_way,
+        ) => {
+            let others = match (under_way, identity) {
+                ([], _) => String::new(),
+                (ids, None) => format!(" AND {id} <> ALL ({})", id_array(ids, id_type)),
+                (rows, Some(identity)) => {
+                    format!(" AND {identity} <> ALL ({})", id_array(rows, "text"))
+                }
             };
+            let identity = identity.as_deref().unwrap_or("NULL::text");
             format!(
                 "SELECT row_number() OVER () AS place, first.*
-                 FROM (SELECT xmin AS writer, {columns} FROM {name}
+                 FROM (SELECT xmin AS writer, {identity} AS identity, {columns} FROM {name}
                        WHERE {is_unsent}{others} ORDER BY {order} LIMIT {rows}) AS first"
             )
         }

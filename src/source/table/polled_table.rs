@@ -14,7 +14,7 @@ use crate::outbox::{Column, Role, RoleSource, Shape, types};
 use crate::postgres::{Settings, SqlSession};
 use crate::replication::publication;
 use crate::replication::quote::{TableName, literal};
-use crate::replication::rows::Rows;
+use crate::replication::rows::{Rows, unique_key};
 
 // Of a domain the type behind it, as pgoutput says it. Generated columns are read even where they are not
 // published: what a route needs of them is an error there.
@@ -30,7 +30,9 @@ SELECT attribute.attname AS name,
             WHERE behind.typtype = 'd')
         SELECT oid::bigint FROM behind WHERE typtype <> 'd') AS type_oid,
        format('%I.%I', type_schema.nspname, type.typname) AS type_name,
-       NOT attribute.attnotnull AS is_nullable
+       NOT attribute.attnotnull AS is_nullable,
+       attribute.atthasdef OR type.typdefault IS NOT NULL AS has_default,
+       type.typcategory AS category
 FROM pg_attribute AS attribute
 JOIN pg_class AS class ON class.oid = attribute.attrelid
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
@@ -108,6 +110,10 @@ pub struct RowMark {
     /// The column with the event's id, and its type.
     pub id: String,
     pub id_type: String,
+    /// Text that tells rows with the same id apart; `None` if the id is unique.
+    pub identity: Option<String>,
+    /// Whether a row is an event without the "sent" value. Unlike `is_unsent`, it also holds for NULL and unknown values.
+    pub lacks_sent_value: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -118,6 +124,9 @@ struct PolledColumn {
     type_oid: u32,
     type_name: String,
     is_nullable: bool,
+    has_default: bool,
+    /// `pg_type.typcategory`.
+    category: char,
 }
 
 impl PolledTable {
@@ -143,10 +152,20 @@ impl PolledTable {
         let mark = mark(config, &rows, &shape, &columns)?;
         let is_unsent = mark.as_ref().map(|mark| mark.is_unsent.clone());
         let are_events = rows.are_events().to_owned();
-        let way = match once.filter(|_| mode == SourceMode::Wal) {
+        let id = rows.id.clone();
+        let mut way = match once.filter(|_| mode == SourceMode::Wal) {
             Some(once) => way_once(session, rows, &columns, once).await?,
             None => way(config, rows, mark)?,
         };
+        if let PollingWay::Mark(mark) = &mut way {
+            if source.mode == SourceMode::Table
+                && config.mark.as_ref().is_none_or(|it| it.values.is_none())
+            {
+                let column = columns.iter().find(|it| it.name == mark.column);
+                column.map_or(Ok(()), |column| column.check_null_means_unsent(&name))?;
+            }
+            mark.identity = identity(session, &name, &id).await?;
+        }
         let only = once
             .and_then(|once| Some((once.from.parse().ok()?, once.only.get(&name.sql())?.clone())));
         let lengths = columns.iter().map(PolledColumn::length).collect();
@@ -228,6 +247,34 @@ impl PolledTable {
 }
 
 impl PolledColumn {
+    /// A status column without explicit values must start as NULL and accept `now()`. Otherwise every row looks delivered.
+    fn check_null_means_unsent(&self, table: &TableName) -> Result<(), Failure> {
+        let problem = match self {
+            Self { is_nullable: false, .. } => "is NOT NULL",
+            Self { has_default: true, .. } => "has a default",
+            Self { category: 'D' | 'S', .. } => return Ok(()),
+            _ => "cannot hold a timestamp",
+        };
+        let (column, quoted) =
+            (escape_identifier(&self.name), serde_json::Value::from(&*self.name));
+        let values = |values: &str| {
+            format!(
+                "in the settings of table `{table}`, name its values: `mark: {{column: {quoted}, {values}}}`"
+            )
+        };
+        let fix = match self.category {
+            'B' => values("unsent: false, sent: true"),
+            'D' => format!(
+                "`ALTER TABLE {} ALTER {column} DROP NOT NULL, ALTER {column} DROP DEFAULT`, and set it to NULL in undelivered rows",
+                table.sql()
+            ),
+            _ => values("unsent: VALUE, sent: VALUE"),
+        };
+        Err(Failure::fixable(format!(
+            "status column `{}` of `{table}` {problem}, but the relay reads rows where it is NULL and sets it to the delivery time", self.name
+        )).fix(fix))
+    }
+
     fn length(&self) -> ValueLength {
         match self.type_oid {
             _ if self.is_short => ValueLength::Short,
@@ -235,6 +282,23 @@ impl PolledColumn {
             _ => ValueLength::Printed,
         }
     }
+}
+
+/// See [`RowMark::identity`].
+async fn identity(
+    session: &SqlSession,
+    table: &TableName,
+    id: &str,
+) -> Result<Option<String>, Failure> {
+    let columns = match unique_key(session, table, id).await? {
+        Some(key) if key == [id] => return Ok(None),
+        Some(key) => {
+            key.iter().map(|column| escape_identifier(column)).collect::<Vec<_>>().join(", ")
+        }
+        // The row version. A row that is updated or moved while in flight stays unmarked, and is redelivered.
+        None => "pg_relation_filenode(tableoid), ctid, xmin".to_owned(),
+    };
+    Ok(Some(format!("ROW({columns})::text")))
 }
 
 async fn way_once(
@@ -354,8 +418,21 @@ impl RowMark {
             "true" => is_unsent,
             are_events => format!("{is_unsent} AND {are_events}"),
         };
+        let lacks_sent_value = match &mark.values {
+            None => is_unsent.clone(),
+            Some(_) => format!("{column} IS DISTINCT FROM {value} AND {}", rows.are_events()),
+        };
         let set = format!("{column} = {value}");
-        Self { column: mark.column.clone(), is_unsent, set, order, id, id_type }
+        Self {
+            column: mark.column.clone(),
+            is_unsent,
+            set,
+            order,
+            id,
+            id_type,
+            identity: None,
+            lacks_sent_value,
+        }
     }
 
     /// What lets the relay's role set it.

@@ -148,7 +148,7 @@ impl Round {
         (page, done): (RowPage, Option<i64>),
     ) -> (Vec<Change>, Option<MarkedRows>) {
         let (mut changes, mut ids) = (Vec::with_capacity(page.rows.len() + 2), Vec::new());
-        let mut open = None;
+        let (mut open, mut identities) = (None, Vec::new());
         let began = time_micros(self.to_at.as_bytes()).unwrap_or_default();
         self.has_events |= !page.rows.is_empty();
         for row in page.rows {
@@ -162,6 +162,7 @@ impl Round {
             if matches!(table.way, PollingWay::Mark(_)) {
                 let id = row.event.text(Role::Id).unwrap_or_default();
                 ids.push(String::from_utf8_lossy(id).into_owned());
+                identities.extend(row.identity);
             }
             changes.push(Change::Event(row.event));
             self.rows += 1;
@@ -175,7 +176,7 @@ impl Round {
         }
         let marked = match &table.way {
             PollingWay::Mark(mark) if !ids.is_empty() => {
-                Some(MarkedRows { table: Arc::clone(table), mark: mark.clone(), ids })
+                Some(MarkedRows { table: Arc::clone(table), mark: mark.clone(), ids, identities })
             }
             _ => None,
         };
