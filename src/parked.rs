@@ -14,7 +14,7 @@ mod operator;
 
 pub use holder::{OTHER_HOLDER, ParkingHolder};
 pub use operator::{ParkedColumn, ParkedFilter, ParkedLine, ParkedRow, find, revive, show, skip};
-pub use own_row::needed_rows;
+pub use own_row::{needed_rows, parked_ids};
 pub use read::{ParkedPage, ParkedTotals, ParkedUnit, kept, kept_since, load, totals, units};
 pub use write::{ParkedWrite, bury, park, refuse, remove};
 

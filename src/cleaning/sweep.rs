@@ -13,6 +13,7 @@ use crate::failure::Failure;
 use crate::parked::needed_rows;
 use crate::postgres::SqlSession;
 use crate::replication::quote::literal;
+use crate::replication::rows::TEXT_FORMAT;
 
 /// Blocks that are looked at at once: as many as take a moment.
 const BLOCKS: (i64, i64) = (8, 8192);
@@ -24,7 +25,6 @@ SET LOCAL lock_timeout = '200ms';
 SET LOCAL statement_timeout = '5s';
 SET LOCAL synchronous_commit = off;
 SET LOCAL row_security = off;
-SET LOCAL timezone = 'UTC';
 SET LOCAL jit = off;
 SET LOCAL enable_seqscan = off;
 SET LOCAL enable_indexscan = off;
@@ -88,7 +88,7 @@ impl Sweep {
         let published = |reader: &TableReader| reader.published(rows, table.is_unsent.as_deref());
         let published: Vec<_> = readers.iter().map(published).collect();
         let is_parked =
-            format!("concat({}) IN ({})", escape_identifier(&rows.id), needed_rows(&rows.table));
+            format!("concat({}) IN ({})", escape_identifier(&rows.id), needed_rows(rows));
         let unpublished = published.iter().map(|it| format!("NOT {it}"));
         let lock = literal(&format!("pgoutbox clean {name}"));
         Self {
@@ -162,7 +162,7 @@ impl Sweep {
         }
         let Self { lock, .. } = self;
         let sql = format!(
-            "{PINNED}SELECT {lock};
+            "{TEXT_FORMAT}{PINNED}SELECT {lock};
              WITH gone AS (DELETE {there} AND {} AND (SELECT {lock}) RETURNING 1)
              SELECT count(*) FROM gone",
             self.is_free()
@@ -179,7 +179,7 @@ impl Sweep {
         let count = |condition: &String| format!("count(*) FILTER (WHERE {condition})");
         let counts: Vec<_> = self.needed.iter().map(count).collect();
         let sql = format!(
-            "{PINNED}SELECT {}, {}, {} {there}",
+            "{TEXT_FORMAT}{PINNED}SELECT {}, {}, {} {there}",
             count(&self.is_free()),
             count(&format!("NOT ({})", self.is_published)),
             counts.join(", ")

@@ -144,7 +144,7 @@ impl Cleaning {
             table.sql(),
             literal(&leaf),
             seen.join(", "),
-            needed_rows(table),
+            needed_rows(&self.table.rows),
         );
         let answer = session.texts(&format!("dropping partition `{leaf}`"), &sql).await;
         let answer = match answer {

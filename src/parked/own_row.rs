@@ -2,10 +2,12 @@
 
 use postgres_protocol::escape::escape_identifier;
 
+use super::text::TextColumn;
 use crate::failure::Failure;
-use crate::outbox::{OutboxEvent, Role, RoleSource};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Value};
 use crate::postgres::{SqlSession, is_lasting};
 use crate::replication::quote::{TableName, literal};
+use crate::replication::rows::{Rows, unique_key};
 
 const DOING: &str = "looking for an event's row";
 
@@ -19,7 +21,7 @@ pub(super) async fn exists(
     event: &OutboxEvent,
     id: &str,
 ) -> Result<bool, Failure> {
-    let Some(row) = own_row(event, id) else { return Ok(false) };
+    let Some(row) = own_row(session, event, id).await? else { return Ok(false) };
     let sql = format!("SELECT EXISTS (SELECT {row})");
     let found = lasting_is_none(session.query_opt(DOING, &sql, &[]).await)?;
     Ok(found.is_some_and(|found| found.get(0)))
@@ -34,7 +36,7 @@ pub(super) async fn values(
     columns: &[&str],
     most: usize,
 ) -> Result<Option<Vec<Vec<u8>>>, Failure> {
-    let Some(row) = own_row(event, id) else { return Ok(None) };
+    let Some(row) = own_row(session, event, id).await? else { return Ok(None) };
     // `format` prints a value as its type does; a cast to text may not.
     let text = |name: &String| format!("convert_to(format('%s', {name}), {ENCODING})");
     let names: Vec<_> = columns.iter().map(|name| escape_identifier(name)).collect();
@@ -51,24 +53,64 @@ pub(super) async fn values(
     Ok(found.map(|found| found.get(0)))
 }
 
-/// The ids, as a query, of rows in `table` that have to stay: values of their events are only there.
-pub fn needed_rows(table: &TableName) -> String {
+/// The ids, as a query, of rows that have to stay: values of their events are only there.
+pub fn needed_rows(rows: &Rows) -> String {
+    parked_ids(rows, "column_lengths IS NOT NULL")
+}
+
+/// A query for the ids of the table's parked events that meet `condition`, as `concat(id)` prints them under `TEXT_FORMAT`.
+///
+/// The stored column value comes first, because the event's id may be formatted differently (`char(n)`, timestamps).
+pub fn parked_ids(rows: &Rows, condition: &str) -> String {
+    // Names are stored escaped, as the database's encoding requires.
+    let stored = |name: &str| {
+        [TextColumn::Unicode, TextColumn::Ascii]
+            .map(|it| literal(&it.escape(name.as_bytes())))
+            .join(", ")
+    };
+    let unescaped = |text: &str| format!("convert_from(decode({text}, 'escape'), {ENCODING})");
     format!(
-        "SELECT id FROM pgoutbox.parked
-         WHERE table_schema = {} AND table_name = {} AND column_lengths IS NOT NULL",
-        literal(&table.schema),
-        literal(&table.table)
+        "SELECT coalesce((SELECT CASE WHEN is_escaped THEN {} ELSE value END
+                          FROM unnest(column_names, column_values) AS stored (name, value)
+                          WHERE name IN ({})), {})
+         FROM pgoutbox.parked
+         WHERE table_schema IN ({}) AND table_name IN ({}) AND {condition}",
+        unescaped("value"),
+        stored(&rows.id),
+        unescaped("id"),
+        stored(&rows.table.schema),
+        stored(&rows.table.table)
     )
 }
 
-/// `FROM` and `WHERE` of the event's row; `None` if it is not in a table.
-fn own_row(event: &OutboxEvent, id: &str) -> Option<String> {
+/// `FROM` and `WHERE` of the event's row; `None` if it is not in a table. Matches nothing if the row is ambiguous.
+async fn own_row(
+    session: &SqlSession,
+    event: &OutboxEvent,
+    id: &str,
+) -> Result<Option<String>, Failure> {
     let shape = &event.shape;
-    let RoleSource::Column(index) = shape.role(Role::Id) else { return None };
-    let column = escape_identifier(&shape.columns.get(*index)?.name);
+    let column_of = |role: Role| match shape.role(role) {
+        RoleSource::Column(index) => shape.columns.get(*index).map(|column| column.name.clone()),
+        RoleSource::Literal(_) | RoleSource::Missing => None,
+    };
+    let Some(id_column) = column_of(Role::Id).filter(|_| !shape.schema.is_empty()) else {
+        return Ok(None);
+    };
     let table = TableName { schema: shape.schema.clone(), table: shape.table.clone() };
-    let is_table = !table.schema.is_empty();
-    is_table.then(|| format!("FROM {} WHERE {column} = {}", table.sql(), literal(id)))
+    let key = unique_key(session, &table, &id_column).await?;
+    let key = key.unwrap_or_else(|| column_of(Role::AggregateId).into_iter().collect());
+    let mut row =
+        format!("FROM {} WHERE {} = {}", table.sql(), escape_identifier(&id_column), literal(id));
+    for (column, value) in shape.columns.iter().zip(event.tuple.values()) {
+        if key.contains(&column.name)
+            && let Value::Text(text) = value
+            && let Ok(text) = str::from_utf8(text)
+        {
+            row.push_str(&format!(" AND {} = {}", escape_identifier(&column.name), literal(text)));
+        }
+    }
+    Ok(Some(format!("{row} AND (SELECT count(*) {row}) = 1")))
 }
 
 /// Where the table, the column or the privilege is missing, so is the row.

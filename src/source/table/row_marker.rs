@@ -14,6 +14,7 @@ use tracing::{debug, warn};
 use super::polled_table::{PolledTable, PollingWay, RowMark};
 use crate::config::{Config, SourceConfig, SourceMode, TableConfig};
 use crate::failure::Failure;
+use crate::parked::parked_ids;
 use crate::postgres::{Settings, SqlSession, connect};
 use crate::replication::publication;
 use crate::replication::quote::{TableName, literal};
@@ -120,11 +121,12 @@ impl RowMarker {
         let source = &self.source;
         let table = PolledTable::describe(session, source, config, SourceMode::Table, None).await?;
         let PollingWay::Mark(mark) = &table.way else { return Ok(()) };
-        let is_seen = Rows::describe(session, source, config).await?.surely_seen_by(seen);
+        let rows = Rows::describe(session, source, config).await?;
+        let is_seen = rows.surely_seen_by(seen);
         let mut waiting = 0;
         loop {
             let began = Instant::now();
-            let sql = self.statement(&table.name, mark, &is_seen, waiting);
+            let sql = self.statement(&rows, mark, &is_seen, waiting);
             let doing = format!("marking sent rows of `{}`", table.name);
             let answer =
                 session.texts(&doing, &sql).await.map_err(|failure| match failure.peer_code() {
@@ -147,10 +149,10 @@ impl RowMarker {
 
     /// Marks what is due of the next rows without a mark, after those that wait because they are parked. Gives how many of the
     /// rows are published, and how many got their mark.
-    fn statement(&self, name: &TableName, mark: &RowMark, is_seen: &str, waiting: u64) -> String {
+    fn statement(&self, rows: &Rows, mark: &RowMark, is_seen: &str, waiting: u64) -> String {
         let RowMark { is_unsent, set, order, id, .. } = mark;
-        let (table, slot) = (name.sql(), literal(&self.slot));
-        let (schema, table_name) = (literal(&name.schema), literal(&name.table));
+        let (table, slot) = (rows.table.sql(), literal(&self.slot));
+        let parked = parked_ids(rows, &format!("slot = {slot} AND fate IN ('parked', 'halted')"));
         format!(
             "SET LOCAL timezone = 'UTC'; SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '1s';
              WITH page AS MATERIALIZED (
@@ -158,10 +160,7 @@ impl RowMarker {
                  FROM {table} WHERE {is_unsent} ORDER BY {order} OFFSET {waiting} LIMIT {ROWS}
              ), due AS MATERIALIZED (
                  SELECT part, place FROM page
-                 WHERE is_published AND NOT EXISTS (
-                     SELECT FROM pgoutbox.parked
-                     WHERE slot = {slot} AND fate IN ('parked', 'halted') AND parked.id = page.id
-                       AND table_schema = {schema} AND table_name = {table_name})
+                 WHERE is_published AND NOT EXISTS (SELECT FROM ({parked}) AS parked (id) WHERE parked.id = page.id)
              ), marked AS (
                  UPDATE {table} AS sent SET {set} FROM due
                  WHERE sent.ctid = due.place AND sent.tableoid = due.part
