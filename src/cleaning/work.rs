@@ -13,10 +13,7 @@ use crate::failure::Failure;
 use crate::parked::needed_rows;
 use crate::postgres::SqlSession;
 use crate::replication::quote::literal;
-
-const BLOCKS: &str = "\
-SELECT coalesce(max(pg_relation_size(relid)), 0) / current_setting('block_size')::bigint
-FROM (SELECT to_regclass($1) AS relid UNION SELECT relid FROM pg_partition_tree(to_regclass($1))) AS leaf";
+use crate::replication::rows::block_count;
 
 /// SQLSTATE of a lock that others have.
 const LOCKED: &str = "55P03";
@@ -89,7 +86,8 @@ impl Cleaning {
                 Leaf::past(session, name, seconds).await?.into_iter().map(part).collect()
             }
             CleaningWay::Delete => {
-                let size = session.query_one("asking for its size", BLOCKS, &[&name.sql()]).await?;
+                let size =
+                    session.query_one("asking for its size", &block_count(name), &[]).await?;
                 let sweep = Sweep::new(&table, &readers, "true", size.get(0));
                 [CleaningPart { sweep, leaf: None, found: OldRows::default() }].into()
             }

@@ -8,7 +8,7 @@ mod coverage;
 mod fitting;
 
 pub use coverage::{Coverage, Places, coverage, no_table};
-pub use fitting::{came_late, tables};
+pub use fitting::{came_late, children, tables};
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -37,8 +37,11 @@ const TEMPLATE: &str = include_str!("../../migrations/0003_publication.sql");
 const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1::text::name)";
 
 const ANCESTORS: &str = "\
+WITH RECURSIVE ancestor (relid) AS (
+    SELECT $1::oid WHERE EXISTS (SELECT FROM pg_inherits WHERE inhrelid = $1::oid)
+    UNION SELECT inhparent FROM pg_inherits JOIN ancestor ON inhrelid = relid)
 SELECT schema.nspname AS schema, class.relname AS table
-FROM pg_partition_ancestors($1::oid::regclass) AS ancestor
+FROM ancestor
 JOIN pg_class AS class ON class.oid = ancestor.relid
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace";
 
@@ -113,7 +116,7 @@ pub fn made_after_slot(publication: &str, slot: &str, position: Lsn, unsent: &Un
 /// What a table is whose rows come through the publication, though the configuration does not name it.
 #[derive(Clone, Debug)]
 pub enum Stranger {
-    /// A partition, newer than the stream, of this configured table.
+    /// A partition or inheritance child, newer than the stream, of this configured table.
     Partition(TableName),
     /// The publication lists it for another reader.
     Published,

@@ -66,6 +66,17 @@ WHERE schema.nspname = $1::text::name AND class.relname = $2::text::name
 ORDER BY key.columns = ARRAY[$3] DESC, index.indisprimary DESC, index.indexrelid
 LIMIT 1";
 
+/// An SQL query for the number of blocks that a scan of `table` by `ctid` has to cover, with its partitions and inheritance
+/// children.
+pub fn block_count(table: &TableName) -> String {
+    format!(
+        "WITH RECURSIVE tree (relid) AS (
+             SELECT {}::regclass::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = relid)
+         SELECT coalesce(max(pg_relation_size(relid)), 0) / current_setting('block_size')::bigint FROM tree",
+        literal(&table.sql())
+    )
+}
+
 /// Columns that identify a row of `table`, preferably the event ID column `id` alone. `None` without a unique index.
 pub async fn unique_key(
     session: &SqlSession,

@@ -20,7 +20,7 @@ use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
 use crate::parked;
 use crate::postgres::SqlSession;
 use crate::replication::quote::literal;
-use crate::replication::rows::Rows;
+use crate::replication::rows::{Rows, block_count};
 use crate::routing::Router;
 use crate::source::table::{PolledTable, PollingWay, READING};
 use crate::timestamp::Timestamp;
@@ -34,13 +34,6 @@ const PUBLISHED: &str = "\
 SELECT published_from::text AS earlier, published_to::text AS published, polled::json->'held' AS held
 FROM pgoutbox.relay
 WHERE slot = $1 AND published_to IS NOT NULL";
-
-const BLOCK_COUNT: &str = "\
-SELECT (greatest(pg_relation_size(class.oid),
-                 (SELECT max(pg_relation_size(relid)) FROM pg_partition_tree(class.oid)))
-        / current_setting('block_size')::bigint)
-FROM pg_class AS class
-WHERE class.oid = $1::text::regclass";
 
 /// What `pgoutbox.relay` and `pgoutbox.parked` say.
 #[derive(Debug)]
@@ -198,7 +191,8 @@ impl ComparedTable {
         mut take: impl FnMut(ComparedRow) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
         let (doing, name) = (format!("reading `{}`", self.table.name), self.table.name.sql());
-        let end = session.query_one(&doing, BLOCK_COUNT, &[&name]).await?.get::<_, i64>(0);
+        let end =
+            session.query_one(&doing, &block_count(&self.table.name), &[]).await?.get::<_, i64>(0);
         let end = u64::try_from(end).unwrap_or_default();
         let (mut block, mut step, mut goes_on) = (0, BLOCKS, true);
         while block < end && goes_on {

@@ -8,7 +8,7 @@ use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use self::found::Found;
-use super::{operations, waiting};
+use super::{children, operations, waiting};
 use crate::config::{SourceConfig, TableConfig};
 use crate::failure::Failure;
 use crate::postgres::SqlSession;
@@ -31,7 +31,7 @@ pub struct Coverage {
     pub gaps: Vec<Failure>,
     /// Tables that are only not listed in the publication; each is among the gaps.
     pub unlisted: Vec<TableName>,
-    /// Every partition, at any depth, of a configured table, and that table: WAL from before
+    /// Every partition and inheritance child, at any depth, of a configured table, and that table: WAL from before
     /// `publish_via_partition_root` was set still comes under these names.
     pub partitions: HashMap<TableName, TableName>,
     /// The operations that it must publish, if it lacks one that a table's policy waits for.
@@ -108,8 +108,9 @@ pub async fn coverage(
         let all: Vec<&str> = published.iter().map(String::as_str).chain(more).collect();
         coverage.publish = Some(all.join(", "));
     }
+    let names: Vec<_> = tables.iter().map(TableName::from).collect();
     let mut known: HashMap<usize, Found> =
-        Found::read(session, tables, publication).await?.into_iter().map(by_index).collect();
+        Found::read(session, &names, publication).await?.into_iter().map(by_index).collect();
     for (index, (config, columns)) in tables.iter().zip(needed).enumerate() {
         let name = TableName::from(config);
         let Some(found) = known.remove(&index) else {
@@ -135,7 +136,43 @@ pub async fn coverage(
         let partitions = found.partitions.into_iter().map(|partition| (partition, name.clone()));
         coverage.partitions.extend(partitions);
     }
+    if exists {
+        coverage.add_children(session, source, tables, needed).await?;
+    }
     Ok(coverage)
+}
+
+impl Coverage {
+    /// An inheritance child is part of its table, so one that the publication leaves out is a gap.
+    async fn add_children(
+        &mut self,
+        session: &SqlSession,
+        source: &SourceConfig,
+        tables: &[TableConfig],
+        needed: &[Vec<String>],
+    ) -> Result<(), Failure> {
+        let (publication, children) =
+            (&source.publication, children(session, source, tables).await?);
+        if children.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<_> = children.iter().map(|child| child.name.clone()).collect();
+        for found in Found::read(session, &names, publication).await? {
+            let Some(child) = children.get(found.index) else { continue };
+            let Some((root, columns)) = tables.get(child.root).zip(needed.get(child.root)) else {
+                continue;
+            };
+            let (name, root) = (&child.name, TableName::from(root));
+            if let Some((what, fix)) = found.gap(name, publication, columns) {
+                let message = format!("table `{name}` inherits from `{root}` but {what}");
+                let fix = format!("{fix}; if it already has rows, then run `pgoutbox recover`");
+                self.gaps.push(Failure::fixable(message).fix(fix));
+            }
+            self.places.0.extend(found.place.map(|place| (name.to_string(), place)));
+            self.partitions.insert(name.clone(), root);
+        }
+        Ok(())
+    }
 }
 
 /// The failure of a configured table that does not exist; `now` is the name that it has today, if it was

@@ -1,5 +1,7 @@
 //! Which tables there are now, where the configuration has patterns for their names.
 
+use serde::Deserialize;
+
 use crate::config::{SourceConfig, TableConfig};
 use crate::failure::Failure;
 use crate::postgres::SqlSession;
@@ -21,7 +23,7 @@ ORDER BY schema.nspname, class.relname";
 const LATE: &str = "\
 SELECT EXISTS (
     SELECT FROM $table$
-    WHERE age(xmin) > (
+    WHERE ($3::boolean OR tableoid = $1::text::regclass) AND age(xmin) > (
         SELECT min(age(entry.since))
         FROM pg_publication AS publication
         CROSS JOIN LATERAL (
@@ -33,15 +35,17 @@ SELECT EXISTS (
             WHERE pnpubid = publication.oid AND pg_class.oid = $1::text::regclass) AS entry
         WHERE publication.pubname = $2::text::name))";
 
-/// Whether `table` has rows that are older than its place in the publication, and so never came.
+/// Whether `table` has rows that are older than its place in the publication, and so never came. An inheritance child
+/// is read through its `root`, on which the relay has its privileges.
 pub async fn came_late(
     session: &SqlSession,
     publication: &str,
     table: &TableName,
+    root: &TableName,
 ) -> Result<bool, Failure> {
     let (doing, name) = (format!("looking for old rows of `{table}`"), table.sql());
-    let sql = LATE.replace("$table$", &name);
-    Ok(session.query_one(&doing, &sql, &[&name, &publication]).await?.get(0))
+    let sql = LATE.replace("$table$", &root.sql());
+    Ok(session.query_one(&doing, &sql, &[&name, &publication, &(table == root)]).await?.get(0))
 }
 
 /// The configured tables: those that are named, and all that fit a pattern now.
@@ -63,4 +67,41 @@ pub async fn tables(
         }
     }
     Ok(tables)
+}
+
+const CHILDREN: &str = "\
+WITH RECURSIVE tree (root, relid) AS (
+    SELECT wanted.index - 1, inhrelid
+    FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS wanted (schema, name, index)
+    JOIN pg_namespace AS schema ON schema.nspname = wanted.schema::name
+    JOIN pg_class AS class ON class.relnamespace = schema.oid AND class.relname = wanted.name::name
+    JOIN pg_inherits ON inhparent = class.oid
+    WHERE class.relkind = 'r'
+    UNION SELECT root, inhrelid FROM pg_inherits JOIN tree ON inhparent = relid)
+SELECT root, json_build_object('schema', schema.nspname, 'table', class.relname) AS name
+FROM tree
+JOIN pg_class AS class ON class.oid = relid AND class.relpersistence <> 't'
+JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
+ORDER BY root, relid";
+
+/// An inheritance child. Queries on its root return its rows, but a publication treats it as a table of its own.
+#[derive(Debug, Deserialize)]
+pub struct InheritanceChild {
+    /// The index of the configured table that it descends from.
+    pub root: usize,
+    pub name: TableName,
+}
+
+/// The inheritance children of `tables` at any depth, except those that are configured themselves.
+pub async fn children(
+    session: &SqlSession,
+    source: &SourceConfig,
+    tables: &[TableConfig],
+) -> Result<Vec<InheritanceChild>, Failure> {
+    let schemas: Vec<&str> = tables.iter().map(|table| &*table.schema).collect();
+    let names: Vec<&str> = tables.iter().map(|table| &*table.table).collect();
+    let mut found: Vec<InheritanceChild> =
+        session.read("listing inheritance children", CHILDREN, &[&schemas, &names]).await?;
+    found.retain(|child| source.table(&child.name.schema, &child.name.table).is_none());
+    Ok(found)
 }

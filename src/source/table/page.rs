@@ -16,6 +16,7 @@ use crate::failure::Failure;
 use crate::outbox::{OutboxEvent, Tuple, Value};
 use crate::postgres::SqlSession;
 use crate::replication::quote::literal;
+use crate::replication::rows::block_count;
 
 /// Blocks of a table's file that are looked at at once, where rows have no other order: 4 MiB.
 const BLOCKS: i64 = 512;
@@ -232,13 +233,8 @@ fn statement(table: &PolledTable, wanted: WantedRows<'_>, limits: PageLimits) ->
 /// The block after those that are looked at, and its place in SQL: NULL if the file ends before it.
 fn next_block(table: &PolledTable, wanted: WantedRows<'_>) -> String {
     let WantedRows::Blocks(_, after) = wanted else { return "NULL".to_owned() };
-    let (name, end) = (literal(&table.name.sql()), block_after(after));
-    format!(
-        "(SELECT {} WHERE {end} * current_setting('block_size')::bigint <
-              greatest(pg_relation_size({name}),
-                       (SELECT max(pg_relation_size(relid)) FROM pg_partition_tree({name}))))",
-        end << 16
-    )
+    let end = block_after(after);
+    format!("(SELECT {} WHERE {end} < ({}))", end << 16, block_count(&table.name))
 }
 
 fn block_after(place: i64) -> i64 {

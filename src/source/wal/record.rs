@@ -239,13 +239,21 @@ impl Record {
         stored: &Places,
     ) -> Result<Places, Failure> {
         let (source, mut noted) = (&self.subscription.source, places.clone());
-        for table in publication::tables(session, source).await? {
-            let name = TableName::from(&table);
-            if source.tables.contains(&table) || stored.has(&name) {
-                continue;
-            }
+        let tables = publication::tables(session, source).await?;
+        let tenants = tables
+            .iter()
+            .filter(|it| !source.tables.contains(it))
+            .map(|it| (TableName::from(it), it));
+        let children = publication::children(session, source, &tables).await?.into_iter();
+        let children = children.filter_map(|child| Some((child.name, tables.get(child.root)?)));
+        let unknown: Vec<_> =
+            tenants.chain(children).filter(|(name, _)| !stored.has(name)).collect();
+        for (name, root) in unknown {
             // Where the rows may not be read, there may be some.
-            if publication::came_late(session, &source.publication, &name).await.unwrap_or(true) {
+            if publication::came_late(session, &source.publication, &name, &root.into())
+                .await
+                .unwrap_or(true)
+            {
                 noted.doubt(&name);
             }
         }

@@ -4,7 +4,6 @@ use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
 use super::alter;
-use crate::config::TableConfig;
 use crate::failure::Failure;
 use crate::postgres::SqlSession;
 use crate::replication::quote::TableName;
@@ -122,7 +121,7 @@ impl Found {
     /// Reads them all with one statement; a table that does not exist is left out.
     pub(super) async fn read(
         session: &SqlSession,
-        tables: &[TableConfig],
+        tables: &[TableName],
         publication: &str,
     ) -> Result<Vec<Self>, Failure> {
         let doing = format!("reading publication `{publication}`");
