@@ -37,6 +37,8 @@ mod connectors;
 mod verify;
 mod polling;
 mod backfill;
+mod losses;
+mod state_format;
 mod setup;
 mod cleaning;
 mod doctor;

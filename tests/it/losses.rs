@@ -1,0 +1,66 @@
+//! Ordinary operations that must not lose an event.
+//!
+//! These tests observe only commands, outbox rows and delivered events, so they hold for any format of the stored state.
+
+mod failover;
+mod inheritance;
+mod parked_rows;
+mod status_column;
+mod tenants;
+
+use serde_json::{Value, json};
+
+use crate::support::{Database, Relay, Settings, Sql, wait_until, wait_while_moving};
+
+/// The columns of every table here except `id`. Rows are old enough for [`clean`] from the start.
+const COLUMNS: &str = "aggregate_type text DEFAULT 'order', aggregate_id text NOT NULL DEFAULT 'a',
+    type text DEFAULT 'happened', payload text, created_at timestamptz DEFAULT now() - interval '2 days'";
+const UUID: &str = "id uuid PRIMARY KEY DEFAULT gen_random_uuid()";
+const POLLABLE: &str = "seq bigserial, xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
+
+fn settings(database: &Database, mode: &str, table: Value) -> Settings {
+    Settings::stdout(database)
+        .with("source.postgres.mode", mode)
+        .with("source.postgres.tables", json!([table]))
+}
+
+async fn start(database: &Database, settings: &Settings) -> Relay {
+    Relay::init(settings, &database.admin_url());
+    Relay::streaming(settings).await
+}
+
+async fn insert(sql: &Sql, table: &str, payload: &str) {
+    sql.run(&format!("INSERT INTO {table} (payload) VALUES ('{payload}')")).await;
+}
+
+async fn count(database: &Database, rows: &str) -> usize {
+    let count = database.sql().value(&format!("SELECT count(*) FROM {rows}")).await;
+    count.unwrap().parse().unwrap()
+}
+
+fn is_delivered(relay: &Relay, payload: &str) -> bool {
+    relay.printed().iter().any(|line| line["payload"] == payload)
+}
+
+async fn wait_delivered(relay: &Relay, payload: &str) {
+    wait_while_moving(&format!("event `{payload:.20}`"), async || {
+        if is_delivered(relay, payload) { Ok(()) } else { Err(relay.printed().len()) }
+    })
+    .await;
+}
+
+/// Runs `clean` as an administrator, and returns whether it succeeded.
+fn clean(database: &Database, settings: &Settings) -> bool {
+    let settings = settings.clone().with("source.postgres.url", database.admin_url());
+    Relay::command(&settings, "clean", &["--keep", "1d"]).status.success()
+}
+
+/// Writes an event and runs `clean` until its row is deleted: the stored progress has then passed all earlier rows.
+async fn clean_past_now(database: &Database, settings: &Settings, table: &str) {
+    insert(database.sql(), table, "sentinel").await;
+    wait_until("`clean` to delete the sentinel", async || {
+        assert!(clean(database, settings));
+        (count(database, &format!("{table} WHERE payload = 'sentinel'")).await == 0).then_some(())
+    })
+    .await;
+}

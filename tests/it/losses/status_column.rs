@@ -1,0 +1,70 @@
+//! Polling by a status column.
+
+use super::*;
+use crate::support::{Refusal, Server, typed};
+
+on_postgres!(
+    a_status_column_that_is_never_null_is_refused_with_a_working_fix,
+    rows_with_an_unknown_status_are_not_cleaned,
+    rows_that_share_an_id_are_all_delivered,
+);
+
+async fn a_status_column_that_is_never_null_is_refused_with_a_working_fix(server: Server) {
+    for definition in ["boolean NOT NULL DEFAULT false", "boolean DEFAULT false"] {
+        let database = Database::create(server, "nevernull").await;
+        database
+            .sql()
+            .run(&format!("CREATE TABLE outbox ({UUID}, {COLUMNS}, published {definition})"))
+            .await;
+        insert(database.sql(), "outbox", "unsent").await;
+        let wrong =
+            settings(&database, "table", json!({"table": "public.outbox", "mark": "published"}));
+        assert!(
+            !Relay::command(&wrong, "init", &["--url", &database.admin_url()]).status.success()
+        );
+        let refusal = Refusal::of(&wrong, &[]).await.says(1, &["`published`"]);
+
+        let mut table: Value = serde_saphyr::from_str(&typed(&refusal.fix).pop().unwrap()).unwrap();
+        table["table"] = json!("public.outbox");
+        let fixed = settings(&database, "table", table);
+        Relay::init(&fixed, &database.admin_url());
+        assert!(!clean(&database, &wrong));
+        wait_delivered(&Relay::streaming(&fixed).await, "unsent").await;
+    }
+}
+
+async fn rows_with_an_unknown_status_are_not_cleaned(server: Server) {
+    let database = Database::create(server, "unknown").await;
+    let sql = database.sql();
+    sql.run(&format!(
+        "CREATE TABLE outbox ({UUID}, {COLUMNS}, {POLLABLE}, status text DEFAULT 'new')"
+    ))
+    .await;
+    let mark = json!({"column": "status", "unsent": "new", "sent": "sent"});
+    let settings = settings(&database, "table", json!({"table": "public.outbox", "mark": mark}));
+    let _relay = start(&database, &settings).await;
+    sql.run("INSERT INTO outbox (status) VALUES ('NEW'), (NULL)").await;
+    clean_past_now(&database, &settings, "outbox").await;
+    assert_eq!(count(&database, "outbox").await, 2);
+}
+
+async fn rows_that_share_an_id_are_all_delivered(server: Server) {
+    for key in [", PRIMARY KEY (aggregate_id, id)", ", UNIQUE (aggregate_id, created_at)", ""] {
+        let database = Database::create(server, "sharedid").await;
+        let sql = database.sql();
+        sql.run(&format!("CREATE TABLE outbox (id int, {COLUMNS}, processed_at timestamptz {key}); ALTER TABLE outbox ALTER created_at SET NOT NULL")).await;
+        let settings = settings(&database, "table", json!("public.outbox"));
+        let mut relay = start(&database, &settings).await;
+        // More rows than one page has.
+        sql.run("INSERT INTO outbox (id, aggregate_id, payload) SELECT 1, n, n FROM generate_series(1, 5100) AS n").await;
+        wait_until("every row to be marked", async || {
+            (count(&database, "outbox WHERE processed_at IS NULL").await == 0).then_some(())
+        })
+        .await;
+        let printed = relay.wait_printed(5100).await;
+        let mut numbers: Vec<u32> =
+            printed.iter().map(|line| line["payload"].as_str().unwrap().parse().unwrap()).collect();
+        numbers.sort_unstable();
+        assert!(numbers.into_iter().eq(1..=5100), "{key}");
+    }
+}

@@ -1,0 +1,95 @@
+//! Stored state that is older or newer than the binary.
+
+use serde_json::{Value, json};
+
+use crate::support::{Database, Refusal, Relay, Server, Settings};
+
+on_postgres!(
+    every_command_refuses_a_newer_format,
+    format_0_halts_at_an_undeliverable_event_until_init_enables_parking,
+    run_skip_skips_only_undeliverable_events,
+    format_0_still_detects_a_lost_slot,
+);
+
+const TO_FORMAT_0: &str = "
+    DROP TABLE pgoutbox.parked;
+    ALTER TABLE pgoutbox.relay DROP slot_limit, DROP published_from, DROP published_to, DROP published_at,
+        DROP published_of, DROP home, DROP epoch, DROP polled, DROP held_by, DROP held_until, DROP resend,
+        DROP format, DROP probe_epoch";
+
+/// A relay that has a route only for orders, after `sql` has changed its state.
+async fn initialized(server: Server, sql: &str) -> (Database, Settings) {
+    let database = Database::create(server, "format").await;
+    database.create_outbox().await;
+    let routes = json!([{"match": {"aggregate_type": "order"}, "sink": "out"}]);
+    let settings = Settings::stdout(&database).with("routes", routes);
+    Relay::init(&settings, &database.admin_url());
+    database.sql().run(sql).await;
+    (database, settings)
+}
+
+async fn every_command_refuses_a_newer_format(server: Server) {
+    let (database, settings) = initialized(server, "UPDATE pgoutbox.relay SET format = 2").await;
+    Refusal::of(&settings, &[]).await.says(1, &["state format 2"]);
+    let commands: [&[&str]; 8] = [
+        &["init"],
+        &["check"],
+        &["recover"],
+        &["clean", "--keep", "1s"],
+        &["drop", "--force"],
+        &["resend", "--all"],
+        &["verify"],
+        &["parked", "list"],
+    ];
+    for words in commands {
+        let output = Relay::subcommand(&settings, words[0], &words[1..]);
+        assert_eq!(output.status.code(), Some(1), "{words:?}: {output:?}");
+        assert!(format!("{output:?}").contains("state format 2"), "{words:?}: {output:?}");
+    }
+    assert!(database.confirmed().await.is_some());
+}
+
+async fn format_0_halts_at_an_undeliverable_event_until_init_enables_parking(server: Server) {
+    let (database, settings) = initialized(server, TO_FORMAT_0).await;
+    let mut relay = Relay::start_with(&settings, &["--init"], &[]);
+    database.insert("unrouted", "a", 1).await;
+    let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
+    assert_eq!(status["halted_events"][0]["id"], database.id(1).await);
+    assert!(status["hint"].is_string() && status["hint"] == status["fix"], "{status}");
+    let warning: Value =
+        serde_json::from_str(&relay.wait_for_log(&["state format 0"]).await).unwrap();
+    assert!(warning["hint"].as_str().unwrap().contains("pgoutbox init"), "{warning}");
+
+    Relay::init(&settings, &database.admin_url());
+    database.wait_parked([1]).await;
+    relay.wait_state("streaming").await;
+}
+
+async fn run_skip_skips_only_undeliverable_events(server: Server) {
+    let (database, settings) = initialized(server, "").await;
+    database.insert("unrouted", "a", 1).await;
+    database.insert("unrouted", "b", 2).await;
+    let mut relay = Relay::streaming(&settings).await;
+    database.wait_parked([1, 2]).await;
+    assert!(relay.terminate().await.success());
+    database.insert("unrouted", "c", 3).await;
+    database.insert("order", "d", 4).await;
+
+    let (parked, live, valid) = (database.id(1).await, database.id(3).await, database.id(4).await);
+    let mut relay =
+        Relay::start_with(&settings, &["--skip", &parked, "--skip", &live, "--skip", &valid], &[]);
+    assert_eq!(relay.wait_printed(1).await[0]["id"], valid);
+    database.wait_parked([2]).await;
+    assert_eq!(relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(2.0));
+}
+
+async fn format_0_still_detects_a_lost_slot(server: Server) {
+    let (database, settings) = initialized(server, TO_FORMAT_0).await;
+    database.insert("order", "a", 1).await;
+    database.drop_slots().await;
+    assert!(Refusal::of(&settings, &["--init"]).await.fix.contains("pgoutbox recover"));
+    // It migrates the tables, and then reports the lost slot.
+    assert!(!Relay::command(&settings, "init", &["--url", &database.admin_url()]).status.success());
+    assert!(Relay::command(&settings, "recover", &[]).status.success());
+    Relay::streaming(&settings).await.wait_printed(1).await;
+}
