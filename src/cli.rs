@@ -38,7 +38,7 @@ use crate::failure::{Class, Failure};
 use crate::unit::parse_duration;
 
 const EXAMPLES: &str = "\
-A first look, without a file and without a broker:
+Quick start, without a configuration file or a broker:
   pgoutbox run --url postgres://me@localhost/shop
 
 Examples:
@@ -47,7 +47,7 @@ Examples:
   pgoutbox run -c orders.yaml
   pgoutbox status -c orders.yaml --watch";
 
-/// Publishes a PostgreSQL outbox table's events to Kafka or RabbitMQ, and confirms what the broker has acknowledged.
+/// Publish events from a PostgreSQL outbox table to Kafka or RabbitMQ, with at-least-once delivery
 #[derive(Debug, Parser)]
 #[command(name = "pgoutbox", version, after_help = EXAMPLES, arg_required_else_help = true)]
 struct Cli {
@@ -57,34 +57,34 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Creates what a relay needs in its database: publication, slot, marker.
+    /// Set up the database for a relay: publication, replication slot and relay state
     Init(init::InitArgs),
-    /// Removes what `init` created for a relay: slot, publication, marker, parked events.
+    /// Remove a relay's replication slot, publication, relay state and parked events
     Drop(drop::DropArgs),
-    /// Sends what a lost slot did not bring, and goes on with a new one.
+    /// Recover from a lost slot: backfill unpublished rows, then resume on a new slot
     Recover(recover::RecoverArgs),
-    /// Checks everything that `run` needs, a line for each thing.
+    /// Check that the configuration, database and brokers are ready for `run`
     Check(check::CheckArgs),
-    /// Shows the alert rules and how they stand, or sends a test alert.
+    /// List the alert rules and their states, or send a test alert
     Alerts(alerts::AlertsArgs),
-    /// Shows what the relay makes of its configuration file.
+    /// Inspect the effective configuration
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Runs the relay until SIGTERM or SIGINT.
+    /// Run the relay until SIGTERM or SIGINT
     Run(run::RunArgs),
-    /// Shows how a running relay is: state, rates, lag, time left, sinks.
+    /// Show the status of a running relay: state, throughput, lag, WAL headroom and sinks
     Status(status::StatusArgs),
-    /// Shows events that could not be delivered, and has them tried again or given up.
+    /// List, inspect, retry or skip events that could not be delivered
     Parked(parked::ParkedArgs),
-    /// Sends events again that were delivered, while live ones flow.
+    /// Resend (replay) delivered events while live delivery continues
     Resend(resend::ResendArgs),
-    /// Compares Kafka topics with the outbox tables: what is missing, out of order, or there twice.
+    /// Compare Kafka topics with the outbox tables to find missing, reordered or duplicate events
     Verify(verify::VerifyArgs),
-    /// Deletes published rows that are old enough, as the relay does by itself with `retention`.
+    /// Delete published rows that are older than the retention period
     Clean(clean::CleanArgs),
-    /// Shows what the relay would send, without sending it.
+    /// Preview the events that the relay would send, without sending them
     Tail(tail::TailArgs),
-    /// Writes a configuration from that of another relay.
+    /// Convert another relay's configuration to a pgoutbox configuration
     Import(import::ImportArgs),
 }
 
@@ -98,7 +98,7 @@ const USUAL_FILE: &str = "pgoutbox.yaml";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ConfigArgs {
-    /// The configuration file.
+    /// Path to the configuration file
     #[arg(
         short,
         long,
@@ -112,9 +112,12 @@ pub(crate) struct ConfigArgs {
 impl ConfigArgs {
     pub(crate) fn load(&self) -> Result<Config, Failure> {
         if self.is_absent() {
-            return Err(Failure::configuration(format!("there is no `{USUAL_FILE}` here")).fix(
-                "name the file with `-c`, or write one for what your database has: `pgoutbox init --example --url \
-                 postgres://… > pgoutbox.yaml`",
+            return Err(Failure::configuration(format!(
+                "`{USUAL_FILE}` not found in the current directory"
+            ))
+            .fix(
+                "specify the file with `-c`, or generate one from your database: `pgoutbox init \
+                 --example --url postgres://… > pgoutbox.yaml`",
             ));
         }
         Ok(Config::load(&self.config)?)
@@ -183,7 +186,7 @@ fn report(failure: &Failure) {
 
 /// What a command ends with where its output cannot be written.
 pub(crate) fn unwritable(error: io::Error) -> Failure {
-    let failure = Failure::definite("standard output cannot be written");
+    let failure = Failure::definite("cannot write to standard output");
     let is_unread = error.kind() == io::ErrorKind::BrokenPipe;
     let failure = if is_unread { failure.code(NO_READER) } else { failure };
     failure.cause(error)
@@ -200,7 +203,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 
 /// A duration on the command line.
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).ok_or("a duration is a whole number and a unit: `90s`, `2m`")
+    parse_duration(text).ok_or("expected an integer with a unit, such as `90s` or `2m`")
 }
 
 /// Where a listener is reached from its own machine.

@@ -49,7 +49,8 @@ fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
         Some(kind) if kind.value == "kafka" => (true, kafka::sink(connector)?),
         Some(kind) if kind.value == "rabbitmq" => (false, rabbitmq::sink(connector)),
         Some(kind) => {
-            let must = format!("is `{}`: pgoutbox sends to `kafka` and `rabbitmq`", kind.value);
+            let must =
+                format!("is `{}`: pgoutbox supports only `kafka` and `rabbitmq`", kind.value);
             return Err(kind.invalid(&must));
         }
     };
@@ -73,7 +74,7 @@ fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
 }
 
 const HEAD: &str =
-    "Made from a connector of Debezium. The way there and the way back: docs/debezium.md.";
+    "Imported from a Debezium connector. See docs/debezium.md for migration and rollback.";
 
 /// The options without a counterpart.
 fn foot(connector: &DebeziumConnector, router: &EventRouter<'_>) -> String {
@@ -82,7 +83,7 @@ fn foot(connector: &DebeziumConnector, router: &EventRouter<'_>) -> String {
         return String::new();
     }
     let lines: String = reasons.iter().map(|reason| yaml::comment(0, reason)).collect();
-    format!("\n# Options without a counterpart:\n{lines}")
+    format!("\n# Options with no pgoutbox equivalent:\n{lines}")
 }
 
 /// Ours must be plain, and fit into `application_name`.

@@ -1,7 +1,7 @@
 //! A transactional outbox relay for PostgreSQL.
 //!
 //! ```text
-//!  PostgreSQL                                                              Kafka / stdout
+//!  PostgreSQL                                                   Kafka / RabbitMQ / stdout
 //!      │ XLogData                                                               ▲
 //!      ▼                                                                        │ enqueue
 //!  replication ─▶ pgoutput ─▶ outbox ─▶ source ═════▶ relay ─▶ routing ─▶ sink ─┘

@@ -68,8 +68,11 @@ fn chosen() -> Option<Fault> {
     let name = std::env::var("PGOUTBOX_SABOTAGE").ok()?;
     let fault = named(&name);
     match fault {
-        Some(_) => tracing::warn!(fault = name, "guarantees are broken on purpose"),
-        None => tracing::error!(fault = name, "no such fault, so nothing is broken on purpose"),
+        Some(_) => tracing::warn!(
+            fault = name,
+            "fault injection is enabled: delivery guarantees do not hold"
+        ),
+        None => tracing::error!(fault = name, "unknown fault; fault injection is disabled"),
     }
     fault
 }

@@ -70,7 +70,7 @@ pub async fn verify(
 ) -> Result<VerifyReport, Failure> {
     let slot = config.source.slot.as_deref().ok_or_else(|| {
         Failure::configuration(
-            "without a `source.postgres.slot`, nothing says which events are published",
+            "`verify` requires `source.postgres.slot` to determine which events are published",
         )
     })?;
     let mut logs = HashMap::new();
@@ -79,7 +79,8 @@ pub async fn verify(
     }
     if logs.is_empty() {
         return Err(Failure::configuration(
-            "no sink is Kafka: what is in a queue of RabbitMQ cannot be read back without taking it out",
+            "`verify` requires a Kafka sink: RabbitMQ queues cannot be read without consuming \
+             their messages",
         ));
     }
     let (began, router) = (Timestamp::now(), Router::new(config));
@@ -87,8 +88,8 @@ pub async fn verify(
     let span = (wish.since, wish.until);
     let tables = ComparedTable::all(session, config, &router, &notes, span).await?;
     if let Some(table) = tables.iter().find(|it| !it.has_time && span != (None, None)) {
-        let message = format!("no column of `{}` says when a row was written", table.name());
-        return Err(Failure::fixable(message).fix("leave out `--since` and `--until`"));
+        let message = format!("table `{}` has no creation time column", table.name());
+        return Err(Failure::fixable(message).fix("omit `--since` and `--until`"));
     }
     let ids: BTreeSet<_> = config.routes.iter().filter_map(RouteConfig::id_header).collect();
     let comparison = Comparison {
@@ -188,7 +189,9 @@ impl Comparison<'_> {
         }
         match &self.wish.topic {
             Some(topic) if self.logs.values().all(|logs| logs.partitions(topic) == 0) => {
-                Err(Failure::fixable(format!("topic `{topic}` does not exist, or may not be seen")))
+                Err(Failure::fixable(format!(
+                    "topic `{topic}` does not exist or access to it is denied"
+                )))
             }
             _ => Ok(()),
         }
@@ -248,8 +251,10 @@ impl Comparison<'_> {
             return Ok(());
         }
         let key = String::from_utf8_lossy(key.as_deref().unwrap_or_default()).into_owned();
-        Err(Failure::definite(format!("too many events have the key `{key}`, or keys like it"))
-            .fix("compare a shorter time: `--since 2h`"))
+        Err(Failure::definite(format!(
+            "too many events to compare for key `{key}` and keys with a similar hash"
+        ))
+        .fix("use a shorter time range, such as `--since 2h`"))
     }
 
     /// The event's topic, if it is to be compared.
@@ -284,7 +289,7 @@ impl Comparison<'_> {
             if unnamed.is_empty() {
                 break;
             }
-            let what = format!("looking for ids in `{}`", table.name());
+            let what = format!("looking up event IDs in `{}`", table.name());
             let take = |row: ComparedRow| {
                 let Placed::At(place) = router.place(&row.event, &Transaction::default()) else {
                     return Ok(true);
@@ -308,16 +313,19 @@ impl Comparison<'_> {
             self.logs.get(&topic.sink).is_some_and(|logs| logs.partitions(&topic.name) > 0)
         };
         let absent = self.partitions.topics().into_iter().filter(|topic| !exists(topic));
-        let absent =
-            absent.map(|it| format!("topic `{}` does not exist, or may not be seen", it.name));
+        let absent = absent
+            .map(|it| format!("topic `{}` does not exist or access to it is denied", it.name));
         let nameless = self.nameless.iter().map(|topic| {
             format!(
-                "topic `{topic}` is not compared: no header of its records is the event's id; add one to its route: \
-                 `headers: {{id: '${{id}}'}}`"
+                "topic `{topic}` was not verified: its records have no event ID header; add one \
+                 to its route: `headers: {{id: '${{id}}'}}`"
             )
         });
         let unordered = self.tables.iter().filter(|table| !table.has_order).map(|table| {
-            format!("the order of `{}` is not compared: no column says it", table.name())
+            format!(
+                "event order was not verified for `{}`: no column records insertion order",
+                table.name()
+            )
         });
         self.report.notes = absent.chain(nameless).chain(unordered).collect();
     }

@@ -105,7 +105,7 @@ impl CleaningWork {
                     pause
                 }
                 Err(failure) => {
-                    debug!(%failure, "the tables are cleaned later");
+                    debug!(%failure, "retention cleanup postponed");
                     failures += 1;
                     RETRY.after(failures - 1)
                 }
@@ -152,10 +152,10 @@ impl CleaningWork {
             return Ok(false);
         }
         match Days::make(&session, table).await {
-            Ok(made) => made.iter().for_each(|name| info!(partition = name, "made a partition")),
+            Ok(made) => made.iter().for_each(|name| info!(partition = name, "created a partition")),
             // Another relay makes them, or they are made the next time.
             Err(failure) if failure.class() == Class::Transient => {
-                debug!(%failure, "partitions are made later");
+                debug!(%failure, "partition creation postponed");
             }
             Err(failure) => self.warn(table, Subject::Partitions, &failure),
         }
@@ -223,8 +223,8 @@ impl CleaningWork {
         if self.is_news(table, subject, failure.to_string()) {
             let fix = with_file(failure.known_fix().unwrap_or(""), self.config.file.as_deref());
             match subject {
-                Subject::Rows => warn!(%table, %failure, fix, "old rows are not deleted"),
-                Subject::Partitions => warn!(%table, %failure, fix, "partitions are not made"),
+                Subject::Rows => warn!(%table, %failure, fix, "cannot delete expired rows"),
+                Subject::Partitions => warn!(%table, %failure, fix, "cannot create partitions"),
             }
         }
     }
@@ -232,7 +232,7 @@ impl CleaningWork {
     fn tell(&mut self, table: &TableName, report: &CleaningReport) {
         let CleaningReport { rows, partitions, held_back, overdue, .. } = report;
         if *rows > 0 || !partitions.is_empty() {
-            info!(%table, rows, ?partitions, "old rows are gone");
+            info!(%table, rows, ?partitions, "deleted expired rows");
         }
         let relays: Vec<_> = held_back.iter().filter(|it| it.is_relay).collect();
         if relays.is_empty() {
@@ -246,7 +246,7 @@ impl CleaningWork {
             && let Some(first) = relays.first()
         {
             let fix = with_file(&first.fix, self.config.file.as_deref());
-            warn!(%table, rows = overdue, by, fix, "old rows stay: they are not known to be published");
+            warn!(%table, rows = overdue, by, fix, "keeping expired rows: they are not known to be published");
         }
     }
 

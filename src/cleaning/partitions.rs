@@ -57,7 +57,7 @@ impl Leaf {
         table: &TableName,
         seconds: i64,
     ) -> Result<Vec<Self>, Failure> {
-        let doing = format!("looking for old partitions of `{table}`");
+        let doing = format!("listing expired partitions of `{table}`");
         session.read(&doing, &format!("{LEAVES} {PAST}"), &[&table.sql(), &seconds]).await
     }
 
@@ -86,14 +86,14 @@ impl Days {
         if may_drop(session, table).await?.is_none() {
             return Ok(None);
         }
-        let doing = format!("looking for the next partitions of `{table}`");
+        let doing = format!("checking the upcoming partitions of `{table}`");
         let sql = format!("{LEAVES} {LACKING}");
         Ok(session.read(&doing, &sql, &[&table.sql(), &i64::from(AHEAD)]).await?.pop())
     }
 
     /// Makes those that are missing, and gives their names.
     pub async fn make(session: &SqlSession, table: &TableName) -> Result<Vec<String>, Failure> {
-        let doing = format!("making partitions of `{table}`");
+        let doing = format!("creating partitions of `{table}`");
         let sql = format!("SELECT pgoutbox.make_partitions(NULL::{}, {AHEAD})", table.sql());
         Ok(session.query(&doing, &sql, &[]).await?.iter().map(|row| row.get(0)).collect())
     }

@@ -62,13 +62,13 @@ impl TableReader {
         slot: &str,
         rows: &Rows,
     ) -> Result<Vec<Self>, Failure> {
-        let doing = format!("asking who reads `{}`", rows.table);
+        let doing = format!("listing the relays that read `{}`", rows.table);
         let readers: Vec<Self> = session.read(&doing, READERS, &[&slot, &rows.table.sql()]).await?;
         if readers.iter().any(|reader| reader.is_own) {
             return Ok(readers);
         }
         // Without it, rows that it has yet to send would count as published.
-        let message = format!("`pgoutbox.relay` does not know a relay with slot `{slot}`");
+        let message = format!("`pgoutbox.relay` has no relay with slot `{slot}`");
         Err(Failure::fixable(message).fix("`pgoutbox init`"))
     }
 
@@ -102,21 +102,25 @@ impl TableReader {
     pub(super) fn holds_back(&self, rows: u64) -> HeldBack {
         let slot = &self.slot;
         let (why, fix) = match self {
-            Self { is_here: false, .. } => {
-                ("whose marker is of another server", format!("`pgoutbox drop --slot {slot}`"))
-            }
+            Self { is_here: false, .. } => (
+                "whose relay state belongs to another server",
+                format!("`pgoutbox drop --slot {slot}`"),
+            ),
             Self { is_there: false, is_own: true, .. } => {
-                ("whose slot is gone", "`pgoutbox recover`".to_owned())
+                ("whose slot no longer exists", "`pgoutbox recover`".to_owned())
             }
             Self { is_there: false, .. } => {
-                ("whose slot is gone", format!("`pgoutbox drop --slot {slot}`"))
+                ("whose slot no longer exists", format!("`pgoutbox drop --slot {slot}`"))
             }
             Self { is_own: true, .. } => {
-                ("which has not published them", "`pgoutbox status` says why".to_owned())
+                ("which has not published them", "`pgoutbox status` shows the cause".to_owned())
             }
             _ => (
                 "which has not published them",
-                format!("start it; if nobody needs it any more: `pgoutbox drop --slot {slot}`"),
+                format!(
+                    "start that relay, or remove it if it is no longer needed: `pgoutbox drop \
+                     --slot {slot}`"
+                ),
             ),
         };
         HeldBack { by: format!("relay `{slot}`, {why}"), rows, fix, is_relay: true }

@@ -167,7 +167,7 @@ impl Sweep {
              SELECT count(*) FROM gone",
             self.is_free()
         );
-        let answer = session.texts("deleting old rows", &sql).await?;
+        let answer = session.texts("deleting expired rows", &sql).await?;
         let text = |row: usize| answer.get(row).and_then(|row| row.get(0)).unwrap_or_default();
         if text(0) != "t" {
             return Ok(Swept::Busy);
@@ -184,7 +184,7 @@ impl Sweep {
             count(&format!("NOT ({})", self.is_published)),
             counts.join(", ")
         );
-        let answer = session.texts("looking for old rows", &sql).await?;
+        let answer = session.texts("counting expired rows", &sql).await?;
         let number = |column| answer.first()?.get(column)?.parse().ok();
         let number = |column: usize| number(column).unwrap_or(0);
         let needed = (2..counts.len() + 2).map(number).collect();

@@ -86,7 +86,7 @@ impl CleanedTable {
         config: &TableConfig,
         retention: &RetentionConfig,
     ) -> Result<Option<Self>, Failure> {
-        let (name, doing) = (TableName::from(config), "looking at a table that is to be cleaned");
+        let (name, doing) = (TableName::from(config), "inspecting a table for retention cleanup");
         let column = retention.column.as_deref().unwrap_or(CREATED_AT);
         let Some(found) =
             session.read::<TableFacts>(doing, TABLE, &[&name.sql(), &column]).await?.pop()
@@ -128,7 +128,8 @@ impl CleanedTable {
             return Ok(());
         }
         let (table, role) = (&self.rows.table, &settings.user);
-        let message = format!("table `{table}`: role `{role}` may not delete its rows");
+        let message =
+            format!("table `{table}`: role `{role}` lacks the privilege to delete its rows");
         let (name, role) = (table.sql(), escape_identifier(role));
         let mut grant = format!("`GRANT DELETE ON {name} TO {role}`");
         if self.way == CleaningWay::Days {
@@ -151,13 +152,13 @@ pub(super) async fn may_drop(
     session: &SqlSession,
     table: &TableName,
 ) -> Result<Option<bool>, Failure> {
-    let doing = "looking for functions in `pgoutbox`";
+    let doing = "looking up functions in `pgoutbox`";
     let found = session.query_opt(doing, MAY_DROP, &[&table.schema, &table.table]).await?;
     Ok(found.map(|row| row.get(0)))
 }
 
 async fn has_partman(session: &SqlSession, table: &TableName) -> Result<bool, Failure> {
-    let doing = format!("asking pg_partman about `{table}`");
+    let doing = format!("checking whether pg_partman manages `{table}`");
     for row in session.query(&doing, PARTMAN, &[]).await? {
         let config: &str = row.get(0);
         let sql = format!("SELECT EXISTS (SELECT FROM {config} WHERE parent_table = $1)");
@@ -176,12 +177,13 @@ fn no_time(table: &TableName, retention: &RetentionConfig) -> Failure {
     let name = table.sql();
     match &retention.column {
         Some(column) => {
-            let message = format!("table `{table}` has no column `{column}` with a time");
+            let message = format!("table `{table}` has no timestamp column `{column}`");
             Failure::fixable(message)
-                .fix(format!("name the right one: `retention: {{column: …}}` of `{table}`"))
+                .fix(format!("set `retention: {{column: …}}` for `{table}` to a timestamp column"))
         }
         None => Failure::fixable(format!(
-            "table `{table}` has no column `{CREATED_AT}`, so nothing says which rows are past their `retention`"
+            "table `{table}` has no column `{CREATED_AT}`, which `retention` needs to determine \
+             the age of a row"
         ))
         .fix(format!(
             "`ALTER TABLE {name} ADD COLUMN {CREATED_AT} timestamptz NOT NULL DEFAULT now()`, or name another column: \

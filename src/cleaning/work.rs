@@ -89,7 +89,8 @@ impl Cleaning {
                 Leaf::past(session, name, seconds).await?.into_iter().map(part).collect()
             }
             CleaningWay::Delete => {
-                let size = session.query_one("asking for its size", BLOCKS, &[&name.sql()]).await?;
+                let size =
+                    session.query_one("reading the table size", BLOCKS, &[&name.sql()]).await?;
                 let sweep = Sweep::new(&table, &readers, "true", size.get(0));
                 [CleaningPart { sweep, leaf: None, found: OldRows::default() }].into()
             }
@@ -151,7 +152,7 @@ impl Cleaning {
             Err(failure) if failure.peer_code() == Some(LOCKED) => None,
             answer => answer?.first().and_then(|row| row.get(0).map(str::to_owned)),
         };
-        debug!(partition = leaf, answer, "a partition past its time");
+        debug!(partition = leaf, answer, "tried to drop an expired partition");
         match answer.as_deref() {
             Some("dropped") => self.report.partitions.push(leaf),
             // Somebody has written into it just now.
@@ -168,7 +169,7 @@ impl Cleaning {
         self.report.held_back = by_relays.map(|(reader, rows)| reader.holds_back(*rows)).collect();
         let parked = needed.get(self.readers.len()).copied().unwrap_or(0);
         self.report.held_back.extend((parked > 0).then(|| HeldBack {
-            by: "parked events, whose values are only there".to_owned(),
+            by: "parked events whose values are stored only in those rows".to_owned(),
             rows: parked,
             fix: "`pgoutbox parked list`".to_owned(),
             is_relay: false,

@@ -27,7 +27,7 @@ pub(super) struct AlertsArgs {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Prints every rule, with its state if the relay answers at `http.listen`.
+    /// List all alert rules, with their current states if the relay is reachable at `http.listen`
     List {
         #[command(flatten)]
         config: ConfigArgs,
@@ -35,9 +35,9 @@ enum What {
         #[arg(long)]
         json: bool,
     },
-    /// Sends a test alert to every Alertmanager and the webhook: firing, then resolved.
+    /// Send a test alert (firing, then resolved) to every Alertmanager and the webhook
     ///
-    /// Exit code 0 if all of them accepted it, 1 otherwise.
+    /// Exit code: 0 if every receiver accepted it, 1 otherwise.
     Test {
         #[command(flatten)]
         config: ConfigArgs,
@@ -67,7 +67,7 @@ async fn rules(config: &Config) -> (AlertsAnswer, Option<String>) {
     let answer = answer.and_then(|it| serde_json::from_slice::<AlertsAnswer>(it.body()).ok());
     match answer.filter(|answer| answer.relay == config.name) {
         Some(answer) => (answer, None),
-        None => (of_config(), Some(format!("relay `{}` does not answer at {url}", config.name))),
+        None => (of_config(), Some(format!("relay `{}` is unreachable at {url}", config.name))),
     }
 }
 
@@ -100,8 +100,8 @@ fn print_rules(
 
 fn test(config: &Config) -> Result<ExitCode, Failure> {
     if config.alerts.receivers.is_empty() {
-        return Err(Failure::configuration("no receiver of alerts is configured")
-            .fix("name an Alertmanager: `alerts: {alertmanager: http://…:9093}`"));
+        return Err(Failure::configuration("no alert receiver is configured")
+            .fix("configure an Alertmanager: `alerts: {alertmanager: http://…:9093}`"));
     }
     let results = runtime()?.block_on(alert::send_test(config));
     let (mut out, mut code) = (io::stdout(), ExitCode::SUCCESS);

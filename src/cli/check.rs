@@ -10,7 +10,7 @@ use crate::check::{Finding, Level, everything};
 use crate::failure::Failure;
 
 const EXAMPLES: &str = "\
-Exit code 0 where nothing is an error, 1 otherwise, 2 for a wrong configuration.
+Exit code: 0 if no check reports an error, 1 if any does, 2 if the configuration is invalid.
 
 Examples:
   pgoutbox check -c orders.yaml

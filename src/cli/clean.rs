@@ -18,25 +18,27 @@ use crate::replication::quote::TableName;
 use crate::unit::counted;
 
 const EXAMPLES: &str = "\
-Deletes a row only if every relay that reads its table has published it, and no parked event needs it. Of a table in
-daily partitions, whole days are dropped. Writers hardly notice: it works in small steps, with a pause after each.
+A row is deleted only if every relay that reads its table has published it and no parked event needs it.
+For a table with daily partitions, whole partitions are dropped. Rows are deleted in small batches to limit
+the impact on writers. A running relay does this automatically for tables with `retention`.
+
 Examples:
-  pgoutbox clean -c orders.yaml --dry-run      what would go, and what is held back by whom
+  pgoutbox clean -c orders.yaml --dry-run      # show what would be deleted and what is held back
   pgoutbox clean -c orders.yaml
-  pgoutbox clean -c orders.yaml --keep 12h     in place of each table's `retention`";
+  pgoutbox clean -c orders.yaml --keep 12h     # override each table's `retention`";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct CleanArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Keep rows for so long, of every table
+    /// Retention period for all tables; overrides `retention`
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     keep: Option<Duration>,
-    /// Only show what would be deleted
+    /// Show what would be deleted, without deleting it
     #[arg(long)]
     dry_run: bool,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -57,7 +59,7 @@ impl CleanArgs {
     async fn clean(&self, config: &Config) -> Result<(), Failure> {
         let slot = config.source.slot.as_deref().ok_or_else(|| {
             Failure::configuration(
-                "without a `source.postgres.slot`, nothing says which rows are published",
+                "`clean` requires `source.postgres.slot` to determine which rows are published",
             )
         })?;
         let settings = Settings::of(config)?;
@@ -78,7 +80,7 @@ impl CleanArgs {
             }
             if table.way == CleaningWay::Partman {
                 let name = &table.rows.table;
-                note(&format!("pg_partman looks after `{name}`, which is left to it"));
+                note(&format!("skipping `{name}`: it is managed by pg_partman"));
                 continue;
             }
             let cleaning = Cleaning::begin(&session, slot, table, self.dry_run).await?;
@@ -89,7 +91,7 @@ impl CleanArgs {
             reports.push(report);
         }
         if !is_any {
-            let message = "no outbox table has a `retention`";
+            let message = "no outbox table has `retention` configured";
             return Err(Failure::configuration(message).fix("`pgoutbox clean --keep 3d`"));
         }
         if self.json {
@@ -133,7 +135,7 @@ impl CleanArgs {
                 let mut lines: Vec<_> = before.iter().map(|it| self.gone(it)).collect();
                 let share = (cleaning.share() * 100.0).floor();
                 lines.push(self.gone(&cleaning.report));
-                lines.push(StatusLine::new("looked at", format!("{share} % of the table")));
+                lines.push(StatusLine::new("scanned", format!("{share}% of the table")));
                 screen.show(&lines).map_err(unwritable)?;
             }
         }
@@ -146,7 +148,7 @@ impl CleanArgs {
             let count = counted(partitions.len() as u64, "partition");
             text.push_str(&format!(", {count}: {}", partitions.join(", ")));
         }
-        StatusLine::new(if self.dry_run { "would go" } else { "deleted" }, text)
+        StatusLine::new(if self.dry_run { "to delete" } else { "deleted" }, text)
     }
 
     fn lines(&self, report: &CleaningReport) -> Vec<StatusLine> {

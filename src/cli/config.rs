@@ -24,9 +24,9 @@ pub(super) struct ShowArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigCommand {
-    /// Prints the configuration in force as YAML: defaults included, `${env:…}` put in, secrets hidden.
+    /// Print the effective configuration as YAML, with defaults, `${env:…}` expanded and secrets redacted
     ///
-    /// Connects to nothing. Exit code 2 for a wrong configuration.
+    /// Opens no connections. Exits with code 2 if the configuration is invalid.
     Show(ShowArgs),
 }
 

@@ -32,19 +32,19 @@ const BETWEEN_COUNTS: Duration = Duration::from_secs(1);
 /// What a file would say, beside the database's URL.
 #[derive(Clone, Debug, Args)]
 pub(super) struct DirectArgs {
-    /// Send the events to this Kafka; missing topics are created
+    /// Send events to this Kafka cluster, creating missing topics
     #[arg(long, value_name = "HOST:PORT", requires = "direct", conflicts_with = "rabbitmq")]
     kafka: Option<String>,
-    /// Send the events to this RabbitMQ; missing exchanges are created, with a queue each
+    /// Send events to this RabbitMQ broker, creating missing exchanges with one queue each
     #[arg(long, value_name = "URL", requires = "direct", value_parser = secret)]
     rabbitmq: Option<Secret>,
-    /// The outbox table, as `schema.table` [default: found by its columns]
+    /// Outbox table, as `schema.table` [default: detected from its columns]
     #[arg(long, value_name = "TABLE", requires = "direct")]
     table: Option<String>,
-    /// A slot that stays, so that what is written while no relay runs waits for the next start
+    /// Use a persistent replication slot, which retains events written while the relay is stopped
     #[arg(long, value_name = "NAME", requires = "direct")]
     slot: Option<String>,
-    /// Look at the table again and again, where the write-ahead log is out of reach
+    /// Poll the table instead of using logical replication
     #[arg(long, requires = "direct")]
     poll: bool,
 }
@@ -139,16 +139,20 @@ impl Direct {
             several => {
                 let names: Vec<String> =
                     several.iter().map(|it| format!("`{}`", it.name)).collect();
-                let message = format!("tables {} all look like an outbox", names.join(", "));
+                let message = format!("found several possible outbox tables: {}", names.join(", "));
                 let table = several.first().map(|it| configured(&it.name)).unwrap_or_default();
                 let fix = self.command("run", &format!(" --table {}", shell_word(&table)));
-                return Err(Failure::configuration(message).fix(format!("name one: `{fix}`")));
+                return Err(Failure::configuration(message).fix(format!("choose one: `{fix}`")));
             }
         };
         if !is_usual(outbox) {
             say(
                 "found",
-                &format!("table {}, by its columns: {}", outbox.name, outbox.columns.join(", ")),
+                &format!(
+                    "table {}, detected from its columns: {}",
+                    outbox.name,
+                    outbox.columns.join(", ")
+                ),
             );
         }
         if let Some(publication) = found::publication(session, &outbox.name).await? {
@@ -161,10 +165,10 @@ impl Direct {
     /// The configuration to run with. Asks for what the options leave open, if there is somebody to ask.
     pub(super) fn decide(&mut self, creates_table: bool) -> Result<Config, Failure> {
         if let Some(failure) = self.unreadable.clone().filter(|_| !self.options.poll) {
-            if !asked(&format!("{failure}.\nLook at the table itself instead, again and again?")) {
+            if !asked(&format!("{failure}.\nPoll the table instead?")) {
                 let fix = failure.known_fix().unwrap_or_default().to_owned();
                 let poll = self.command("run", " --poll");
-                return Err(failure.fix(format!("{fix}; or look at the table itself: `{poll}`")));
+                return Err(failure.fix(format!("{fix}; or poll the table: `{poll}`")));
             }
             self.options.poll = true;
         }
@@ -172,9 +176,9 @@ impl Direct {
             let (table, columns) = (&self.table, self.columns.join("`, `"));
             let file = self.command("init --example", " > pgoutbox.yaml");
             return Err(Failure::fixable(format!(
-                "table `{table}` does not have an outbox's usual columns, but `{columns}`"
+                "table `{table}` does not have the standard outbox columns; it has `{columns}`"
             ))
-            .fix(format!("say in a file which is which: `{file}`")));
+            .fix(format!("map the columns in a configuration file: `{file}`")));
         }
         if self.lacks_table && !creates_table {
             let message = format!("database `{}` has no outbox table", self.dbname);
@@ -182,7 +186,8 @@ impl Direct {
                 let create = self.command("run", " --create-table");
                 let file = self.command("init --example", " > pgoutbox.yaml");
                 return Err(Failure::fixable(message).fix(format!(
-                    "`{create}` makes one; where its columns have other names, they stand in a file: `{file}`"
+                    "create one with `{create}`; for an existing table with other column names, \
+                     map them in a configuration file: `{file}`"
                 )));
             }
         }
@@ -195,21 +200,20 @@ impl Direct {
         let mut lines = vec![match (&config.source.slot, config.source.mode) {
             (Some(slot), SourceMode::Wal) => {
                 format!(
-                    "{table} through slot {slot}, which stays: what is written after this ends waits there"
+                    "{table} through persistent slot {slot}: events written after exit are \
+                     retained for the next start"
                 )
             }
             (None, _) => {
                 format!(
-                    "{table} through a temporary slot: what is written after this ends is not read"
+                    "{table} through a temporary slot: events written after exit are not captured"
                 )
             }
             (Some(_), SourceMode::Table) => {
-                format!(
-                    "{table} by looking at it: what is written after this ends is read at the next start"
-                )
+                format!("{table} by polling: events written after exit are read at the next start")
             }
         }];
-        let page = config.http_listen.map(|address| format!("http://{address} shows how it is"));
+        let page = config.http_listen.map(|address| format!("web UI: http://{address}"));
         lines.extend(page);
         if self.lacks_table {
             lines.push(format!(
@@ -234,9 +238,12 @@ impl Direct {
             text = format!("\nTo send the events to a broker:\n  {kafka}\n  {rabbitmq}\n");
         }
         let file = self.command("init --example", " > pgoutbox.yaml");
-        text.push_str(&format!("\nTo go on with a file:\n  {file}\n"));
+        text.push_str(&format!("\nTo generate a configuration file:\n  {file}\n"));
         text.extend(slot.map(|slot| {
-            format!("\nThe server keeps WAL for slot {slot}. With that file, this removes it:\n  pgoutbox drop\n")
+            format!(
+                "\nThe server retains WAL for slot {slot}. To drop the slot, generate the file \
+                 and run:\n  pgoutbox drop\n"
+            )
         }));
         text
     }
@@ -286,7 +293,9 @@ pub(super) async fn tell(
         let RelayStatus { state, sinks, .. } = status.borrow_and_update().clone();
         if state != told {
             match &state {
-                State::Streaming => say("reading", &mem::replace(&mut streams, "again".to_owned())),
+                State::Streaming => {
+                    say("reading", &mem::replace(&mut streams, "resumed".to_owned()))
+                }
                 // A warning says it.
                 State::Starting { .. } | State::Stopping { .. } => {}
                 _ => say(state.name(), state.reason().unwrap_or_default()),

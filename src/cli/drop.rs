@@ -22,31 +22,31 @@ use crate::failure::{Class, Failure};
 use crate::postgres::{Settings, connect};
 
 const EXAMPLES: &str = "\
-Removes the slot, the publication if `init` created it and nobody else reads it, the marker and the parked
-events; with the last relay, the schema `pgoutbox`. The outbox table stays as it is.
+Removes the replication slot, the relay state and the parked events. The publication is removed if `init` created
+it and no other slot may use it; the `pgoutbox` schema is removed with the last relay. The outbox table is kept.
 
-Refuses while the slot is in use, or events are not delivered. A second time there is nothing to do.
+Without --force, fails if the slot is in use or events are undelivered. Safe to run more than once.
 
 Examples:
   pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop --dry-run
   pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop
-  pgoutbox drop -c orders.yaml --slot old_orders    what another relay has left in the same database";
+  pgoutbox drop -c orders.yaml --slot old_orders    # remove another relay from the same database";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct DropArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Connect as this administrator: the relay's own role may not drop everything
+    /// Connect with this administrator URL; the relay's role may lack the required privileges
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
     url: Option<Secret>,
-    /// The relay with this slot in the configured database, in place of the configured one
+    /// Remove the relay with this slot from the configured database, instead of the configured relay
     #[arg(long, value_name = "NAME")]
     slot: Option<String>,
-    /// End the slot's reader, and lose what was not delivered
+    /// Terminate the connection that uses the slot and discard undelivered events
     #[arg(long)]
     force: bool,
-    /// Only show what would be done
+    /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -85,7 +85,9 @@ impl DropArgs {
             return Ok(());
         }
         let sql: String = steps.iter().filter_map(DropStep::statement).collect();
-        let done = session.batch("dropping", &format!("BEGIN; {sql}COMMIT")).await;
+        let done = session
+            .batch("dropping the relay's database objects", &format!("BEGIN; {sql}COMMIT"))
+            .await;
         done.map_err(|failure| self.explained(failure))?;
         show(&steps, DropStep::done)
     }
@@ -97,10 +99,10 @@ impl DropArgs {
         }
         failure.fix(match self.url {
             None => format!(
-                "nothing was dropped; as an administrator: `{}`",
+                "nothing was dropped; retry as an administrator: `{}`",
                 self.typed(" --url ADMIN")
             ),
-            Some(_) => "nothing was dropped; use a superuser".to_owned(),
+            Some(_) => "nothing was dropped; connect as a superuser".to_owned(),
         })
     }
 
@@ -114,5 +116,5 @@ impl DropArgs {
 
 fn show(steps: &[DropStep], line: fn(&DropStep) -> String) -> Result<(), Failure> {
     let lines: String = steps.iter().map(line).collect();
-    print(if lines.is_empty() { "nothing is left\n" } else { &lines }).map_err(unwritable)
+    print(if lines.is_empty() { "nothing to drop\n" } else { &lines }).map_err(unwritable)
 }

@@ -25,12 +25,13 @@ pub(super) struct ImportArgs {
 
 #[derive(Debug, Subcommand)]
 enum OtherRelay {
-    /// Reads a Debezium connector that has an EventRouter, and says in comments what is different.
+    /// Convert a Debezium connector that uses the outbox EventRouter
     ///
-    /// The records stay the same as far as that is possible. Passwords are not copied.
+    /// Prints a configuration that keeps the record format where possible and explains differences in comments.
+    /// Passwords are not copied.
+    #[command(after_help = EXAMPLES)]
     Debezium {
-        /// The connector as JSON, as Strimzi's YAML, or Debezium Server's application.properties; `-` is
-        /// standard input.
+        /// Connector JSON, Strimzi YAML or Debezium Server application.properties; `-` reads standard input
         file: PathBuf,
     },
 }
@@ -52,5 +53,5 @@ fn read(file: Option<&Path>) -> Result<String, Failure> {
             ("standard input".to_owned(), io::stdin().read_to_string(&mut text).map(|_| text))
         }
     };
-    text.map_err(|error| Failure::configuration(format!("`{name}` cannot be read")).cause(error))
+    text.map_err(|error| Failure::configuration(format!("cannot read `{name}`")).cause(error))
 }

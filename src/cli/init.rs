@@ -22,19 +22,19 @@ use crate::postgres::Settings;
 
 const EXAMPLES: &str = "\
 Examples:
-  pgoutbox init -c orders.yaml                      as the relay's own role
-  pgoutbox init -c orders.yaml --create-table       the outbox table too
+  pgoutbox init -c orders.yaml                      # connect as the relay's role
+  pgoutbox init -c orders.yaml --create-table       # also create the outbox table
   pgoutbox init -c orders.yaml --create-table --partitioned
   pgoutbox init -c orders.yaml --url postgres://postgres@db/shop
-                                                    as an administrator, with grants for the role
-  pgoutbox init -c orders.yaml --existing send      with the rows that are there, or those a poller has left
-  pgoutbox init -c orders.yaml --print | psql shop  for somebody else to run
+                                                    # connect as an administrator and grant privileges
+  pgoutbox init -c orders.yaml --existing send      # backfill existing unsent rows
+  pgoutbox init -c orders.yaml --print | psql shop  # print the SQL and run it separately
 
-In the database of a service that handles events, to know those that come twice (docs/inbox.md):
+Create an inbox in a consumer's database to deduplicate events (docs/inbox.md):
   pgoutbox init --inbox --url postgres://billing@db/billing
-  pgoutbox init --inbox --print > V7__inbox.sql     as a migration of its own
+  pgoutbox init --inbox --print > V7__inbox.sql     # save it as a migration
 
-A configuration to begin with, for what a database has:
+Generate a starter configuration from a database:
   pgoutbox init --example --url postgres://relay@db/shop > pgoutbox.yaml";
 
 #[derive(Debug, Args)]
@@ -42,16 +42,16 @@ A configuration to begin with, for what a database has:
 pub(super) struct InitArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Print the SQL instead of running it; needs no connection
+    /// Print the SQL instead of running it, without connecting
     #[arg(long, conflicts_with_all = ["url", "share_publication", "existing", "existing_where"])]
     print: bool,
-    /// Only print a configuration with comments, for what the database of `--url` has
+    /// Only print a commented configuration for the database at `--url`
     #[arg(long, group = "direct", requires = "url", conflicts_with_all = ["config", "print"])]
     example: bool,
-    /// Only create an inbox, by which a service knows messages that it has handled; with `--url` it needs no configuration
+    /// Only create an inbox table for consumer deduplication; with `--url`, no configuration file is needed
     #[arg(long, conflicts_with_all = NOT_FOR_INBOX)]
     inbox: bool,
-    /// The role that is to use the inbox, if another one creates it
+    /// Grant this role access to the inbox
     #[arg(long, value_name = "ROLE", requires = "inbox")]
     role: Option<String>,
     #[command(flatten)]
@@ -66,28 +66,29 @@ const NOT_FOR_INBOX: [&str; 6] =
 /// What `init` does; `run --init` has one too.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct InitPlan {
-    /// Connect as this administrator, and grant the configured role what `run` needs
+    /// Connect with this administrator URL and grant the configured role the privileges that `run` needs
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
     pub(super) url: Option<Secret>,
-    /// Create an outbox table where the configured one does not exist
+    /// Create the configured outbox table if it does not exist
     #[arg(long)]
     pub(super) create_table: bool,
-    /// Create it in daily partitions, which the relay makes ahead and drops again
+    /// Create the table with daily partitions, which the relay creates in advance and drops after `retention`
     #[arg(long, requires = "create_table")]
     pub(super) partitioned: bool,
-    /// Wake the relay as soon as a row is committed, by a trigger on each table (`mode: table` only)
+    /// Add a NOTIFY trigger to each table to wake the relay on commit (`mode: table` only)
     #[arg(long)]
     pub(super) notify: bool,
-    /// Take a publication that another relay reads too
+    /// Allow using a publication that another relay also reads
     #[arg(long)]
     pub(super) share_publication: bool,
-    /// How long the new slot may wait for open transactions
+    /// Maximum time that slot creation waits for open transactions
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub(super) timeout: Duration,
-    /// What becomes of rows that are there before the relay's first start
+    /// How to handle rows that exist before the relay's first start
     #[arg(long, value_name = "WHAT")]
     pub(super) existing: Option<Existing>,
-    /// Which of them are to be sent, as a condition in SQL [default: those that `processed_at` or the table's `mark` says, or all]
+    /// SQL condition that selects the rows to backfill [default: rows that are unsent according to `processed_at` or
+    /// the table's `mark` column, otherwise all rows]
     #[arg(long, value_name = "CONDITION")]
     pub(super) existing_where: Option<String>,
     /// Somebody has typed it and reads what it prints: questions can be asked, and from then on rows that may be missing
@@ -101,9 +102,9 @@ pub(super) struct InitPlan {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Existing {
-    /// They are sent first, in order
+    /// Backfill them in insertion order before new events
     Send,
-    /// They count as sent
+    /// Treat them as already sent
     Skip,
 }
 
@@ -130,11 +131,12 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     }
     let config = config.load()?;
     if plan.notify && config.source.mode == SourceMode::Wal {
-        let message = "`--notify` is for tables that are polled; the WAL needs no trigger";
+        let message = "`--notify` requires `mode: table`; logical replication needs no trigger";
         return Err(Failure::configuration(message));
     }
     if plan.partitioned && config.source.slot.is_none() {
-        let message = "`--partitioned` needs a `source.postgres.slot`: without one, no relay drops old partitions";
+        let message = "`--partitioned` requires `source.postgres.slot`: without it, the relay cannot drop \
+             expired partitions";
         return Err(Failure::configuration(message));
     }
     if print {
@@ -171,7 +173,7 @@ pub(super) fn administrator(
     };
     if admin.dbname != settings.dbname {
         return Err(Failure::configuration(format!(
-            "`--url` is of database `{}`, the configuration of `{}`",
+            "`--url` specifies database `{}`, but the configuration specifies `{}`",
             admin.dbname, settings.dbname
         )));
     }
@@ -184,7 +186,9 @@ fn explained(failure: Failure, config: &Config, plan: &InitPlan) -> Failure {
         return failure;
     }
     if config.file.is_none() {
-        return failure.fix("run it once with the `--url` of an administrator: what is made stays");
+        return failure.fix(
+            "run the command once with an administrator's `--url` to create the required objects",
+        );
     }
     let more = match (plan.create_table, plan.partitioned) {
         (true, true) => " --create-table --partitioned",
@@ -193,11 +197,13 @@ fn explained(failure: Failure, config: &Config, plan: &InitPlan) -> Failure {
     };
     failure.fix(match plan.url {
         None => format!(
-            "do it as an administrator with `pgoutbox init --url ADMIN{more}`, or have the SQL \
-             run: `pgoutbox init --print{more}`"
+            "connect as an administrator with `pgoutbox init --url ADMIN{more}`, or print the \
+             SQL for one to run: `pgoutbox init --print{more}`"
         ),
         Some(_) => {
-            "use a superuser, or the owner of database and tables with REPLICATION".to_owned()
+            "connect as a superuser, or as a role with REPLICATION that owns the database and \
+             tables"
+                .to_owned()
         }
     })
 }

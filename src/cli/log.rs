@@ -33,7 +33,7 @@ pub(super) fn init(is_direct: bool) -> Result<(), Failure> {
     let filter = match env::var(VARIABLE) {
         Ok(text) if is_set(&text) => filter(&text)?,
         Err(VarError::NotUnicode(_)) => {
-            let message = format!("`{VARIABLE}` in the environment is not UTF-8");
+            let message = format!("environment variable `{VARIABLE}` is not valid UTF-8");
             return Err(Failure::configuration(message));
         }
         _ => common()
@@ -59,12 +59,14 @@ pub(super) fn init(is_direct: bool) -> Result<(), Failure> {
 fn filter(text: &str) -> Result<EnvFilter, Failure> {
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     for part in &parts {
-        let wrong = || {
-            Failure::configuration(format!(
-                "`{VARIABLE}` in the environment: `{part}` is neither a level nor `TARGET=LEVEL`"
+        let wrong =
+            || {
+                Failure::configuration(format!(
+                "environment variable `{VARIABLE}`: `{part}` is neither a level nor `TARGET=LEVEL`"
             ))
-            .fix("a level is `off`, `error`, `warn`, `info`, `debug` or `trace`; such as `info,pgoutbox::relay=debug`")
-        };
+            .fix("use the level `off`, `error`, `warn`, `info`, `debug` or `trace`, for example \
+                 `info,pgoutbox::relay=debug`")
+            };
         let is_bare = !part.contains(['=', '[']) && !part.contains("::");
         if is_bare && part.parse::<LevelFilter>().is_err() && !CRATES.contains(part) {
             return Err(wrong());
@@ -72,7 +74,7 @@ fn filter(text: &str) -> Result<EnvFilter, Failure> {
         part.parse::<Directive>().map_err(|error| wrong().cause(error))?;
     }
     EnvFilter::try_new(parts.join(",")).map_err(|error| {
-        Failure::configuration(format!("`{VARIABLE}` in the environment")).cause(error)
+        Failure::configuration(format!("invalid environment variable `{VARIABLE}`")).cause(error)
     })
 }
 

@@ -25,7 +25,7 @@ pub(super) fn write(share: &Path, command: &clap::Command) -> Result<(), Failure
     let written = write_pages(&share.join("man/man1"), command)
         .and_then(|()| write_completions(share, command));
     written.map_err(|error| {
-        Failure::definite(format!("`{}` cannot be written", share.display())).cause(error)
+        Failure::definite(format!("cannot write to `{}`", share.display())).cause(error)
     })
 }
 

@@ -22,33 +22,36 @@ use crate::replication::slot::{self, Holder};
 use crate::source::table::Recovery;
 
 const EXAMPLES: &str = "\
-For a slot that is lost, dropped, replaced or left behind by a failover. The relay reads the rows that are not
-known to be published from the outbox tables, sends them in order, and goes on with a new slot: no event is
-left out, and some may come twice. A relay that runs or is halted does so by itself.
+Use this when the slot was invalidated, dropped, replaced or lost in a failover. The command records a recovery
+request. The relay then backfills the rows that are not known to be published, in insertion order, and resumes on
+a new slot. Some events may be delivered twice. Deleted rows and logical messages cannot be recovered.
+
+Recovery starts only after this command: immediately on a running relay, within a minute on a halted relay,
+and otherwise at the next `pgoutbox run`.
 
 Examples:
-  pgoutbox recover -c orders.yaml --dry-run    how many rows that will be
+  pgoutbox recover -c orders.yaml --dry-run    # count the rows to backfill
   pgoutbox recover -c orders.yaml
-  pgoutbox recover -c orders.yaml --skip       nobody needs them: begin with what is written from now on";
+  pgoutbox recover -c orders.yaml --skip       # skip unpublished rows and send only new events";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct RecoverArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Connect as this administrator, in place of the relay's own role
+    /// Connect with this administrator URL instead of the relay's role
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
     url: Option<Secret>,
-    /// Send all that this `pg_snapshot` does not see, in place of what is not known to be published
+    /// Backfill all rows not visible in this `pg_snapshot`, instead of those not known to be published
     #[arg(long, value_name = "SNAPSHOT", conflicts_with = "skip")]
     from: Option<String>,
-    /// Count all rows that are there as sent
+    /// Skip the backfill and treat all existing rows as sent
     #[arg(long)]
     skip: bool,
-    /// Leave this event out; can be repeated
+    /// Exclude the event with this ID; can be repeated
     #[arg(long, value_name = "ID")]
     without: Vec<String>,
-    /// Only show what would be done
+    /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -77,7 +80,8 @@ impl RecoverArgs {
         let is_known = marker.system_identifier == server.system_identifier
             || marker.home.is_some() && marker.home == server.home;
         if marker.polls && is_known && self.without.is_empty() {
-            let what = "the relay reads its tables already, and makes its slot then";
+            let what = "a backfill is already pending or in progress; the relay creates its slot \
+                 afterwards";
             return say(&[("exists", what.to_owned())]);
         }
         let slot = slot::describe(session, name).await?;
@@ -106,7 +110,7 @@ impl RecoverArgs {
         let unsent = Unsent::count(session, &config.source, Some(&counted)).await?;
         let mut lines = vec![("send", unsent.to_string())];
         lines.extend(unsent.lost().map(|lost| ("lost", lost)));
-        lines.push(("make", format!("slot {name}, once they are sent")));
+        lines.push(("create", format!("slot {name}, after the backfill")));
         if self.dry_run {
             return say(&lines);
         }
@@ -116,12 +120,18 @@ impl RecoverArgs {
         lines.push(match holder {
             // It looks at its marker whenever it connects.
             Some(Holder { pid, .. }) => {
-                session.query("having the relay connect again", END, &[&pid]).await?;
-                ("next", "the running relay does it now".to_owned())
+                session.query("forcing the relay to reconnect", END, &[&pid]).await?;
+                ("next", "the running relay starts the recovery now".to_owned())
             }
             None => {
                 let run = fix_with_file("`pgoutbox run`", config.file.as_deref());
-                ("next", format!("a halted relay does it within a minute; else start it: {run}"))
+                (
+                    "next",
+                    format!(
+                        "a halted relay starts the recovery within a minute; if the relay is \
+                     stopped, start it: {run}"
+                    ),
+                )
             }
         });
         say(&lines)
@@ -153,10 +163,12 @@ async fn relay_marker<'a>(
     let name = match (&config.source.slot, config.source.mode) {
         (Some(name), SourceMode::Wal) => name,
         (_, SourceMode::Table) => {
-            return Err(Failure::definite("a relay that polls its tables has no slot to lose"));
+            return Err(Failure::definite("nothing to recover: a polling relay has no slot"));
         }
         (None, _) => {
-            return Err(Failure::definite("without `slot`, each start begins with a new slot"));
+            return Err(Failure::definite(
+                "nothing to recover: without `slot`, the relay uses a temporary slot",
+            ));
         }
     };
     let states = marker::table_states(session).await?;
@@ -164,7 +176,7 @@ async fn relay_marker<'a>(
     match marker::read(session, name).await?.filter(|_| is_ready) {
         Some(marker) => Ok((name, marker)),
         None => {
-            let message = format!("`pgoutbox.relay` does not know a relay with slot `{name}`");
+            let message = format!("`pgoutbox.relay` has no relay with slot `{name}`");
             Err(Failure::fixable(message).fix("`pgoutbox init`"))
         }
     }
@@ -178,7 +190,7 @@ fn own_reader(name: &str, holder: Option<Holder>) -> Result<Option<Holder>, Fail
         return Ok(Some(holder));
     }
     let message = format!("slot `{name}` is in use by pid {} ({application})", holder.pid);
-    Err(Failure::fixable(message).fix("stop that first"))
+    Err(Failure::fixable(message).fix("stop that process first"))
 }
 
 fn say(lines: &[(&str, String)]) -> Result<(), Failure> {

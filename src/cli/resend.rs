@@ -27,14 +27,15 @@ use crate::timestamp::Timestamp;
 use crate::unit::{counted, parse_duration};
 
 const EXAMPLES: &str = "\
-Of each key, everything from the first chosen event on is sent again, so that the last record of the key stays its
-newest event. Each record has the header `pgoutbox-resent`. Live events flow meanwhile.
+For each ordering key, the first selected event and all later events are resent, so that the key's last record
+is still its newest event. Resent records carry the `pgoutbox-resent` header. Live delivery continues.
+
 Examples:
-  pgoutbox resend -c orders.yaml --key ord-17 --dry-run       how many events that would be
+  pgoutbox resend -c orders.yaml --key ord-17 --dry-run       # count the events
   pgoutbox resend -c orders.yaml --key ord-17
   pgoutbox resend -c orders.yaml --aggregate-type order --since '2026-01-02 03:00' --rate 500
-  pgoutbox resend -c orders.yaml --since 2h --topic rebuild   to another topic
-  pgoutbox resend -c orders.yaml                              how far the last one is
+  pgoutbox resend -c orders.yaml --since 2h --topic rebuild   # resend to another topic
+  pgoutbox resend -c orders.yaml                              # show the progress of the latest resend
   pgoutbox resend -c orders.yaml --cancel";
 
 #[derive(Debug, Args)]
@@ -44,52 +45,52 @@ Examples:
 pub(super) struct ResendArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// The event with this id; can be repeated
+    /// Select the event with this ID; can be repeated
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     id: Vec<String>,
-    /// Events with this aggregate id, or with this ordering key
+    /// Select events with this aggregate ID or ordering key
     #[arg(long, allow_hyphen_values = true)]
     key: Option<String>,
-    /// Events of this type
+    /// Select events of this type
     #[arg(long = "type", value_name = "TYPE")]
     event_type: Option<String>,
-    /// Events of this aggregate type
+    /// Select events of this aggregate type
     #[arg(long, value_name = "TYPE")]
     aggregate_type: Option<String>,
-    /// Events that were written at this time or later: `2026-01-02 03:04`, UTC unless it names a zone, or `2h` ago
+    /// Select events written at or after this time: `2026-01-02 03:04` (UTC by default), or an age such as `2h`
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Events that were written before this time
+    /// Select events written before this time
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Every event
+    /// Select all events
     #[arg(long, conflicts_with_all = ["id", "key", "event_type", "aggregate_type", "since", "until"])]
     all: bool,
-    /// Just the chosen events, and not what follows them in their keys; refused if a topic is compacted
+    /// Resend only the selected events, not later events with the same key; not allowed for compacted topics
     #[arg(long, requires = "wanted")]
     only: bool,
-    /// Send them to this topic
+    /// Resend to this topic instead of the routed one
     #[arg(long, requires = "wanted", conflicts_with = "exchange")]
     topic: Option<String>,
-    /// Send them to this exchange
+    /// Resend to this exchange instead of the routed one
     #[arg(long, requires = "wanted")]
     exchange: Option<String>,
-    /// With this routing key, in place of each event's own
+    /// Override each event's routing key
     #[arg(long, value_name = "KEY", requires = "exchange")]
     routing_key: Option<String>,
-    /// At most so many events a second
+    /// Rate limit, in events per second
     #[arg(long, value_name = "NUMBER", requires = "wanted", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Only show how many events and keys that would be
+    /// Count the events and keys without resending
     #[arg(long, requires = "wanted")]
     dry_run: bool,
-    /// Do not wait until it is done
+    /// Return without waiting for the resend to finish
     #[arg(long)]
     no_wait: bool,
-    /// End what is under way, once the key that is being sent is whole
+    /// Cancel the resend in progress after it completes the current key
     #[arg(long, conflicts_with = "wanted")]
     cancel: bool,
-    /// Where the relay answers, in place of the configuration's `http.listen`
+    /// URL of the relay's HTTP endpoint [default: from `http.listen`]
     #[arg(long, value_name = "URL")]
     url: Option<String>,
 }
@@ -102,11 +103,10 @@ pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
 
 impl ResendArgs {
     async fn resend(&self, config: &Config) -> Result<(), Failure> {
-        let slot = config.source.slot.as_deref().ok_or_else(|| {
-            Failure::configuration(
-                "without a `source.postgres.slot`, a relay cannot send events again",
-            )
-        })?;
+        let slot =
+            config.source.slot.as_deref().ok_or_else(|| {
+                Failure::configuration("`resend` requires `source.postgres.slot`")
+            })?;
         let session = connect(&Settings::of(config)?, "pgoutbox resend").await?;
         if self.cancel {
             if !resend::cancel(&session, slot).await? {
@@ -168,7 +168,7 @@ impl ResendArgs {
             refuse_compacted(config, session, &mut router, &tables, to.as_ref()).await?;
         }
         let line =
-            format!("send        {} of {} again\n", counted(events, "event"), counted(keys, "key"));
+            format!("resend      {} of {}\n", counted(events, "event"), counted(keys, "key"));
         print(&line).map_err(unwritable)?;
         Ok(Some(ResendJob {
             filter,
@@ -189,13 +189,13 @@ impl ResendArgs {
             |is_it: fn(&TargetConfig) -> bool| config.routes.iter().any(|it| is_it(&it.target));
         match (&self.topic, &self.exchange) {
             (Some(topic), _) if !is_topic(topic.as_bytes()) => {
-                Err(Failure::configuration(format!("`{topic}` is not a topic's name")))
+                Err(Failure::configuration(format!("`{topic}` is not a valid topic name")))
             }
             (Some(_), _) if !leads(|it| matches!(it, TargetConfig::Topic { .. })) => {
-                Err(Failure::configuration("no route leads to a topic").fix("name an `--exchange`"))
+                Err(Failure::configuration("no route sends to a topic").fix("use `--exchange`"))
             }
             (_, Some(_)) if !leads(|it| matches!(it, TargetConfig::Exchange { .. })) => {
-                Err(Failure::configuration("no route leads to an exchange").fix("name a `--topic`"))
+                Err(Failure::configuration("no route sends to an exchange").fix("use `--topic`"))
             }
             (Some(topic), _) => Ok(Some(ResendTarget::Topic(topic.clone()))),
             (_, Some(exchange)) => {
@@ -210,7 +210,7 @@ impl ResendArgs {
         let asked = async {
             RelayLine::new(config, self.url.as_deref())?.ask(&ParkedRequest::Resend).await
         };
-        let waits = "what is asked for waits until a relay is started or reloaded";
+        let waits = "the request stays pending until a relay is started or reloaded";
         asked.await.map(drop).map_err(|failure| failure.while_doing(waits))
     }
 }
@@ -226,49 +226,54 @@ pub(super) async fn moment(
         return Ok(Some(Timestamp::from_micros(Timestamp::now().as_micros().saturating_sub(ago))));
     }
     let sql = "SELECT (extract(epoch FROM $1::text::timestamptz) * 1000000)::bigint";
-    let read = session.query_one(&format!("reading the time `{text}`"), sql, &[&text]).await;
-    let read =
-        read.map_err(|failure| failure.fix("as in `--since '2026-01-02 03:04'`, or `2h`"))?;
+    let read = session.query_one(&format!("parsing the time `{text}`"), sql, &[&text]).await;
+    let read = read.map_err(|failure| {
+        failure
+            .fix("use a timestamp or an age, such as `--since '2026-01-02 03:04'` or `--since 2h`")
+    })?;
     Ok(Some(Timestamp::from_micros(read.get(0))))
 }
 
 fn nothing() -> Failure {
-    Failure::definite("no events are being sent again").fix("choose some: `pgoutbox resend --help`")
+    Failure::definite("no resend is in progress")
+        .fix("select events to resend; see `pgoutbox resend --help`")
 }
 
 fn none(filter: &ResendFilter, tables: &[ResendTable]) -> Failure {
     let by_time = filter.since.is_some() || filter.until.is_some();
     match tables.iter().find(|table| by_time && !table.has_time) {
         Some(table) => Failure::definite(format!(
-            "no event fits, and no column of `{}` says when a row was written",
+            "no events match: table `{}` has no creation time column",
             table.table.name
         ))
-        .fix("choose by `--id`, `--key` or `--type`"),
-        None => Failure::definite("no event in the outbox tables fits"),
+        .fix("select events with `--id`, `--key` or `--type`"),
+        None => Failure::definite("no events in the outbox tables match"),
     }
 }
 
 /// Nothing says which event of a key is the newest.
 fn unordered(name: &str, sql: &str) -> Failure {
-    Failure::fixable(format!("nothing says in which order the rows of `{name}` were written"))
-        .fix(format!(
-            "`ALTER TABLE {sql} ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY`, or send `--only` the chosen events"
-        ))
+    Failure::fixable(format!("table `{name}` has no column that records insertion order")).fix(
+        format!(
+            "`ALTER TABLE {sql} ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY`, or use \
+             `--only` to resend just the selected events"
+        ),
+    )
 }
 
 /// Why a request was not taken.
 async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
     Ok(match resend::read(session, slot).await? {
         Some(job) => Failure::definite(format!(
-            "events are being sent again already: {} of {}",
+            "a resend is already in progress: {} of {}",
             job.progress.sent,
             counted(job.events, "event")
         ))
-        .fix("see how far it is: `pgoutbox resend`; or end it: `pgoutbox resend --cancel`"),
-        None => {
-            Failure::fixable(format!("`pgoutbox.relay` does not know a relay with slot `{slot}`"))
-                .fix("`pgoutbox init`")
-        }
+        .fix(
+            "show its progress with `pgoutbox resend` or cancel it with `pgoutbox resend --cancel`",
+        ),
+        None => Failure::fixable(format!("`pgoutbox.relay` has no relay with slot `{slot}`"))
+            .fix("`pgoutbox init`"),
     })
 }
 
@@ -300,9 +305,10 @@ async fn refuse_compacted(
         topics.dedup();
         if let Some(topic) = compacted(kafka, &format!("pgoutbox-{name}"), topics).await?.first() {
             return Err(Failure::definite(format!(
-                "topic `{topic}` is compacted (`cleanup.policy`): it would keep the old event in place of its key's newest"
+                "topic `{topic}` is compacted (`cleanup.policy`): the resent event would replace \
+                 the newest event for its key"
             ))
-            .fix("leave out `--only`: then the later events of the key follow"));
+            .fix("omit `--only` to also resend the later events of each key"));
         }
     }
     Ok(())

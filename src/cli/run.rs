@@ -28,10 +28,11 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 const INIT_PAUSE: Duration = Duration::from_secs(2);
 
 const EXAMPLES: &str = "\
-SIGTERM and SIGINT stop the relay, which first waits for the brokers' acknowledgements. SIGHUP reads the
-configuration again; one that is wrong changes nothing.
+SIGTERM and SIGINT stop the relay gracefully, waiting for acknowledgements of in-flight events.
+SIGHUP reloads the configuration; if the new one is invalid, the current one stays in effect.
 
-Without a file, `--url` is enough: events are printed as they are committed, or sent to the broker that is named.
+With `--url`, no configuration file is needed: events are printed as they are committed, or sent to the
+broker given by `--kafka` or `--rabbitmq`.
 
 Examples:
   pgoutbox run --url postgres://me@localhost/shop
@@ -44,15 +45,15 @@ Examples:
 pub(super) struct RunArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Run without a file, with what this database has; its password may be in PGPASSWORD
+    /// Run against this database without a configuration file; the password can be set in PGPASSWORD
     #[arg(long, value_name = "URL", group = "direct", conflicts_with = "config", value_parser = direct::secret)]
     url: Option<Secret>,
     #[command(flatten)]
     direct: DirectArgs,
-    /// Do what `init` does first, for containers: create what is missing, adopt what exists.
+    /// Run `init` first, creating missing objects and adopting existing ones (useful in containers)
     #[arg(long)]
     init: bool,
-    /// With `--init` or `--url`: create the outbox table too, if it is missing.
+    /// With `--init` or `--url`, also create the outbox table if it does not exist
     #[arg(long, requires = "prepared")]
     create_table: bool,
 }
@@ -130,7 +131,7 @@ async fn init_when_possible(config: &Config, plan: &InitPlan) -> Result<(), Fail
     loop {
         match init::init(config, plan, &mut io::stderr()).await {
             Err(failure) if failure.class() == Class::Transient => {
-                warn!(%failure, "cannot start yet");
+                warn!(%failure, "cannot start yet; retrying");
             }
             done => return done,
         }

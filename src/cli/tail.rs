@@ -29,12 +29,12 @@ use crate::source::{Batch, Change, Source};
 use crate::window::Window;
 
 const EXAMPLES: &str = "\
-It reads through a temporary slot, for which the server keeps WAL until this ends. The relay, its slot and the
-brokers are left alone; the relay may run or not.
+Reads through a temporary slot, which retains WAL until the command exits. It does not affect the relay, its
+slot or the brokers, and works whether or not the relay is running.
 
 Examples:
   pgoutbox tail -c orders.yaml
-  pgoutbox tail -c orders.yaml --unconfirmed -n 5       what a halted relay stands before
+  pgoutbox tail -c orders.yaml --unconfirmed -n 5       # show the next events of a halted relay
   pgoutbox tail -c orders.yaml --type OrderPaid --key ord-17 --for 1h
   pgoutbox tail -c orders.yaml --json | jq 'select(.not_sent)'";
 
@@ -43,18 +43,18 @@ Examples:
 pub(super) struct TailArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Begin with what the relay has not confirmed yet, instead of now.
+    /// Start at the relay's first unconfirmed event instead of the current position
     #[arg(long)]
     unconfirmed: bool,
-    /// End after this time.
+    /// Exit after this duration
     #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = duration)]
     time: Duration,
-    /// End after this many events.
+    /// Exit after this many events
     #[arg(short = 'n', long, value_name = "NUMBER")]
     count: Option<u64>,
     #[command(flatten)]
     filter: Wanted,
-    /// Print a line of JSON for each event; one that would not be sent has `not_sent`, the reason.
+    /// Print one JSON line per event; `not_sent` gives the reason if the event would not be sent
     #[arg(long)]
     json: bool,
 }
@@ -70,8 +70,10 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     runtime.shutdown_background();
     match ended {
         Ok(Ok(outcome)) => outcome.map_err(|failure| with_file(failure, &file))?,
-        Ok(Err(error)) => return Err(Failure::transient("`tail` broke off").cause(error)),
-        Err(_) => info!(after = ?time, "ended, as `--for` says"),
+        Ok(Err(error)) => {
+            return Err(Failure::transient("`tail` stopped unexpectedly").cause(error));
+        }
+        Err(_) => info!(after = ?time, "reached the `--for` time limit"),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -113,8 +115,8 @@ async fn start(
 ) -> Result<(Source, mpsc::Receiver<Batch>), Failure> {
     let copied = config.source.slot.clone().filter(|_| unconfirmed);
     if unconfirmed && copied.is_none() {
-        return Err(Failure::configuration("`--unconfirmed` needs a `source.postgres.slot`")
-            .fix("leave it out: without a slot, the relay begins with new events too"));
+        return Err(Failure::configuration("`--unconfirmed` requires `source.postgres.slot`")
+            .fix("omit `--unconfirmed`: without a slot, the relay also reads only new events"));
     }
     let mut config = config.clone();
     // What is polled is also in the WAL, where the server allows for that.
@@ -136,7 +138,7 @@ async fn start(
         source: config.source,
     };
     let metrics = Metrics::new(&config.name, []).map_err(|error| {
-        Failure::configuration("there can be no metrics of this name").cause(error)
+        Failure::configuration("cannot register metrics for this relay name").cause(error)
     })?;
     let window = Window::new(subscription.source.window_bytes);
     let (wal, changes) = Wal::start(subscription, None, window, Arc::new(metrics)).await?;

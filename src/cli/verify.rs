@@ -18,9 +18,10 @@ use crate::postgres::{Settings, connect};
 use crate::verify::{VerifyReport, VerifyWish, verify};
 
 const EXAMPLES: &str = "\
-It only reads: tables and topics are left as they are, and the relay may run. Each table is read once, in short statements and
-without the payloads, and each topic from the beginning of the time to its end.
-Exit code 0 if every published event is there in order, 1 if not.
+Kafka only. The command is read-only and safe to use while the relay runs. Tables are scanned in short queries,
+without payloads. Each topic is read from the start of the time range to its latest offset.
+
+Exit code: 0 if every compared event is present and in order, 1 otherwise.
 
 Examples:
   pgoutbox verify -c orders.yaml --since 2h
@@ -36,13 +37,13 @@ const LATER: Duration = Duration::from_secs(10);
 pub(super) struct VerifyArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Events that were written at this time or later: `2026-01-02 03:04`, UTC unless it names a zone, or `2h` ago
+    /// Select events written at or after this time: `2026-01-02 03:04` (UTC by default), or an age such as `2h`
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Events that were written before this time
+    /// Select events written before this time
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Events of this topic
+    /// Verify only this topic
     #[arg(long, value_name = "NAME")]
     topic: Option<String>,
     /// Print the result as JSON

@@ -115,12 +115,11 @@ fn labels(field: &Field<'_>) -> Result<BTreeMap<String, String>, ConfigError> {
     let mut labels = BTreeMap::new();
     for (name, value) in field.named()? {
         if OWN_LABELS.contains(&name) {
-            let message = format!("every alert has its own label `{name}`");
+            let message = format!("label `{name}` is reserved: the relay sets it on every alert");
             return Err(ConfigError::invalid(value.key_location, message));
         }
         if !is_name(name) {
-            let message =
-                format!("a label's name has only letters, digits and `_`, unlike `{name}`");
+            let message = format!("invalid label name `{name}`: use only letters, digits and `_`");
             return Err(ConfigError::invalid(value.key_location, message));
         }
         labels.insert(name.to_owned(), value.filled_text()?);

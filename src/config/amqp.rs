@@ -43,8 +43,8 @@ impl AmqpUrl {
         let (authority, path) =
             rest.split_once('/').map_or((rest, None), |(authority, path)| (authority, Some(path)));
         if path.is_some_and(|path| path.contains('@')) || query.contains('@') {
-            let message =
-                "has an `@` after its host: in user and password write `/` as `%2F`, `?` as `%3F`";
+            let message = "has an `@` after the host: in the username and password, encode `/` as `%2F` \
+                 and `?` as `%3F`";
             return Err(message.to_owned());
         }
         // The last `@`: a host has none, so the rest can only be user and password.
@@ -63,7 +63,7 @@ impl AmqpUrl {
         };
         // SASL PLAIN has a NUL between user and password.
         if url.username.contains('\0') || url.password.expose().contains('\0') {
-            return Err("has a NUL in its user or password".to_owned());
+            return Err("has a NUL byte in the username or password".to_owned());
         }
         url.take_parameters(query)?;
         Ok(url)
@@ -73,7 +73,7 @@ impl AmqpUrl {
     fn take_parameters(&mut self, query: &str) -> Result<(), String> {
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').ok_or("has a parameter without a value")?;
-            let wrong = || format!("has a wrong value of the parameter `{name}`");
+            let wrong = || format!("has an invalid value for the parameter `{name}`");
             match name {
                 "auth_mechanism" => {
                     let mut words = Sasl::WORDS.into_iter();
@@ -87,7 +87,8 @@ impl AmqpUrl {
                 }
                 _ => {
                     return Err(format!(
-                        "has the parameter `{name}`, which is not read here: use the keys beside `url`"
+                        "has the unsupported parameter `{name}`: use the sink's configuration \
+                         keys instead"
                     ));
                 }
             }
@@ -96,19 +97,19 @@ impl AmqpUrl {
     }
 }
 
-const NO_PORT: &str = "has something after its host that is no port (an IPv6 address stands in `[…]`; in user and \
-     password write `/` as `%2F`, `?` as `%3F`, `#` as `%23`)";
+const NO_PORT: &str = "has an invalid port (enclose an IPv6 address in `[…]`; in the username and password, encode \
+     `/` as `%2F`, `?` as `%3F` and `#` as `%23`)";
 
 fn host_and_port(place: &str) -> Result<(&str, Option<u16>), String> {
     let (host, port) = match place.strip_prefix('[') {
         Some(rest) => {
-            let without_end = "has a `[` without the `]` around an IPv6 address";
+            let without_end = "is missing the closing `]` of an IPv6 address";
             rest.split_once(']').ok_or(without_end)?
         }
         None => place.split_at(place.find(':').unwrap_or(place.len())),
     };
     if host.is_empty() {
-        return Err("names no host".to_owned());
+        return Err("has no host".to_owned());
     }
     // The grammar allows a colon without a number after it.
     if port.is_empty() || port == ":" {
@@ -124,8 +125,8 @@ fn host_and_port(place: &str) -> Result<(&str, Option<u16>), String> {
 fn vhost(path: Option<&str>) -> Result<String, String> {
     let Some(path) = path else { return Ok("/".to_owned()) };
     if path.contains('/') {
-        let message = "has a `/` in its virtual host, or in user or password: write it as `%2F`; \
-                       the virtual host `/` itself is `/%2F`";
+        let message = "has a `/` in the virtual host, username or password: encode it as `%2F` (the path \
+             for the default virtual host is `/%2F`)";
         return Err(message.to_owned());
     }
     let vhost = decoded("its virtual host", path)?;

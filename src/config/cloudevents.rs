@@ -103,14 +103,14 @@ fn extensions(fields: &Fields<'_>) -> Result<Vec<AttributeConfig>, ConfigError> 
     let Some(field) = fields.get("extensions") else { return Ok(Vec::new()) };
     let named = field.named()?;
     if named.len() > MAX_EXTENSIONS {
-        return Err(field.invalid(&format!("can have at most {MAX_EXTENSIONS}")));
+        return Err(field.invalid(&format!("can have at most {MAX_EXTENSIONS} extensions")));
     }
     let extension = |(name, value): (&str, &Field<'_>)| {
         let is_legal = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
         let wrong = if CORE.contains(&name) {
-            "is an attribute of its own, not an extension"
+            "is a core attribute, not an extension"
         } else if name.is_empty() || !name.chars().all(is_legal) {
-            "is no name for an attribute: CloudEvents has only lower-case letters and digits in them"
+            "is not a valid CloudEvents attribute name: use only lower-case letters and digits"
         } else {
             return Ok(optional(name, value.template()?));
         };

@@ -56,7 +56,9 @@ pub(super) fn conditions(field: &Field<'_>) -> Result<Vec<Condition>, ConfigErro
         });
     }
     if conditions.is_empty() {
-        return Err(field.invalid("must name a column; without `match`, a route takes every event"));
+        return Err(
+            field.invalid("must name a column; without `match`, a route matches every event")
+        );
     }
     Ok(conditions)
 }
@@ -68,7 +70,7 @@ fn accepts(value: &Field<'_>) -> Result<MatchConfig, ConfigError> {
     }
     let mut texts = value.texts()?;
     if texts.is_empty() {
-        return Err(value.invalid("must list a value"));
+        return Err(value.invalid("must list at least one value"));
     }
     texts.sort_unstable();
     Ok(MatchConfig::Texts(texts))

@@ -43,7 +43,7 @@ impl CreateExchanges {
 
 pub(super) fn create_topics(field: &Field<'_>) -> Result<CreateTopics, ConfigError> {
     if matches!(field.yaml, Yaml::Scalar { .. }) {
-        let must = "must be a map, as in `{partitions: 6}`; `{}` leaves everything to the brokers";
+        let must = "must be a map, as in `{partitions: 6}`; `{}` uses the broker defaults";
         return Err(field.invalid(must));
     }
     let fields = field.fields(&["partitions", "replication_factor", "config"])?;
@@ -51,7 +51,7 @@ pub(super) fn create_topics(field: &Field<'_>) -> Result<CreateTopics, ConfigErr
         move |field: &Field<'_>| {
             let number =
                 |text: &str| text.parse().ok().filter(|number| (1..=most).contains(number));
-            field.parsed(&format!("must be a whole number from 1 to {most}"), number)
+            field.parsed(&format!("must be an integer from 1 to {most}"), number)
         }
     };
     let settings = |field: &Field<'_>| {
@@ -85,11 +85,16 @@ fn queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigError> 
     for (name, value) in field.named()? {
         let wrong = |message| Err(ConfigError::invalid(value.key_location, message));
         if name.replace(EXCHANGE, "").contains("${") {
-            return wrong(format!("a queue's name knows `{EXCHANGE}` alone, unlike `{name}`"));
+            return wrong(format!(
+                "invalid queue name `{name}`: the only supported placeholder is `{EXCHANGE}`"
+            ));
         }
         let keys = value.texts()?;
         if name.is_empty() || is_long(name) || keys.iter().any(|key| is_long(key)) {
-            return wrong(format!("a queue has a name and keys of at most {MAX_AMQP_NAME} bytes"));
+            return wrong(format!(
+                "a queue needs a name, and its name and binding keys must be at most \
+                 {MAX_AMQP_NAME} bytes each"
+            ));
         }
         queues.push((name.to_owned(), keys));
     }

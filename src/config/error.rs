@@ -37,7 +37,7 @@ impl ConfigError {
         let known: Vec<&str> = known.into_iter().collect();
         let meant = match nearest(name, known.iter().copied()) {
             None if (1..=FEW).contains(&known.len()) => {
-                format!(", known here: `{}`", known.join("`, `"))
+                format!(", expected one of: `{}`", known.join("`, `"))
             }
             nearest => did_you_mean(nearest),
         };

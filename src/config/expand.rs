@@ -53,8 +53,8 @@ impl<'a> Expander<'a> {
     pub(super) fn text(&self, field: &Field<'_>) -> Result<String, ConfigError> {
         // The name is not repeated: it may be a piece of a secret.
         let refuse = |_: &str| {
-            Err("here `${…}` can only be `${env:NAME}`, `${env:NAME:-default}` or `${file:PATH}`; a \
-                 text with `${` in it can come from one of those"
+            Err("only `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` are allowed here; \
+                 use one of them to supply a value that contains a literal `${`"
                 .to_owned())
         };
         match self.parts(field, "$", refuse)?.pop() {
@@ -97,7 +97,7 @@ impl<'a> Expander<'a> {
             };
             let (inner, tail) = reference
                 .split_once('}')
-                .ok_or_else(|| wrong("`${` without its `}`".to_owned()))?;
+                .ok_or_else(|| wrong("`${` has no closing `}`".to_owned()))?;
             rest = tail;
             if let Some(variable) = inner.strip_prefix("env:") {
                 push_literal(&mut parts, &self.variable(variable).map_err(wrong)?);

@@ -130,7 +130,7 @@ impl<'a> Field<'a> {
     /// A secret that `Authorization: Bearer …` can have: a wrong one would only be found when it is sent.
     pub(super) fn bearer_token(&self) -> Result<Secret, ConfigError> {
         let is_visible = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
-        let must = "must be of visible ASCII characters";
+        let must = "must contain only visible ASCII characters";
         let token = self.hidden().valid_text(must, |it| !it.is_empty() && is_visible(it));
         token.map(Secret::new)
     }
@@ -150,7 +150,9 @@ impl<'a> Field<'a> {
     pub(super) fn column(&self) -> Result<TemplateText, ConfigError> {
         let placeholder = |text: &str| Some(text.strip_prefix("${")?.strip_suffix('}')?.to_owned());
         if let Some(name) = placeholder(self.scalar()?).filter(|name| !name.contains(':')) {
-            return Err(self.invalid(&format!("is the name of a column: write `{name}`")));
+            return Err(
+                self.invalid(&format!("takes a column name, not a placeholder: write `{name}`"))
+            );
         }
         let is_column = |name: &str| !name.is_empty() && !name.starts_with('@');
         let name = self.valid_text("must be the name of a column", is_column)?;
@@ -187,7 +189,7 @@ impl<'a> Field<'a> {
 
     pub(super) fn count(&self) -> Result<usize, ConfigError> {
         let count = |text: &str| text.parse().ok().filter(|count| *count > 0);
-        self.parsed("must be a whole number above 0", count)
+        self.parsed("must be a positive integer", count)
     }
 
     /// The value as one of a few words.

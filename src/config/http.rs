@@ -21,7 +21,7 @@ pub(super) fn http(field: &Field<'_>) -> Result<Http, ConfigError> {
 }
 
 fn listen(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigError> {
-    let must = "must be `off` or an address with its port, as in `127.0.0.1:7432`";
+    let must = "must be `off` or an address and port, as in `127.0.0.1:7432`";
     field.parsed(must, |text| match text {
         "off" => Some(None),
         address => address.parse().ok().map(Some),

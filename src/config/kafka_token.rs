@@ -94,7 +94,8 @@ pub(super) fn tokens(
         }
         ("OAUTHBEARER", None) => {
             return Err(field.invalid(&format!(
-                "logs in by OAUTHBEARER, and needs a `token_command` or the property `{PREFIX}method: oidc`"
+                "uses OAUTHBEARER, which requires a `token_command` or the property \
+                 `{PREFIX}method: oidc`"
             )));
         }
         _ => return Ok(None),

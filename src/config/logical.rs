@@ -70,13 +70,14 @@ fn has_no_members(
     fields: &Fields<'_>,
     columns: &BTreeMap<String, ColumnConfig>,
 ) -> Result<(), ConfigError> {
-    let must = "cannot name a member: with `content: payload`, the content is the payload itself";
+    let must =
+        "cannot refer to a JSON field: with `content: payload`, the content is the payload itself";
     if let Some(order_by) = fields.get("order_by") {
         return Err(order_by.invalid(must));
     }
     for (role, column) in columns {
         if let (ColumnConfig::Name(_), Some(field)) = (column, fields.get("columns")) {
-            let fix = format!("{must}; a constant is `{role}: {{value: …}}`");
+            let fix = format!("{must}; for a constant, use `{role}: {{value: …}}`");
             return Err(field.invalid(&fix));
         }
     }

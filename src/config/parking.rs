@@ -52,7 +52,8 @@ pub(super) fn refused(
             Ok(Refused::DeadLetter(to))
         }
         (_, Some(field)) => {
-            let message = format!("`dead_letter` contradicts `refused: {word}`: leave one out");
+            let message =
+                format!("`dead_letter` conflicts with `refused: {word}`: remove one of them");
             Err(ConfigError::invalid(field.key_location, message))
         }
         ("halt", None) => Ok(Refused::Halt),

@@ -20,7 +20,7 @@ pub(super) fn password(fields: &Fields<'_>) -> Result<Option<PasswordSource>, Co
         .map(|(secret, file)| file.map_or(PasswordSource::Fixed(secret), PasswordSource::File));
     let command = fields.read("password_command", command)?.map(PasswordSource::Command);
     match fields.get("password_command") {
-        Some(field) if fixed.is_some() => Err(field.invalid("cannot stand beside `password`")),
+        Some(field) if fixed.is_some() => Err(field.invalid("cannot be combined with `password`")),
         _ => Ok(fixed.or(command)),
     }
 }

@@ -10,9 +10,13 @@ use super::{ConfigError, TemplatePart, did_you_mean, nearest};
 /// What other engines have, by what tells of it in the crate's error or in the expression; and what to write
 /// instead.
 const UNSUPPORTED: [(&str, &str, &str); 4] = [
-    ("look-around", "looks ahead or behind", "let an earlier route take what must not match"),
-    ("backreferences", "refers back to a group", "write out what the group can match"),
-    (r"\k<", "refers back to a group", "write out what the group can match"),
+    (
+        "look-around",
+        "uses lookahead or lookbehind",
+        "match the events to exclude in an earlier route",
+    ),
+    ("backreferences", "uses a backreference", "list the alternatives explicitly"),
+    (r"\k<", "uses a backreference", "list the alternatives explicitly"),
     ("(?>", "has an atomic group", "write `(?:…)`"),
 ];
 
@@ -34,7 +38,7 @@ pub(crate) fn compile(pattern: &str) -> Result<[Regex; 2], String> {
         }
         // The crate draws the pattern and explains it in the last line.
         let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        format!("is no regular expression: {reason}")
+        format!("is not a valid regular expression: {reason}")
     })
 }
 
@@ -115,7 +119,7 @@ fn named(name: &str, regex: &Regex) -> Result<Piece, String> {
     let number = regex.capture_names().position(|known| known == Some(name));
     number.map(Piece::Group).ok_or_else(|| {
         let meant = did_you_mean(nearest(name, regex.capture_names().flatten()));
-        format!("names the group `{name}`, which `regex` does not have{meant}")
+        format!("refers to group `{name}`, which `regex` does not define{meant}")
     })
 }
 
@@ -152,7 +156,7 @@ fn numbered(text: &str, regex: &Regex) -> Result<(usize, usize), String> {
     };
     (1..=digits).rev().find_map(known).ok_or_else(|| {
         let first = text.get(..1).unwrap_or_default();
-        format!("names the group `${first}`, which `regex` does not have")
+        format!("refers to group `${first}`, which `regex` does not define")
     })
 }
 

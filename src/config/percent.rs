@@ -5,7 +5,7 @@ use crate::unit::parse_hex;
 /// What is wrong with an encoded text, without any part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PercentError {
-    #[error("`%` must be followed by two hexadecimal digits (write a `%` itself as `%25`)")]
+    #[error("`%` must be followed by two hexadecimal digits (write a literal `%` as `%25`)")]
     Digits,
     #[error("a percent-encoded value is not UTF-8")]
     Utf8,

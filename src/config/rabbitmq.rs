@@ -96,7 +96,8 @@ pub(super) fn rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, ConfigError>
         return Err(tls.invalid("needs a `url` that begins with `amqps://`"));
     }
     if sasl == Sasl::External && tls.identity.is_none() {
-        let must = "is by the client certificate: it needs `tls.cert_file` and `tls.key_file`";
+        let must = "uses client certificate authentication, which requires `tls.cert_file` and \
+             `tls.key_file`";
         return Err(fields.get("sasl").unwrap_or(url).invalid(must));
     }
     Ok(RabbitMqConfig {
@@ -122,13 +123,13 @@ fn servers(
     password: Option<&PasswordSource>,
 ) -> Result<Vec<AmqpUrl>, ConfigError> {
     let text = |field: &Field<'_>| {
-        field.valid_text("must not have a NUL in it", |text| !text.contains('\0'))
+        field.valid_text("must not contain a NUL byte", |text| !text.contains('\0'))
     };
     let username = fields.read("username", text)?;
     if let (Some(PasswordSource::Fixed(secret)), Some(field)) = (password, fields.get("password")) {
         // SASL PLAIN has one between user and password.
         if secret.expose().contains('\0') {
-            return Err(field.invalid("must not have a NUL in it"));
+            return Err(field.invalid("must not contain a NUL byte"));
         }
     }
     let server = |item: &Field<'_>| {
@@ -167,10 +168,12 @@ fn management(
     let place = place.unwrap_or_default().trim_end_matches('/');
     // It may be a password, and is not repeated.
     if place.contains('@') {
-        return Err(url.invalid("has an `@`: user and password are `username` and `password`"));
+        return Err(
+            url.invalid("must not contain `@`: set credentials with `username` and `password`")
+        );
     }
     if place.is_empty() || place.contains(['?', '#', ' ']) {
-        return Err(url.invalid("must be like `http://localhost:15672`"));
+        return Err(url.invalid("must be a URL such as `http://localhost:15672`"));
     }
     Ok(ManagementConfig {
         url: text.trim_end_matches('/').to_owned(),

@@ -115,7 +115,7 @@ pub(super) fn routes(
         _ => match root.get("routes") {
             Some(field) => list(field, sinks),
             None => {
-                let message = "`routes` is missing: it says which events go to which sink";
+                let message = "`routes` is missing: it is required to assign events to sinks";
                 Err(ConfigError::invalid(root.field.location, message))
             }
         },
@@ -130,7 +130,7 @@ fn list(
     let mut catch_all = None;
     for item in field.list()? {
         if let Some(Location { line, .. }) = catch_all {
-            let must = format!("is never reached: the route in line {line} matches every event");
+            let must = format!("is unreachable: the route on line {line} matches every event");
             return Err(item.invalid(&must));
         }
         let route = route(item, sinks)?;
@@ -138,7 +138,7 @@ fn list(
         routes.push(route);
     }
     match routes.len() {
-        0 => Err(field.invalid("must have a route")),
+        0 => Err(field.invalid("must contain at least one route")),
         1..=MAX_ROUTES => Ok(routes),
         _ => Err(field.invalid(&format!("can have at most {MAX_ROUTES} routes"))),
     }
@@ -157,7 +157,8 @@ fn route(item: &Field<'_>, sinks: &[(String, SinkConfig)]) -> Result<RouteConfig
     let Some((name, kind)) = sinks.get(sink) else { return Err(item.invalid("has no sink")) };
     let message = message::message(&fields, kind)?;
     if let (Some(schema), true) = (fields.get("schema"), message.is_structured()) {
-        let must = "cannot stand beside `cloudevents: {mode: structured}`, whose value is JSON from its first byte";
+        let must = "cannot be combined with `cloudevents: {mode: structured}`, whose value must be \
+             plain JSON";
         return Err(schema.invalid(must));
     }
     let target = target(&fields, name, kind)?;
@@ -178,7 +179,7 @@ fn dropping(fields: &Fields<'_>, matches: Vec<Condition>) -> Result<RouteConfig,
     let keys = KEYS.into_iter().chain(message::KEYS);
     let mut others = keys.filter(|key| !["match", "drop"].contains(key));
     if let Some((key, field)) = others.find_map(|key| Some((key, fields.get(key)?))) {
-        let message = format!("`{key}` means nothing here: with `drop: true`, events go nowhere");
+        let message = format!("`{key}` cannot be combined with `drop: true`");
         return Err(ConfigError::invalid(field.key_location, message));
     }
     Ok(RouteConfig {
@@ -195,8 +196,8 @@ fn dropping(fields: &Fields<'_>, matches: Vec<Condition>) -> Result<RouteConfig,
 
 fn sink(field: &Field<'_>, sinks: &[(String, SinkConfig)]) -> Result<usize, ConfigError> {
     if field.is_list() {
-        let message =
-            "an event goes to one sink: for another one, run a second relay with a slot of its own";
+        let message = "a route can have only one sink: to deliver to another, run a second relay with its \
+             own slot";
         return Err(ConfigError::invalid(field.location, message));
     }
     let name = field.text()?;

@@ -22,14 +22,15 @@ pub struct SchemaConfig {
 pub(super) fn schema(field: &Field<'_>) -> Result<SchemaConfig, ConfigError> {
     let fields = field.fields(&["registry", "subject", "version", "message_index"])?;
     let version = |field: &Field<'_>| {
-        let must = "must be `latest` or a version's number";
+        let must = "must be `latest` or a version number";
         field.parsed(must, |text| match text {
             "latest" => Some(None),
             number => number.parse().ok().filter(|number| *number > 0).map(Some),
         })
     };
     let index = |field: &Field<'_>| {
-        let must = "must be where the message stands in its file, from 0, as in `2` or `[2, 0]`";
+        let must = "must be the zero-based index of the message in its Protobuf file, as in `2` or `[2, \
+             0]`";
         let places = field.one_or_more().iter();
         let places: Vec<u32> = places
             .map(|place| place.parsed(must, |text| text.parse().ok()))

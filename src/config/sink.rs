@@ -71,20 +71,20 @@ pub(super) fn sinks(
         let wrong = |message| Err(ConfigError::invalid(settings.key_location, message));
         if !is_plain(name) {
             return wrong(format!(
-                "a sink's name is of letters, digits, `_`, `-` and `.`, unlike `{name}`"
+                "invalid sink name `{name}`: use only letters, digits, `_`, `-` and `.`"
             ));
         }
         let sink = sink(settings)?;
         if sink.needs_slot() && !has_slot {
             return wrong(format!(
-                "sink `{name}` needs `source.postgres.slot`: without a slot that stays, events \
-                 written while the relay is away would be lost"
+                "sink `{name}` needs `source.postgres.slot`: without a persistent slot, events \
+                 written while the relay is stopped would be lost"
             ));
         }
         sinks.push((name.to_owned(), sink));
     }
     match sinks.len() {
-        0 => Err(field.invalid("must name a sink")),
+        0 => Err(field.invalid("must define at least one sink")),
         1..=MAX_SINKS => Ok(sinks),
         _ => Err(field.invalid(&format!("can have at most {MAX_SINKS} sinks"))),
     }
@@ -160,7 +160,7 @@ fn properties(
     let has_mechanism = properties.keys().any(|name| name.starts_with("sasl.mechanism"));
     let protocol = properties.get("security.protocol").map_or("", Secret::expose);
     if protocol.to_ascii_lowercase().starts_with("sasl_") && !has_mechanism {
-        return Err(field.invalid("needs a `sasl.mechanism` beside its `security.protocol`"));
+        return Err(field.invalid("needs `sasl.mechanism` when `security.protocol` uses SASL"));
     }
     Ok((properties, password_file))
 }
@@ -174,7 +174,7 @@ fn is_secret(name: &str) -> bool {
 ///
 /// Names are those of librdkafka's CONFIGURATION.md, with their aliases.
 fn refused(name: &str) -> Option<&'static str> {
-    const INTERNAL: &str = "it is for programs, not for configuration";
+    const INTERNAL: &str = "it is reserved for internal use";
     Some(match name {
         "bootstrap.servers" | "metadata.broker.list" => "set the sink's `brokers` instead",
         "acks" | "request.required.acks" => "all in-sync replicas must acknowledge an event",
@@ -182,26 +182,28 @@ fn refused(name: &str) -> Option<&'static str> {
         | "enable.gapless.guarantee"
         | "max.in.flight"
         | "max.in.flight.requests.per.connection"
-        | "queuing.strategy" => "the order of events depends on it",
+        | "queuing.strategy" => "event ordering depends on it",
         "retries"
         | "message.send.max.retries"
         | "message.timeout.ms"
         | "delivery.timeout.ms"
-        | "topic.metadata.propagation.max.ms" => "an event is sent until it is acknowledged",
-        "request.timeout.ms" => "it follows from `socket.timeout.ms`",
-        "message.max.bytes" => "it follows from `source.postgres.max_event_size`",
+        | "topic.metadata.propagation.max.ms" => {
+            "the relay retries each event until it is acknowledged"
+        }
+        "request.timeout.ms" => "it is derived from `socket.timeout.ms`",
+        "message.max.bytes" => "it is derived from `source.postgres.max_event_size`",
         "queue.buffering.max.messages" | "queue.buffering.max.kbytes" => {
-            "it follows from `source.postgres.window`"
+            "it is derived from `source.postgres.window`"
         }
         "partitioner" | "sticky.partitioning.linger.ms" => {
-            "keys are partitioned as Java's clients do it"
+            "the relay uses the same partitioner as the Java client"
         }
         "transactional.id" | "transaction.timeout.ms" => "transactions are not supported yet",
         "allow.auto.create.topics" => {
-            "the sink's `create_topics` decides, or the brokers' `auto.create.topics.enable`"
+            "use the sink's `create_topics` or the broker setting `auto.create.topics.enable`"
         }
         "plugin.library.paths" | "interceptors" | "ssl.engine.location" | "ssl.providers" => {
-            "plugins are not loaded"
+            "plugins are not supported"
         }
         "default_topic_conf"
         | "delivery.report.only.error"
@@ -214,9 +216,9 @@ fn refused(name: &str) -> Option<&'static str> {
         | "internal.termination.signal" => INTERNAL,
         _ if name.ends_with("_cb") || name.ends_with("_cmp") => INTERNAL,
         _ if name.starts_with("test.") => INTERNAL,
-        _ if name.starts_with("sasl.kerberos.") => "GSSAPI is not built in",
+        _ if name.starts_with("sasl.kerberos.") => "GSSAPI is not supported",
         _ if kafka_token::is_refused(name) => {
-            "tokens come from `token_command`, or by client credentials"
+            "tokens are obtained with `token_command` or OAuth client credentials"
         }
         _ => return None,
     })
@@ -224,7 +226,7 @@ fn refused(name: &str) -> Option<&'static str> {
 
 fn mechanism(name: &str) -> Result<(), String> {
     match name {
-        "GSSAPI" => Err("cannot be GSSAPI: it is not built in".to_owned()),
+        "GSSAPI" => Err("cannot be GSSAPI, which is not supported".to_owned()),
         "PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512" | "OAUTHBEARER" | "AWS_MSK_IAM" => Ok(()),
         _ => {
             Err("must be `PLAIN`, `SCRAM-SHA-256`, `SCRAM-SHA-512`, `OAUTHBEARER` or `AWS_MSK_IAM`"

@@ -99,7 +99,7 @@ pub(super) fn source(root: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
     let patterns_alike = patterns.iter().map(|pattern| &pattern.like);
     if slot.is_none() && tables.iter().chain(patterns_alike).any(|it| it.retention.is_some()) {
         let location = fields.get("tables").map(|it| it.key_location).unwrap_or_default();
-        let message = "`retention` needs a `slot`: nothing else says which rows are published";
+        let message = "`retention` requires `slot` to determine which rows are published";
         return Err(ConfigError::invalid(location, message));
     }
     Ok(SourceConfig {
@@ -135,14 +135,15 @@ fn polled(
         Err(ConfigError::invalid(location, message))
     };
     if slot.is_none() {
-        let message = "`mode: table` needs a `slot` too: no slot is made, but the relay has this name in \
-                       `pgoutbox.relay`, where it notes how far it is";
+        let message = "`mode: table` requires `slot`: no replication slot is created, but the name \
+             identifies the relay's position in `pgoutbox.relay`";
         return refuse("mode", message);
     }
     if !messages.is_empty() {
         return refuse(
             "messages",
-            "`messages` are only in the WAL, and `mode: table` does not read it",
+            "`messages` cannot be combined with `mode: table`: logical messages exist only in \
+             the WAL",
         );
     }
     Ok(())

@@ -133,7 +133,7 @@ pub(super) fn tables(
         tables.push(table);
     }
     if tables.is_empty() && patterns.is_empty() && !has_messages {
-        return Err(field.invalid("must list a table, unless there are `messages`"));
+        return Err(field.invalid("must list at least one table unless `messages` is set"));
     }
     Ok((tables, patterns))
 }
@@ -153,14 +153,16 @@ fn table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
     if let (Some(_), [update, ..], Some(field)) = (&mark, on, fields.get("on_update"))
         && update != OnOperation::Ignore
     {
-        return Err(field.invalid("must be `ignore` with a `mark`: the relay itself updates rows"));
+        return Err(field.invalid(
+            "must be `ignore` when `mark` is set, because the relay updates the status column",
+        ));
     }
     let retention = fields.read("retention", retention)?;
     let table = TableConfig { schema, table, columns, order_by, mark, retention, on };
     if let Some(field) = fields.get("retention")
         && table.on(Operation::Delete) != OnOperation::Ignore
     {
-        let message = "`retention` deletes rows, so `on_delete` has to be `ignore`";
+        let message = "`retention` deletes rows, so `on_delete` must be `ignore`";
         return Err(ConfigError::invalid(field.key_location, message));
     }
     Ok((table, is_open))
@@ -183,7 +185,7 @@ fn mark(field: &Field<'_>) -> Result<MarkConfig, ConfigError> {
     let text = |key| fields.need(key)?.text();
     let values = [text("unsent")?, text("sent")?];
     if values[0] == values[1] {
-        return Err(field.invalid("must have another value for `sent` than for `unsent`"));
+        return Err(field.invalid("must have different values for `sent` and `unsent`"));
     }
     Ok(MarkConfig { column: fields.need("column")?.filled_text()?, values: Some(values) })
 }
@@ -201,7 +203,7 @@ pub(super) fn columns(field: &Field<'_>) -> Result<BTreeMap<String, ColumnConfig
     for (role, column) in field.named()? {
         let source = if column.is_map() {
             if matches!(role, "id" | "payload") {
-                return Err(column.invalid("must be a column: each event has its own"));
+                return Err(column.invalid("must be a column, not a constant"));
             }
             ColumnConfig::Value(column.fields(&["value"])?.need("value")?.text()?)
         } else {
@@ -219,7 +221,9 @@ fn qualified(field: &Field<'_>) -> Result<([String; 2], [bool; 2]), ConfigError>
         [(schema, is_open), (table, is_table_open)] => {
             Ok(([schema.clone(), table.clone()], [*is_open, *is_table_open]))
         }
-        [(table, _)] => Err(field.invalid(&format!("needs its schema, as in `public.{table}`"))),
+        [(table, _)] => {
+            Err(field.invalid(&format!("must be schema-qualified, as in `public.{table}`")))
+        }
         _ => Err(field.invalid("must be `schema.table`")),
     }
 }
@@ -241,19 +245,17 @@ fn parse_name(text: &str) -> Result<(String, bool), String> {
         Some(rest) => {
             let name =
                 rest.strip_suffix('"').filter(|name| !name.replace("\"\"", "").contains('"'));
-            name.ok_or("has a `\"` without its pair")?.replace("\"\"", "\"")
+            name.ok_or("has an unmatched `\"`")?.replace("\"\"", "\"")
         }
         None => text.to_owned(),
     };
     let keeps = |c: char| (c.is_alphanumeric() && !c.is_uppercase()) || "_$*".contains(c);
     let is_quoted = text.starts_with('"');
     if !is_quoted && !name.chars().all(keeps) {
-        return Err(format!(
-            "must have double quotes around `{name}`, as SQL would need: `\"{name}\"`"
-        ));
+        return Err(format!("must have double quotes around `{name}`, as in SQL: `\"{name}\"`"));
     }
     if name.is_empty() || name.len() > 63 {
-        return Err("must be names of 1 to 63 bytes".to_owned());
+        return Err("must have schema and table names of 1 to 63 bytes".to_owned());
     }
     let is_open = !is_quoted && name.contains('*');
     Ok((name, is_open))

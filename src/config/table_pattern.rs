@@ -22,7 +22,7 @@ impl TablePattern {
     ) -> Result<Self, ConfigError> {
         let [schema, table] = is_open;
         let regex = |name: &str, is_open| {
-            expression(name, is_open).map_err(|_| invalid("is no pattern for names"))
+            expression(name, is_open).map_err(|_| invalid("is not a valid table name pattern"))
         };
         let (schema, table) = (regex(&like.schema, schema)?, regex(&like.table, table)?);
         Ok(Self { like, schema, table })

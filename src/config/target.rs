@@ -93,7 +93,7 @@ fn exchange_target(
     exchange.check_amqp("exchange")?;
     routing_key.check_amqp("routing key")?;
     if exchange.parts.is_empty() && routing_key.parts.is_empty() {
-        let must = "is the default exchange, whose `routing_key` is the name of a queue: add it";
+        let must = "is the default exchange, which requires a queue name as `routing_key`";
         return Err(fields.need("exchange")?.invalid(must));
     }
     Ok(TargetConfig::Exchange { exchange, routing_key })
@@ -114,7 +114,7 @@ fn name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
 fn refuse(fields: &Fields<'_>, keys: &[&str], sink: &str, takes: &str) -> Result<(), ConfigError> {
     match keys.iter().find_map(|key| Some((key, fields.get(key)?))) {
         Some((key, field)) => {
-            let message = format!("`{key}` means nothing to the sink `{sink}`: it takes {takes}");
+            let message = format!("`{key}` does not apply to sink `{sink}`, which takes {takes}");
             Err(ConfigError::invalid(field.key_location, message))
         }
         None => Ok(()),

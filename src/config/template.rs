@@ -105,15 +105,17 @@ impl TemplateText {
         let illegal = parts.iter().find_map(|part| match part {
             TemplatePart::Literal(text) => illegal_char(text),
             TemplatePart::Placeholder(name, _) => match name.as_str() {
-                "@lsn" => Some("`${@lsn}`, which has a `/`".to_owned()),
-                "@commit_time" => Some("`${@commit_time}`, which has a `:`".to_owned()),
+                "@lsn" => Some("`${@lsn}`, which expands to text with `/`".to_owned()),
+                "@commit_time" => {
+                    Some("`${@commit_time}`, which expands to text with `:`".to_owned())
+                }
                 _ => None,
             },
         });
         let mut replacement = self.rename.iter().flat_map(|rename| rename.literals());
         let illegal = illegal.or_else(|| replacement.find_map(illegal_char));
         let message = match (illegal, self.literal()) {
-            (Some(illegal), _) => format!("a topic's name cannot have {illegal}"),
+            (Some(illegal), _) => format!("a topic name cannot contain {illegal}"),
             (None, Some(name)) if !is_topic(name.as_bytes()) => {
                 format!("`{name}` is not a legal topic name")
             }
@@ -126,8 +128,9 @@ impl TemplateText {
     pub(super) fn check_amqp(&self, what: &str) -> Result<(), ConfigError> {
         match self.literal().map(|name| name.len()) {
             Some(length) if length > MAX_AMQP_NAME => {
-                let message =
-                    format!("this {what} has {length} bytes; AMQP can carry {MAX_AMQP_NAME}");
+                let message = format!(
+                    "this {what} is {length} bytes long; the AMQP limit is {MAX_AMQP_NAME}"
+                );
                 Err(ConfigError::invalid(self.location, message))
             }
             _ => Ok(()),
@@ -140,7 +143,7 @@ pub(super) fn placeholder(text: &str) -> Result<TemplatePart, String> {
     let mut words = text.split('|').map(str::trim);
     let name = words.next().unwrap_or_default();
     if name.is_empty() {
-        return Err(format!("`${{{text}}}` names no column"));
+        return Err(format!("`${{{text}}}` has no column name"));
     }
     if name.starts_with('@') && !TRANSACTION.contains(&name) {
         let meant = did_you_mean(nearest(name, TRANSACTION));

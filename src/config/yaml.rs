@@ -45,10 +45,7 @@ impl<'a> Builder<'a> {
                 Event::StreamEnd => break,
                 Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
                 _ if root.is_some() => {
-                    return Err(wrong(
-                        &span,
-                        "the file holds a second document; one relay has one",
-                    ));
+                    return Err(wrong(&span, "the file must contain only one YAML document"));
                 }
                 event => root = Some(self.field(event, &span, String::new(), None)?),
             }
@@ -71,7 +68,7 @@ impl<'a> Builder<'a> {
     ) -> Result<Field<'a>, ConfigError> {
         self.count(1, span)?;
         if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema()) {
-            let message = format!("the tag `{}` means nothing here", tag.original());
+            let message = format!("unsupported YAML tag `{}`", tag.original());
             let tag_start = span.tag_start.unwrap_or(span.start);
             return Err(ConfigError::invalid(location(&tag_start), message));
         }
@@ -79,7 +76,7 @@ impl<'a> Builder<'a> {
         let yaml = match event {
             Event::Alias(id) => {
                 let Some(mut field) = self.anchors.get(&id).cloned() else {
-                    return Err(wrong(span, "an alias within its own anchor"));
+                    return Err(wrong(span, "recursive YAML alias"));
                 };
                 self.count(size(&field), span)?;
                 field.set_path(path);
@@ -129,7 +126,7 @@ impl<'a> Builder<'a> {
                 _ => return Err(wrong(&span, "a key must be a plain name")),
             };
             if let Some(line) = lines.insert(key.clone(), location.line) {
-                let message = format!("`{key}` is here twice, first in line {line}");
+                let message = format!("duplicate key `{key}`, first defined on line {line}");
                 return Err(ConfigError::invalid(location, message));
             }
             let (event, span) = self.next()?;

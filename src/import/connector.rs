@@ -63,7 +63,7 @@ impl DebeziumConnector {
         let is_strimzi = scalars.iter().any(|it| it.path == "spec.class");
         let place = if is_strimzi { PLACES.first() } else { PLACES.iter().find(is_at) };
         let Some(place) = place else {
-            let message = format!("`{CLASS}` is missing: this is no configuration of Debezium");
+            let message = format!("`{CLASS}` is missing: this is not a Debezium configuration");
             return Err(ConfigError::invalid(Location { line: 1, column: 1 }, message));
         };
         let settings = scalars.into_iter().filter_map(|scalar| setting(scalar, place)).collect();

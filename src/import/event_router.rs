@@ -58,7 +58,10 @@ impl<'a> EventRouter<'a> {
         if let Some(class) = connector.get("connector.class")
             && class.value != CONNECTOR
         {
-            let must = format!("is `{}`: pgoutbox reads PostgreSQL, `{CONNECTOR}`", class.value);
+            let must = format!(
+                "is `{}`: only the PostgreSQL connector `{CONNECTOR}` is supported",
+                class.value
+            );
             return Err(class.invalid(&must));
         }
         let chain = connector.get("transforms");
@@ -153,7 +156,7 @@ fn placement(setting: &Setting, item: &str) -> Result<Placement, ConfigError> {
         [column, word] => (column, word, column),
         [column, word, alias] => (column, word, alias),
         _ => {
-            let must = format!("must be of entries like `type:header:eventType`, not `{item}`");
+            let must = format!("must list entries such as `type:header:eventType`, not `{item}`");
             return Err(setting.invalid(&must));
         }
     };
@@ -166,8 +169,8 @@ fn placement(setting: &Setting, item: &str) -> Result<Placement, ConfigError> {
 
 fn no_router(chain: Option<&Setting>) -> ConfigError {
     let why = format!(
-        "has no `{ROUTER}`: the connector sends rows as they change, and pgoutbox sends the events of \
-         an outbox table"
+        "has no `{ROUTER}`: the connector does general change data capture (CDC), but pgoutbox \
+         publishes only outbox events"
     );
     match chain {
         Some(chain) => chain.invalid(&why),

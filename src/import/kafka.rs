@@ -40,7 +40,10 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
         Some(setting) => plain(&setting.value, "KAFKA_BROKERS"),
         None => Ours {
             text: "${env:KAFKA_BROKERS}".to_owned(),
-            notes: vec!["Those of Kafka Connect: the connector does not name them.".to_owned()],
+            notes: vec![
+                "Use the Kafka Connect worker's brokers; the connector does not specify any."
+                    .to_owned(),
+            ],
         },
     };
     kafka.noted(brokers.notes, "brokers", brokers.text);
@@ -54,7 +57,7 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     if let Some(setting) = given("sasl.mechanism")
         && !MECHANISMS.contains(&&*setting.value)
     {
-        let must = format!("is `{}`: pgoutbox knows {}", setting.value, MECHANISMS.join(", "));
+        let must = format!("is `{}`: pgoutbox supports {}", setting.value, MECHANISMS.join(", "));
         return Err(setting.invalid(&must));
     }
     let mechanism = given("sasl.mechanism").map_or("", |setting| setting.value.as_str());
@@ -63,7 +66,7 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
             Some(url) => client(&mut properties, url, jaas),
             None => kafka.noted(
                 vec![
-                    "Write here what prints a token: the connector has a Java class for it."
+                    "Set a command that prints a token; the connector uses a Java class for this."
                         .to_owned(),
                 ],
                 "token_command",
@@ -130,7 +133,7 @@ fn certificates<'a>(properties: &mut Mapping, given: &dyn Fn(&str) -> Option<&'a
         let mut notes = Vec::new();
         if !is_of("truststore", "PEM") {
             notes.push(format!(
-                "Write the certificates of `{}` as PEM into this file.",
+                "Export the certificates from `{}` to this file in PEM format.",
                 store.value
             ));
         }

@@ -12,32 +12,35 @@ const REASONS: [(&str, &str); 17] = [
          table.field.event.type table.ignore.builtin database.tcpKeepAlive include.schema.changes",
     ),
     (
-        "the slot has everything that Debezium has not confirmed",
+        "the slot retains everything that Debezium has not confirmed",
         "snapshot.* incremental.snapshot.* legacy.snapshot.max.threads read.only streaming.delay.ms",
     ),
     (
-        "a position is confirmed once the broker has the events, and an idle outbox keeps no WAL",
+        "positions are confirmed as events settle, and an idle outbox retains no WAL",
         "heartbeat.* topic.heartbeat.* lsn.flush.* flush.lsn.source status.update.interval.ms offset.* \
          offsets.* internal.slot.seek.to.known.offset.on.start xmin.fetch.interval.ms",
     ),
     (
-        "events are sent as they come, as many at once as `source.postgres.window` has room for",
+        "events are streamed, and `source.postgres.window` limits how many are in flight",
         "max.batch.size max.queue.* poll.* queue.provider.* record.processing.* executor.* \
          task.management.*",
     ),
     (
-        "what fails for a while is tried again, without a limit",
+        "transient failures are retried indefinitely",
         "errors.max.retries errors.retry.* retriable.* internal.custom.retriable.exception slot.max.retries \
          slot.retry.delay.ms internal.create.slot.command.timeout connection.validation.timeout.ms \
          database.query.timeout.ms",
     ),
     (
-        "an event that cannot be delivered is never skipped by itself",
+        "undeliverable events are not skipped by default",
         "errors.* event.processing.failure.handling.mode event.converting.failure.handling.mode",
     ),
-    ("an event may come more than once, with the same id", "exactly.once.* transaction.boundary*"),
     (
-        "values are PostgreSQL's own text, without a schema of Kafka Connect",
+        "delivery is at least once; duplicates have the same ID",
+        "exactly.once.* transaction.boundary*",
+    ),
+    (
+        "values use PostgreSQL's text format, without a Kafka Connect schema",
         "table.json.payload.* table.field.event.schema.version binary.handling.mode \
          decimal.handling.mode time.precision.mode interval.handling.mode hstore.handling.mode \
          money.fraction.digits include.unknown.datatypes schema.refresh.mode \
@@ -46,37 +49,37 @@ const REASONS: [(&str, &str); 17] = [
          datatype.propagate.source.type source.struct.version",
     ),
     (
-        "a column that the table lacks is an error at the start: take its line out",
+        "a missing column is an error at startup; remove the line that refers to it",
         "table.field.additional.missing table.fields.additional.error.on.missing",
     ),
-    ("the writer's trace context is passed on, and no span is added", "tracing.*"),
+    ("the writer's trace context is propagated, and no span is added", "tracing.*"),
     (
         "only inserts into the outbox are events, and each becomes one record",
         "tombstones.on.delete skipped.operations column.* message.* \
          skip.messages.without.change table.exclude.list table.blacklist schema.* \
          replica.identity.autoset.values guardrail.*",
     ),
-    ("`create_topics` of the sink is for all topics alike", "topic.creation.*"),
+    ("the sink's `create_topics` applies to all topics", "topic.creation.*"),
     (
-        "there are no topics but those of events, which have no prefix",
+        "pgoutbox writes only to event topics, which have no prefix",
         "provide.transaction.metadata topic.* database.server.name include.schema.comments",
     ),
     (
-        "`pgoutbox init` creates what is missing, and `check` looks at the rest",
+        "`pgoutbox init` creates missing objects, and `pgoutbox check` validates the setup",
         "publication.* publish.via.partition.root slot.failover slot.stream.params \
          database.initial.statements",
     ),
     (
-        "pgoutbox logs in to PostgreSQL with user and password",
+        "not imported; see docs/connection-strings.md for client certificates and authentication",
         "database.sslcert database.sslkey database.sslpassword database.sslfactory \
          database.connection.factory.class",
     ),
     (
-        "pgoutbox has commands, logs, metrics and alerts of its own",
+        "pgoutbox has its own commands, logs, metrics and alerts",
         "signal.* notification.* custom.* statistics.metrics.enabled internal.advanced.metrics.enable \
          internal.offset.activity.monitor.interval.ms openlineage.* quarkus.* api.enabled",
     ),
-    ("every message is persistent, and confirmed by the broker", "sink.*"),
+    ("messages are always persistent and use publisher confirms", "sink.*"),
 ];
 
 /// A comment for each reason that applies, and one for options that are unknown.

@@ -67,14 +67,14 @@ pub(super) fn ours(reference: &str) -> Option<String> {
 
 fn impossible(reference: &str, variable: &str) -> String {
     let why = match reference.starts_with("file:") {
-        true => "is one entry of a file, and `${file:PATH}` here is a whole file",
-        false => "is known to Kafka Connect alone",
+        true => "refers to one entry in a file, but pgoutbox's `${file:PATH}` reads a whole file",
+        false => "can be resolved only by Kafka Connect",
     };
     format!(
-        "`${{{reference}}}` {why}: set `{variable}`, or name a file that has nothing else in it."
+        "`${{{reference}}}` {why}: set `{variable}`, or use a file that contains only this value."
     )
 }
 
 fn in_the_file(variable: &str) -> String {
-    format!("It stands in the connector as plain text and was not copied: set `{variable}`.")
+    format!("The connector's plain-text secret was not copied: set `{variable}`.")
 }

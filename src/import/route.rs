@@ -31,7 +31,7 @@ pub(super) fn route(
     }
     if !router.strangers.is_empty() {
         route.notes.push(format!(
-            "Nothing was made of the other transforms: {}. See whether this route has to do their work.",
+            "These transforms were not imported: {}. Check whether this route must replace them.",
             router.strangers.join(", ")
         ));
     }
@@ -55,13 +55,13 @@ impl NotedRoute {
             Encoding::Json => (r#""${aggregate_id}""#, "a text column"),
             Encoding::JsonWithSchema => (
                 r#"{"schema":{"type":"string","optional":false},"payload":"${aggregate_id}"}"#,
-                "a text column that is NOT NULL (else `optional` is `true`)",
+                "a text column that is NOT NULL (otherwise `optional` is `true`)",
             ),
             Encoding::Raw | Encoding::CloudEvents | Encoding::Other(_) | Encoding::Unsaid => return,
         };
         let note = format!(
-            "For {column}, this is the key that JsonConverter writes, and so events stay in their partitions. \
-             Without this line, the key is the aggregate's id alone."
+            "For {column}, this matches the key that JsonConverter writes, so events keep their \
+             partitions. Remove this line to use the plain aggregate ID as the key."
         );
         self.fields.noted(vec![note], "key", key);
     }
@@ -136,7 +136,7 @@ impl NotedRoute {
         }
         if matches!(encoding(connector, "header"), Encoding::Json | Encoding::JsonWithSchema) {
             self.notes
-                .push("Debezium writes headers as JSON, here they are plain text.".to_owned());
+                .push("Debezium encodes headers as JSON; pgoutbox sends plain text.".to_owned());
         }
     }
 
@@ -145,7 +145,8 @@ impl NotedRoute {
         let Placement { column, alias, .. } = placement;
         let Some(template) = router.template(column) else {
             self.notes.push(format!(
-                "`{alias}` is missing: the column `{column}` has the name of a role that another column has."
+                "`{alias}` was omitted: column `{column}` is named after a role that is mapped \
+                 to another column."
             ));
             return;
         };
@@ -159,7 +160,7 @@ fn as_debezium(depends_on_type: bool) -> String {
         true => ", and names keep the case of the aggregate type: `Order`, not `order`",
         false => "",
     };
-    format!("As with Debezium, an event's id is in the header `id`{case}.")
+    format!("As with Debezium, the event ID is in the `id` header{case}.")
 }
 
 /// What a consumer sees of the payload that is different.
@@ -167,28 +168,33 @@ fn difference(encoding: &Encoding, is_expanded: bool, is_enveloped: bool) -> Opt
     let note = match encoding {
         Encoding::Raw if !is_enveloped => return None,
         Encoding::CloudEvents => return None,
-        Encoding::Raw => "This is JSON. Debezium's StringConverter writes `Struct{payload=…}`.",
+        Encoding::Raw => {
+            "pgoutbox sends JSON, whereas Debezium's StringConverter writes `Struct{payload=…}`."
+        }
         Encoding::Json if is_enveloped && !is_expanded => {
-            "The payload is a JSON string, as from JsonConverter; `${payload}` makes it JSON itself."
+            "The payload is a JSON string, as with JsonConverter; use `${payload}` to embed it \
+             as JSON."
         }
         Encoding::Json if is_expanded => {
-            "The payload is PostgreSQL's JSON, with the nulls and empty lists that Debezium leaves out."
+            "The payload is the JSON stored in PostgreSQL, including the nulls and empty arrays \
+             that Debezium omits."
         }
         Encoding::Json => {
-            "JsonConverter sends the payload as a JSON string, and so does this line; without it, the payload \
-             is sent as it is, and consumers parse it once."
+            "This line encodes the payload as a JSON string, as JsonConverter does. Remove it to \
+             send the payload unchanged, so that consumers parse it only once."
         }
         Encoding::JsonWithSchema => {
-            "JsonConverter wraps the payload as `{\"schema\": …, \"payload\": …}`. Here it is sent as it is: \
-             consumers must no longer unwrap it."
+            "JsonConverter wraps the payload as `{\"schema\": …, \"payload\": …}`. pgoutbox \
+             sends it unchanged: consumers must no longer unwrap it."
         }
         Encoding::Unsaid => {
-            "The connector does not name its `value.converter`. Records are the same if Kafka Connect's own is \
-             StringConverter; JsonConverter puts the payload into a JSON string."
+            "The connector does not set `value.converter`. Records are identical if the Kafka \
+             Connect worker uses StringConverter; JsonConverter encodes the payload as a JSON \
+             string."
         }
         Encoding::Other(name) => {
             return Some(format!(
-                "Debezium encodes the payload by `{name}`. Here it is sent as it is."
+                "Debezium encodes the payload with `{name}`; pgoutbox sends it unchanged."
             ));
         }
     };

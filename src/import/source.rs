@@ -27,10 +27,10 @@ impl Slot {
         let plugin = connector.get("plugin.name").map_or("decoderbufs", |it| it.value.as_str());
         let obstacle = match others {
             _ if plugin != PLUGIN => Some(format!(
-                "Debezium's slot is of the plugin `{plugin}`, and pgoutbox reads `{PLUGIN}`."
+                "Debezium's slot uses the `{plugin}` plugin, but pgoutbox requires `{PLUGIN}`."
             )),
             [] => None,
-            _ => Some(format!("Debezium needs its own slot for {}.", others.join(", "))),
+            _ => Some(format!("Debezium still needs its slot for {}.", others.join(", "))),
         };
         if obstacle.is_some() {
             name.text.push_str("_pgoutbox");
@@ -44,20 +44,21 @@ impl Slot {
         let slot = &self.name.text;
         if let Some(obstacle) = &self.obstacle {
             return format!(
-                "{obstacle} So `pgoutbox init` creates the slot `{slot}`. Run it while Debezium still sends \
-                 the events, and stop that afterwards: what is written in between comes twice, with the \
-                 same id, and nothing is missing."
+                "{obstacle} `pgoutbox init` therefore creates the slot `{slot}`. Run it before \
+                 you stop Debezium from publishing outbox events. Events written in between are \
+                 delivered twice with the same ID, and none are lost."
             );
         }
         let adopted = format!(
-            "Stop the connector first. `pgoutbox init` then adopts its slot `{slot}` at the position that \
-             Debezium has confirmed, and its publication: no snapshot, no gap. What Debezium had sent after \
-             that position comes again, with the same id."
+            "Stop the connector first. `pgoutbox init` then adopts its slot `{slot}` and its \
+             publication at Debezium's confirmed position, with no snapshot and no gap. Events \
+             that Debezium sent after that position are redelivered with the same ID."
         );
         match self.is_dropped {
             true => format!(
-                "{adopted}\nBut before you stop it, set `slot.drop.on.stop` to `false`: else Debezium drops \
-                 the slot, and what is written from then on would be lost."
+                "{adopted}\n\
+                 Before you stop the connector, set `slot.drop.on.stop` to `false`. Otherwise \
+                 Debezium drops the slot, and events written afterwards would be lost."
             ),
             false => adopted,
         }
@@ -102,7 +103,8 @@ fn set_messages(postgres: &mut Mapping, connector: &DebeziumConnector) {
     match connector.get("message.prefix.include.list") {
         Some(list) => postgres.set("messages", list.items().map(message).collect::<Vec<Node>>()),
         None => {
-            let note = "The connector takes messages of any prefix: is it this one?".to_owned();
+            let note =
+                "Check this prefix: the connector accepts messages with any prefix.".to_owned();
             postgres.noted(vec![note], "messages", vec![message("outbox")]);
         }
     }
@@ -126,10 +128,13 @@ fn set_tables(
         let schema = schema.map_or("public", |list| list.value.trim());
         names.push(format!("{schema}.outbox"));
         notes.push(
-            "The connector does not tell the outbox table's name: is it this one?".to_owned(),
+            "Check this table name: the connector does not specify the outbox table.".to_owned(),
         );
     } else if names.iter().any(|name| name.contains('"')) {
-        notes.push("Debezium takes names in any case, pgoutbox exactly as they are.".to_owned());
+        notes.push(
+            "Table names are case-insensitive in Debezium but case-sensitive in pgoutbox."
+                .to_owned(),
+        );
     }
     let items: Vec<Node> = names.iter().map(|name| table(name, router)).collect();
     let is_default = matches!(&*items, [Node::Text(name)] if name == "public.outbox");

@@ -104,7 +104,9 @@ fn quoted(name: &str) -> Option<String> {
 }
 
 fn no_name(list: &Setting, pattern: &str) -> ConfigError {
-    let must = format!("must name the outbox tables, as in `public.outbox`, not by `{pattern}`");
+    let must = format!(
+        "must name the outbox tables, as in `public.outbox`, instead of the pattern `{pattern}`"
+    );
     list.invalid(&must)
 }
 

@@ -59,7 +59,8 @@ fn missing(config: &TableConfig, role: Role, columns: &[Column]) -> Failure {
         did_you_mean(nearest)
     ))
     .fix(format!(
-        "add the column, or name the right one: `columns: {{{role}: …}}` of `{schema}.{table}`"
+        "add the column, or map an existing one with `columns: {{{role}: …}}` for \
+         `{schema}.{table}`"
     ))
 }
 

@@ -87,7 +87,7 @@ pub async fn read(session: &SqlSession, slot: &str) -> Result<Option<ResendJob>,
 
 fn parse(text: &str) -> Result<ResendJob, Failure> {
     serde_json::from_str(text).map_err(|error| {
-        Failure::definite("`pgoutbox.relay` has a `resend` that makes no sense").cause(error)
+        Failure::definite("`pgoutbox.relay` contains an invalid `resend` value").cause(error)
     })
 }
 

@@ -257,7 +257,7 @@ impl ResendTable {
         let doing = format!("looking for events in `{}`", self.table.name);
         let sql = format!("{PINNED}; SELECT to_json(found)::text FROM ({sql}) AS found");
         let strange =
-            |error| Failure::definite(format!("{doing}: the answer makes no sense")).cause(error);
+            |error| Failure::definite(format!("{doing}: unexpected query result")).cause(error);
         let found = session.texts(&doing, &sql).await?;
         let parsed = |row: &tokio_postgres::SimpleQueryRow| {
             serde_json::from_str(row.get(0).unwrap_or_default()).map_err(strange)

@@ -47,7 +47,7 @@ impl Obstacle {
         let (word, wrong, fix) = match self {
             Self::NoId => ("no_id", "its id is NULL".to_owned(), None),
             Self::NoPayload => {
-                ("no_payload", "its content is no JSON object with a payload".to_owned(), None)
+                ("no_payload", "its content is not a JSON object with a payload".to_owned(), None)
             }
             Self::NoRoute => (
                 "unmatched",
@@ -62,7 +62,8 @@ impl Obstacle {
             Self::TooLarge { column, size } => (
                 "too_large",
                 format!(
-                    "`{column}` has {size} bytes, too many for `max_event_size` ({max_event_size})"
+                    "`{column}` is {size} bytes, which puts the event over `max_event_size` \
+                     ({max_event_size})"
                 ),
                 Some("raise `source.postgres.max_event_size`".to_owned()),
             ),
@@ -70,15 +71,15 @@ impl Obstacle {
                 "illegal_topic",
                 format!("`{name}` is not a legal topic name"),
                 Some(
-                    "a topic has 1 to 249 letters, digits, `.`, `_` and `-`: route the event to \
-                     another one"
+                    "route the event to a topic whose name is 1 to 249 letters, digits, `.`, `_` \
+                     and `-`"
                         .to_owned(),
                 ),
             ),
             Self::TooLong(what, length) => (
                 "too_long",
-                format!("its {what} has {length} bytes, more than the 255 that AMQP can carry"),
-                Some(format!("route the event by a shorter {what}")),
+                format!("its {what} is {length} bytes long; the AMQP limit is 255"),
+                Some(format!("change the route to use a shorter {what}")),
             ),
             Self::NotText(what) => ("not_text", format!("its {what} is not UTF-8"), None),
             Self::NotHex(column) => {
@@ -86,25 +87,25 @@ impl Obstacle {
             }
             Self::Unfiltered(column, filter) => (
                 "unfiltered",
-                format!("`{column}` is nothing that `|{filter}` can take"),
+                format!("`{column}` is not valid input for the filter `|{filter}`"),
                 Some(format!(
-                    "take `|{filter}` off `{column}` in the route, or route the event elsewhere"
+                    "remove `|{filter}` from `{column}` in the route, or route the event elsewhere"
                 )),
             ),
             Self::NotHeaders(column) => (
                 "not_headers",
-                format!("`{column}` is not a JSON object whose members can be headers"),
+                format!("`{column}` is not a JSON object of valid headers"),
                 Some(
-                    "take `headers_from` out of the route, or route the event elsewhere".to_owned(),
+                    "remove `headers_from` from the route, or route the event elsewhere".to_owned(),
                 ),
             ),
             Self::NotJson(column) => ("not_json", format!("`{column}` is not JSON"), None),
             Self::NoPartition(column) => {
-                ("no_partition", format!("`{column}` is not the number of a partition"), None)
+                ("no_partition", format!("`{column}` is not a valid partition number"), None)
             }
             Self::NoAttribute(name) => (
                 "no_attribute",
-                format!("it has no `{name}`, which every CloudEvent needs"),
+                format!("the required CloudEvents attribute `{name}` is empty"),
                 Some(format!("set `cloudevents.{name}` to a template that is never empty")),
             ),
             Self::NotSent(column) => {

@@ -64,11 +64,11 @@ pub(super) fn check(type_oid: u32, unit: Option<TimeUnit>) -> Result<(), &'stati
     const FIRST_OWN: u32 = 16_384;
     match (type_oid, unit) {
         (types::TIMESTAMP | types::TIMESTAMPTZ, None) | (FIRST_OWN.., _) => Ok(()),
-        (types::TIMESTAMP | types::TIMESTAMPTZ, Some(_)) => Err("is no number: leave out `unit`"),
+        (types::TIMESTAMP | types::TIMESTAMPTZ, Some(_)) => Err("is not numeric: remove `unit`"),
         (types::INT2 | types::INT4 | types::INT8, Some(_)) => Ok(()),
         (types::INT2 | types::INT4 | types::INT8, None) => {
-            Err("is a number: say what it counts since 1970, as in `unit: ms`")
+            Err("is numeric: specify its Unix time unit, as in `unit: ms`")
         }
-        _ => Err("has no time: its type must be `timestamptz`, `timestamp` or `bigint`"),
+        _ => Err("is not a timestamp: its type must be `timestamptz`, `timestamp` or `bigint`"),
     }
 }

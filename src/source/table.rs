@@ -181,7 +181,7 @@ impl TableSource {
                 self.unsendable = Some(heard).filter(|_| is_row);
                 failure
             }
-            Ok(()) => Failure::transient("polling has ended"),
+            Ok(()) => Failure::transient("polling stopped"),
         }
     }
 

@@ -89,9 +89,12 @@ impl RelayNotes {
         let marks = session.read("reading `pgoutbox.relay`", PUBLISHED, &[&slot]).await?.pop();
         let marks = marks.ok_or_else(|| {
             let message = format!(
-                "`pgoutbox.relay` does not say which rows the relay with slot `{slot}` has sent"
+                "`pgoutbox.relay` has no published position for the relay with slot `{slot}`"
             );
-            Failure::fixable(message).fix("`pgoutbox run` notes that while it sends")
+            Failure::fixable(message).fix(
+                "start the relay with `pgoutbox run`; it records the position as it delivers \
+                 events",
+            )
         })?;
         let doing = |is_given_up| if is_given_up { Doing::GivenUp } else { Doing::Parked };
         let kept = parked::kept(session, slot).await?.into_iter();
@@ -270,7 +273,7 @@ impl ComparedTable {
         let (name, values, ids) = (&self.table.name, &self.values, ids.join(", "));
         let id = escape_identifier(&id);
         let sql = format!("{READING}SELECT {values} FROM {} WHERE {id} IN ({ids})", name.sql());
-        let found = session.texts(&format!("looking for ids in `{name}`"), &sql).await?;
+        let found = session.texts(&format!("looking up event IDs in `{name}`"), &sql).await?;
         Ok(found.iter().map(|row| self.row(row, notes)).collect())
     }
 }

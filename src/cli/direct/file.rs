@@ -15,16 +15,16 @@ const PAGES: u16 = 10;
 
 const COMMANDS: &str = "
 #
-#   pgoutbox init$more   # once: publication and slot; `--url ADMIN` does it as an administrator
-#   pgoutbox check   # is everything there that the relay needs?
+#   pgoutbox init$more   # once: create the publication and slot; add `--url ADMIN` to connect as an administrator
+#   pgoutbox check   # check the database and brokers
 #   pgoutbox run
 #
-# docs/configuration.md has every key.
+# See docs/configuration.md for all keys.
 
 ";
 
 const NO_TABLE: &str = "\
-No table has an outbox's columns. `pgoutbox init --create-table` makes this one, or name yours with its columns:
+No outbox table was found. `pgoutbox init --create-table` creates this one. To use your own table, map its columns:
 - {table: public.events, columns: {id: event_id, payload: body}}";
 
 impl Direct {
@@ -49,8 +49,7 @@ impl Direct {
                 if url.password.is_some() {
                     rabbitmq.set("password", format!("${{env:{}}}", url.variable));
                 }
-                let note =
-                    "What is missing is made: exchanges, each with a queue of the same name.";
+                let note = "Creates missing exchanges, each with a queue of the same name.";
                 let queues = Mapping::of("${exchange}", "#");
                 rabbitmq.noted(vec![note.to_owned()], "create", Mapping::of("queues", queues));
                 let route = Mapping::of("exchange", "outbox.event.${aggregate_type}");
@@ -59,7 +58,7 @@ impl Direct {
             (None, Some(brokers)) => {
                 let mut kafka = Mapping::default();
                 kafka.set("brokers", brokers);
-                let note = "Missing topics are made, as the brokers' defaults say.";
+                let note = "Creates missing topics with the broker defaults.";
                 kafka.noted(vec![note.to_owned()], "create_topics", Mapping::default());
                 let mut route = Mapping::of("topic", "outbox.event.${aggregate_type}");
                 route.set("key", "${aggregate_id}");
@@ -69,7 +68,7 @@ impl Direct {
         };
         let sinks = render(&Mapping::of("sinks", Mapping::of("events", sink)));
         let mut routes = Mapping::default();
-        let note = "Which events go where: docs/routing.md.".to_owned();
+        let note = "Routes map events to destinations. See docs/routing.md.".to_owned();
         routes.noted(vec![note], "routes", vec![Node::from(route)]);
         [source, sinks, render(&routes)].join("\n")
     }
@@ -83,16 +82,17 @@ impl Direct {
         let mut notes = Vec::new();
         if options.poll {
             postgres.noted(
-                vec!["The tables are looked at, and not the WAL.".to_owned()],
+                vec!["Polls the tables instead of reading the WAL.".to_owned()],
                 "mode",
                 "table",
             );
         } else {
             notes.extend(self.unreadable.as_ref().map(|failure| {
                 let fix = failure.known_fix().unwrap_or_default();
-                format!("{failure}: {fix}. Or `mode: table` looks at the tables instead.")
+                format!("{failure}: {fix}. Alternatively, set `mode: table` to poll the tables.")
             }));
-            let note = "Until its events are delivered, the server keeps their WAL, even while no relay runs.";
+            let note =
+                "The slot retains WAL for undelivered events, even while the relay is stopped.";
             notes.push(note.to_owned());
         }
         postgres.noted(notes, "slot", options.slot.as_ref().unwrap_or(&self.slot).as_str());
@@ -100,13 +100,13 @@ impl Direct {
         let note = match &self.columns[..] {
             _ if self.lacks_table => Some(NO_TABLE.to_owned()),
             columns if self.is_strange => Some(format!(
-                "Its columns are {}. Say which is which, as in:\n\
+                "The table has the columns {}. Map them to their roles, for example:\n\
                  - {{table: {}, columns: {{aggregate_id: key, payload: body}}}}",
                 columns.join(", "),
                 self.table
             )),
             [] => None,
-            columns => Some(format!("With the columns {}.", columns.join(", "))),
+            columns => Some(format!("Columns: {}.", columns.join(", "))),
         };
         let tables = vec![Node::from(&*self.table)];
         postgres.noted(note.into_iter().collect(), "tables", tables);

@@ -87,13 +87,13 @@ pub(super) async fn publication(
 
 /// The columns of the table with this name in SQL.
 pub(super) async fn columns(session: &SqlSession, table: &str) -> Result<Vec<String>, Failure> {
-    let found = session.query("looking at the columns", COLUMNS, &[&table]).await?;
+    let found = session.query("reading the table's columns", COLUMNS, &[&table]).await?;
     Ok(found.iter().map(|row| row.get(0)).collect())
 }
 
 /// `pgoutbox`, or a longer name if a slot of the server has that one: their names are not a database's own.
 pub(super) async fn free_slot(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
-    let found = session.query("looking for slots", SLOTS, &[]).await?;
+    let found = session.query("listing replication slots", SLOTS, &[]).await?;
     let taken: Vec<String> = found.iter().map(|row| row.get(0)).collect();
     Ok(free_name(&taken, dbname))
 }

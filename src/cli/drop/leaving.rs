@@ -54,9 +54,10 @@ impl Leaving {
         if let Some((table, _)) =
             states.iter().find(|(_, state)| matches!(state, TableState::Lacks(_)))
         {
-            let message = format!("table `pgoutbox.{table}` is of an earlier release");
-            return Err(Failure::fixable(message)
-                .fix("bring it up to date first: `pgoutbox init --url ADMIN`"));
+            let message = format!("table `pgoutbox.{table}` was created by an earlier release");
+            return Err(
+                Failure::fixable(message).fix("upgrade it first: `pgoutbox init --url ADMIN`")
+            );
         }
         let there = states.iter().filter(|(_, state)| *state == TableState::Ready);
         let mut leaving = Self {
@@ -76,16 +77,17 @@ impl Leaving {
             leaving.source = read_by(session, configured, &name, leaving.has_marker).await?;
         }
         let Some(slot) = &leaving.slot else { return Ok(leaving) };
-        let database: String = session.query_one("reading its name", DATABASE, &[]).await?.get(0);
+        let database: String =
+            session.query_one("reading the database name", DATABASE, &[]).await?.get(0);
         let is_readable =
             slot.plugin.as_deref() == Some(PLUGIN) && slot.database.as_ref() == Some(&database);
         // Whoever names a slot means it; but a mistake must not cost a standby or another client its slot.
         if named.is_some() && !(is_readable && (leaving.has_marker || is_configured)) {
             return Err(Failure::definite(format!(
-                "slot `{name}` is not that of a relay: it has no marker in this database"
+                "slot `{name}` does not belong to a relay: it has no relay state in this database"
             ))
             .fix(format!(
-                "if nobody needs it: `SELECT pg_drop_replication_slot({})`",
+                "if it is no longer needed: `SELECT pg_drop_replication_slot({})`",
                 literal(&name)
             )));
         }
@@ -105,7 +107,7 @@ async fn read_by(
     if !has_marker {
         return Ok(None);
     }
-    let doing = format!("asking what the relay with slot `{name}` reads");
+    let doing = format!("looking up the sources of the relay with slot `{name}`");
     let read: Vec<ReadBy> = session.read(&doing, READ_BY, &[&name]).await?;
     let Some(publication) = read.first().map(|read| read.publication.clone()) else {
         return Ok(None);

@@ -76,11 +76,11 @@ struct RowCounts {
 
 impl DropStep {
     pub(super) fn done(&self) -> String {
-        self.line(["dropped", "ended", "kept"])
+        self.line(["dropped", "stopped", "kept"])
     }
 
     pub(super) fn planned(&self) -> String {
-        self.line(["drop", "end", "keep"])
+        self.line(["drop", "stop", "keep"])
     }
 
     fn line(&self, [drop, end, keep]: [&str; 3]) -> String {
@@ -114,7 +114,7 @@ impl Leaving {
     async fn publication(&self, session: &SqlSession) -> Result<Option<DropStep>, Failure> {
         let Some(source) = &self.source else { return Ok(None) };
         let name = &source.publication;
-        let doing = format!("looking at publication `{name}`");
+        let doing = format!("inspecting publication `{name}`");
         let Some(row) = session.query_opt(&doing, PUBLICATION, &[name]).await? else {
             return Ok(None);
         };
@@ -127,11 +127,11 @@ impl Leaving {
         Ok(Some(match reader {
             Some(row) => {
                 let slot: &str = row.get(0);
-                DropStep::Keep(what, format!("slot {slot} may be read with it"))
+                DropStep::Keep(what, format!("slot {slot} may use it"))
             }
             None if !row.get::<_, bool>(0) => DropStep::Keep(
                 what,
-                format!("nothing says that `init` created it; if nobody needs it: {drop}"),
+                format!("not marked as created by `init`; if it is no longer needed: `{drop}`"),
             ),
             None => DropStep::Drop(what, drop),
         }))
@@ -142,7 +142,7 @@ impl Leaving {
             return Ok(Vec::new());
         };
         let step = |table: &TableName| {
-            let what = format!("trigger {} of table {table}", trigger.name());
+            let what = format!("trigger {} on table {table}", trigger.name());
             DropStep::Drop(what, trigger.drop_sql(table))
         };
         Ok(trigger.tables(session).await?.iter().map(step).collect())
@@ -164,7 +164,7 @@ impl Leaving {
                 continue;
             };
             let what = match *table {
-                "relay" => format!("marker of slot {name}"),
+                "relay" => format!("relay state for slot {name}"),
                 _ => format!("{} of slot {name}", counted(own, "parked event")),
             };
             let delete = format!("DELETE FROM pgoutbox.{table} WHERE slot = {}", literal(name));
@@ -175,16 +175,16 @@ impl Leaving {
         }
         let what = "schema pgoutbox".to_owned();
         let stranger =
-            session.query_opt("looking at the schema", STRANGER, &[&self.tables]).await?;
+            session.query_opt("inspecting the schema", STRANGER, &[&self.tables]).await?;
         steps.push(match stranger {
             Some(row) => {
                 let stranger: &str = row.get(0);
-                DropStep::Keep(what, format!("it has {stranger} too"))
+                DropStep::Keep(what, format!("it also contains {stranger}"))
             }
             None => {
                 let tables: Vec<_> =
                     self.tables.iter().map(|it| format!("pgoutbox.{it}")).collect();
-                let functions = session.query_one("looking for functions", FUNCTIONS, &[]).await?;
+                let functions = session.query_one("listing functions", FUNCTIONS, &[]).await?;
                 let functions: Option<String> = functions.get(0);
                 let functions = functions.map(|all| format!("DROP FUNCTION {all} CASCADE; "));
                 let drop = format!(
@@ -192,7 +192,7 @@ impl Leaving {
                     functions.unwrap_or_default(),
                     tables.join(", ")
                 );
-                DropStep::Drop(format!("{what}: no relay is left"), drop)
+                DropStep::Drop(format!("{what}: no relays remain"), drop)
             }
         });
         Ok(steps)
@@ -203,13 +203,13 @@ impl Leaving {
         let (what, drop) =
             (format!("slot {name}"), format!("SELECT pg_drop_replication_slot({})", literal(name)));
         if !self.drops_slot {
-            let why = format!("another client created it; if nobody needs it: {drop}");
+            let why = format!("another client created it; if it is no longer needed: `{drop}`");
             return vec![DropStep::Keep(what, why)];
         }
         // Waits until it has ended: then nobody is as fast as the next statement.
         let end = slot.holder.as_ref().map(|holder| {
             let end = format!("SELECT pg_terminate_backend({}, 5000)", holder.pid);
-            DropStep::End(format!("pid {}, which read slot {name}", holder.pid), end)
+            DropStep::End(format!("pid {}, the reader of slot {name}", holder.pid), end)
         });
         end.into_iter().chain([DropStep::Drop(what, drop)]).collect()
     }

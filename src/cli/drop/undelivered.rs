@@ -22,7 +22,7 @@ WHERE get_byte(data, 0) = ascii('I')
                   WHERE position(convert_to(prefix, 'UTF8') || '\\x00'::bytea IN substr(data, 11)) = 1)";
 
 /// Of a relay of which only the slot is known.
-const UNKNOWN: &str = "may have events to deliver: its marker does not say what it reads";
+const UNKNOWN: &str = "may have undelivered events: its relay state does not record its sources";
 
 const PARKED: &str = "SELECT count(*) FROM pgoutbox.parked WHERE slot = $1 AND fate <> 'skipped'";
 
@@ -38,7 +38,8 @@ impl Leaving {
                 let pid = holder.pid;
                 let message = format!("slot `{name}` is in use by pid {pid} ({application})");
                 return Ok(Some(
-                    Failure::fixable(message).fix("stop that first, or have it ended:"),
+                    Failure::fixable(message)
+                        .fix("stop that process first, or terminate its connection:"),
                 ));
             }
         }
@@ -47,14 +48,14 @@ impl Leaving {
             let lost = format!("has {} in `pgoutbox.parked`", counted(parked, "event"));
             (
                 Some(lost),
-                "have them delivered (`pgoutbox parked list` says why they are not), or give them up:",
+                "deliver them first (`pgoutbox parked list` shows the causes), or discard them:",
             )
         } else if self.slot.as_ref().is_some_and(|slot| !slot.is_lost()) {
             let waiting = self.waiting(session, name).await?;
-            (waiting, "run it until everything is delivered, or give that up:")
+            (waiting, "run the relay until all events are delivered, or discard them:")
         } else {
             let missing = self.missing(session, name).await?;
-            (missing, "have them delivered with `pgoutbox recover`, or give them up:")
+            (missing, "deliver them with `pgoutbox recover`, or discard them:")
         };
         let failure = |lost| Failure::fixable(format!("the relay with slot `{name}` {lost}"));
         Ok(lost.map(|lost| failure(lost).fix(fix)))
@@ -80,7 +81,7 @@ impl Leaving {
         Ok(match brought(session, name, source).await {
             Ok(0) => None,
             Ok(events) => Some(format!("has at least {} to deliver", counted(events, "event"))),
-            Err(failure) => Some(format!("may have events to deliver: {failure}")),
+            Err(failure) => Some(format!("may have undelivered events: {failure}")),
         })
     }
 
@@ -92,7 +93,7 @@ impl Leaving {
         let Some(source) = &self.source else { return Ok(Some(UNKNOWN.to_owned())) };
         let marker = marker::read(session, name).await?;
         let unsent = Unsent::count(session, source, marker.as_ref()).await?;
-        Ok((!unsent.is_none()).then(|| format!("may have rows to deliver: {unsent}")))
+        Ok((!unsent.is_none()).then(|| format!("may have undelivered rows: {unsent}")))
     }
 }
 
@@ -110,7 +111,8 @@ async fn brought(session: &SqlSession, name: &str, source: &SourceConfig) -> Res
     // Mostly the first changes have some. If not, all must be looked at: they may be updates, or others' messages.
     for changes in [Some(1000_i32), None] {
         let parameters: [&(dyn ToSql + Sync); 4] = [&name, &options, &prefixes, &changes];
-        let row = session.query_one("looking at what its slot has", WAITING, &parameters).await?;
+        let row =
+            session.query_one("counting pending events in the slot", WAITING, &parameters).await?;
         let events: i64 = row.get(0);
         if events > 0 {
             return Ok(events.unsigned_abs());

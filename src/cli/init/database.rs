@@ -72,7 +72,9 @@ pub(super) async fn prepare(
     }
     match &config.source.slot {
         Some(name) => init.slot(name, &places).await?,
-        None => init.say("later", "slot: `run` makes a temporary one, which goes with it")?,
+        None => {
+            init.say("deferred", "slot: `run` creates a temporary slot that is dropped on exit")?
+        }
     }
     // Its attributes do not tell: clouds have roles of their own for it. `init` leaves that decision to a superuser.
     if !may_replicate {
@@ -97,7 +99,7 @@ struct Init<'a> {
 impl Init<'_> {
     /// One line of progress: what was done to what.
     fn say(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
-        if self.plan.is_brief && ["exists", "later"].contains(&verb) {
+        if self.plan.is_brief && ["exists", "deferred"].contains(&verb) {
             return Ok(());
         }
         write(self.out, &format!("{verb:8} {what}\n"))
@@ -109,7 +111,7 @@ impl Init<'_> {
             let name = TableName::from(table);
             if !check::columns(session, table).await?.is_empty() {
                 let order = Rows::describe(session, &config.source, table).await?.order;
-                let order = order.map(|order| format!(", in the order of {order}"));
+                let order = order.map(|order| format!(", ordered by {order}"));
                 self.say("exists", &format!("table {name}{}", order.unwrap_or_default()))?;
                 continue;
             }
@@ -124,7 +126,7 @@ impl Init<'_> {
             let sql = format!("BEGIN; {} COMMIT", table_sql(table, is_partitioned));
             session.batch(&format!("creating table `{name}`"), &sql).await?;
             let how = match is_partitioned {
-                true => " in daily partitions; its primary key is (id, created_at)",
+                true => " with daily partitions; its primary key is (id, created_at)",
                 false => "",
             };
             self.say("created", &format!("table {name}{how}"))?;
@@ -215,10 +217,10 @@ impl Init<'_> {
         if let (Some(slot), false) = (&config.source.slot, self.plan.share_publication)
             && let Some(other) = marker::other_reader(session, slot, name).await?
         {
-            let message = format!("publication `{name}` is that of the relay with slot `{other}`");
+            let message = format!("publication `{name}` is used by the relay with slot `{other}`");
             return Err(Failure::fixable(message).fix(
-                "name another one in `source.postgres.publication`, or let both read this one: \
-                 `pgoutbox init --share-publication`",
+                "set a different `source.postgres.publication`, or share this one: `pgoutbox \
+                 init --share-publication`",
             ));
         }
         Ok(())
@@ -253,9 +255,9 @@ impl Init<'_> {
     async fn grant(&mut self, grants: Vec<(String, String)>) -> Result<(), Failure> {
         let session = self.context.session;
         for (grant, test) in grants {
-            let row = session.query_one("looking at privileges", &test, &[]).await?;
+            let row = session.query_one("checking privileges", &test, &[]).await?;
             if !row.get::<_, bool>(0) {
-                session.batch("granting", &grant).await?;
+                session.batch("granting privileges", &grant).await?;
                 self.say("granted", &grant)?;
             }
         }
@@ -276,8 +278,8 @@ impl Init<'_> {
             return Err(failure);
         }
         if matches!(decision, Decision::RunFromTables) {
-            let what = "it, once the tables are read up to there";
-            return self.say("later", &format!("slot {name}: `run` makes {what}"));
+            let what = "it once the backfill has caught up";
+            return self.say("deferred", &format!("slot {name}: `run` creates {what}"));
         }
         if let Some(slot) = &found {
             marker::keep(session, name, &decision, slot).await?;
@@ -287,7 +289,7 @@ impl Init<'_> {
         if has_gap && self.plan.is_typed {
             // Rows that were written while a table was not in the publication are counted for the last time.
             let unsent = Unsent::count(session, &config.source, marker.as_ref()).await?;
-            let message = format!("slot {name}: {unsent}; from now on they count as settled");
+            let message = format!("slot {name}: {unsent}; they are now treated as settled");
             self.say("warning", &message)?;
             marker::forget_places(session, name).await?;
         }
@@ -304,7 +306,7 @@ impl Init<'_> {
         self.say("created", &format!("slot {name} at {}{failover}", created.position))?;
         marker::write(session, name, &server, created.position, Some(&created)).await?;
         marker::set_places(session, name, places).await?;
-        self.say("created", &format!("marker of slot {name}"))
+        self.say("created", &format!("relay state for slot {name}"))
     }
 }
 

@@ -18,7 +18,7 @@ const IS_THERE: &str = "SELECT to_regprocedure('pgoutbox.clean_inbox(interval)')
 
 /// The inbox as a migration of the service's own, which may run it twice.
 pub(super) fn script(role: Option<&str>) -> String {
-    let grants = role.map(|role| format!("\n-- What `{role}` needs.\n{}", grants(role)));
+    let grants = role.map(|role| format!("\n-- Privileges for `{role}`.\n{}", grants(role)));
     format!("{INBOX}{}", grants.unwrap_or_default())
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn create(
         Some("42501") => {
             let role = shell_word(role.unwrap_or(&settings.user));
             failure.fix(format!(
-                "do it as an administrator: `pgoutbox init --inbox --url ADMIN --role {role}`"
+                "connect as an administrator: `pgoutbox init --inbox --url ADMIN --role {role}`"
             ))
         }
         _ => failure,
@@ -53,7 +53,7 @@ pub(super) async fn create(
     let place = format!("table pgoutbox.inbox in database {}", settings.dbname);
     write(out, &format!("{verb:8} {place}\n"))?;
     match role {
-        Some(role) => write(out, &format!("{:8} its use to {role}\n", "granted")),
+        Some(role) => write(out, &format!("{:8} inbox access to {role}\n", "granted")),
         None => Ok(()),
     }
 }

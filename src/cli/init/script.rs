@@ -29,9 +29,11 @@ const POLLING: &str = include_str!("../../../migrations/0006_polling.sql");
 pub(super) fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
     let (source, role) = (&config.source, escape_identifier(&settings.user));
     let mut script = format!(
-        "-- What relay `{}` needs in database `{}`. Run it there as a superuser, or as the owner of \
-         database and tables\n-- with REPLICATION: psql -v ON_ERROR_STOP=1 -f FILE\n\
-         SET lock_timeout = '10s';\nBEGIN;\n\n",
+        "-- Setup for relay `{}` in database `{}`. Run it there as a superuser, or as a role \
+         with REPLICATION\n\
+         -- that owns the database and tables: psql -v ON_ERROR_STOP=1 -f FILE\n\
+         SET lock_timeout = '10s';\n\
+         BEGIN;\n\n",
         config.name, settings.dbname
     );
     if plan.create_table {
@@ -49,7 +51,7 @@ pub(super) fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> S
     ));
     for pattern in &source.patterns {
         script.push_str(&format!(
-            "-- Each table that fits `{}` needs this: ALTER PUBLICATION {} ADD TABLE …;\n\
+            "-- For each table that matches `{}`, run: ALTER PUBLICATION {} ADD TABLE …;\n\
              -- GRANT USAGE ON SCHEMA … TO {role}; GRANT SELECT ON … TO {role};\n",
             pattern.name(),
             escape_identifier(&source.publication)
@@ -60,9 +62,9 @@ pub(super) fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> S
         script.push_str(marker::CREATE);
     }
     script.push_str(&format!(
-        "\n-- What the relay's role may do; `pgoutbox init` leaves out what it may already.\n\
-         -- It also needs REPLICATION: ALTER ROLE {role} REPLICATION;\n\
-         -- The slot's monitor sees all its figures with: GRANT pg_monitor TO {role};\n"
+        "\n-- Privileges for the relay's role; `pgoutbox init` skips those already granted.\n\
+         -- The role also needs REPLICATION: ALTER ROLE {role} REPLICATION;\n\
+         -- For complete slot metrics: GRANT pg_monitor TO {role};\n"
     ));
     script.extend(
         grants(config, &source.tables, settings).into_iter().map(|(grant, _)| grant + ";\n"),
@@ -88,7 +90,7 @@ pub(super) const NOTIFY: &str = include_str!("../../../migrations/0007_notify.sq
 /// What follows the tables for a relay that polls them.
 fn polling(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
     let source = &config.source;
-    let mut script = format!("{}\n-- What the relay's role may do.\n", marker::CREATE);
+    let mut script = format!("{}\n-- Privileges for the relay's role.\n", marker::CREATE);
     let grants = grants(config, &source.tables, settings);
     script.extend(grants.into_iter().map(|(grant, _)| grant + ";\n"));
     script.push_str(&mark_grants(&source.tables, &escape_identifier(&settings.user)));
@@ -103,8 +105,10 @@ fn polling(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
         script.extend(source.tables.iter().map(|it| trigger.create_sql(&qualified(it)) + ";\n"));
     }
     script.push_str(
-        "\nCOMMIT;\n\n-- Without these, each look at a table reads all of it. Another column for the writer's transaction \
-         than `xid`,\n-- or a mark, needs another index: `pgoutbox check` names it.\n",
+        "\nCOMMIT;\n\n\
+         -- Without these indexes, every poll scans the whole table. A transaction ID column \
+         other than `xid`,\n\
+         -- or a status column, needs a different index, which `pgoutbox check` reports.\n",
     );
     // PostgreSQL cannot do it otherwise for a partitioned table.
     let how = if plan.partitioned { "" } else { " CONCURRENTLY" };
@@ -118,7 +122,8 @@ fn mark_grants(tables: &[TableConfig], role: &str) -> String {
     let grant = |table: &TableConfig| {
         let column = escape_identifier(&table.mark.as_ref()?.column);
         Some(format!(
-            "GRANT UPDATE ({column}) ON {} TO {role}; -- `pgoutbox check` names the index that it needs\n",
+            "GRANT UPDATE ({column}) ON {} TO {role}; -- `pgoutbox check` reports the required \
+             index\n",
             qualified(table)
         ))
     };
@@ -137,7 +142,8 @@ pub(super) fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
         .replace(" PRIMARY KEY DEFAULT", " NOT NULL DEFAULT")
         .replace("\n);", ",\n    PRIMARY KEY (id, created_at)\n) PARTITION BY RANGE (created_at);");
     format!(
-        "{keys}-- Without a day's partition, rows go here: no writer ever fails for want of one.\n\
+        "{keys}-- The default partition keeps inserts from failing when a daily partition is \
+         missing.\n\
          CREATE TABLE IF NOT EXISTS {} PARTITION OF {name} DEFAULT;\n",
         rest.sql()
     )

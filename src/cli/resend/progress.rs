@@ -67,7 +67,7 @@ fn lines(job: &ResendJob, new: u64, seconds: f64) -> Vec<StatusLine> {
     if new > 0 && ended_at.is_none() {
         #[expect(clippy::cast_precision_loss, reason = "an estimate")]
         let (rate, left) = (new as f64 / seconds, job.events.saturating_sub(*sent) as f64);
-        text.push_str(&format!(", {rate:.0} a second"));
+        text.push_str(&format!(", {rate:.0} events/s"));
         if left > 0.0 {
             let left = Duration::from_secs_f64((left / rate).min(1e9));
             text.push_str(&format!(", about {} left", show_duration(left)));
@@ -79,20 +79,18 @@ fn lines(job: &ResendJob, new: u64, seconds: f64) -> Vec<StatusLine> {
         lines.push(StatusLine::new("not sent", text).tone(Tone::Warning));
         lines.extend(refused.iter().map(|why| StatusLine::whole(format!("  {why}"))));
         if *not_sent > refused.len() as u64 {
-            lines.push(StatusLine::whole("  …; the relay's log names all of them"));
+            lines.push(StatusLine::whole("  …; see the relay's log for the full list"));
         }
     }
     if *left_out > 0 {
-        let text = format!(
-            "{}, which have parked events: `pgoutbox parked list`",
-            counted(*left_out, "key")
-        );
-        lines.push(StatusLine::new("left out", text).tone(Tone::Warning));
+        let text =
+            format!("{} with parked events: `pgoutbox parked list`", counted(*left_out, "key"));
+        lines.push(StatusLine::new("skipped", text).tone(Tone::Warning));
     }
     match (ended_at, waits) {
         (Some(at), _) if job.is_canceled => lines.push(StatusLine::new("canceled", at.to_string())),
         (Some(at), _) => lines.push(StatusLine::new("done", at.to_string()).tone(Tone::Good)),
-        (None, Some(why)) => lines.push(StatusLine::new("waits", why).tone(Tone::Warning)),
+        (None, Some(why)) => lines.push(StatusLine::new("waiting", why).tone(Tone::Warning)),
         (None, None) => {}
     }
     lines

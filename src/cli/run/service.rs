@@ -70,7 +70,7 @@ impl Service {
             self.monitor.turn_to(&relay);
             let (status, alerts) = observe(&relay, &self.monitor, Some(&self.alerts));
             self.alerts = alerts;
-            info!("the configuration was read again and is in force");
+            info!("configuration reloaded");
             match &self.server {
                 Some(server) if config.http_listen == listen => server.show(status),
                 _ => {
@@ -79,7 +79,7 @@ impl Service {
                     }
                     let served = serve(bound, config.http_listen, status).await;
                     self.server = served.unwrap_or_else(|failure| {
-                        error!(%failure, "the relay runs on without its http endpoint");
+                        error!(%failure, "continuing without the HTTP endpoint");
                         None
                     });
                 }
@@ -156,15 +156,16 @@ async fn run_one(
                 trial = None;
                 match prepared {
                     Ok(ready) => {
-                        info!("the new configuration works: draining, to start again with it");
-                        journal.note(Tone::Plain, "the configuration was read again, and works");
+                        info!("new configuration validated; draining in-flight events before \
+                             applying it");
+                        journal.note(Tone::Plain, "new configuration validated");
                         next = Some(ready);
                         ask.send_replace(true);
                     }
                     Err(failure) => {
                         metrics.reloads.with_label_values(&["refused"]).inc();
                         let fix = failure.known_fix().unwrap_or("");
-                        warn!(%failure, fix, "the configuration was not reloaded: nothing changes");
+                        warn!(%failure, fix, "the configuration was not reloaded; keeping the current one");
                         let text = format!("the configuration was not reloaded: {failure}");
                         journal.note(Tone::Warning, text);
                     }
@@ -181,11 +182,11 @@ async fn prepare(
     journal: Journal,
 ) -> Result<Next, Failure> {
     let (name, file) = (&running.name, running.file.clone().unwrap_or_default());
-    info!(file = %file.display(), "reading the configuration again");
+    info!(file = %file.display(), "reloading the configuration");
     let config = Config::load(&file)?;
     if config.name != *name {
-        let message = format!("`name` is `{name}` and cannot become `{}`", config.name);
-        let fix = "the name is in every metric and on the server: start the relay again";
+        let message = format!("a reload cannot change `name` from `{name}` to `{}`", config.name);
+        let fix = "restart the relay; its name is used in metrics and database connections";
         return Err(Failure::configuration(message).fix(fix));
     }
     let next = Relay::new(config, Options { is_reload: true, journal })?;
@@ -208,7 +209,7 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 async fn prepared(trial: &mut Option<JoinHandle<Result<Next, Failure>>>) -> Result<Next, Failure> {
     match trial {
         Some(trial) => trial.await.unwrap_or_else(|error| {
-            Err(Failure::transient("the new configuration could not be tried").cause(error))
+            Err(Failure::transient("cannot validate the new configuration").cause(error))
         }),
         None => std::future::pending().await,
     }
@@ -223,7 +224,7 @@ async fn changed(files: &[InputFile], mut pause: Duration) {
         let find = move || files.into_iter().find(InputFile::has_changed);
         if let Ok(Some(file)) = spawn_blocking(find).await {
             let file = file.path().display();
-            info!(%file, "a file that the configuration names has changed");
+            info!(%file, "a file referenced by the configuration has changed");
             return;
         }
         pause = LOOK;

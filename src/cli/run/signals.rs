@@ -38,11 +38,11 @@ pub(super) fn listen(has_file: bool) -> Result<Asked, Failure> {
                 _ = hangup.recv() => if has_file { SignalAsk::Reload } else { SignalAsk::Stop },
             };
             if asked == SignalAsk::Stop && is_stopping {
-                warn!("stopped at once; what was not confirmed is sent again at the next start");
+                warn!("forced shutdown; unconfirmed events will be redelivered at the next start");
                 std::process::exit(1);
             }
             if asked == SignalAsk::Stop {
-                info!("asked to stop; once more to stop at once");
+                info!("shutting down; send the signal again to exit immediately");
                 is_stopping = true;
             }
             // A full channel holds a reload already, or its end is near.

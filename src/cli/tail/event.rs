@@ -21,7 +21,7 @@ const BEGINNING: usize = 300;
 /// Which events to show: all of these must hold.
 #[derive(Debug, Args)]
 pub(super) struct Wanted {
-    /// Show only events with this aggregate id or message key.
+    /// Show only events with this aggregate ID or message key
     #[arg(long)]
     key: Option<String>,
     /// Show only events of this type.
@@ -89,7 +89,7 @@ impl<'a> Seen<'a> {
             }
             Err(Withheld { reason, then }) => {
                 lines.push(StatusLine::new("not sent", reason.to_string()).tone(Tone::Bad));
-                lines.extend(then.map(|then| StatusLine::new("then", then)));
+                lines.extend(then.map(|then| StatusLine::new("outcome", then)));
                 lines.extend(reason.known_fix().map(|fix| StatusLine::new("fix", fix)));
                 let payload = beginning(self.row.text(Role::Payload));
                 lines.push(StatusLine::new("payload", payload));
@@ -165,9 +165,11 @@ fn unwanted(reason: &str) -> Withheld {
 fn becomes(refused: &Refused, reason: &Failure) -> &'static str {
     match refused {
         Refused::Halt => "the relay halts, and the later events of its ordering key wait",
-        Refused::Drop if refused.gives_up(reason) => "it is given up",
-        Refused::DeadLetter(_) if refused.gives_up(reason) => "it is kept as a dead letter",
-        _ => "it is parked, with the later events of its ordering key",
+        Refused::Drop if refused.gives_up(reason) => "the event is dropped",
+        Refused::DeadLetter(_) if refused.gives_up(reason) => {
+            "the event is sent to the dead-letter destination"
+        }
+        _ => "the event is parked, with the later events of its ordering key",
     }
 }
 
@@ -196,6 +198,6 @@ fn beginning(payload: Option<&[u8]>) -> String {
     match std::str::from_utf8(payload) {
         Ok(text) if text.chars().nth(BEGINNING).is_none() => text.to_owned(),
         Ok(text) => format!("{} ({})", cut(text, BEGINNING), size()),
-        Err(_) => format!("{} that are no text", size()),
+        Err(_) => format!("{} of binary data", size()),
     }
 }

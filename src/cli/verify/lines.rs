@@ -12,44 +12,50 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
         &mut lines,
         "missing",
         missing,
-        ("no event", Tone::Bad),
-        format!("{} published, but not in the topic", events(missing.count)),
+        ("none", Tone::Bad),
+        format!("{} published but not found in Kafka", events(missing.count)),
     );
     lines.extend(resend(missing));
     add(
         &mut lines,
         "order",
         out_of_order,
-        ("every key is in order", Tone::Bad),
-        format!("{} after a later event of the same key", counted(out_of_order.count, "event")),
+        ("all keys are in order", Tone::Bad),
+        format!(
+            "{} arrived after a newer event with the same key",
+            counted(out_of_order.count, "event")
+        ),
     );
     lines.extend(resend(out_of_order));
     if stale.count > 0 {
         let text = format!(
-            "{} with a copy of an old event as the last record",
+            "{} whose last record is a duplicate of an older event",
             counted(stale.count, "key")
         );
-        add(&mut lines, "last", stale, ("", Tone::Bad), text);
+        add(&mut lines, "stale", stale, ("", Tone::Bad), text);
         lines.extend(resend(stale));
     }
     let copied = format!(
-        "{}, as after a restart: consumers drop them by id",
+        "{} (normal after a restart; consumers should deduplicate by ID)",
         counted(copies.count, "record")
     );
-    add(&mut lines, "copies", copies, ("none", Tone::Plain), copied);
+    add(&mut lines, "duplicates", copies, ("none", Tone::Plain), copied);
     if *resent > 0 {
-        let text = format!("{}, by `pgoutbox resend`", counted(*resent, "record"));
-        lines.push(StatusLine::new("sent again", text));
+        let text = format!("{} from `pgoutbox resend`", counted(*resent, "record"));
+        lines.push(StatusLine::new("resent", text));
     }
     let strange = format!(
-        "{} without a row: it was deleted, or somebody else writes to the topic",
+        "{} without an outbox row (the row was deleted, or another producer writes to the topic)",
         counted(unknown.count, "record")
     );
-    add(&mut lines, "no row", unknown, ("none", Tone::Warning), strange);
+    add(&mut lines, "unknown", unknown, ("none", Tone::Warning), strange);
     lines.extend(absent(&report.absent));
     let not_read = report.not_read.iter().map(|(sink, count)| {
         let count = counted(*count, "event");
-        StatusLine::new("not read", format!("{count} for sink `{sink}`, which cannot be read back"))
+        StatusLine::new(
+            "unverified",
+            format!("{count} for sink `{sink}` (only Kafka sinks can be verified)"),
+        )
     });
     lines.extend(not_read);
     lines.extend(report.notes.iter().map(|it| StatusLine::new("note", it).tone(Tone::Warning)));
@@ -66,7 +72,7 @@ fn compared(report: &VerifyReport) -> String {
         topics => counted(topics.len() as u64, "topic"),
     };
     let (events, records) = (counted(report.events, "event"), counted(report.records, "record"));
-    format!("{events} with {records} of {topics}")
+    format!("{events} with {records} in {topics}")
 }
 
 /// `none` is what to say if there are none.
@@ -110,16 +116,17 @@ fn resend(found: &Deviation) -> Option<StatusLine> {
 fn absent(absent: &AbsentEvents) -> Option<StatusLine> {
     let AbsentEvents { waiting, parked, given_up, earlier, deleted, compacted, dropped } = absent;
     let kinds = [
-        (waiting, "on their way"),
+        (waiting, "pending or in flight"),
         (parked, "parked (`pgoutbox parked list`)"),
-        (given_up, "skipped or refused for good"),
-        (earlier, "older than the relay"),
-        (deleted, "too old for what the topic keeps"),
-        (compacted, "compacted away"),
-        (dropped, "without a route"),
+        (given_up, "skipped or permanently rejected"),
+        (earlier, "written before the relay was set up"),
+        (deleted, "removed by topic retention"),
+        (compacted, "removed by compaction"),
+        (dropped, "dropped by routing"),
     ];
     let kinds = kinds.into_iter().filter(|(count, _)| **count > 0);
     let kinds: Vec<_> = kinds.map(|(count, what)| format!("{count} {what}")).collect();
-    (!kinds.is_empty())
-        .then(|| StatusLine::new("not there", format!("nor need be: {}", kinds.join(", "))))
+    (!kinds.is_empty()).then(|| {
+        StatusLine::new("excluded", format!("not expected in Kafka: {}", kinds.join(", ")))
+    })
 }

@@ -111,7 +111,7 @@ fn url(
     example: &str,
 ) -> Result<(Secret, String, Option<Credentials>), ConfigError> {
     let text = field.text()?;
-    let wrong = || field.invalid(&format!("must be like `{example}`"));
+    let wrong = || field.invalid(&format!("must be a URL such as `{example}`"));
     let (scheme, rest) = text.split_once("://").ok_or_else(wrong)?;
     let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (login, host) = match authority.rsplit_once('@') {
@@ -133,7 +133,7 @@ fn url(
 }
 
 fn credentials_of_url(field: &Field<'_>, login: &str) -> Result<Credentials, ConfigError> {
-    let wrong = || field.invalid("has a login that is not `user:password` in percent-encoding");
+    let wrong = || field.invalid("has credentials that are not a percent-encoded `user:password`");
     let (username, password) = login.split_once(':').ok_or_else(wrong)?;
     let username = percent_decode(username).map_err(|_| wrong())?;
     let password = percent_decode(password).map_err(|_| wrong())?;

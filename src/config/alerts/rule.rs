@@ -107,7 +107,7 @@ pub(super) fn rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigError> 
         let named = item.named()?;
         let [(metric, settings)] = named.as_slice() else {
             return Err(item.invalid(
-                "must be a metric's name with its rule, as in `{slot_lag_seconds: {above: 10m}}`",
+                "must map a metric name to a rule, as in `{slot_lag_seconds: {above: 10m}}`",
             ));
         };
         let (new, enabled) = rule(self::metric(metric, settings)?, settings, &defaults)?;
@@ -117,7 +117,8 @@ pub(super) fn rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigError> 
             None => rules.push(new),
         }
         if is_enabled.insert(name.clone(), enabled).is_some() {
-            let message = format!("two rules have the name `{name}`: give one another `name`");
+            let message =
+                format!("duplicate rule name `{name}`: set a different `name` on one of the rules");
             return Err(ConfigError::invalid(settings.key_location, message));
         }
     }
@@ -149,7 +150,7 @@ fn rule(
     let switch = [("true", true), ("false", false)];
     let is_enabled = fields.read_or("enabled", "true", |f| f.choice(&switch))?;
     if default.is_none() && !is_enabled {
-        return Err(field.invalid("is switched off, and there is no default rule like it"));
+        return Err(field.invalid("is disabled, but matches no default rule"));
     }
     let (bound, threshold, clear) = limits(metric, field, &fields, default)?;
     let duration = |field: &Field<'_>| field.duration(Duration::ZERO);
@@ -218,7 +219,7 @@ fn limits(
     if bound.is_past(clear, threshold) {
         let side = bound.name();
         let message = format!(
-            "`{}.clear` must not be {side} `{side}`: the alert would never end",
+            "`{}.clear` must not be {side} `{side}`: the alert would never resolve",
             field.path
         );
         let place = fields.get("clear").map_or(field.key_location, |it| it.key_location);

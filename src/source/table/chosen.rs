@@ -52,7 +52,7 @@ pub async fn read_chosen(
 /// Waits until queries see these transactions, all of which have been committed. A slot may give what a transaction has written
 /// before that, and long before if a standby has to confirm it first.
 pub async fn until_seen(session: &SqlSession, xids: &[u32]) -> Result<(), Failure> {
-    let doing = "looking which transactions are visible";
+    let doing = "checking transaction visibility";
     loop {
         let now = session.query_one(doing, "SELECT pg_current_snapshot()::text", &[]).await?;
         let now = snapshot(now.get(0))?;

@@ -50,7 +50,7 @@ impl Handover {
     pub(super) fn make(polling: &Polling, since: Instant) -> Self {
         let Polling { settings, application_name, source } = polling.clone();
         let name = source.slot.unwrap_or_default();
-        info!(slot = %name, "making the slot");
+        info!(slot = %name, "creating the slot");
         let task = tokio::spawn(async move {
             create_exported(&settings, &format!("{application_name} slot"), &name).await
         });
@@ -63,15 +63,15 @@ impl Handover {
         if !task.is_finished() {
             return Ok(());
         }
-        let stopped = |_| Err(Failure::transient("making the slot was given up"));
+        let stopped = |_| Err(Failure::transient("slot creation was canceled"));
         match task.await.unwrap_or_else(stopped) {
             Ok(start) => {
-                info!(position = %start.position, snapshot = start.snapshot, "the slot is there");
+                info!(position = %start.position, snapshot = start.snapshot, "slot created");
                 *self = Self::Reading(start);
                 Ok(())
             }
             Err(failure) if failure.class() == Class::Transient => {
-                warn!(%failure, "the slot is not there yet");
+                warn!(%failure, "cannot create the slot yet");
                 *self = Self::make(polling, *since);
                 Ok(())
             }
@@ -107,7 +107,7 @@ impl Poller {
             }
             Handover::Settling if self.ledger.is_settled() => {
                 self.ledger.hand_over(session).await?;
-                let message = "the tables are read up to where the slot begins";
+                let message = "the backfill reached the slot's start position";
                 Err(Failure::transient(message).code(OVER))
             }
             // Nothing more is read, but what waits for a later position has to get there.

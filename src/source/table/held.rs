@@ -35,7 +35,7 @@ impl Poller {
             return Err(failure.fix(fix));
         }
         if round.hold(table) {
-            warn!(table = %table.name, %failure, fix, "a table is left out; its rows wait for the grant");
+            warn!(table = %table.name, %failure, fix, "polling of a table is suspended until the missing privilege is granted");
         }
         self.denied.insert(name);
         self.round = Some(round);

@@ -23,7 +23,7 @@ const HELD_BY: &str = "SELECT coalesce(held_by, '') FROM pgoutbox.relay WHERE sl
 /// Takes the lease of the relay `name`. Gives who has it, if that is another process.
 pub async fn take(session: &SqlSession, name: &str) -> Result<Option<String>, Failure> {
     let me = ThisProcess::new();
-    let (doing, seconds) = ("taking over from another relay", LEASE.as_secs().cast_signed());
+    let (doing, seconds) = ("acquiring the polling lease", LEASE.as_secs().cast_signed());
     let mut gone = String::new();
     loop {
         let taken = session.query_opt(doing, TAKE, &[&name, &me.0, &seconds, &gone]).await?;
@@ -31,7 +31,7 @@ pub async fn take(session: &SqlSession, name: &str) -> Result<Option<String>, Fa
             return Ok(None);
         }
         let Some(row) = session.query_opt(doing, HELD_BY, &[&name]).await? else {
-            let message = format!("`pgoutbox.relay` does not know the relay `{name}`");
+            let message = format!("`pgoutbox.relay` has no relay named `{name}`");
             return Err(Failure::fixable(message).fix("`pgoutbox init`"));
         };
         let holder: String = row.get(0);

@@ -99,12 +99,11 @@ pub(super) struct HalfRound {
 impl Progress {
     /// That of the last relay called `name`.
     pub async fn read(session: &SqlSession, name: &str) -> Result<Self, Failure> {
-        let doing = format!("reading how far the relay `{name}` is");
+        let doing = format!("reading the position of relay `{name}`");
         session.read(&doing, READ, &[&name]).await?.pop().ok_or_else(|| {
-            let message =
-                format!("`pgoutbox.relay` does not say which rows the relay `{name}` has sent");
+            let message = format!("`pgoutbox.relay` has no stored position for relay `{name}`");
             Failure::fixable(message)
-                .fix("`pgoutbox init`: rows that are there by then count as sent")
+                .fix("run `pgoutbox init`; rows that exist at that time are treated as sent")
         })
     }
 
@@ -244,7 +243,8 @@ impl Ledger {
     }
 
     fn superseded(&self) -> Failure {
-        let message = format!("another process polls as relay `{}` now", self.holder.slot);
+        let message =
+            format!("another process has taken over polling for relay `{}`", self.holder.slot);
         Failure::transient(message).code(OTHER_HOLDER)
     }
 
@@ -345,7 +345,7 @@ impl MarkedRows {
             table.name.sql(),
             id_array(ids, id_type)
         );
-        let doing = format!("marking delivered rows of `{}`", table.name);
+        let doing = format!("updating the status column of `{}`", table.name);
         session.texts(&doing, &sql).await.map(drop)
     }
 }

@@ -124,7 +124,7 @@ pub(super) async fn read(
         Some(UNDEFINED_COLUMN) => changed(),
         _ => failure,
     })?;
-    let strange = || Failure::transient(format!("{doing}: the answer makes no sense"));
+    let strange = || Failure::transient(format!("{doing}: unexpected query result"));
     let (life, found) = answer.split_first().ok_or_else(strange)?;
     let row = |row: &SimpleQueryRow| polled_row(table, row).ok_or_else(strange);
     let besides = |index| found.first()?.get(table.shape.columns.len() + index);

@@ -89,7 +89,7 @@ impl RowPlaces {
              FROM (SELECT * FROM ({}) AS parts ORDER BY place LIMIT {MOST}) AS next",
             parts.collect::<Vec<_>>().join(" UNION ALL ")
         );
-        let doing = format!("looking for new rows of `{}`", table.name);
+        let doing = format!("finding new rows in `{}`", table.name);
         let answer = session.texts(&doing, &sql).await?;
         let life = answer.first().and_then(|row| row.get(0)).unwrap_or_default();
         life.clone_into(&mut self.life);

@@ -200,7 +200,9 @@ impl PolledTable {
             match Self::describe(session, source, table, source.mode, once).await {
                 Ok(table) => tables.push(table),
                 // One tenant's table keeps no other from being read; `check` names it.
-                Err(failure) if index >= source.tables.len() => debug!(%failure, "left out"),
+                Err(failure) if index >= source.tables.len() => {
+                    debug!(%failure, "table excluded from polling")
+                }
                 Err(failure) => return Err(failure),
             }
         }
@@ -231,7 +233,7 @@ async fn way_once(
     if columns.iter().any(|column| column.name == xid && column.is_nullable) {
         let (name, column) = (table.sql(), escape_identifier(&xid));
         let older = format!("SELECT EXISTS (SELECT FROM {name} WHERE {column} IS NULL)");
-        let doing = format!("looking for rows of `{table}` that are older than `{xid}`");
+        let doing = format!("checking `{table}` for rows that predate column `{xid}`");
         if session.query_one(&doing, &older, &[]).await?.get(0) {
             return Ok(PollingWay::RowVersion { order: Some(order) });
         }
@@ -260,9 +262,10 @@ fn mark(
     let name = &rows.table;
     if let Some(mark) = &config.mark {
         if !columns.iter().any(|column| column.name == mark.column) {
-            let message = format!("table `{name}` has no column `{}` for its `mark`", mark.column);
+            let message =
+                format!("table `{name}` has no status column `{}` (set by `mark`)", mark.column);
             return Err(Failure::fixable(message)
-                .fix(format!("name the right one: `mark: …` of `{name}`, or add the column")));
+                .fix(format!("correct `mark: …` for `{name}`, or add the column")));
         }
         // The relay writes to it.
         let is_content = |role: Role| match shape.role(role) {
@@ -273,7 +276,7 @@ fn mark(
         };
         if Role::ALL.into_iter().any(is_content) {
             let message = format!("column `{}` of `{name}` is part of the event", mark.column);
-            return Err(Failure::fixable(message).fix("name another one as its `mark`"));
+            return Err(Failure::fixable(message).fix("set `mark` to a different column"));
         }
         return Ok(Some(RowMark::new(mark, rows, shape, columns)));
     }
@@ -301,12 +304,12 @@ fn unpollable(rows: &Rows) -> Failure {
         }
     };
     Failure::fixable(format!(
-        "table `{name}` cannot be polled: it has neither a column that counts up with one for the writer's transaction, \
-         nor one that marks a row as delivered"
+        "table `{name}` cannot be polled: it needs an identity column plus an `xid8` column, or \
+         a status column such as `processed_at`"
     ))
     .fix(format!(
-        "`ALTER TABLE {table} {}`, `CREATE INDEX ON {table} ({xid}, {order})`; or name a column that the relay may set: `mark: \
-         processed_at` of `{name}`",
+        "`ALTER TABLE {table} {}`, `CREATE INDEX ON {table} ({xid}, {order})`; or configure a \
+         status column with `mark: processed_at` for `{name}`",
         columns.join(", ")
     ))
 }

@@ -112,7 +112,7 @@ impl Poller {
             match turned {
                 Ok(()) => {}
                 Err(failure) if self.may_go_on(&failure) => {
-                    debug!(%failure, "polling goes on with another connection");
+                    debug!(%failure, "resuming polling on a new connection");
                     self.session = None;
                     // A table may have changed.
                     self.looked_at = None;
@@ -265,13 +265,13 @@ impl Poller {
     }
 
     async fn now(&mut self, session: &SqlSession) -> Result<Present, Failure> {
-        let doing = "looking for new transactions";
+        let doing = "checking for new transactions";
         let answer = session.texts(doing, &format!("{LIFE}; {NOW}")).await?;
         let text = |row: usize, column| answer.get(row).and_then(|row| row.get(column));
         self.check_life(text(0, 0).unwrap_or_default())?;
         let lsn: Lsn = text(1, 2).and_then(|lsn| lsn.parse().ok()).unwrap_or_default();
         if lsn < self.progress.position().lsn {
-            return Err(forgetful("its WAL ends before the last position"));
+            return Err(forgetful("its WAL ends before the last position read"));
         }
         let to_at = text(1, 1).unwrap_or_default().to_owned();
         Ok(Present { to: snapshot(text(1, 0).unwrap_or_default())?, to_at, lsn })
@@ -359,7 +359,7 @@ impl Poller {
         let Some(permit) = permit else { return Ok(()) };
         if self.ledger.has_lapsed() {
             return Err(Failure::transient(
-                "the lease of `pgoutbox.relay` could not be renewed in time",
+                "the polling lease in `pgoutbox.relay` could not be renewed in time",
             ));
         }
         let (changes, marked) = round.take(&table, (page, done));
@@ -372,7 +372,7 @@ impl Poller {
 
     /// Waits until what was read has reached the disk: after a crash, an asynchronous commit may never have been.
     async fn flushed(&self, session: &SqlSession) -> Result<(), Failure> {
-        let doing = "waiting for the WAL to reach the disk";
+        let doing = "waiting for the WAL to be flushed";
         let end = session.query_one(doing, "SELECT pg_current_wal_insert_lsn()::text", &[]).await?;
         let is_flushed = "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn";
         let end: String = end.get(0);
@@ -385,7 +385,7 @@ impl Poller {
     fn check_life(&mut self, life: &str) -> Result<(), Failure> {
         match &self.life {
             Some(known) if known != life => {
-                Err(forgetful("it has lost its statistics, or another one has taken over"))
+                Err(forgetful("its statistics were reset, as after a crash or failover"))
             }
             _ => {
                 self.life = Some(life.to_owned());
@@ -400,7 +400,7 @@ impl Poller {
             let confirmed = *self.confirmed.borrow();
             self.ledger.close(&session, confirmed).await
         };
-        let late = |_| Err(Failure::transient("the server does not answer"));
+        let late = |_| Err(Failure::transient("timed out waiting for the server"));
         timeout(CLOSING, closed).await.unwrap_or_else(late)
     }
 }
@@ -412,7 +412,8 @@ fn order(order: &watch::Receiver<PollerOrder>) -> PollerOrder {
 
 fn forgetful(why: &str) -> Failure {
     let message = format!(
-        "the server may have forgotten transactions: {why}; going on from `pgoutbox.relay`"
+        "the server may have lost transactions: {why}; resuming from the position in \
+         `pgoutbox.relay`"
     );
     Failure::transient(message).code(FORGETFUL)
 }

@@ -169,7 +169,7 @@ impl Round {
         }
         self.reached = (table.name.sql(), done);
         if done.is_none() && self.held.remove(&table.name.sql()).is_some() {
-            info!(table = %table.name, "a table that was left out has been read");
+            info!(table = %table.name, "polling of a suspended table has caught up");
         }
         let marked = match &table.way {
             PollingWay::Mark(mark) if !ids.is_empty() => {

@@ -69,7 +69,7 @@ impl RowMarker {
     pub async fn run(mut self, published: Arc<Notify>) {
         loop {
             if let Err(failure) = self.work(&published).await {
-                debug!(%failure, "rows cannot be marked now");
+                debug!(%failure, "status column updates postponed");
             }
             // Without a connection: a server in smart shutdown waits for each.
             drop(timeout(LOOK, published.notified()).await);
@@ -82,8 +82,9 @@ impl RowMarker {
         let renew_at = Instant::now() + renew_after(self.source.wal_sender_timeout);
         let tables = marked_tables(&session, &self.source).await?;
         loop {
-            let row =
-                session.query_opt("reading what is published", PUBLISHED, &[&self.slot]).await?;
+            let row = session
+                .query_opt("reading the published position", PUBLISHED, &[&self.slot])
+                .await?;
             if let Some(seen) = row.and_then(|row| row.get::<_, Option<String>>(0)) {
                 for table in &tables {
                     let marked = self.mark_table(&session, table, &seen).await;
@@ -103,10 +104,10 @@ impl RowMarker {
             Ok(()) => drop(self.failed.remove(&name.sql())),
             Err(failure) if self.failed.insert(name.sql()) => {
                 let fix = failure.known_fix().unwrap_or_default();
-                warn!(table = %name, %failure, fix, "sent rows do not get their mark; events go on");
+                warn!(table = %name, %failure, fix, "cannot update the status column of sent rows; delivery continues");
             }
             Err(failure) => {
-                debug!(table = %name, %failure, "sent rows still do not get their mark");
+                debug!(table = %name, %failure, "still cannot update the status column of sent rows");
             }
         }
     }
@@ -125,7 +126,7 @@ impl RowMarker {
         loop {
             let began = Instant::now();
             let sql = self.statement(&table.name, mark, &is_seen, waiting);
-            let doing = format!("marking sent rows of `{}`", table.name);
+            let doing = format!("updating the status column of `{}`", table.name);
             let answer =
                 session.texts(&doing, &sql).await.map_err(|failure| match failure.peer_code() {
                     Some(DENIED) => {

@@ -47,12 +47,12 @@ impl Takeover<'_> {
         let mut progress = Progress::read(session, slot).await?;
         match self.look_into_slot(session).await {
             Ok(Some((seen, seen_at))) => {
-                info!(slot, seen, "the tables are read from where the slot is");
+                info!(slot, seen, "polling starts from the slot's position");
                 (progress.seen, progress.seen_at) = (seen, seen_at);
             }
             Ok(None) => {}
             Err(failure) => {
-                debug!(%failure, "where the slot is cannot be known; its marker is some seconds older");
+                debug!(%failure, "cannot determine the slot's position; using the slightly older relay state");
             }
         }
         for table in tables {
@@ -74,7 +74,7 @@ impl Takeover<'_> {
         session: &SqlSession,
     ) -> Result<Option<(String, String)>, Failure> {
         let Some(publication) = self.publication else { return Ok(None) };
-        let doing = "looking into the slot";
+        let doing = "peeking at the slot's changes";
         let row = session.query_one(doing, NOW, &[]).await?;
         let (seen, seen_at, end): (String, String, String) = (row.get(0), row.get(1), row.get(2));
         let behind = end.parse().map_or(u64::MAX, |end: Lsn| end.bytes_since(self.position));
@@ -109,5 +109,5 @@ async fn mark_sent(session: &SqlSession, table: &PolledTable, seen: &str) -> Res
         table.name.sql(),
         literal(seen)
     );
-    session.texts(&format!("marking sent rows of `{}`", table.name), &sql).await.map(drop)
+    session.texts(&format!("updating the status column of `{}`", table.name), &sql).await.map(drop)
 }

@@ -52,7 +52,7 @@ impl WakeupTrigger {
 
     /// The tables that have it.
     pub async fn tables(&self, session: &SqlSession) -> Result<Vec<TableName>, Failure> {
-        session.read("looking for triggers", TABLES, &[&self.0]).await
+        session.read("listing triggers", TABLES, &[&self.0]).await
     }
 
     /// `table` is SQL.
@@ -135,7 +135,8 @@ async fn keep_listening(
             Ok(None) => {
                 warn!(
                     channel,
-                    "the tables are polled at least once a second: NOTIFY does not come through a pooler"
+                    "NOTIFY is unavailable through a connection pooler; the tables are polled at \
+                     least once a second"
                 );
                 return;
             }

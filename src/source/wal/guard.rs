@@ -98,7 +98,7 @@ impl Guard {
     }
 
     fn failed(&self, failure: &Failure) {
-        debug!(%failure, "the guard cannot look");
+        debug!(%failure, "the source health check failed");
         self.marks.lift_limit_if_reached();
     }
 
@@ -129,10 +129,10 @@ impl Guard {
         match gap {
             Some(failure) if before != Some(failure.to_string()) => {
                 let fix = failure.known_fix().unwrap_or("");
-                error!(%failure, fix, "the publication does not cover what is configured");
+                error!(%failure, fix, "the publication does not cover the configured sources");
             }
             None if before.is_some() => {
-                info!("the publication covers what is configured again");
+                info!("the publication covers the configured sources again");
             }
             _ => {}
         }
@@ -184,8 +184,8 @@ pub(super) async fn finish(subscription: &Subscription, marks: &Watermarks) -> O
     };
     match timeout(FINISH_BOUND, written).await {
         Ok(Ok(end)) => return Some(end),
-        Ok(Err(failure)) => debug!(%failure, "the slot's last limit is not written"),
-        Err(_) => debug!("no time to write the slot's last limit"),
+        Ok(Err(failure)) => debug!(%failure, "cannot store the final slot limit"),
+        Err(_) => debug!("timed out storing the final slot limit"),
     }
     if marks.written_limit().is_none() {
         marks.lift_limit();

@@ -145,8 +145,8 @@ impl Reader {
             }
             None if is_internal => {
                 Failure::fixable("the server cannot decode its WAL").cause(failure).fix(
-                    "install the newest minor release of this PostgreSQL; nothing is lost while \
-                     the slot is there",
+                    "upgrade to the latest PostgreSQL minor release; no events are lost as long \
+                     as the slot remains valid",
                 )
             }
             _ => failure,
@@ -228,7 +228,7 @@ impl Reader {
                 Frame::Data(bytes) => {
                     let message = Message::decode(bytes);
                     let message = message.map_err(|error| {
-                        Failure::transient("the server's pgoutput cannot be read").cause(error)
+                        Failure::transient("cannot decode a pgoutput message").cause(error)
                     })?;
                     self.message(message)?;
                 }
@@ -305,7 +305,7 @@ impl Reader {
         match self.feedback.due(news, Instant::now()) {
             Due::Nothing => Ok(()),
             Due::Report(ask) => self.report(ask),
-            Due::Dead => Err(Failure::transient("the server no longer answers")),
+            Due::Dead => Err(Failure::transient("the server stopped responding")),
         }
     }
 

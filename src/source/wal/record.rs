@@ -156,8 +156,8 @@ impl Record {
                 if !std::mem::replace(&mut self.has_failed, true) {
                     warn!(
                         %failure,
-                        "cannot write `pgoutbox.relay`; if the relay ends before it can, its next start may \
-                         take the slot for another one"
+                        "cannot write `pgoutbox.relay`; if the relay stops before a write \
+                         succeeds, it may reject the slot as replaced at the next start"
                     );
                 }
             }

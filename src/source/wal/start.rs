@@ -34,7 +34,8 @@ pub(super) fn start(
         None => {
             if resume.is_some() {
                 warn!(
-                    "what was committed while the connection was lost is not read: `slot` is not set"
+                    "events committed while disconnected are not captured because `slot` is not \
+                     set"
                 );
             }
             create_temporary_slot(&mut connection, subscription, runtime)?
@@ -92,7 +93,7 @@ fn create_temporary_slot(
     };
     create_on(connection, &slot, &sql, (settings, &format!("{application_name} slot"), runtime))?;
     connection.query("reset a setting", "RESET lock_timeout")?;
-    info!(%slot, "reading through a temporary slot: until it goes at exit, the server keeps its WAL");
+    info!(%slot, "reading through a temporary slot, which retains WAL until the process exits");
     Ok(slot)
 }
 

@@ -51,12 +51,12 @@ impl Init<'_> {
     /// `None` if that would take long.
     async fn count(&self, table: &PolledTable, condition: &str) -> Result<Option<i64>, Failure> {
         let session = self.context.session;
-        session.batch("bounding the count", "SET statement_timeout = '5s'").await?;
+        session.batch("setting `statement_timeout`", "SET statement_timeout = '5s'").await?;
         let (name, are_events) = (table.name.sql(), &table.are_events);
         let sql = format!("SELECT count(*) FROM {name} WHERE ({condition}) AND {are_events}");
-        let doing = format!("counting rows of `{}` that are to be sent", table.name);
+        let doing = format!("counting the rows to backfill in `{}`", table.name);
         let counted = session.query_one(&doing, &sql, &[]).await;
-        session.batch("bounding the count", "SET statement_timeout = '30s'").await?;
+        session.batch("setting `statement_timeout`", "SET statement_timeout = '30s'").await?;
         match counted {
             Ok(row) => Ok(Some(row.get(0))),
             Err(failure) if failure.peer_code() == Some(CANCELED) => Ok(None),
@@ -74,11 +74,8 @@ impl Init<'_> {
         let sends = match self.plan.existing {
             Some(existing) => existing == Existing::Send,
             None if may_ask => {
-                self.say("found", &format!("{rows}, from before this relay"))?;
-                super::write(
-                    self.out,
-                    "Send them first, before what is written from now on? [y/N] ",
-                )?;
+                self.say("found", &format!("{rows}, written before this relay was set up"))?;
+                super::write(self.out, "Backfill them before sending new events? [y/N] ")?;
                 let mut answer = String::new();
                 io::stdin().lock().read_line(&mut answer).ok();
                 answer.trim().eq_ignore_ascii_case("y")
@@ -88,13 +85,13 @@ impl Init<'_> {
         let source = &self.context.config.source;
         let is_marked =
             source.mode == SourceMode::Wal && source.kinds().any(|table| table.mark.is_some());
-        let mark = if is_marked { ", and `run` sets their `mark`" } else { "" };
+        let mark = if is_marked { ", and `run` updates their status column" } else { "" };
         match sends {
-            true => self.say("first", &format!("{rows}: the relay begins with them"))?,
+            true => self.say("backfill", &format!("{rows}: the relay sends them first"))?,
             false => self.say(
                 "skipped",
                 &format!(
-                    "{rows}: they count as sent{mark} (`--existing send` would send them first)"
+                    "{rows}: treated as already sent{mark} (`--existing send` would backfill them)"
                 ),
             )?,
         }
@@ -111,6 +108,6 @@ impl Init<'_> {
         let (server, end) = (marker::server(session).await?, marker::wal_end(session).await?);
         marker::write(session, name, &server, end, None).await?;
         recovery.write(session, name).await?;
-        self.say("later", &format!("slot {name}: `run` makes it, once they are sent"))
+        self.say("deferred", &format!("slot {name}: `run` creates it after the backfill"))
     }
 }

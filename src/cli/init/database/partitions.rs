@@ -26,8 +26,8 @@ pub(super) fn has_room(table: &TableName) -> Result<(), Failure> {
     if table.table.len() + SUFFIX <= 63 {
         return Ok(());
     }
-    let message = format!("the name of table `{table}` is too long for one in daily partitions");
-    Err(Failure::configuration(message).fix("at most 54 bytes"))
+    let message = format!("table name `{table}` is too long for daily partitions");
+    Err(Failure::configuration(message).fix("use a name of at most 54 bytes"))
 }
 
 impl Init<'_> {
@@ -38,12 +38,12 @@ impl Init<'_> {
         for config in publication::tables(session, &config.source).await? {
             let table = TableName::from(&config);
             if Days::lacking(session, &table).await?.is_none() {
-                let doing = format!("looking at table `{table}`");
+                let doing = format!("inspecting table `{table}`");
                 let row = session.query_one(&doing, PARTITIONED, &[&table.sql()]).await?;
                 let (is_partitioned, is_daily): (bool, bool) = (row.get(0), row.get(1));
                 if self.plan.partitioned && !is_partitioned {
-                    let stays =
-                        "it was there, and has no partitions; `--partitioned` is for a new one";
+                    let stays = "already exists and is not partitioned; `--partitioned` applies only to \
+                         new tables";
                     self.say("warning", &format!("table {table}: {stays}"))?;
                 }
                 let wants_days = is_daily || self.plan.partitioned && is_partitioned;
@@ -52,7 +52,7 @@ impl Init<'_> {
                 }
                 let sql = format!("BEGIN; {} COMMIT", partitions_sql(&config));
                 session.batch("creating functions in `pgoutbox`", &sql).await?;
-                self.say("created", &format!("functions for the partitions of {table}"))?;
+                self.say("created", &format!("partition maintenance functions for {table}"))?;
             }
             self.grant(partition_grants(&config, settings)).await?;
             for name in Days::make(session, &table).await? {

@@ -58,11 +58,11 @@ impl Init<'_> {
         let (settings, session) = (self.context.settings, self.context.session);
         self.index(polled, polled.index()).await?;
         let PollingWay::Mark(mark) = &polled.way else { return Ok(()) };
-        let (doing, name) = ("looking at privileges", polled.name.sql());
+        let (doing, name) = ("checking privileges", polled.name.sql());
         let parameters: [&(dyn ToSql + Sync); 3] = [&settings.user, &name, &mark.column];
         if !session.query_one(doing, MAY_MARK, &parameters).await?.get::<_, bool>(0) {
             let grant = mark.grant(&polled.name, settings);
-            session.batch("granting", &grant).await?;
+            session.batch("granting privileges", &grant).await?;
             self.say("granted", &grant)?;
         }
         Ok(())
@@ -75,7 +75,7 @@ impl Init<'_> {
         let there = trigger.tables(session).await?;
         let doing = "creating a trigger";
         if !session.query_one(doing, HAS_FUNCTION, &[]).await?.get::<_, bool>(0) {
-            session.batch("creating the triggers' function", NOTIFY).await?;
+            session.batch("creating the trigger function", NOTIFY).await?;
         }
         for table in publication::tables(session, &config.source).await? {
             let table = TableName::from(&table);
@@ -85,7 +85,7 @@ impl Init<'_> {
                 let create = trigger.create_sql(&table.sql());
                 session.batch(doing, &format!("SET LOCAL lock_timeout = '10s'; {create}")).await?;
             }
-            self.say(verb, &format!("trigger {} of table {table}", trigger.name()))?;
+            self.say(verb, &format!("trigger {} on table {table}", trigger.name()))?;
         }
         Ok(())
     }
@@ -99,7 +99,7 @@ impl Init<'_> {
         let session = self.context.session;
         let missing = missing_index(session, table, wanted).await?;
         let Some((_, create)) = missing else { return Ok(()) };
-        session.batch("waiting for indexes", PATIENT).await?;
+        session.batch("disabling timeouts for index creation", PATIENT).await?;
         session.batch("creating an index", &create).await?;
         self.say("created", &format!("index: {create}"))
     }

@@ -67,13 +67,14 @@ impl Reader {
                 self.halted = true;
                 return Ok(());
             }
-            None => return Err(Failure::transient("a row came before its relation")),
+            None => return Err(Failure::transient("received a row before its Relation message")),
         };
-        let tuple = Tuple::parse(row, usize::from(columns))
-            .map_err(|error| Failure::transient("the server's row cannot be read").cause(error))?;
+        let tuple = Tuple::parse(row, usize::from(columns)).map_err(|error| {
+            Failure::transient("cannot decode a row from the server").cause(error)
+        })?;
         if usize::from(columns) != shape.columns.len() {
             return Err(Failure::transient(
-                "a row has another number of columns than its relation",
+                "a row's column count does not match its Relation message",
             ));
         }
         self.event(OutboxEvent { shape, tuple })
@@ -93,7 +94,7 @@ impl Reader {
             warn!(
                 prefix,
                 held_back,
-                "a logical message that is not transactional is no event: write it with \
+                "ignoring a non-transactional logical message; write events with \
                  `pg_logical_emit_message(true, …)`"
             );
         }
@@ -102,7 +103,8 @@ impl Reader {
 
     fn event(&mut self, event: OutboxEvent) -> Result<(), Failure> {
         let open = self.transaction.as_mut();
-        let open = open.ok_or_else(|| Failure::transient("a row came outside a transaction"))?;
+        let open =
+            open.ok_or_else(|| Failure::transient("received a row outside a transaction"))?;
         if !open.announced {
             open.announced = true;
             self.changes.push(Change::Begin(open.transaction, 0));
@@ -122,7 +124,7 @@ impl Reader {
         };
         let asked = async { tokio::time::timeout(ASKING, asked).await };
         self.channels.runtime.block_on(asked).unwrap_or_else(|_| {
-            Err(Failure::transient(format!("asking what table `{name}` is: no answer")))
+            Err(Failure::transient(format!("timed out looking up table `{name}`")))
         })
     }
 
@@ -180,7 +182,7 @@ impl Reader {
     /// PostgreSQL 18's warning that it skips a publication ends the stream, as an error does on older servers:
     /// nothing that comes after it is read, and so nothing confirmed.
     pub(super) fn notice(&self, failure: Failure) -> Result<(), Failure> {
-        warn!(%failure, "the server warns");
+        warn!(%failure, "warning from PostgreSQL");
         self.channels.marks.look_wanted.notify_one();
         if failure.peer_code() == Some(publication::SKIPPED) { Err(failure) } else { Ok(()) }
     }
@@ -189,9 +191,10 @@ impl Reader {
 /// Nothing that comes after the change is read before an operator has decided.
 fn halted_by(operation: &str, table: &TableName) -> Failure {
     Failure::fixable(format!(
-        "the next change is no insert: {operation} of table `{table}`, and `on_{operation}` is `halt`"
-    )).fix(format!(
-        "set `on_{operation}: warn` for `{table}`, and reload the relay; once it has passed the change, `halt` can \
-         come back"
+        "unexpected {operation} on table `{table}`, and `on_{operation}` is `halt`"
+    ))
+    .fix(format!(
+        "set `on_{operation}: warn` for `{table}` and reload the relay; restore `halt` after the \
+         relay has passed this change"
     ))
 }
