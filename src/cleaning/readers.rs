@@ -6,6 +6,7 @@ use crate::failure::Failure;
 use crate::postgres::SqlSession;
 use crate::replication::quote::literal;
 use crate::replication::rows::Rows;
+use crate::shell;
 
 // Of a relay that polls, `polled` has the tables that it reads, unless a pattern may take up more: then each table waits for
 // it. For a table that it had no grant for, it has a snapshot of its own.
@@ -101,26 +102,21 @@ impl TableReader {
 
     pub(super) fn holds_back(&self, rows: u64) -> HeldBack {
         let slot = &self.slot;
+        let drop = shell::command(["pgoutbox", "drop", "--slot", slot]);
         let (why, fix) = match self {
-            Self { is_here: false, .. } => (
-                "whose relay state belongs to another server",
-                format!("`pgoutbox drop --slot {slot}`"),
-            ),
+            Self { is_here: false, .. } => {
+                ("whose relay state belongs to another server", format!("`{drop}`"))
+            }
             Self { is_there: false, is_own: true, .. } => {
                 ("whose slot no longer exists", "`pgoutbox recover`".to_owned())
             }
-            Self { is_there: false, .. } => {
-                ("whose slot no longer exists", format!("`pgoutbox drop --slot {slot}`"))
-            }
+            Self { is_there: false, .. } => ("whose slot no longer exists", format!("`{drop}`")),
             Self { is_own: true, .. } => {
                 ("which has not published them", "`pgoutbox status` shows the cause".to_owned())
             }
             _ => (
                 "which has not published them",
-                format!(
-                    "start that relay, or remove it if it is no longer needed: `pgoutbox drop \
-                     --slot {slot}`"
-                ),
+                format!("start that relay, or remove it if it is no longer needed: `{drop}`"),
             ),
         };
         HeldBack { by: format!("relay `{slot}`, {why}"), rows, fix, is_relay: true }

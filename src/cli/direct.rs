@@ -20,7 +20,7 @@ use self::found::{FoundOutbox, FoundServer};
 use self::url::BareUrl;
 use crate::check::{Level, suitable_server};
 use crate::config::{Config, Secret, SourceMode};
-use crate::failure::{Failure, shell_word};
+use crate::failure::Failure;
 use crate::postgres::{self, Settings, SqlSession};
 use crate::relay::state::{RelayStatus, State};
 use crate::replication::quote::TableName;
@@ -141,7 +141,7 @@ impl Direct {
                     several.iter().map(|it| format!("`{}`", it.name)).collect();
                 let message = format!("found several possible outbox tables: {}", names.join(", "));
                 let table = several.first().map(|it| configured(&it.name)).unwrap_or_default();
-                let fix = self.command("run", &format!(" --table {}", shell_word(&table)));
+                let fix = self.run_command(&["--table", &table]);
                 return Err(Failure::configuration(message).fix(format!("choose one: `{fix}`")));
             }
         };
@@ -167,14 +167,14 @@ impl Direct {
         if let Some(failure) = self.unreadable.clone().filter(|_| !self.options.poll) {
             if !asked(&format!("{failure}.\nPoll the table instead?")) {
                 let fix = failure.known_fix().unwrap_or_default().to_owned();
-                let poll = self.command("run", " --poll");
+                let poll = self.run_command(&["--poll"]);
                 return Err(failure.fix(format!("{fix}; or poll the table: `{poll}`")));
             }
             self.options.poll = true;
         }
         if self.is_strange {
             let (table, columns) = (&self.table, self.columns.join("`, `"));
-            let file = self.command("init --example", " > pgoutbox.yaml");
+            let file = self.example_command();
             return Err(Failure::fixable(format!(
                 "table `{table}` does not have the standard outbox columns; it has `{columns}`"
             ))
@@ -183,8 +183,8 @@ impl Direct {
         if self.lacks_table && !creates_table {
             let message = format!("database `{}` has no outbox table", self.dbname);
             if !asked(&format!("{message}.\nCreate `{}`?", self.table)) {
-                let create = self.command("run", " --create-table");
-                let file = self.command("init --example", " > pgoutbox.yaml");
+                let create = self.run_command(&["--create-table"]);
+                let file = self.example_command();
                 return Err(Failure::fixable(message).fix(format!(
                     "create one with `{create}`; for an existing table with other column names, \
                      map them in a configuration file: `{file}`"
@@ -233,11 +233,11 @@ impl Direct {
     pub(super) fn next_steps(&self) -> String {
         let (mut text, slot) = (String::new(), self.options.slot.as_ref());
         if self.broker().is_none() {
-            let kafka = self.command("run", " --kafka localhost:9092");
-            let rabbitmq = self.command("run", " --rabbitmq amqp://localhost");
+            let kafka = self.run_command(&["--kafka", "localhost:9092"]);
+            let rabbitmq = self.run_command(&["--rabbitmq", "amqp://localhost"]);
             text = format!("\nTo send the events to a broker:\n  {kafka}\n  {rabbitmq}\n");
         }
-        let file = self.command("init --example", " > pgoutbox.yaml");
+        let file = self.example_command();
         text.push_str(&format!("\nTo generate a configuration file:\n  {file}\n"));
         text.extend(slot.map(|slot| {
             format!(

@@ -20,6 +20,7 @@ use crate::check::suitable_server;
 use crate::config::{Config, Secret};
 use crate::failure::{Class, Failure};
 use crate::postgres::{Settings, connect};
+use crate::shell;
 
 const EXAMPLES: &str = "\
 Removes the replication slot, the relay state and the parked events. The publication is removed if `init` created
@@ -78,7 +79,7 @@ impl DropArgs {
         }
         if let Some(failure) = refused {
             let fix = failure.known_fix().unwrap_or_default();
-            let fix = format!("{fix} `{}`", self.typed(" --force"));
+            let fix = format!("{fix} `{}`", self.typed(&["--force"]));
             return Err(failure.fix(fix));
         }
         if self.dry_run {
@@ -100,17 +101,21 @@ impl DropArgs {
         failure.fix(match self.url {
             None => format!(
                 "nothing was dropped; retry as an administrator: `{}`",
-                self.typed(" --url ADMIN")
+                self.typed(&["--url", "ADMIN"])
             ),
             Some(_) => "nothing was dropped; connect as a superuser".to_owned(),
         })
     }
 
     /// This command with `more`.
-    fn typed(&self, more: &str) -> String {
-        let slot = self.slot.as_ref().map_or_else(String::new, |slot| format!(" --slot {slot}"));
-        let url = if self.url.is_some() { " --url ADMIN" } else { "" };
-        format!("pgoutbox drop{slot}{url}{more}")
+    fn typed(&self, more: &[&str]) -> String {
+        let mut words = vec!["pgoutbox", "drop"];
+        words.extend(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
+        if self.url.is_some() {
+            words.extend(["--url", "ADMIN"]);
+        }
+        words.extend(more);
+        shell::command(words)
     }
 }
 

@@ -19,6 +19,7 @@ use super::{ConfigArgs, duration, runtime, unwritable, with_file};
 use crate::config::{Config, Secret, SourceMode};
 use crate::failure::Failure;
 use crate::postgres::Settings;
+use crate::shell;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -190,15 +191,16 @@ fn explained(failure: Failure, config: &Config, plan: &InitPlan) -> Failure {
             "run the command once with an administrator's `--url` to create the required objects",
         );
     }
-    let more = match (plan.create_table, plan.partitioned) {
-        (true, true) => " --create-table --partitioned",
-        (true, false) => " --create-table",
-        _ => "",
+    let more: &[&str] = match (plan.create_table, plan.partitioned) {
+        (true, true) => &["--create-table", "--partitioned"],
+        (true, false) => &["--create-table"],
+        _ => &[],
     };
     failure.fix(match plan.url {
         None => format!(
-            "connect as an administrator with `pgoutbox init --url ADMIN{more}`, or print the \
-             SQL for one to run: `pgoutbox init --print{more}`"
+            "connect as an administrator with `{}` or print the SQL for one to run: `{}`",
+            shell::command(["pgoutbox", "init", "--url", "ADMIN"].iter().chain(more)),
+            shell::command(["pgoutbox", "init", "--print"].iter().chain(more))
         ),
         Some(_) => {
             "connect as a superuser, or as a role with REPLICATION that owns the database and \

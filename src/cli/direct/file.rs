@@ -4,8 +4,9 @@ use std::net::{SocketAddr, TcpListener};
 
 use super::Direct;
 use crate::config::{Config, SourceMode};
-use crate::failure::{Failure, shell_word};
+use crate::failure::Failure;
 use crate::import::yaml::{Mapping, Node, comment, render};
+use crate::shell;
 
 /// Where Kafka is, until somebody says it.
 const KAFKA: &str = "localhost:9092";
@@ -138,22 +139,32 @@ impl Direct {
         Ok(config)
     }
 
+    /// `pgoutbox run` with the same options and `more`.
+    pub(super) fn run_command(&self, more: &[&str]) -> String {
+        self.command(&["run"], more)
+    }
+
+    /// The command that writes these options to a configuration file.
+    pub(super) fn example_command(&self) -> String {
+        self.command(&["init", "--example"], &[]) + " > pgoutbox.yaml"
+    }
+
     /// `pgoutbox VERB` with the same options and `more`. Passwords come from the environment.
-    pub(super) fn command(&self, verb: &str, more: &str) -> String {
+    fn command(&self, verb: &[&str], more: &[&str]) -> String {
         let Self { options, database, rabbitmq, .. } = self;
         let mut command = database.assignment();
         command.extend(rabbitmq.as_ref().map(super::url::BareUrl::assignment));
-        command.push_str(&format!("pgoutbox {verb} --url {}", shell_word(&database.url)));
+        let mut words = [&["pgoutbox"], verb, &["--url", &database.url]].concat();
         for (option, value) in [
-            ("table", options.table.as_ref()),
-            ("slot", options.slot.as_ref()),
-            ("kafka", options.kafka.as_ref()),
-            ("rabbitmq", rabbitmq.as_ref().map(|url| &url.url)),
+            ("--table", options.table.as_ref()),
+            ("--slot", options.slot.as_ref()),
+            ("--kafka", options.kafka.as_ref()),
+            ("--rabbitmq", rabbitmq.as_ref().map(|url| &url.url)),
         ] {
-            let option = value.map(|value| format!(" --{option} {}", shell_word(value)));
-            command.extend(option);
+            words.extend(value.into_iter().flat_map(|value| [option, value.as_str()]));
         }
-        command.push_str(if options.poll { " --poll" } else { "" });
-        command + more
+        words.extend(options.poll.then_some("--poll"));
+        words.extend(more);
+        command + &shell::command(words)
     }
 }

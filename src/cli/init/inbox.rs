@@ -8,8 +8,9 @@ use super::database::{APPLICATION_NAME, alone};
 use super::write;
 use crate::check::{Level, suitable_server};
 use crate::config::SourceMode;
-use crate::failure::{Failure, shell_word};
+use crate::failure::Failure;
 use crate::postgres::{self, Settings};
+use crate::shell;
 
 const INBOX: &str = include_str!("../../../migrations/0008_inbox.sql");
 
@@ -34,10 +35,10 @@ pub(super) async fn create(
     }
     let explained = |failure: Failure| match failure.peer_code() {
         Some("42501") => {
-            let role = shell_word(role.unwrap_or(&settings.user));
-            failure.fix(format!(
-                "connect as an administrator: `pgoutbox init --inbox --url ADMIN --role {role}`"
-            ))
+            let role = role.unwrap_or(&settings.user);
+            let init =
+                shell::command(["pgoutbox", "init", "--inbox", "--url", "ADMIN", "--role", role]);
+            failure.fix(format!("connect as an administrator: `{init}`"))
         }
         _ => failure,
     };

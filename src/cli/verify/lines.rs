@@ -1,7 +1,7 @@
 //! The result for people: a line for each verdict, with the first examples and what to type.
 
 use crate::cli::screen::{StatusLine, Tone};
-use crate::failure::shell_word;
+use crate::shell;
 use crate::unit::counted;
 use crate::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 
@@ -108,9 +108,10 @@ fn example(example: &VerifyExample) -> String {
 /// All that follows in their keys comes with them, so that the newest event is the last.
 fn resend(found: &Deviation) -> Option<StatusLine> {
     let ids = found.examples.iter().filter_map(|it| it.id.as_deref());
-    let ids: String = ids.map(|id| format!(" --id {}", shell_word(id))).collect();
+    let ids: Vec<&str> = ids.flat_map(|id| ["--id", id]).collect();
+    let command = shell::command(["pgoutbox", "resend"].iter().chain(&ids));
     let rest = if found.count > found.examples.len() as u64 { "; then verify again" } else { "" };
-    (!ids.is_empty()).then(|| StatusLine::new("", format!("fix: `pgoutbox resend{ids}`{rest}")))
+    (!ids.is_empty()).then(|| StatusLine::new("", format!("fix: `{command}`{rest}")))
 }
 
 fn absent(absent: &AbsentEvents) -> Option<StatusLine> {
