@@ -1,4 +1,4 @@
-//! The result for people: a line for each verdict, with the first examples and what to type.
+//! The result as text: a summary, then a line for each verdict with examples and a fix.
 
 use crate::cli::screen::{StatusLine, Tone};
 use crate::shell;
@@ -7,7 +7,7 @@ use crate::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 
 pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
     let VerifyReport { missing, out_of_order, stale, copies, resent, unknown, .. } = report;
-    let mut lines = vec![StatusLine::new("compared", compared(report))];
+    let mut lines = vec![summary(report), StatusLine::new("compared", compared(report))];
     add(
         &mut lines,
         "missing",
@@ -20,7 +20,7 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
         &mut lines,
         "order",
         out_of_order,
-        ("all keys are in order", Tone::Bad),
+        ("no events out of order", Tone::Bad),
         format!(
             "{} arrived after a newer event with the same key",
             counted(out_of_order.count, "event")
@@ -60,6 +60,33 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
     lines.extend(not_read);
     lines.extend(report.notes.iter().map(|it| StatusLine::new("note", it).tone(Tone::Warning)));
     lines
+}
+
+/// The verdict. It is an unqualified "ok" only if events were compared and nothing had to be left unverified.
+fn summary(report: &VerifyReport) -> StatusLine {
+    let line = |text: String, tone| StatusLine::new("result", text).tone(tone);
+    if !report.is_good() {
+        let problems = [
+            (report.missing.count, "missing event"),
+            (report.out_of_order.count, "out-of-order event"),
+            (report.stale.count, "stale key"),
+        ];
+        let problems = problems.into_iter().filter(|(count, _)| *count > 0);
+        let problems: Vec<_> = problems.map(|(count, what)| counted(count, what)).collect();
+        return line(format!("failed: {}", problems.join(", ")), Tone::Bad);
+    }
+    let found = counted(report.events, "event");
+    let (text, tone) = if report.events == 0 {
+        ("no events were compared".to_owned(), Tone::Warning)
+    } else if report.notes.is_empty() && report.not_read.is_empty() {
+        (format!("ok: {found} found in Kafka, none missing or out of order"), Tone::Good)
+    } else {
+        (format!("partly verified: {found} found in Kafka, some checks skipped"), Tone::Warning)
+    };
+    match report.absent.parked {
+        0 => line(text, tone),
+        parked => line(format!("{text}; {} parked", events(parked)), Tone::Warning),
+    }
 }
 
 fn events(count: u64) -> String {
@@ -130,4 +157,32 @@ fn absent(absent: &AbsentEvents) -> Option<StatusLine> {
     (!kinds.is_empty()).then(|| {
         StatusLine::new("excluded", format!("not expected in Kafka: {}", kinds.join(", ")))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn first_line(report: &VerifyReport) -> String {
+        of(report).remove(0).text
+    }
+
+    #[test]
+    fn the_first_line_claims_only_what_was_verified() {
+        let mut report = VerifyReport::default();
+        assert_eq!(first_line(&report), "no events were compared");
+        report.events = 9;
+        assert_eq!(
+            first_line(&report),
+            "ok: 9 events found in Kafka, none missing or out of order"
+        );
+        report.not_read.insert("tasks".to_owned(), 1);
+        report.absent.parked = 27;
+        assert_eq!(
+            first_line(&report),
+            "partly verified: 9 events found in Kafka, some checks skipped; 27 events are parked"
+        );
+        (report.missing.count, report.stale.count) = (2, 1);
+        assert_eq!(first_line(&report), "failed: 2 missing events, 1 stale key");
+    }
 }
