@@ -1,6 +1,8 @@
 //! Why an event cannot be routed, and what an operator reads about it.
 
+use super::row::{subject, table_name};
 use crate::failure::{Class, Failure};
+use crate::outbox::Shape;
 
 #[derive(Debug)]
 pub(super) enum Obstacle {
@@ -42,8 +44,8 @@ pub(super) enum Obstacle {
 }
 
 impl Obstacle {
-    /// A word for metrics, and the reason why an event of `subject` (``table `public.outbox` ``) is not delivered.
-    pub(super) fn explain(&self, subject: &str, max_event_size: usize) -> (&'static str, Failure) {
+    /// A word for metrics, and the reason why an event of this `shape` is not delivered.
+    pub(super) fn explain(&self, shape: &Shape, max_event_size: usize) -> (&'static str, Failure) {
         let (word, wrong, fix) = match self {
             Self::NoId => ("no_id", "its id is NULL".to_owned(), None),
             Self::NoPayload => {
@@ -111,19 +113,21 @@ impl Obstacle {
             Self::NotSent(column) => {
                 ("not_sent", format!("`{column}` was not sent by the server"), None)
             }
-            Self::Missing(column) => return ("missing_column", missing(subject, column)),
+            Self::Missing(column) => return ("missing_column", missing(shape, column)),
         };
-        let reason = Failure::new(Class::Poison, format!("{subject}: {wrong}"));
+        let reason = Failure::new(Class::Poison, format!("{}: {wrong}", subject(shape)));
         (word, if let Some(fix) = fix { reason.fix(fix) } else { reason })
     }
 }
 
-fn missing(subject: &str, column: &str) -> Failure {
+fn missing(shape: &Shape, column: &str) -> Failure {
     let route =
         "correct the route that refers to it (without `key`, a route refers to `aggregate_id`)";
-    let fix = match subject.strip_prefix("table ") {
-        Some(table) => format!("add `{column}` to {table} and to its publication, or {route}"),
-        None => route.to_owned(),
+    // Logical messages have no schema.
+    let fix = if shape.schema.is_empty() {
+        route.to_owned()
+    } else {
+        format!("add `{column}` to `{}` and to its publication, or {route}", table_name(shape))
     };
-    Failure::fixable(format!("{subject} has no column `{column}`")).fix(fix)
+    Failure::fixable(format!("{} has no column `{column}`", subject(shape))).fix(fix)
 }

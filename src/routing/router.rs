@@ -229,7 +229,7 @@ impl Router {
         event: OutboxEvent,
     ) -> Routed {
         let shape = &event.shape;
-        let (word, reason) = obstacle.explain(&subject(shape), self.source.max_event_size);
+        let (word, reason) = obstacle.explain(shape, self.source.max_event_size);
         let ordering_key = plan.ordering.of(row).unwrap_or_default();
         let route = plan.routes.first(row).ok().flatten();
         let target = route.and_then(|route| route.target.as_ref());
