@@ -174,15 +174,15 @@ pub async fn preflight(
 
 /// Says each fix in the words of whoever manages the server.
 pub async fn reword(findings: &mut [Finding], session: &SqlSession) {
-    let is_concerned =
-        |fix: &String| fix.contains("`ALTER SYSTEM SET") || fix.contains(" REPLICATION`");
-    if !findings.iter().any(|it| it.fix.as_ref().is_some_and(is_concerned)) {
+    if findings.iter().all(|it| it.remedy.is_none()) {
         return;
     }
     // Without an answer, the usual words have to do.
     let Ok(Some(managed)) = Managed::find(session).await else { return };
     for finding in findings {
-        finding.fix = finding.fix.as_ref().map(|fix| managed.reword(fix));
+        if let Some(remedy) = finding.remedy.take() {
+            finding.fix = Some(remedy.render(Some(&managed)));
+        }
     }
 }
 

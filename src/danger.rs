@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use crate::postgres::{Managed, Remedy};
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Danger {
     /// What it is about: "slot `orders`".
@@ -10,6 +12,7 @@ pub struct Danger {
     pub message: String,
     /// What to type.
     pub fix: &'static str,
+    pub remedy: Remedy,
 }
 
 /// For a slot that needs more WAL than it may keep.
@@ -25,6 +28,40 @@ pub const LIMIT: &str = "`ALTER SYSTEM SET max_slot_wal_keep_size = '100GB'` (mo
      longest outage, less than the disk has free; a slot that needs more is lost), \
      `SELECT pg_reload_conf()`";
 
+/// The fix for a slot that needs more WAL than it may retain.
+pub fn retain_more_wal() -> Remedy {
+    Remedy::Reload {
+        intro: "start the relay, or fix what holds its slot back; to retain more WAL: ",
+        name: "max_slot_wal_keep_size",
+        value: "…".to_owned(),
+        note: "",
+    }
+}
+
+/// The fix for a server that treats the relay as a synchronous standby, or would.
+pub fn name_standbys() -> Remedy {
+    Remedy::set("synchronous_standby_names", "…", "list only the standbys, by name")
+}
+
+/// The fix for a server that retains unlimited WAL.
+pub fn limit_wal() -> Remedy {
+    let note = "choose more than the WAL written during the longest outage and less than the free \
+                disk space; a slot that exceeds the limit is lost";
+    Remedy::set("max_slot_wal_keep_size", "100GB", note)
+}
+
+/// The fix for a failover slot that waits for an unavailable standby; `remaining` lists the other standbys' slots.
+pub fn release_standby(remaining: &str) -> Remedy {
+    Remedy::Reload {
+        intro: "start that standby, or remove its slot from the list: ",
+        name: "synchronized_standby_slots",
+        value: remaining.to_owned(),
+        note: "",
+    }
+}
+
+const RECOVER: &str = "`pgoutbox recover` backfills unpublished rows and creates a new slot";
+
 impl Danger {
     /// The relay's walsender is a synchronous standby; `None` if its `sync_state` is `async`.
     pub fn synchronous(pid: i32, sync_state: &str) -> Option<Self> {
@@ -35,6 +72,7 @@ impl Danger {
                  and a broker that stops will stop them all"
             ),
             fix: NAME_STANDBYS,
+            remedy: name_standbys(),
         })
     }
 
@@ -45,29 +83,28 @@ impl Danger {
                 "is unlimited: while nothing reads slot `{slot}`, WAL grows until the disk is full"
             ),
             fix: LIMIT,
+            remedy: limit_wal(),
         }
     }
 
     /// The slot may lose WAL that it needs, or has lost it; `None` if its `wal_status` is `reserved`.
     pub fn of_wal_status(slot: &str, wal_status: &str, reason: Option<&str>) -> Option<Self> {
-        let (meaning, fix) = match wal_status {
-            "extended" => ("keeps more WAL than `max_wal_size`", MORE_ROOM),
+        let (meaning, remedy) = match wal_status {
+            "extended" => ("keeps more WAL than `max_wal_size`", retain_more_wal()),
             "unreserved" => {
-                ("is about to be lost: the next checkpoint may remove its WAL", MORE_ROOM)
+                ("is about to be lost: the next checkpoint may remove its WAL", retain_more_wal())
             }
-            "lost" => (
-                "is lost, and no relay can continue from it",
-                "`pgoutbox recover` sends what is missing, and makes a new one",
-            ),
+            "lost" => ("is lost, and no relay can continue from it", Remedy::Text(RECOVER)),
             _ => return None,
         };
         let reason = reason.map_or_else(String::new, |reason| format!(", {reason}"));
         let message = format!("{meaning} (`wal_status` {wal_status}{reason})");
-        Some(Self { subject: format!("slot `{slot}`"), message, fix })
+        let fix = if wal_status == "lost" { RECOVER } else { MORE_ROOM };
+        Some(Self { subject: format!("slot `{slot}`"), message, fix, remedy })
     }
 
-    pub fn with_fix(&self) -> String {
-        format!("{self}; fix: {}", self.fix)
+    pub fn with_fix(&self, managed: Option<&Managed>) -> String {
+        format!("{self}; fix: {}", self.remedy.render(managed))
     }
 }
 

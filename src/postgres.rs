@@ -18,6 +18,7 @@ mod error;
 mod session;
 mod listener;
 mod manager;
+mod remedy;
 #[cfg(feature = "internals")]
 pub mod fuzz;
 
@@ -25,6 +26,7 @@ pub use dial::dial;
 pub use error::{INTERNAL, failure, from_fields, is_lasting};
 pub use listener::listen;
 pub use manager::{Managed, Manager};
+pub use remedy::Remedy;
 pub use servers::Servers;
 pub use session::{SqlSession, connect};
 pub use settings::{Host, Settings, SslMode};

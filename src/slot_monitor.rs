@@ -249,10 +249,10 @@ impl Monitor {
         let (synchronous, wal_status) = (report.synchronous(), report.of_wal_status());
         let before = self.reports.send_replace(report);
         if let Some(danger) = news(before.synchronous(), synchronous, &mut self.synchronous) {
-            error!("{}", self.reports.borrow().reword(&danger.with_fix()));
+            error!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
         }
         if let Some(danger) = news(before.of_wal_status(), wal_status, &mut self.wal_status) {
-            warn!("{}", self.reports.borrow().reword(&danger.with_fix()));
+            warn!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
         }
     }
 }

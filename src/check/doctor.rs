@@ -14,8 +14,11 @@ mod cleaning;
 
 use std::time::Duration;
 
+use tokio_postgres::error::SqlState;
+
 use super::{Context, Finding, polling, within};
 use crate::failure::Failure;
+use crate::postgres::Remedy;
 use crate::replication::slot::SlotInfo;
 use crate::replication::{Connection, Identity};
 
@@ -71,6 +74,12 @@ pub async fn replication_connection(context: &Context<'_>) -> Finding {
     match connecting.await {
         Ok(Ok(Identity { system_identifier, timeline, .. })) => {
             Finding::ok(subject, format!("system {system_identifier}, timeline {timeline}"))
+        }
+        Ok(Err(failure))
+            if failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code()) =>
+        {
+            let remedy = Remedy::GrantReplication(context.settings.user.clone());
+            Finding::from_failure(subject, &failure).remedy(remedy)
         }
         Ok(Err(failure)) => Finding::from_failure(subject, &failure),
         Err(error) => Finding::error(subject, format!("was given up: {error}")),

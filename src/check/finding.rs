@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::danger::Danger;
 use crate::failure::{Class, Failure};
+use crate::postgres::Remedy;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -24,6 +25,9 @@ pub struct Finding {
     pub subject: String,
     pub message: String,
     pub fix: Option<String>,
+    /// The source of `fix`, until [`super::reword`] has rendered it for a managed server.
+    #[serde(skip)]
+    pub remedy: Option<Remedy>,
     /// What an error means for `run`.
     #[serde(skip)]
     pub class: Class,
@@ -67,13 +71,19 @@ impl Finding {
 
     fn new(severity: Level, subject: impl Into<String>, message: impl Into<String>) -> Self {
         let (subject, message) = (subject.into(), message.into());
-        Self { severity, subject, message, fix: None, class: Class::Fixable }
+        Self { severity, subject, message, fix: None, remedy: None, class: Class::Fixable }
     }
 
     #[must_use]
     pub fn fix(mut self, fix: impl Into<String>) -> Self {
         self.fix = Some(fix.into());
         self
+    }
+
+    /// Sets a fix that depends on who manages the server.
+    #[must_use]
+    pub fn remedy(self, remedy: Remedy) -> Self {
+        Self { fix: Some(remedy.render(None)), remedy: Some(remedy), ..self }
     }
 
     /// What the error means for `run`, where that is not [`Class::Fixable`].
@@ -120,8 +130,8 @@ impl fmt::Display for Level {
 }
 
 impl From<Danger> for Finding {
-    fn from(Danger { subject, message, fix }: Danger) -> Self {
-        Self::warning(subject, message).fix(fix)
+    fn from(Danger { subject, message, remedy, .. }: Danger) -> Self {
+        Self::warning(subject, message).remedy(remedy)
     }
 }
 

@@ -2,9 +2,9 @@
 
 use super::{Context, Finding};
 use crate::config::{Origin, SourceMode};
-use crate::danger::{Danger, NAME_STANDBYS};
+use crate::danger::{Danger, name_standbys, release_standby};
 use crate::failure::{Class, Failure};
-use crate::postgres::{Settings, SqlSession};
+use crate::postgres::{Remedy, Settings, SqlSession};
 use crate::replication::slot::{self, SlotInfo};
 
 /// The oldest server that pgoutput and our catalogue queries work on.
@@ -69,11 +69,9 @@ fn suitability(
     if mode == SourceMode::Wal && ![needed, "logical"].contains(&wal_level) {
         let message = format!("`wal_level` is `{wal_level}`; a relay needs `{needed}`");
         // With `minimal` a server has no walsenders, and would not start with any.
-        let is_minimal = wal_level == "minimal";
-        let senders = if is_minimal { ", `ALTER SYSTEM SET max_wal_senders = 10`" } else { "" };
-        return Finding::error(subject, message).fix(format!(
-            "`ALTER SYSTEM SET wal_level = {needed}`{senders}, then restart the server"
-        ));
+        let mut changes = vec![("wal_level", needed)];
+        changes.extend((wal_level == "minimal").then_some(("max_wal_senders", "10")));
+        return Finding::error(subject, message).remedy(Remedy::Restart(changes));
     }
     if number < OLDEST_SUPPORTED {
         let message = format!("PostgreSQL {version} is out of support and not tested");
@@ -109,10 +107,9 @@ pub(super) async fn settings(
         if timeout != "0" {
             let message =
                 format!("a relay that is stopped for longer than {timeout} loses its slot");
-            let fix =
-                "`ALTER SYSTEM SET idle_replication_slot_timeout = 0`, `SELECT pg_reload_conf()`";
+            let remedy = Remedy::set("idle_replication_slot_timeout", "0", "");
             let subject = "`idle_replication_slot_timeout`";
-            findings.push(Finding::warning(subject, message).fix(fix));
+            findings.push(Finding::warning(subject, message).remedy(remedy));
         }
         findings.extend(row.get::<_, bool>(4).then(|| Danger::unlimited(name).into()));
     }
@@ -153,7 +150,7 @@ fn synchronous(setting: &str, application_name: &str) -> Option<Finding> {
          confirmations",
         names.iter().find(ours)?
     );
-    Some(Finding::error("`synchronous_standby_names`", message).fix(NAME_STANDBYS))
+    Some(Finding::error("`synchronous_standby_names`", message).remedy(name_standbys()))
 }
 
 /// The names in `a, "B"`, `2 (a, b)`, `FIRST 2 (a, b)` or `ANY 2 (a, b)`.
@@ -187,9 +184,7 @@ fn standby_slot(name: &str, found: Option<&SlotInfo>) -> Option<Finding> {
     let subject = format!("`synchronized_standby_slots` slot `{name}`");
     let message =
         format!("{problem}, and the server sends a failover slot nothing until it has caught up");
-    let fix = "start that standby, or take its slot out: `ALTER SYSTEM SET \
-               synchronized_standby_slots = '…'`, `SELECT pg_reload_conf()`";
-    Some(Finding::error(subject, message).fix(fix).class(class))
+    Some(Finding::error(subject, message).remedy(release_standby("…")).class(class))
 }
 
 #[cfg(test)]

@@ -76,7 +76,8 @@ impl Managed {
         SETTING.replace_all(fix, set).replace(", `SELECT pg_reload_conf()`", "")
     }
 
-    fn set(&self, name: &str, value: &str) -> String {
+    /// How to change a setting under this manager.
+    pub(super) fn set(&self, name: &str, value: &str) -> String {
         let is_level = name == "wal_level";
         let (name, value) = match self.by {
             Manager::Rds if is_level => ("rds.logical_replication", "1".to_owned()),
@@ -126,26 +127,8 @@ fn in_megabytes(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::config::Config;
     use crate::postgres::Settings;
-
-    #[test]
-    fn what_is_no_setting_stays_as_it_is() {
-        let managed = Managed { by: Manager::Rds, cluster: String::new() };
-        for fix in ["`GRANT pg_monitor TO \"relay\"`", "fix it, then restart the server"] {
-            assert_eq!(managed.reword(fix), fix);
-        }
-    }
-
-    #[test]
-    fn a_fix_keeps_the_words_around_its_settings() {
-        let managed = Managed { by: Manager::Patroni, cluster: "my shop".to_owned() };
-        let fix = "`ALTER SYSTEM SET max_slot_wal_keep_size = '5GB'` (a day's WAL), `SELECT pg_reload_conf()`";
-        let edit =
-            "`patronictl edit-config 'my shop' --pg max_slot_wal_keep_size=5GB` (a day's WAL)";
-        assert_eq!(managed.reword(fix), edit);
-    }
 
     #[test]
     fn the_examples_in_the_documentation_are_valid() {

@@ -117,8 +117,12 @@ impl Connection {
             if failure.peer_code() != Some(INSUFFICIENT_PRIVILEGE) {
                 return failure;
             }
-            // Clouds have roles of their own that may replicate too.
-            failure.fix(format!("`ALTER ROLE {} REPLICATION`", escape_identifier(&settings.user)))
+            // Without a session, it is unknown who manages the server.
+            let role = escape_identifier(&settings.user);
+            failure.fix(format!(
+                "`ALTER ROLE {role} REPLICATION`; on Amazon RDS or Aurora: \
+                 `GRANT rds_replication TO {role}`"
+            ))
         })?;
         if settings.is_choosy() {
             let row = connection.query("ask for the server's role", ROLE)?.concat();

@@ -110,7 +110,7 @@ impl Watcher {
         }
         report.missing = missing;
         report.warnings =
-            report.dangers().map(|danger| report.reword(&danger.with_fix())).collect();
+            report.dangers().map(|danger| danger.with_fix(report.managed.as_ref())).collect();
         report
     }
 

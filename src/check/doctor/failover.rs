@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::super::{Context, Finding};
 use crate::failure::{Failure, shell_word};
-use crate::postgres::{Managed, Manager, Settings};
+use crate::postgres::{Managed, Manager, Remedy, Settings};
 use crate::replication::slot::SlotInfo;
 
 // A walsender that serves neither a logical slot nor an archive of WAL. Without `pg_read_all_stats`
@@ -125,8 +125,6 @@ fn ahead(mut standbys: Vec<String>, is_patroni: bool) -> Finding {
              and in each other one the names of the others (while one of them is away, nothing is delivered)"
         ));
     }
-    finding.fix(format!(
-        "`ALTER SYSTEM SET synchronized_standby_slots = '{names}'` (the standbys' physical slots; \
-         while one of them is away, nothing is delivered), `SELECT pg_reload_conf()`"
-    ))
+    let note = "the standbys' physical slots; delivery pauses while any of them is unavailable";
+    finding.remedy(Remedy::set("synchronized_standby_slots", names, note))
 }

@@ -9,6 +9,7 @@ use super::super::{Context, Finding};
 use crate::config::WalVolume;
 use crate::danger::Danger;
 use crate::failure::Failure;
+use crate::postgres::Remedy;
 use crate::replication::slot::SlotInfo;
 use crate::unit::{show_bytes, show_seconds};
 
@@ -66,10 +67,9 @@ fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
         show_seconds(seconds)
     );
     let day = (rate * DAY / GIB).ceil().max(1.0);
-    Finding::warning(SUBJECT, message).fix(format!(
-        "`ALTER SYSTEM SET max_slot_wal_keep_size = '{day:.0}GB'` (a day's WAL, where the disk can \
-         spare it), `SELECT pg_reload_conf()`"
-    ))
+    let note = "one day of WAL, if disk space allows";
+    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{day:.0}GB"), note);
+    Finding::warning(SUBJECT, message).remedy(remedy)
 }
 
 /// Only where the configuration says how large the volume is.
@@ -87,9 +87,8 @@ fn beyond_the_disk(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
         show_bytes(size)
     );
     let half = (size / 2.0 / 1_048_576.0).floor().max(1.0);
-    Some(Finding::warning(SUBJECT, message).fix(format!(
-        "`ALTER SYSTEM SET max_slot_wal_keep_size = '{half:.0}MB'`, `SELECT pg_reload_conf()`"
-    )))
+    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{half:.0}MB"), "");
+    Some(Finding::warning(SUBJECT, message).remedy(remedy))
 }
 
 /// A slot that is far behind already.

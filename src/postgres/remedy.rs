@@ -1,0 +1,96 @@
+//! Fixes whose steps depend on who manages the server.
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::{Managed, Manager};
+
+/// A fix as data. [`Remedy::render`] turns it into instructions for one server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// Instructions that are the same for every server.
+    Text(&'static str),
+    /// Change a setting that takes effect on reload. `intro` precedes the command and `note` follows it.
+    Reload { intro: &'static str, name: &'static str, value: String, note: &'static str },
+    /// Change settings, given as name and value, that take effect on restart.
+    Restart(Vec<(&'static str, &'static str)>),
+    /// Allow this role to open replication connections.
+    GrantReplication(String),
+}
+
+impl Remedy {
+    /// A [`Remedy::Reload`] without an introduction.
+    pub fn set(name: &'static str, value: impl Into<String>, note: &'static str) -> Self {
+        Self::Reload { intro: "", name, value: value.into(), note }
+    }
+
+    /// The instructions for a managed server, or SQL for a self-managed one (`None`).
+    pub fn render(&self, managed: Option<&Managed>) -> String {
+        let set = |name: &str, value: &str| match managed {
+            Some(managed) => managed.set(name, value),
+            None => alter_system(name, value),
+        };
+        match self {
+            Self::Text(text) => (*text).to_owned(),
+            Self::Reload { intro, name, value, note } => {
+                let note = if note.is_empty() { String::new() } else { format!(" ({note})") };
+                let reload = if managed.is_some() { "" } else { ", `SELECT pg_reload_conf()`" };
+                format!("{intro}{}{note}{reload}", set(name, value))
+            }
+            Self::Restart(settings) => {
+                let steps: Vec<_> = settings.iter().map(|(name, value)| set(name, value)).collect();
+                format!("{}, then restart the server", steps.join(", "))
+            }
+            Self::GrantReplication(role) => {
+                let role = escape_identifier(role);
+                match managed.map(|managed| managed.by) {
+                    Some(Manager::Rds) => format!("`GRANT rds_replication TO {role}`"),
+                    _ => format!("`ALTER ROLE {role} REPLICATION`"),
+                }
+            }
+        }
+    }
+}
+
+fn alter_system(name: &str, value: &str) -> String {
+    if name == "wal_level" || value.parse::<u32>().is_ok() {
+        return format!("`ALTER SYSTEM SET {name} = {value}`");
+    }
+    format!("`ALTER SYSTEM SET {name} = '{}'`", value.replace('\'', "''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn managed(by: Manager) -> Managed {
+        Managed { by, cluster: "my shop".to_owned() }
+    }
+
+    #[test]
+    fn a_manager_replaces_the_statement_and_the_reload() {
+        let remedy = Remedy::set("max_slot_wal_keep_size", "5GB", "one day");
+        assert_eq!(
+            remedy.render(None),
+            "`ALTER SYSTEM SET max_slot_wal_keep_size = '5GB'` (one day), `SELECT pg_reload_conf()`"
+        );
+        assert_eq!(
+            remedy.render(Some(&managed(Manager::Patroni))),
+            "`patronictl edit-config 'my shop' --pg max_slot_wal_keep_size=5GB` (one day)"
+        );
+    }
+
+    #[test]
+    fn a_list_value_is_one_shell_argument() {
+        let remedy = Remedy::set("synchronized_standby_slots", "a, b", "");
+        let fix = remedy.render(Some(&managed(Manager::Azure)));
+        assert!(fix.ends_with(" --value 'a, b'`"), "{fix}");
+    }
+
+    #[test]
+    fn rds_grants_replication_to_a_role_of_any_name() {
+        let remedy = Remedy::GrantReplication("my relay".to_owned());
+        let on = |by| remedy.render(Some(&managed(by)));
+        assert_eq!(on(Manager::Rds), "`GRANT rds_replication TO \"my relay\"`");
+        assert_eq!(on(Manager::Azure), "`ALTER ROLE \"my relay\" REPLICATION`");
+    }
+}
