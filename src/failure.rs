@@ -10,6 +10,8 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::shell;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// Goes away by itself: retried with jittered backoff, order kept.
@@ -164,13 +166,88 @@ const COMMANDS: [&str; 12] = [
 
 /// `fix` with the configuration's `file` in each of its `pgoutbox` commands, so that they work as
 /// they stand.
+///
+/// `-c FILE` is only ever inserted, and only after the subcommand that opens a backticked span. A backtick inside a name or
+/// an SQL literal makes the spans ambiguous, so the text from there on is left unchanged.
 pub fn with_file(fix: &str, file: Option<&Path>) -> String {
     let Some(file) = file else { return fix.to_owned() };
-    let file = shell_word(&file.to_string_lossy()).into_owned();
-    COMMANDS.iter().fold(fix.to_owned(), |fix, command| {
-        let command = format!("`pgoutbox {command}");
-        let whole = format!("{command} -c {file}");
-        // One that names the file already stays as it is.
-        fix.replace(&whole, &command).replace(&command, &whole)
+    let option = shell::command(["-c", &file.to_string_lossy()]);
+    let (mut text, mut rest) = (String::new(), fix);
+    while let Some((prose, code, after)) = next_code_span(rest) {
+        let code = with_option(code, &option).unwrap_or_else(|| code.to_owned());
+        text.extend([prose, "`", &code, "`"]);
+        rest = after;
+    }
+    text + rest
+}
+
+/// Splits `text` around its first backticked span, unless the span's boundaries are ambiguous.
+fn next_code_span(text: &str) -> Option<(&str, &str, &str)> {
+    let (prose, rest) = text.split_once('`')?;
+    let (code, after) = rest.split_once('`')?;
+    // A single word is a name, in which a quote has no meaning.
+    let is_cut = code.contains(' ') && ends_in_quotes(code);
+    let touches_word =
+        prose.ends_with(char::is_alphanumeric) || after.starts_with(char::is_alphanumeric);
+    (!is_cut && !touches_word).then_some((prose, code, after))
+}
+
+/// `None` unless `code` is one of [`COMMANDS`] and names no file yet.
+fn with_option(code: &str, option: &str) -> Option<String> {
+    let words = code.strip_prefix("pgoutbox ")?;
+    COMMANDS.iter().find_map(|command| {
+        let arguments = words.strip_prefix(command)?;
+        let is_whole = arguments.is_empty() || arguments.starts_with(' ');
+        (is_whole && !arguments.starts_with(" -c "))
+            .then(|| format!("pgoutbox {command} {option}{arguments}"))
     })
+}
+
+/// Whether the start of a shell command or SQL statement ends inside a quoted string.
+pub fn ends_in_quotes(code: &str) -> bool {
+    let (mut open, mut chars) = (None, code.chars());
+    while let Some(char) = chars.next() {
+        match (open, char) {
+            (None, '\\') => _ = chars.next(),
+            (None, '\'' | '"') => open = Some(char),
+            (Some(quote), _) if quote == char => open = None,
+            _ => {}
+        }
+    }
+    open.is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_is_not_inserted_into_names_or_literals() {
+        for fix in [
+            "`ROLLBACK PREPARED 'a `pgoutbox run` b'`",
+            "`ROLLBACK PREPARED 'a` `pgoutbox run` b'`",
+            "`GRANT SELECT ON \"a` `pgoutbox run` b\" TO relay`",
+            "transaction `a` b`: `ROLLBACK PREPARED ' `pgoutbox run` '`",
+            "event `a`pgoutbox run`b`",
+            "application `pgoutbox runner`",
+            "`pgoutbox run -c other.yaml`",
+        ] {
+            assert_eq!(with_file(fix, Some(Path::new("my file"))), fix);
+        }
+    }
+
+    #[test]
+    fn arguments_and_the_file_keep_their_quoting() {
+        let texts = ["7", "it's", "a\"b", "a\\", "`pgoutbox run`", "a -c b", "$(a)\n"];
+        for (id, file) in texts.into_iter().flat_map(|id| texts.map(|file| (id, file))) {
+            let fix = |option: &[&str]| {
+                let show =
+                    shell::command([&["pgoutbox", "parked", "show"], option, &[id]].concat());
+                format!("the key `o'brien`: `{show}`, or `{show}`")
+            };
+            let (expected, file) = (fix(&["-c", file]), Some(Path::new(file)));
+            assert_eq!(with_file(&fix(&[]), file), expected);
+            assert_eq!(with_file(&expected, file), expected);
+        }
+    }
 }

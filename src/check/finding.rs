@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::danger::Danger;
-use crate::failure::{Class, Failure};
+use crate::failure::{Class, Failure, ends_in_quotes};
 use crate::postgres::Remedy;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -110,8 +110,7 @@ pub fn command_by_line(fix: &str, indent: usize) -> String {
         text.push_str(statement);
         let is_sql = text.matches('`').count() % 2 == 1;
         let sql = text.rsplit('`').next().unwrap_or_default();
-        let is_in_literal = sql.matches(['\'', '"']).count() % 2 == 1;
-        if sql.ends_with("; ") && is_sql && !is_in_literal {
+        if sql.ends_with("; ") && is_sql && !ends_in_quotes(sql) {
             text.pop();
             text.push_str(&line);
         }
@@ -170,6 +169,14 @@ mod tests {
         assert_eq!(fix, "`pgoutbox init -c '/my x'`, or `pgoutbox run -c '/my x' --init`");
         let fix = command_by_line("the relay's; `A; B '; '; C`, then `D`", 1);
         assert_eq!(fix, "the relay's; `A;\n B '; ';\n C`,\n then `D`");
+    }
+
+    #[test]
+    fn a_quoted_argument_is_not_split_across_lines() {
+        for id in ["a\"; b", "it's; b"] {
+            let fix = format!("`{}`", crate::shell::command(["pgoutbox", "parked", "show", id]));
+            assert_eq!(command_by_line(&fix, 1), fix);
+        }
     }
 
     #[test]

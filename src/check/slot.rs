@@ -9,6 +9,7 @@ use crate::replication::marker::{self, Decision, Marker, TableState, Unsent};
 use crate::replication::publication::Coverage;
 use crate::replication::quote::literal;
 use crate::replication::slot::{self, PLUGIN, SlotInfo};
+use crate::shell;
 
 const IS_AHEAD: &str = "\
 SELECT age(pg_snapshot_xmin($1::text::pg_snapshot)::xid) > age($2::text::xid)";
@@ -112,8 +113,8 @@ pub async fn passed_over(
     );
     // What is known to be published goes on with the relay.
     let fix = format!(
-        "if it was created again: `pgoutbox recover --from {}` sends them, and goes on with a new slot",
-        published.snapshot
+        "if the slot was recreated: `{}` backfills the rows and resumes on a new slot",
+        shell::command(["pgoutbox", "recover", "--from", &published.snapshot])
     );
     let finding = Finding::warning(format!("slot `{name}`"), message).fix(fix);
     Ok((!unsent.is_none()).then_some(finding))

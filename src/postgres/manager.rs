@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 use regex::{Captures, Regex};
 
 use super::SqlSession;
-use crate::failure::{Failure, shell_word};
+use crate::failure::Failure;
+use crate::shell;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manager {
@@ -85,30 +86,32 @@ impl Managed {
             Manager::Rds | Manager::CloudSql | Manager::Azure => (name, in_megabytes(value)),
             _ => (name, value.to_owned()),
         };
-        let cluster = shell_word(&self.cluster);
+        let (cluster, assignment) = (&self.cluster, format!("{name}={value}"));
+        let command = |fixed: &str, arguments: &[&str]| {
+            format!("`{}`", shell::command(fixed.split(' ').chain(arguments.iter().copied())))
+        };
         match self.by {
             Manager::Rds => format!(
                 "set `{name}` to `{value}` in the DB parameter group, with Aurora in the cluster's"
             ),
-            Manager::CloudSql => format!(
-                "`gcloud sql instances patch INSTANCE --database-flags={name}={value}` (with all other \
-                 flags that are to stay)"
-            ),
-            Manager::Azure => format!(
-                "`az postgres flexible-server parameter set --resource-group GROUP --server-name SERVER \
-                 --name {name} --value {value}`"
+            Manager::CloudSql => {
+                let flags = format!("--database-flags={assignment}");
+                let patch = command("gcloud sql instances patch INSTANCE", &[&flags]);
+                format!("{patch} (also list all existing flags, or they are reset)")
+            }
+            Manager::Azure => command(
+                "az postgres flexible-server parameter set --resource-group GROUP",
+                &["--server-name", "SERVER", "--name", name, "--value", &value],
             ),
             Manager::Neon if is_level => {
                 "enable Logical Replication in the project's settings in Neon's console".to_owned()
             }
             Manager::Neon => format!("ask Neon's support to set `{name}` to `{value}`"),
-            Manager::Supabase => format!(
-                "`supabase postgres-config update --experimental --remote=PROJECT --config \
-                 {name}={value}`"
+            Manager::Supabase => command(
+                "supabase postgres-config update --experimental --remote=PROJECT",
+                &["--config", &assignment],
             ),
-            Manager::Patroni => {
-                format!("`patronictl edit-config {cluster} --pg {name}={}`", shell_word(&value))
-            }
+            Manager::Patroni => command("patronictl edit-config", &[cluster, "--pg", &assignment]),
             Manager::CloudNativePg => format!(
                 "`{name}: '{value}'` under `spec.postgresql.parameters` of the `Cluster` {cluster}"
             ),

@@ -8,6 +8,7 @@ use tracing::warn;
 
 use super::settings::{Host, Settings};
 use crate::config::Secret;
+use crate::shell;
 
 /// Where a server of the list has its socket unless somebody says otherwise; the file calls that `localhost`.
 const USUAL_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
@@ -21,7 +22,7 @@ pub(super) fn password(settings: &Settings) -> Option<Secret> {
         Ok(text) => find(&text, settings),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
-            let fix = format!("`chmod 0600 {}`", path.display());
+            let fix = format!("`{}`", shell::command(["chmod", "0600", &path.to_string_lossy()]));
             warn!(path = %path.display(), %error, fix, "the password file is not used");
             None
         }

@@ -4,9 +4,10 @@
 use serde_json::json;
 
 use super::super::{Context, Finding};
-use crate::failure::{Failure, shell_word};
+use crate::failure::Failure;
 use crate::postgres::{Managed, Manager, Remedy, Settings};
 use crate::replication::slot::SlotInfo;
+use crate::shell;
 
 // A walsender that serves neither a logical slot nor an archive of WAL. Without `pg_read_all_stats`
 // its state cannot be seen; the standby's slot can. It has a `catalog_xmin` only while the standby has a logical slot too.
@@ -60,21 +61,26 @@ pub(super) async fn ask(
 
 /// Patroni leaves failover slots to PostgreSQL, which then has to be told to copy them.
 fn unknown_to_patroni(slot: &str, database: &str, cluster: &str, failover: bool) -> Finding {
-    let (cluster, database) = (shell_word(cluster), shell_word(database));
-    let edit = format!("patronictl edit-config {cluster}");
+    let edit = |option: &str, values: &[&str]| {
+        let options = values.iter().flat_map(|value| [option, *value]);
+        shell::command(["patronictl", "edit-config", cluster].into_iter().chain(options))
+    };
     let subject = format!("slot `{slot}`");
     if failover {
         let message = format!("is on no standby of this Patroni cluster: {GONE}");
+        let edit = edit("--pg", &["sync_replication_slots=on", "hot_standby_feedback=on"]);
         return Finding::warning(subject, message).fix(format!(
-            "`{edit} --pg sync_replication_slots=on --pg hot_standby_feedback=on` (with Patroni 4.1 or newer: \
-             older ones drop such a slot)"
+            "`{edit}` (requires Patroni 4.1 or newer; older versions drop failover slots)"
         ));
     }
     let message = "is not in the configuration of Patroni, which drops it when the server restarts, and does not copy \
                    it to the standbys";
-    Finding::warning(subject, message).fix(format!(
-        "`{edit} -s slots.{slot}.type=logical -s slots.{slot}.database={database} -s slots.{slot}.plugin=pgoutput`"
-    ))
+    let key = |name: &str, value: &str| format!("slots.{slot}.{name}={value}");
+    let edit = edit(
+        "-s",
+        &[&key("type", "logical"), &key("database", database), &key("plugin", "pgoutput")],
+    );
+    Finding::warning(subject, message).fix(format!("`{edit}`"))
 }
 
 /// CloudNativePG copies logical slots only where it is told to; before PostgreSQL 17, with an extension.
@@ -87,12 +93,14 @@ fn not_copied(slot: &str, cluster: &str, has_failover_slots: bool) -> Finding {
         "replicationSlots": {"highAvailability": {"synchronizeLogicalDecoding": true}},
         "postgresql": {"parameters": {"hot_standby_feedback": "on", setting: value}},
     }});
-    let cluster = shell_word(cluster);
+    let patch = patch.to_string();
+    let patch =
+        shell::command(["kubectl", "patch", "cluster", cluster, "--type", "merge", "-p", &patch]);
     Finding::warning(
         format!("slot `{slot}`"),
         format!("is on no standby of this CloudNativePG cluster: {GONE}"),
     )
-    .fix(format!("`kubectl patch cluster {cluster} --type merge -p '{patch}'`"))
+    .fix(format!("`{patch}`"))
 }
 
 /// A slot that is in use cannot be altered, and pgoutbox has no command of its own for it.
@@ -101,13 +109,25 @@ fn left_behind(settings: &Settings, name: &str) -> Finding {
         settings.servers().map(|(host, port)| (host.to_string(), port.to_string())).unzip();
     let (host, port) = (hosts.join(","), ports.join(","));
     let target = if hosts.len() > 1 { " target_session_attrs=primary" } else { "" };
+    let [host, user, dbname] =
+        [&host, &settings.user, &settings.dbname].map(|it| conninfo_value(it));
+    let conninfo =
+        format!("host={host} port={port} user={user} dbname={dbname}{target} replication=database");
+    let alter = format!("ALTER_REPLICATION_SLOT {name} (FAILOVER true)");
+    let psql = shell::command(["psql", &conninfo, "-c", &alter]);
     let message = format!("is not a failover slot, and this server has a standby: {GONE}");
     Finding::warning(format!("slot `{name}`"), message).fix(format!(
-        "while the relay is stopped: `psql \"host={host} port={port} user={} dbname={}{target} \
-         replication=database\" -c 'ALTER_REPLICATION_SLOT {name} (FAILOVER true)'`; and \
-         `sync_replication_slots = on` and `hot_standby_feedback = on` on the standby",
-        settings.user, settings.dbname
+        "stop the relay and run `{psql}`; on the standby, set `sync_replication_slots = on` and \
+         `hot_standby_feedback = on`"
     ))
+}
+
+/// Quotes `value` for a libpq keyword/value connection string, if necessary.
+fn conninfo_value(value: &str) -> String {
+    if !value.contains(|c: char| c.is_whitespace() || matches!(c, '\'' | '\\')) {
+        return value.to_owned();
+    }
+    format!("'{}'", value.replace('\\', r"\\").replace('\'', r"\'"))
 }
 
 /// The relay may deliver what a standby does not have yet, and after a promotion never has.

@@ -6,6 +6,7 @@ use super::super::{Context, Finding};
 use crate::config::SourceMode;
 use crate::failure::Failure;
 use crate::replication::marker::{self, TableState};
+use crate::shell;
 use crate::unit::show_bytes;
 
 // PostgreSQL tells since when a slot has had no reader from 17 on. A relay that stops writes its marker, so on
@@ -61,9 +62,9 @@ impl LeftBehind {
             "belongs to {owner}, has had no reader since {since}, and keeps {} of WAL",
             show_bytes(*kept as f64)
         );
-        let admin = if *may_drop { "" } else { " --url ADMIN" };
-        Finding::warning(format!("slot `{slot}`"), message).fix(format!(
-            "start that relay, or, if it is not needed any more, `pgoutbox drop --slot {slot}{admin}`"
-        ))
+        let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };
+        let drop = shell::command(["pgoutbox", "drop", "--slot", slot].iter().chain(admin));
+        Finding::warning(format!("slot `{slot}`"), message)
+            .fix(format!("start that relay, or drop the slot if it is no longer needed: `{drop}`"))
     }
 }

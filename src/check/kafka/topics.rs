@@ -3,6 +3,7 @@
 use super::faults::{self, Fix, TopicFault};
 use crate::check::Finding;
 use crate::config::CreateTopics;
+use crate::shell;
 use crate::sink::kafka::cluster::{Cluster, FoundTopic};
 
 /// Topics that are named, of those with one fault.
@@ -75,7 +76,7 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
             "{}: sizes, copies and retention are not checked, since the relay may not read the settings",
             names(&unread)
         );
-        let allow = format!("--operation DescribeConfigs --topic {}", topic.name);
+        let allow = shell::command(["--operation", "DescribeConfigs", "--topic", &topic.name]);
         let fix = format!("`{}`", cluster.site.allow(&allow));
         findings.push(Finding::ok(subject, message).fix(fix));
     }

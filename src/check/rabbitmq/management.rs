@@ -12,6 +12,7 @@ use crate::config::{Credentials, ManagementConfig, TlsFiles};
 use crate::failure::Failure;
 use crate::http_client::{HttpError, Peer, path_segment};
 use crate::password;
+use crate::shell;
 
 /// What is asked of a queue: without this, the broker would count its messages.
 const QUEUE_COLUMNS: &str = "?columns=name,vhost,type,durable,auto_delete,exclusive,arguments,\
@@ -86,9 +87,10 @@ impl Api<'_> {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let message =
                     format!("user `{username}` may not read the management API at `{url}`");
+                let tag = shell::command(["rabbitmqctl", "set_user_tags", username, "management"]);
                 let fix = format!(
-                    "name one who may (`management: {{username: …, password: …}}`), or let this one: \
-                     rabbitmqctl set_user_tags {username} management"
+                    "configure a user with access (`management: {{username: …, password: …}}`), or \
+                     grant access to this user: `{tag}`"
                 );
                 Err(Failure::fixable(message).code(code).fix(fix))
             }

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::shell;
+
 /// How often a message may come back from the consumers of a quorum queue that says nothing of it, from
 /// RabbitMQ 4.0 on. Before that, as often as it likes.
 const DELIVERY_LIMIT: i64 = 20;
@@ -134,13 +136,20 @@ impl Queue {
         if let Some(policy) = operator_policy {
             return format!("add `\"delivery-limit\": -1` to the operator policy `{policy}`");
         }
-        let [vhost, policy, pattern] =
-            [vhost, &format!("{name}-delivery-limit"), &format!("^{}$", regex::escape(name))]
-                .map(|text| text.replace('\'', r"'\''"));
-        format!(
-            "`rabbitmqctl set_operator_policy -p '{vhost}' --apply-to queues '{policy}' '{pattern}' \
-             '{{\"delivery-limit\": -1}}'`, or give it an `x-dead-letter-exchange`"
-        )
+        let (policy, pattern) =
+            (format!("{name}-delivery-limit"), format!("^{}$", regex::escape(name)));
+        let set = shell::command([
+            "rabbitmqctl",
+            "set_operator_policy",
+            "-p",
+            vhost,
+            "--apply-to",
+            "queues",
+            &policy,
+            &pattern,
+            r#"{"delivery-limit": -1}"#,
+        ]);
+        format!("`{set}`, or declare the queue with an `x-dead-letter-exchange`")
     }
 
     fn has(&self, key: &str) -> bool {

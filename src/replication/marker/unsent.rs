@@ -4,10 +4,11 @@ use std::fmt;
 
 use super::{Marker, Published};
 use crate::config::SourceConfig;
-use crate::failure::{Failure, shell_word};
+use crate::failure::Failure;
 use crate::postgres::SqlSession;
 use crate::replication::publication;
 use crate::replication::rows::Rows;
+use crate::shell;
 
 /// Events that one command leaves out at most.
 const MOST: usize = 20;
@@ -134,11 +135,11 @@ impl Unsent {
             return Ok(Failure::definite(format!("{why}; the row is no longer in its table"))
                 .fix(format!("`pgoutbox recover` sends all that is there{lost}")));
         };
-        let without = events.iter().map(|(_, id)| format!(" --without {}", shell_word(id)));
-        let without: String = without.collect();
+        let without = events.iter().flat_map(|(_, id)| ["--without", id.as_str()]);
+        let recover = shell::command(["pgoutbox", "recover"].into_iter().chain(without));
         Ok(Failure::definite(format!("event `{id}` of `{table}`: {why}")).fix(format!(
-            "`pgoutbox recover{without}` sends all others; insert what it leaves out again once it is \
-             corrected{lost}"
+            "`{recover}` backfills all other rows; correct the excluded events and insert them \
+             again{lost}"
         )))
     }
 }
