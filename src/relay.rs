@@ -171,14 +171,11 @@ impl Relay {
     /// relay lives with must not keep another fault's cure out.
     pub async fn try_start(&self, running: &Config) -> Result<(), Failure> {
         checked(&self.config, &self.settings).await?;
-        let faults =
-            |trials: Vec<start::Trial>| trials.into_iter().filter_map(|it| it.outcome.err());
-        let mut found = faults(start::try_sinks(&self.config).await?).peekable();
-        if found.peek().is_some() {
-            let known: Vec<_> = faults(start::try_sinks(running).await?).collect();
-            let is_new =
-                |fault: &Failure| known.iter().all(|it| it.to_string() != fault.to_string());
-            found.find(is_new).map_or(Ok(()), Err)?;
+        let found = start::faults(&self.config).await?;
+        if !found.is_empty() {
+            let known = start::faults(running).await?;
+            let new = found.into_iter().find(|fault| !known.iter().any(|it| it.is_same_as(fault)));
+            new.map_or(Ok(()), |fault| Err(fault.failure))?;
         }
         registry::ask(&mut self.config.routes.clone()).await
     }

@@ -16,6 +16,7 @@ pub mod mailbox;
 pub mod null;
 pub mod rabbitmq;
 pub mod stdout;
+mod fault;
 pub mod start;
 
 use std::time::Duration;

@@ -35,6 +35,7 @@ struct PageAnswer {
     headline: Headline,
     /// What `pgoutbox status` says.
     lines: Vec<StatusLine>,
+    unsettled_events: u64,
     room: Option<WalRoom>,
     sinks: Vec<SinkStatus>,
     traffic: Vec<Traffic>,
@@ -128,6 +129,7 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
             .into_iter()
             .map(|line| line.with_file(file))
             .collect(),
+        unsettled_events: answer.relay.window_events,
         room: WalRoom::of(&answer.monitor),
         traffic: journal.traffic(),
         parked: parked.obstacles.iter().take(PARKED).map(cause).collect(),

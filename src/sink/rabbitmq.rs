@@ -40,7 +40,7 @@ use self::connect::{Connector, FRAME_MAX};
 use self::driver::Driver;
 use self::message::{AmqpMessage, MessageLimits};
 use self::shared::Shared;
-use super::{DeliveryId, Lane, Mailbox, Outcome};
+use super::{DeliveryId, Lane, Mailbox, Outcome, Report};
 use crate::config::RabbitMqConfig;
 use crate::failure::{Class, Failure};
 use crate::metrics::SinkMetrics;
@@ -110,9 +110,12 @@ impl RabbitMqSink {
             };
             match found {
                 Ok(found) => missing = found,
-                Err(failure) if start.is_trial => return Err(failure),
+                Err((destination, failure)) if start.is_trial => {
+                    mailbox.put(Report::Blocked { destination, failure: failure.clone() });
+                    return Err(failure);
+                }
                 // It must not stop the others, and is tried again with its first event.
-                Err(failure) => {
+                Err((_, failure)) => {
                     let fix = failure.known_fix().unwrap_or("");
                     tracing::warn!(sink = name, %failure, fix, "its events will have to wait");
                 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::config::{Config, SinkConfig, TargetConfig};
 use crate::failure::Failure;
 use crate::metrics::{Metrics, SinkMetrics};
+use crate::sink::fault::SinkFault;
 use crate::sink::kafka::{self, KafkaSink};
 use crate::sink::null::NullSink;
 use crate::sink::rabbitmq::{self, RabbitMqSink};
@@ -14,7 +15,7 @@ use crate::sink::{Mailbox, Sink, stdout};
 const TRIAL_GRACE: Duration = Duration::from_secs(1);
 
 /// Starts the sink at `index` of the configuration: to run, or only to see whether it would. As a trial it
-/// creates nothing.
+/// creates nothing, and if it fails on one destination it reports that one to `mailbox` as blocked.
 pub async fn start(
     config: &Config,
     index: usize,
@@ -95,6 +96,19 @@ pub struct FixedDestinations {
 ///
 /// If two sinks have the same name.
 pub async fn try_sinks(config: &Config) -> Result<Vec<Trial>, Failure> {
+    Ok(trials(config).await?.into_iter().map(|(trial, _)| trial).collect())
+}
+
+/// The failures of [`try_sinks`], in a form that can be compared between configurations.
+pub async fn faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Failure> {
+    let trials = trials(config).await?.into_iter().zip(&config.sinks);
+    let faults = trials.filter_map(|((trial, mailbox), (_, sink))| {
+        Some(SinkFault::new(sink, trial.outcome.err()?, &mailbox))
+    });
+    Ok(faults.collect())
+}
+
+async fn trials(config: &Config) -> Result<Vec<(Trial, Mailbox)>, Failure> {
     let names = config.sinks.iter().map(|(name, _)| name.as_str());
     let metrics = Metrics::new(&config.name, names).map_err(|error| {
         Failure::configuration("two sinks cannot share their metrics").cause(error)
@@ -102,7 +116,8 @@ pub async fn try_sinks(config: &Config) -> Result<Vec<Trial>, Failure> {
     let mut trials = Vec::new();
     for (index, (name, _)) in config.sinks.iter().enumerate() {
         let Some(metrics) = metrics.sink(name) else { continue };
-        let outcome = match start(config, index, &Mailbox::default(), metrics, true).await {
+        let mailbox = Mailbox::default();
+        let outcome = match start(config, index, &mailbox, metrics, true).await {
             Ok(sink) => {
                 let (kind, largest, missing) = match &sink {
                     Sink::RabbitMq(sink) => {
@@ -116,7 +131,7 @@ pub async fn try_sinks(config: &Config) -> Result<Vec<Trial>, Failure> {
             }
             Err(failure) => Err(failure),
         };
-        trials.push(Trial { sink: name.clone(), outcome });
+        trials.push((Trial { sink: name.clone(), outcome }, mailbox));
     }
     Ok(trials)
 }

@@ -132,17 +132,17 @@ function displayAbsence({ message, fix: toType }) {
   show(find("#fix"), toType, () => (toType ? fix(toType) : []));
 }
 
-function displayPosition({ lines, room }) {
+function displayPosition({ lines, room, unsettled_events: unsettled }) {
   const labelled = [];
   for (const line of lines) labelled.push({ ...line, label: line.label || labelled.at(-1)?.label });
-  const put = (selector, label, end) => {
+  const put = (selector, label, text) => {
     const found = labelled.find((line) => line.label === label);
     find(selector).dataset.tone = found?.tone ?? "plain";
-    write(find(selector), found?.text.split(end)[0] ?? "–");
+    write(find(selector), text ?? found?.text ?? "–");
   };
   put("#time-left", labelled.some((line) => line.label === "tables") ? "tables" : "time left");
   put("#held", "held by");
-  put("#unsettled", "unsettled", "; drained");
+  put("#unsettled", "unsettled", unsettled ? null : "none");
   put("#lag", "lag");
   const bar = find("#room .bar");
   bar.hidden = !room;

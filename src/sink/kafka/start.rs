@@ -22,7 +22,7 @@ use super::{KafkaSink, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::failure::{Class, Failure};
 use crate::metrics::SinkMetrics;
-use crate::sink::{Mailbox, Pace};
+use crate::sink::{Mailbox, Pace, Report};
 
 /// How long brokers may take to answer for the first time.
 const CONNECT: Duration = Duration::from_secs(10);
@@ -129,10 +129,14 @@ fn connect(
         shared.admin().is_ok_and(creates)
     });
     for name in topics {
-        match &shared.create_topics {
-            Some(how) => find_or_ask(shared, &producer, name, how)?,
-            None => find_topic(shared, &producer, name, &would_create)?,
-        }
+        let found = match &shared.create_topics {
+            Some(how) => find_or_ask(shared, &producer, name, how),
+            None => find_topic(shared, &producer, name, &would_create),
+        };
+        found.inspect_err(|failure| {
+            let (destination, failure) = (Some(name.clone()), failure.clone());
+            shared.mailbox.put(Report::Blocked { destination, failure });
+        })?;
     }
     Ok(producer)
 }

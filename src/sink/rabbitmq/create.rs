@@ -12,7 +12,7 @@ use lapin::{Channel, Error, ExchangeKind};
 
 use super::error::{Site, coded, reply_code};
 use super::gates::MOST;
-use super::link::{BrokerConnection, answered};
+use super::link::{BrokerConnection, FailedAt, answered};
 use super::message::Envelope;
 use crate::config::{CreateExchanges, MAX_AMQP_NAME};
 use crate::failure::{Class, Failure};
@@ -103,11 +103,13 @@ impl BrokerConnection {
         exchanges: &[String],
         queues: &[String],
         is_trial: bool,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, FailedAt> {
         let exchanges = exchanges.iter().map(|exchange| (exchange.as_str(), ""));
         let mut missing = Vec::new();
         for (exchange, queue) in exchanges.chain(queues.iter().map(|queue| ("", queue.as_str()))) {
-            missing.extend(self.create(how, exchange, queue, is_trial).await?);
+            let name = if exchange.is_empty() { queue } else { exchange };
+            let created = self.create(how, exchange, queue, is_trial).await;
+            missing.extend(created.map_err(|failure| (Some(name.to_owned()), failure))?);
         }
         missing.dedup();
         Ok(missing)

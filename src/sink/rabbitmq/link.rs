@@ -92,6 +92,9 @@ impl Link {
     }
 }
 
+/// A failure with the exchange or queue that it concerns, if any.
+pub(super) type FailedAt = (Option<String>, Failure);
+
 impl BrokerConnection {
     /// Whether the connection stands, as far as is known.
     pub(super) fn is_connected(&self) -> bool {
@@ -118,17 +121,18 @@ impl BrokerConnection {
     /// # Errors
     ///
     /// What the broker says of the first that does not.
-    pub(super) async fn find_exchanges(&self, exchanges: &[String]) -> Result<(), Failure> {
-        let channel = answered(self.open()).await.map_err(|error| self.site.connection(&error))?;
+    pub(super) async fn find_exchanges(&self, exchanges: &[String]) -> Result<(), FailedAt> {
+        let channel =
+            answered(self.open()).await.map_err(|error| (None, self.site.connection(&error)))?;
         for exchange in exchanges {
             // Every server has the default exchange, and lets nobody declare it.
             let name = ShortString::try_new(exchange).ok().filter(|name| !name.is_empty());
             let Some(name) = name else { continue };
             let options = ExchangeDeclareOptions { passive: true, ..Default::default() };
             let (kind, arguments) = (ExchangeKind::Direct, FieldTable::default());
-            answered(channel.exchange_declare(name, kind, options, arguments))
-                .await
-                .map_err(|error| self.site.exchange(exchange, None, &error))?;
+            answered(channel.exchange_declare(name, kind, options, arguments)).await.map_err(
+                |error| (Some(exchange.clone()), self.site.exchange(exchange, None, &error)),
+            )?;
         }
         Ok(())
     }
