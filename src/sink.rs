@@ -11,6 +11,8 @@
 //!    └──── Mailbox: Report::Outcome, Report::Reset ◀─┘
 //! ```
 
+#[cfg(test)]
+mod pasted;
 pub mod kafka;
 pub mod mailbox;
 pub mod null;

@@ -98,8 +98,12 @@ pub(super) fn holding(transaction: &HoldingTransaction) -> AlertCause {
     let place = database.as_ref().map_or_else(String::new, |it| format!(" in database `{it}`"));
     let (name, fix) = match (gid, pid) {
         (Some(gid), _) => {
-            let quoted = gid.replace('\'', "''");
-            let fix = format!("`ROLLBACK PREPARED '{quoted}'` (or `COMMIT PREPARED`){place}");
+            let mut quoted = format!("'{}'", gid.replace('\'', "''"));
+            if gid.contains('`') {
+                // A backtick would end the statement's code span.
+                quoted = format!("E{}", quoted.replace('\\', r"\\").replace('`', r"\140"));
+            }
+            let fix = format!("`ROLLBACK PREPARED {quoted}` (or `COMMIT PREPARED`){place}");
             (format!("the prepared transaction `{gid}`"), Some(fix))
         }
         (None, Some(pid)) => {

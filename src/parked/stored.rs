@@ -177,6 +177,12 @@ pub(super) fn text_of(text: &str) -> String {
 }
 
 impl StoredRefusal {
+    /// Drops the fix if `destination` contains a backtick. Version 0.1 stored fixes with the destination unescaped,
+    /// so part of it could be shown as a command. The next delivery attempt supplies a new fix.
+    pub(super) fn without_ambiguous_fix(self, destination: &str) -> Self {
+        Self { fix: self.fix.filter(|_| !destination.contains('`')), ..self }
+    }
+
     pub(super) fn new(refusal: Option<&Refusal>, column: TextColumn) -> Self {
         let Some(Refusal { failure, attempts, first_at, last_at }) = refusal else {
             return Self::default();

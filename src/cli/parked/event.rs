@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
-use crate::check::with_file;
 use crate::cli::screen::{StatusLine, Tone};
-use crate::failure::shell_word;
 use crate::parked::{Fate, ParkedColumn, ParkedLine, ParkedRow};
+use crate::shell;
 use crate::terminal::cut;
 use crate::unit::{counted, show_bytes};
 
@@ -42,9 +41,8 @@ pub(super) fn details(
     }
     lines.extend(columns.iter().map(column));
     lines.extend(event.fix.as_ref().map(|fix| StatusLine::new("fix", fix)));
-    for (what, command) in ways_out(event) {
+    for (what, command) in ways_out(event, file) {
         // Long, so on a line of its own.
-        let command = with_file(&format!("`{command}`"), file).replace('`', "");
         lines.extend([StatusLine::whole(what), StatusLine::whole(format!("  {command}"))]);
     }
     lines
@@ -111,10 +109,15 @@ fn column(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusL
 }
 
 /// Commands that make an end of it, each with what it does.
-fn ways_out(event: &ParkedLine) -> Vec<(&'static str, String)> {
-    let id = shell_word(&event.id);
-    let retry = format!("pgoutbox parked retry --id {id}");
-    let skip = format!("pgoutbox parked skip --id {id} --reason 'WHY'");
+fn ways_out(event: &ParkedLine, file: Option<&Path>) -> Vec<(&'static str, String)> {
+    let file = file.map(Path::to_string_lossy);
+    let command = |verb| {
+        let config = file.as_deref().into_iter().flat_map(|file| ["-c", file]);
+        shell::command(
+            ["pgoutbox", "parked", verb].into_iter().chain(config).chain(["--id", &event.id]),
+        )
+    };
+    let (retry, skip) = (command("retry"), command("skip") + " --reason 'WHY'");
     match event.fate {
         Fate::Parked | Fate::Halted => vec![("to try it now:", retry), ("to give it up:", skip)],
         Fate::Dead => vec![("to send it after all:", retry), ("to give it up:", skip)],

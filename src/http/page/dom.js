@@ -24,35 +24,23 @@ export function show(element, data, children) {
   if (focused) find(`[data-key="${CSS.escape(focused)}"]`, element)?.focus();
 }
 
-// What stands in backticks is code. A backtick within a shell's quotes is part of it.
-export function pieces(text) {
-  const found = [{ code: false, text: "" }];
-  let quote = "";
-  for (let index = 0; index < text.length; index += 1) {
-    const character = text[index];
-    const piece = found.at(-1);
-    if (character === "`" && !quote) {
-      found.push({ code: !piece.code, text: "" });
-    } else if (piece.code && !quote && character === "\\") {
-      piece.text += character + (text[(index += 1)] ?? "");
-    } else {
-      if (piece.code && /['"]/.test(character) && (!quote || quote === character)) quote = quote ? "" : character;
-      piece.text += character;
-    }
-  }
-  // A quote that nobody closed was an apostrophe.
-  if (quote) return text.split("`").map((part, index) => ({ code: index % 2 === 1, text: part }));
-  return found.filter((piece) => piece.text);
-}
+// Text between backticks is code. The relay writes commands so that they contain no backtick.
+const pieces = (text) => text.split("`").map((part, index) => ({ code: index % 2 === 1, text: part }));
+
+const hasOpenQuote = (code) => /['"]/.test(code.replace(/\\.|'[^']*'|"[^"]*"/gs, ""));
 
 export const prose = (text) => pieces(text).map((it) => (it.code ? make("code", {}, it.text) : it.text));
 
 export const write = (element, text) => show(element, text, () => prose(text));
 
 // What to type: each command on a line of its own, with a button that copies it. A single word is only a name.
+// Pass only fixes: reasons quote row text, and go through `prose`.
 export function fix(text) {
+  const all = pieces(text);
+  // An unpaired backtick, or one inside quotes, came from data. Where a command ends is then unknown: offer none.
+  if (all.at(-1).code || all.some((it) => it.code && hasOpenQuote(it.text))) return [make("span", {}, text)];
   const parts = [];
-  for (const it of pieces(text)) {
+  for (const it of all.filter((piece) => piece.text)) {
     if (it.code && /\s/.test(it.text)) {
       parts.push(command(it.text));
     } else {
@@ -68,19 +56,22 @@ export function fix(text) {
 function command(text) {
   const copy = async (event) => {
     const button = event.currentTarget;
-    await copyText(text, button.previousSibling);
-    button.textContent = "Copied";
+    button.textContent = (await copyText(text, button.previousSibling)) ? "Copied" : "Press Ctrl+C";
     setTimeout(() => (button.textContent = "Copy"), 2000);
   };
   const button = make("button", { type: "button", onclick: copy, "data-key": text, "aria-label": `Copy ${text}` }, "Copy");
   return make("div", { class: "command" }, make("code", {}, text), button);
 }
 
-// Without encryption a browser has no clipboard for scripts, but still copies what is selected.
+// Returns whether it copied. The Clipboard API is missing on plain HTTP and may be denied; copying a selection still works.
 async function copyText(text, element) {
-  if (navigator.clipboard) return navigator.clipboard.writeText(text);
-  getSelection().selectAllChildren(element);
-  document.execCommand("copy");
+  try {
+    await navigator.clipboard.writeText(text);
+    return true;
+  } catch {
+    getSelection().selectAllChildren(element);
+    return document.execCommand("copy");
+  }
 }
 
 export function bytes(count) {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::failure::shell_word;
+use crate::shell;
 use crate::timestamp::Timestamp;
 use crate::unit::counted;
 
@@ -104,10 +104,9 @@ impl ObstacleStatus {
 
 /// How to look at one event, and how to give it up.
 pub fn decide(event: &str) -> String {
-    let id = shell_word(event);
-    format!(
-        "`pgoutbox parked show {id}`; to give the event up: `pgoutbox parked skip --id {id} --reason 'WHY'`"
-    )
+    let show = shell::command(["pgoutbox", "parked", "show", event]);
+    let skip = shell::command(["pgoutbox", "parked", "skip", "--id", event]);
+    format!("`{show}`; to skip the event: `{skip} --reason 'WHY'`")
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ impl Site {
     fn uncreated(&self, topic: &str, code: Code, size: impl FnOnce() -> usize) -> Failure {
         let (why, fix) = match code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
-                ("that is not allowed", self.allow(&format!("--operation Create --topic {topic}")))
+                ("that is not allowed", format!("`{}`", self.allow_on(topic, &["Create"])))
             }
             Code::InvalidReplicationFactor => (
                 "there are fewer brokers than copies of each partition",

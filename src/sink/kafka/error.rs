@@ -7,6 +7,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use super::failures::is_size;
 use crate::failure::{Class, Failure};
+use crate::shell;
 
 pub(super) fn code(error: &KafkaError) -> Code {
     error.rdkafka_error_code().unwrap_or(Code::Unknown)
@@ -91,25 +92,34 @@ impl Site {
 
     /// The command that changes a topic's `settings` (`NAME=VALUE`, separated by commas).
     pub fn configure(&self, topic: &str, settings: &str) -> String {
-        format!(
-            "kafka-configs.sh --bootstrap-server {} --alter --entity-type topics --entity-name {topic} \
-             --add-config {settings}",
-            self.brokers
-        )
+        let entity = ["--alter", "--entity-type", "topics", "--entity-name", topic];
+        self.command("kafka-configs.sh", &[&entity[..], &["--add-config", settings]].concat())
     }
 
     /// The command that creates a topic.
     pub fn create(&self, topic: &str) -> String {
-        format!("kafka-topics.sh --bootstrap-server {} --create --topic {topic}", self.brokers)
+        self.command("kafka-topics.sh", &["--create", "--topic", topic])
     }
 
-    /// The command that allows us something: `--operation … --topic …`.
+    /// The command that allows us something: `--operation … --topic …`, with one space between arguments.
     pub fn allow(&self, what: &str) -> String {
-        let user = self.user.as_deref().unwrap_or("<principal>");
-        format!(
-            "kafka-acls.sh --bootstrap-server {} --add --allow-principal User:{user} {what}",
-            self.brokers
-        )
+        self.add_acl(&what.split(' ').collect::<Vec<_>>())
+    }
+
+    /// The command that allows our principal these operations on a topic.
+    pub fn allow_on(&self, topic: &str, operations: &[&str]) -> String {
+        let operations = operations.iter().flat_map(|operation| ["--operation", operation]);
+        self.add_acl(&operations.chain(["--topic", topic]).collect::<Vec<_>>())
+    }
+
+    fn add_acl(&self, arguments: &[&str]) -> String {
+        let principal = format!("User:{}", self.user.as_deref().unwrap_or("<principal>"));
+        let add = ["--add", "--allow-principal", &principal];
+        self.command("kafka-acls.sh", &[&add[..], arguments].concat())
+    }
+
+    fn command(&self, tool: &str, arguments: &[&str]) -> String {
+        shell::command([tool, "--bootstrap-server", &self.brokers].iter().chain(arguments))
     }
 
     /// An event of `size` bytes that its topic, whose limit may be known, never takes.
@@ -127,9 +137,10 @@ impl Site {
         let limit = limit.map_or_else(String::new, |limit| format!(" of {limit} bytes"));
         let message =
             format!("an event of {size} bytes exceeds the limit{limit} of topic `{topic}`");
+        let raise = self.configure(topic, &format!("max.message.bytes={}", with_overhead(size)));
         Failure::new(Class::Poison, message)
             .code(name(Code::MessageSizeTooLarge))
-            .fix(self.configure(topic, &format!("max.message.bytes={}", with_overhead(size))))
+            .fix(format!("`{raise}`"))
     }
 
     /// A topic that refuses one event after the other, whatever their size.
@@ -139,7 +150,8 @@ impl Site {
             Code::InvalidRecord => {
                 let settings = "cleanup.policy=delete";
                 let change = self.configure(topic, settings);
-                failure.fix(format!("a compacted topic takes events with a `key` only: {change}"))
+                failure
+                    .fix(format!("a compacted topic requires a `key`; set one, or run `{change}`"))
             }
             _ => failure,
         }
@@ -157,13 +169,13 @@ impl Site {
 
     /// An event for a partition that its topic does not have.
     pub(super) fn partition(&self, topic: &str, partition: u32, partitions: usize) -> Failure {
-        let (brokers, needed) = (&self.brokers, u64::from(partition) + 1);
+        let needed = (u64::from(partition) + 1).to_string();
+        let alter = self
+            .command("kafka-topics.sh", &["--alter", "--topic", topic, "--partitions", &needed]);
         let message = format!(
             "the event is for partition {partition}, and topic `{topic}` has only {partitions}, counted from 0"
         );
-        Failure::new(Class::Poison, message).code("no_partition").fix(format!(
-            "kafka-topics.sh --bootstrap-server {brokers} --alter --topic {topic} --partitions {needed}"
-        ))
+        Failure::new(Class::Poison, message).code("no_partition").fix(format!("`{alter}`"))
     }
 
     /// A topic that takes nothing.
@@ -171,7 +183,7 @@ impl Site {
         let (message, fix) = match code {
             Code::TopicAuthorizationFailed => (
                 format!("writing to topic `{topic}` is not allowed"),
-                self.allow(&format!("--operation Write --operation Describe --topic {topic}")),
+                self.allow_on(topic, &["Write", "Describe"]),
             ),
             _ if is_missing(code) => {
                 (format!("topic `{topic}` does not exist"), self.create(topic))
@@ -192,7 +204,7 @@ impl Site {
             }
         };
         let code = if is_missing(code) { Code::UnknownTopicOrPartition } else { code };
-        Failure::fixable(message).fix(fix).code(name(code))
+        Failure::fixable(message).fix(format!("`{fix}`")).code(name(code))
     }
 
     /// Something that the client noticed about its connections; `reason` is librdkafka's text.
@@ -221,8 +233,9 @@ impl Site {
                 "check `ssl.certificate.location` and `ssl.key.location`",
             ),
             Code::ClusterAuthorizationFailed => {
-                Failure::fixable("idempotent writing is not allowed")
-                    .fix(self.allow("--operation IdempotentWrite --cluster"))
+                let allow = self.add_acl(&["--operation", "IdempotentWrite", "--cluster"]);
+Failure::fixable("idempotent writing is not allowed")
+                    .fix(format!("`{allow}`"))
             }
             Code::AllBrokersDown => {
                 Failure::transient(format!("no broker of `{brokers}` can be reached"))
@@ -260,6 +273,34 @@ fn speaks_otherwise(reason: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sink::pasted::{AWKWARD_NAMES, paste};
+
+    #[test]
+    fn pasted_fixes_pass_each_name_as_one_argument() {
+        for name in AWKWARD_NAMES {
+            let site =
+                Site { brokers: name.to_owned(), user: Some(name.to_owned()), has_token: false };
+            let runs = |failure: Failure, tool: &str, arguments: &str| {
+                let line = format!("kafka-{tool}.sh --bootstrap-server @ {arguments}");
+                let words: Vec<_> = line.split(' ').map(|word| word.replace('@', name)).collect();
+                assert_eq!(paste(&failure), [words]);
+            };
+            runs(site.topic(name, Code::UnknownTopic), "topics", "--create --topic @");
+            runs(site.partition(name, 3, 1), "topics", "--alter --topic @ --partitions 4");
+
+            let add = "--add --allow-principal User:@ --operation";
+            let denied = site.topic(name, Code::TopicAuthorizationFailed);
+            runs(denied, "acls", &format!("{add} Write --operation Describe --topic @"));
+            let denied = site.client(Code::ClusterAuthorizationFailed, "");
+            runs(denied, "acls", &format!("{add} IdempotentWrite --cluster"));
+
+            let alter = "--alter --entity-type topics --entity-name @ --add-config";
+            let large = site.poison(name, Code::MessageSizeTooLarge, 8, None);
+            runs(large, "configs", &format!("{alter} max.message.bytes=1033"));
+            let compacted = site.refuses_all(name, Code::InvalidRecord);
+            runs(compacted, "configs", &format!("{alter} cleanup.policy=delete"));
+        }
+    }
 
     #[test]
     fn names_are_those_of_kafka() {

@@ -236,9 +236,9 @@ impl TopicLogs {
     fn unreadable(&self, topic: &str, code: Code) -> Failure {
         let failure = match code {
             Code::TopicAuthorizationFailed => {
-                let allow = format!("--operation Read --operation Describe --topic {topic}");
+                let allow = self.site.allow_on(topic, &["Read", "Describe"]);
                 Failure::fixable(format!("reading topic `{topic}` is not allowed"))
-                    .fix(format!("`{}`", self.site.allow(&allow)))
+                    .fix(format!("`{allow}`"))
             }
             _ => Failure::transient(format!("topic `{topic}` cannot be read: {code}")),
         };

@@ -186,7 +186,7 @@ impl Creation<'_> {
 
 impl Site {
     fn uncreated(&self, part: Part<'_>, error: &Error) -> Failure {
-        let Self { vhost, username, .. } = self;
+        let Self { username, .. } = self;
         let (Part::Exchange(name) | Part::Queue(name)) = part;
         let what = if matches!(part, Part::Exchange(_)) { "exchange" } else { "queue" };
         if reply_code(error) != Some(403) {
@@ -195,8 +195,8 @@ impl Site {
         }
         let message = format!("`{username}` may not create {what} `{name}`, or bind it");
         coded(Class::Fixable, message, error).fix(format!(
-            "rabbitmqctl set_permissions -p {vhost} {username} '.*' '.*' '.*' (or only the names of these \
-             exchanges and queues)"
+            "`{}` (or use patterns that match only these exchanges and queues)",
+            self.permit(".*", ".*", ".*")
         ))
     }
 }

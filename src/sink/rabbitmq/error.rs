@@ -4,8 +4,8 @@ use lapin::protocol::basic;
 use lapin::{Error, ErrorKind};
 
 use super::message::Envelope;
-use crate::failure::{Class, Failure, shell_word};
-use crate::tls;
+use crate::failure::{Class, Failure};
+use crate::{shell, tls};
 
 const IS_AMQP: &str = "is that RabbitMQ's AMQP port? 5672, or 5671 with TLS";
 
@@ -35,35 +35,53 @@ pub(super) fn is_about_message(error: &Error) -> bool {
 }
 
 impl Site {
-    /// How a command of `rabbitmqadmin` begins. Without `management` it guesses the usual port of the same host.
-    fn admin(&self) -> String {
+    /// A `rabbitmqadmin declare` command. Without `management` it guesses the usual port of the same host.
+    fn declare(&self, kind: &str, fields: &[(&str, &str)]) -> String {
         let Self { server, vhost, management, .. } = self;
         let host = server.rsplit_once(':').map_or(&**server, |(host, _)| host);
         let usual = format!("http://{host}:15672");
         let url = management.as_ref().unwrap_or(&usual);
         let (place, port, ssl) = match url.strip_prefix("https://") {
-            Some(place) => (place, "443", " --ssl"),
-            None => (url.trim_start_matches("http://"), "80", ""),
+            Some(place) => (place, "443", Some("--ssl")),
+            None => (url.trim_start_matches("http://"), "80", None),
         };
         let place = place.split('/').next().unwrap_or_default();
         let has_port = |(_, port): &(&str, &str)| !port.contains(']');
         let (host, port) = place.rsplit_once(':').filter(has_port).unwrap_or((place, port));
-        let (host, vhost) = (host.trim_matches(['[', ']']), shell_word(vhost));
-        format!("rabbitmqadmin --host={host} --port={port}{ssl} --vhost={vhost}")
+        let host = host.trim_matches(['[', ']']);
+        let mut words =
+            vec!["rabbitmqadmin".to_owned(), format!("--host={host}"), format!("--port={port}")];
+        words.extend(ssl.map(str::to_owned));
+        words.extend([format!("--vhost={vhost}"), "declare".to_owned(), kind.to_owned()]);
+        words.extend(fields.iter().map(|(name, value)| format!("{name}={value}")));
+        shell::command(words)
     }
 
     /// Commands for a queue that takes what goes there.
     fn bind(&self, exchange: &str, routing_key: &str) -> String {
-        let (admin, key) = (self.admin(), shell_word(routing_key));
         if exchange.is_empty() {
-            return format!("{admin} declare queue name={key}");
+            return self.declare("queue", &[("name", routing_key)]);
         }
         // Any name will do; this one says what is in it.
-        let exchange = shell_word(exchange);
-        format!(
-            "{admin} declare queue name={exchange}; {admin} declare binding source={exchange} \
-             destination={exchange} routing_key={key}"
-        )
+        let queue = self.declare("queue", &[("name", exchange)]);
+        let binding =
+            [("source", exchange), ("destination", exchange), ("routing_key", routing_key)];
+        [queue, self.declare("binding", &binding)].join("; ")
+    }
+
+    /// The command that sets the user's permissions, each a regular expression.
+    pub(super) fn permit(&self, configure: &str, write: &str, read: &str) -> String {
+        let Self { vhost, username, .. } = self;
+        shell::command([
+            "rabbitmqctl",
+            "set_permissions",
+            "-p",
+            vhost,
+            username,
+            configure,
+            write,
+            read,
+        ])
     }
 
     /// A login that failed; whether the server said anything before.
@@ -79,7 +97,10 @@ impl Site {
                 format!("RabbitMQ at `{server}` refuses the login of `{username}`"),
                 error,
             )
-            .fix(format!("rabbitmqctl authenticate_user {username} …, or correct the password")),
+            .fix(format!(
+                "correct the user name or password; to test them: `{}`",
+                shell::command(["rabbitmqctl", "authenticate_user", username])
+            )),
             Some(530) => coded(
                 Class::Fixable,
                 format!(
@@ -88,11 +109,8 @@ impl Site {
                 error,
             )
             .fix({
-                let (vhost, username) = (shell_word(vhost), shell_word(username));
-                format!(
-                    "rabbitmqctl add_vhost {vhost}; rabbitmqctl set_permissions -p {vhost} \
-                     {username} '' '.*' '.*'"
-                )
+                let add = shell::command(["rabbitmqctl", "add_vhost", vhost]);
+                format!("`{add}; {}`", self.permit("", ".*", ".*"))
             }),
             _ => self.lost(error, "cannot be logged in to"),
         }
@@ -147,10 +165,10 @@ impl Site {
                 error,
             )
             .fix({
-                let (admin, name) = (self.admin(), shell_word(exchange));
+                let declare = self.declare("exchange", &[("name", exchange), ("type", "topic")]);
                 let bind = routing_key.map(|key| format!("; {}", self.bind(exchange, key)));
                 let bind = bind.unwrap_or_default();
-                format!("{admin} declare exchange name={name} type=topic{bind}")
+                format!("`{declare}{bind}`")
             }),
             Some(403) => coded(
                 Class::Fixable,
@@ -158,8 +176,9 @@ impl Site {
                 error,
             )
             .fix(format!(
-                "rabbitmqctl set_permissions -p {vhost} {username} '' '{exchange}' '' (this replaces all \
-                 that it may do there: for several exchanges, write '{exchange}|OTHER')"
+                "`{}` (this replaces all of the user's permissions in the virtual host; to allow \
+                 more exchanges, append `|^OTHER$` to the pattern)",
+                self.permit("", &exact_pattern(exchange), "")
             )),
             Some(_) => coded(
                 Class::Transient,
@@ -176,9 +195,16 @@ impl Site {
     pub(super) fn unconfirmed(&self, envelope: &Envelope) -> Failure {
         let message = format!("RabbitMQ does not confirm what goes to {}", place(envelope));
         Failure::transient(message).code("unconfirmed").fix(format!(
-            "has a queue there lost the majority of its members? rabbitmqctl list_queues -p {} name \
-             online members",
-            self.vhost
+            "check whether a bound queue has lost its quorum: `{}`",
+            shell::command([
+                "rabbitmqctl",
+                "list_queues",
+                "-p",
+                &self.vhost,
+                "name",
+                "online",
+                "members"
+            ])
         ))
     }
 
@@ -191,7 +217,7 @@ impl Site {
         }
         Failure::fixable(format!("no queue is bound for {to}"))
             .code("NO_ROUTE")
-            .fix(self.bind(&envelope.exchange, &envelope.routing_key))
+            .fix(format!("`{}`", self.bind(&envelope.exchange, &envelope.routing_key)))
     }
 }
 
@@ -200,6 +226,11 @@ pub(super) fn nacked(envelope: &Envelope) -> Failure {
     Failure::transient(format!("RabbitMQ does not take what goes to {}", place(envelope)))
         .code("nack")
         .fix("a queue that it is bound to is full (`x-max-length` with `reject-publish`) or broken")
+}
+
+/// A permission pattern that matches only this exchange. Permissions call the default exchange `amq.default`.
+fn exact_pattern(exchange: &str) -> String {
+    format!("^{}$", regex::escape(if exchange.is_empty() { "amq.default" } else { exchange }))
 }
 
 fn place(envelope: &Envelope) -> String {
@@ -225,3 +256,73 @@ pub(super) fn coded(class: Class, message: String, error: &Error) -> Failure {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Said(String);
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use lapin::protocol::AMQPError;
+    use regex::Regex;
+
+    use super::*;
+    use crate::sink::pasted::{AWKWARD_NAMES, paste};
+
+    fn site(name: &str) -> Site {
+        let (vhost, username) = (name.to_owned(), name.to_owned());
+        Site { server: "mq:5672".to_owned(), vhost, username, management: None }
+    }
+
+    fn reply(code: u16) -> Error {
+        ErrorKind::ProtocolError(AMQPError::from_id(code, "no".into()).unwrap()).into()
+    }
+
+    #[test]
+    fn a_pasted_permission_fix_allows_exactly_the_exchange() {
+        for name in AWKWARD_NAMES {
+            let calls = paste(&site(name).exchange(name, None, &reply(403)));
+            let pattern = &calls[0][6];
+            assert_eq!(
+                calls,
+                [["rabbitmqctl", "set_permissions", "-p", name, name, "", pattern, ""]]
+            );
+            let pattern = Regex::new(pattern).unwrap();
+            assert!(pattern.is_match(name), "{pattern}");
+            for other in [&format!("x{name}"), &format!("{name}x"), "other"] {
+                assert!(!pattern.is_match(other), "{pattern} matches {other}");
+            }
+        }
+        assert_eq!(exact_pattern(""), r"^amq\.default$");
+    }
+
+    #[test]
+    fn pasted_fixes_pass_each_name_as_one_argument() {
+        for name in AWKWARD_NAMES {
+            let site = site(name);
+            let [vhost, named, source, destination, key] =
+                ["--vhost", "name", "source", "destination", "routing_key"]
+                    .map(|field| format!("{field}={name}"));
+            let admin = ["rabbitmqadmin", "--host=mq", "--port=15672", &vhost, "declare"];
+            let declared = [
+                [&admin[..], &["exchange", &named, "type=topic"]].concat(),
+                [&admin[..], &["queue", &named]].concat(),
+                [&admin[..], &["binding", &source, &destination, &key]].concat(),
+            ];
+            assert_eq!(paste(&site.exchange(name, Some(name), &reply(404))), declared);
+
+            let envelope = Envelope {
+                exchange: name.into(),
+                routing_key: name.into(),
+                message_id: Bytes::new(),
+            };
+            let unroutable = basic::Return { reply_code: 312, ..Default::default() };
+            assert_eq!(paste(&site.returned(&envelope, &unroutable)), declared[1..]);
+            let list = ["rabbitmqctl", "list_queues", "-p", name, "name", "online", "members"];
+            assert_eq!(paste(&site.unconfirmed(&envelope)), [list]);
+
+            let authenticate = ["rabbitmqctl", "authenticate_user", name];
+            assert_eq!(paste(&site.login(&reply(403), true)), [authenticate]);
+            let add = vec!["rabbitmqctl", "add_vhost", name];
+            let permit = vec!["rabbitmqctl", "set_permissions", "-p", name, name, "", ".*", ".*"];
+            assert_eq!(paste(&site.login(&reply(530), true)), [add, permit]);
+        }
+    }
+}
