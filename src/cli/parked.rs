@@ -6,14 +6,17 @@
 mod wanted;
 mod event;
 mod request;
+mod summary;
 
 use std::collections::HashSet;
+use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
 use self::event::{block, details};
 pub(super) use self::request::RelayLine;
+use self::summary::BlockedKeys;
 use self::wanted::{Chosen, ParkedWanted};
 use super::screen::{Screen, StatusLine, note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
@@ -23,6 +26,7 @@ use crate::failure::Failure;
 use crate::parked::{self, Fate, ParkedFilter, ParkedLine, Place};
 use crate::postgres::{Settings, SqlSession, connect};
 use crate::relay::desk::{ParkedAnswer, ParkedRequest};
+use crate::timestamp::Timestamp;
 use crate::unit::counted;
 
 /// Rows that are read at a time where all of them count.
@@ -32,15 +36,37 @@ const PAGE: usize = 1000;
 const OPEN: [Fate; 3] = [Fate::Parked, Fate::Halted, Fate::Dead];
 
 const EXAMPLES: &str = "\
-An event that its broker does not take is parked, with the later events of its key, and sent when that is
-possible. The relay tries again by itself; `retry` only makes it do so at once.
+An event that cannot be delivered is parked, together with later events that have the same ordering key.
+The relay retries parked events automatically, with exponential backoff.
 
 Examples:
   pgoutbox parked list -c orders.yaml
   pgoutbox parked show -c orders.yaml 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
   pgoutbox parked retry -c orders.yaml --to refund
-  pgoutbox parked skip -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --reason 'test order'
   pgoutbox parked skip -c orders.yaml --cause MSG_SIZE_TOO_LARGE --dry-run";
+
+const LIST_EXAMPLES: &str = "\
+Examples:
+  pgoutbox parked list -c orders.yaml
+  pgoutbox parked list -c orders.yaml --key order/ord-17
+  pgoutbox parked list -c orders.yaml --skipped
+  pgoutbox parked list -c orders.yaml --cause MSG_SIZE_TOO_LARGE --json | jq -r .id";
+
+const SHOW_EXAMPLES: &str = "\
+Examples:
+  pgoutbox parked show -c orders.yaml 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
+  pgoutbox parked show -c orders.yaml 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --json | jq .columns";
+
+const RETRY_EXAMPLES: &str = "\
+Examples:
+  pgoutbox parked retry -c orders.yaml --all
+  pgoutbox parked retry -c orders.yaml --to refund --dry-run
+  pgoutbox parked retry -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21";
+
+const SKIP_EXAMPLES: &str = "\
+Examples:
+  pgoutbox parked skip -c orders.yaml --cause MSG_SIZE_TOO_LARGE --dry-run
+  pgoutbox parked skip -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --reason 'test order'";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -51,16 +77,25 @@ pub(super) struct ParkedArgs {
 
 #[derive(Debug, Subcommand)]
 enum ParkedCommand {
-    /// Lists parked events in commit order, each with its reason.
-    List(ListArgs),
-    /// Shows one event: its row, why it is parked, and what to type.
-    Show(ParkedShowArgs),
-    /// Has the relay try events at once, whatever is left of their pauses.
-    Retry(RetryArgs),
-    /// Gives events up for good; their keys go on without them. The rows stay, with who did it and why.
+    /// List parked events and their causes.
     ///
-    /// Choose them with --id or --cause. --key and --to also give up events that could be delivered and only wait
-    /// behind a refused one: look with --dry-run first.
+    /// On a terminal, prints a table with one row per blocked ordering key. Lists individual events, oldest first,
+    /// if the output is redirected or with --events, --id, --key, --after, --skipped or --json.
+    #[command(after_help = LIST_EXAMPLES)]
+    List(ListArgs),
+    /// Show one parked event: its row, the cause and the fix.
+    #[command(after_help = SHOW_EXAMPLES)]
+    Show(ParkedShowArgs),
+    /// Retry parked events now, ignoring backoff.
+    ///
+    /// Skipped and dead-lettered events are retried only when selected with --id.
+    #[command(after_help = RETRY_EXAMPLES)]
+    Retry(RetryArgs),
+    /// Skip parked events, so that later events with the same ordering key are delivered.
+    ///
+    /// Skipped events stay in `pgoutbox.parked` with the user and the reason. Select events with --id or --cause.
+    /// --key and --to also skip deliverable events that are waiting behind a rejected one, so use --dry-run first.
+    #[command(after_help = SKIP_EXAMPLES)]
     Skip(SkipArgs),
 }
 
@@ -82,6 +117,9 @@ struct ListArgs {
     /// List events that were given up, by whom and why.
     #[arg(long)]
     skipped: bool,
+    /// List individual events instead of one row per ordering key.
+    #[arg(long)]
+    events: bool,
     /// At most this many events.
     #[arg(short = 'n', long, value_name = "NUMBER", default_value_t = 50)]
     count: usize,
@@ -158,15 +196,24 @@ async fn list(
     line: Result<RelayLine, Failure>,
     arguments: ListArgs,
 ) -> Result<(), Failure> {
-    let ListArgs { wanted, skipped, count, after, json, .. } = arguments;
+    let ListArgs { wanted, skipped, events, count, after, json, .. } = arguments;
     let table = Table::open(config, line).await?;
     let filter = wanted.filter();
     let is_everything = filter.all && !skipped && after.is_none();
     let fates = if skipped { &[Fate::Skipped][..] } else { &OPEN };
+    let nothing = if is_everything { "nothing is parked\n" } else { "no event fits\n" };
+    let selects_events = !filter.ids.is_empty() || filter.key.is_some() || after.is_some();
+    if stdout().is_terminal() && !(events || json || skipped || selects_events) {
+        let keys = table.blocked_keys(filter).await?;
+        let shown = match keys.lines(count, Timestamp::now(), config.file.as_deref()) {
+            Some(lines) => Screen::new(false).show(&lines),
+            None => print(nothing),
+        };
+        return shown.map_err(unwritable);
+    }
     // One more than is shown says whether there are more.
     let mut found = table.find(&filter, fates, after, count.saturating_add(1)).await?;
     if found.is_empty() && !json {
-        let nothing = if is_everything { "nothing is parked\n" } else { "no event fits\n" };
         return print(nothing).map_err(unwritable);
     }
     let is_whole = found.len() <= count;
@@ -253,6 +300,20 @@ impl Table {
         }
         let session = connect(&Settings::of(config)?, "pgoutbox parked").await?;
         Ok(Self { session, slot })
+    }
+
+    async fn blocked_keys(&self, mut filter: ParkedFilter) -> Result<BlockedKeys, Failure> {
+        // Events that only wait have no code, so the cause selects whole keys.
+        let (mut keys, mut after) = (BlockedKeys::with_cause(filter.cause.take()), None);
+        filter.all = true;
+        loop {
+            let found = self.find(&filter, &OPEN, after, PAGE).await?;
+            after = found.last().filter(|_| found.len() == PAGE).map(ParkedLine::place);
+            found.into_iter().for_each(|event| keys.add(event));
+            if after.is_none() {
+                return Ok(keys);
+            }
+        }
     }
 
     async fn find(

@@ -112,7 +112,7 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
     // Before the lists are read: what comes meanwhile is in the next answer too, and not in none.
     let last = journal.last();
     let fixed = |fix: &str| StatusLine::whole(fix).with_file(file).text;
-    let headline = Headline::of(&answer, now);
+    let headline = Headline::of(&answer);
     let parked = &answer.relay.parked;
     let cause = |it: &ObstacleStatus| ParkedCause {
         text: it.sentence(now),

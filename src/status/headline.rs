@@ -22,11 +22,11 @@ pub struct Headline {
 
 impl Headline {
     /// The state's own reason; of a relay that streams, what is wrong all the same.
-    pub fn of(status: &StatusAnswer, now: Timestamp) -> Self {
+    pub fn of(status: &StatusAnswer) -> Self {
         let StatusAnswer { relay, alerts, .. } = status;
         let fix_of_alert = alerts.iter().find_map(|alert| alert.fix.clone());
         let (tone, text, fix) = match &relay.state {
-            State::Streaming => trouble(status, now).map_or_else(
+            State::Streaming => trouble(status).map_or_else(
                 || (Tone::Good, flow(relay), None),
                 |(text, fix)| (Tone::Warning, text, fix),
             ),
@@ -50,10 +50,11 @@ fn flow(relay: &RelayStatus) -> String {
 }
 
 /// What an operator should look at although events flow.
-fn trouble(status: &StatusAnswer, now: Timestamp) -> Option<(String, Option<String>)> {
+fn trouble(status: &StatusAnswer) -> Option<(String, Option<String>)> {
     let StatusAnswer { relay, alerts, .. } = status;
     let gap = relay.publication_gap.iter().map(|gap| (gap.reason.clone(), gap.fix.clone()));
-    let parked = relay.parked.obstacles.iter().map(|it| (it.sentence(now), Some(it.way_out())));
+    // Each cause follows the headline with its own fix.
+    let parked = relay.parked.summary().map(|text| (text, None));
     let alerts = alerts.iter().map(|it| (it.summary.clone().unwrap_or_default(), it.fix.clone()));
     gap.chain(parked).chain(alerts).next()
 }
@@ -90,7 +91,7 @@ mod tests {
     #[track_caller]
     fn says(relay: RelayStatus, alerts: Vec<AlertStatus>, expected: (Tone, &str, Option<&str>)) {
         let status = StatusAnswer { relay, alerts, ..StatusAnswer::default() };
-        let Headline { tone, text, fix, .. } = Headline::of(&status, Timestamp::default());
+        let Headline { tone, text, fix, .. } = Headline::of(&status);
         assert_eq!((tone, text.as_str(), fix.as_deref()), expected);
     }
 
@@ -121,12 +122,13 @@ mod tests {
         says(relay.clone(), vec![], (Tone::Good, "everything that was read is delivered", None));
         says(relay.clone(), vec![alert()], (Tone::Warning, "it lags", Some("look")));
         let mut parked = relay;
-        let (reason, fix) = ("too large".to_owned(), Some("split".to_owned()));
-        let obstacle =
-            ObstacleStatus { events: 1, parked: 1, keys: 1, reason, fix, ..Default::default() };
-        parked.parked.obstacles.push(obstacle);
-        let text = "1 event has been parked since 00:00 UTC: too large";
-        says(parked, vec![alert()], (Tone::Warning, text, Some("split")));
+        for (code, events) in [("illegal_topic", 1), ("too_large", 26)] {
+            let obstacle = ObstacleStatus { events, code: code.to_owned(), ..Default::default() };
+            parked.parked.obstacles.push(obstacle);
+            parked.parked.events += events;
+        }
+        let text = "27 events are parked: 26 due to `too_large`, 1 due to `illegal_topic`";
+        says(parked, vec![alert()], (Tone::Warning, text, None));
     }
 
     #[test]

@@ -213,7 +213,9 @@ function displayParked({ parked, more_parked: more }) {
     (reason) => ask("parked", { skip: { filter: { ids: [it.event] }, reason, by: "" } }));
   const button = (it, what, text, act) =>
     make("button", { type: "button", "data-key": `${what} ${it.event}`, onclick: () => act(it).then(look) }, text);
-  find("#parked").classList.toggle("empty", !parked.length);
+  // While events are parked, the causes directly follow the headline.
+  const above = find(parked.length ? "#now" : "#events");
+  if (above.nextElementSibling !== find("#parked")) above.after(find("#parked"));
   show(find("#parked ul"), [parked, more], () => [
     ...(parked.length ? [] : [make("li", { class: "note" }, "Nothing is parked")]),
     ...parked.map((it) => toned("warning", make("div", {}, make("p", {}, ...prose(it.text)), make("div", { class: "fix" }, ...fix(it.fix)),

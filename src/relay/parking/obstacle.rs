@@ -110,10 +110,15 @@ impl Obstacles {
             && let Some(obstacle) = self.all.get_mut(&id)
         {
             obstacle.cause.since = obstacle.cause.since.min(cause.since);
-            if obstacle.queues.is_empty() {
-                obstacle.cause.event = cause.event;
+            // An event's own failure, such as its size, must stay with that event's id.
+            let is_of_other = cause.failure.is_of_event()
+                && obstacle.is_of_events()
+                && obstacle.cause.event != cause.event;
+            if obstacle.queues.is_empty() || is_of_other && obstacle.is_open {
+                (obstacle.cause.event, obstacle.cause.failure) = (cause.event, cause.failure);
+            } else if !is_of_other {
+                obstacle.cause.failure = cause.failure;
             }
-            obstacle.cause.failure = cause.failure;
             if obstacle.is_open || obstacle.due <= now {
                 obstacle.failed(now);
             }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::obstacle::code;
-use super::{HeldEvent, Parking};
+use super::{Cause, HeldEvent, Parking};
 use crate::failure::{Class, Failure};
 use crate::parked::Fate;
 use crate::relay::state::{BlockedDestination, ObstacleStatus, ParkedStatus, State, decide};
@@ -161,8 +161,13 @@ impl Parking {
         let obstacle = self.queues.get(id).and_then(|it| self.obstacles.all.get(&it.obstacle));
         // A dead event waits for no obstacle, only for room in the table.
         let own = event.refusal.as_ref().map(|refusal| &refusal.failure);
-        let failure = obstacle.map(|it| &it.cause.failure).or(own);
-        let reason = failure.map(Failure::to_string).unwrap_or_default();
+        let reason = match (own, obstacle.map(|it| &it.cause)) {
+            (Some(own), cause) if cause.is_none() || own.is_of_event() => own.to_string(),
+            (_, Some(Cause { event: first, failure, .. })) if *first != event.id => {
+                format!("waiting on the failure first seen for event `{first}`: {failure}")
+            }
+            (_, cause) => cause.map(|it| it.failure.to_string()).unwrap_or_default(),
+        };
         Some((event, id.sink, reason))
     }
 }

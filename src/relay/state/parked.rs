@@ -1,10 +1,16 @@
 //! What could not be delivered, as the relay publishes it, and the sentence that `status` and the alerts make of it.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::shell;
 use crate::timestamp::Timestamp;
 use crate::unit::counted;
+
+/// A summary names at most this many error codes.
+const SUMMARIZED: usize = 3;
 
 /// The events that wait since a destination does not take them, in `pgoutbox.parked` and in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -63,6 +69,30 @@ impl ParkedStatus {
         (self.max_events > 0).then_some(self)
     }
 
+    /// The total, then the most frequent causes: ``27 events are parked: 26 due to `A`, 1 due to `B` ``.
+    pub fn summary(&self) -> Option<String> {
+        self.obstacles.first()?;
+        let mut by_code = BTreeMap::<&str, u64>::new();
+        for obstacle in &self.obstacles {
+            *by_code.entry(&obstacle.code).or_default() += obstacle.events;
+        }
+        // The list of obstacles is bounded, and the totals omit events that are being retried from memory.
+        let total = by_code.values().sum::<u64>().max(self.events + self.waiting);
+        let mut codes: Vec<_> = by_code.into_iter().collect();
+        codes.sort_by_key(|(_, events)| Reverse(*events));
+        codes.truncate(SUMMARIZED);
+        let rest = total - codes.iter().map(|(_, events)| events).sum::<u64>();
+        let causes = codes.iter().map(|(code, events)| format!("{events} due to `{code}`"));
+        let causes: Vec<_> = causes.chain((rest > 0).then(|| format!("and {rest} more"))).collect();
+        let state = match self.events {
+            0 => "waiting".to_owned(),
+            parked if parked < total => format!("waiting ({parked} parked)"),
+            _ => "parked".to_owned(),
+        };
+        let are = if total == 1 { "is" } else { "are" };
+        Some(format!("{} {are} {state}: {}", counted(total, "event"), causes.join(", ")))
+    }
+
     /// What the limits count.
     pub fn stored(&self) -> u64 {
         self.events + self.settled
@@ -77,7 +107,7 @@ impl ParkedStatus {
 }
 
 impl ObstacleStatus {
-    /// `43 events of 2 keys have been parked since 10:41 UTC: writing to topic `refund` is not allowed`.
+    /// `43 events of 2 keys have been parked since 10:41 UTC, starting with event `7`: REASON`.
     pub fn sentence(&self, now: Timestamp) -> String {
         let Self { events, parked, keys, since, reason, halts, .. } = self;
         let mut text = counted(*events, "event");
@@ -92,7 +122,12 @@ impl ObstacleStatus {
             parked if parked >= *events => "been parked".to_owned(),
             parked => format!("waited, {parked} of them parked,"),
         };
-        format!("{text} {have} {state} since {}: {reason}", since.clock(now))
+        let first = match self.event.as_str() {
+            "" => String::new(),
+            event if *events == 1 => format!(" (event `{event}`)"),
+            event => format!(", starting with event `{event}`"),
+        };
+        format!("{text} {have} {state} since {}{first}: {reason}", since.clock(now))
     }
 
     /// What to type: the cause's own fix, after which the relay goes on by itself, or the commands that decide about the
@@ -112,6 +147,22 @@ pub fn decide(event: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_summary_adds_up_codes_and_counts_what_is_not_listed() {
+        let obstacle = |(code, events): (&str, u64)| ObstacleStatus {
+            code: code.to_owned(),
+            events,
+            ..ObstacleStatus::default()
+        };
+        let obstacles = [("a", 1), ("b", 3), ("c", 5), ("b", 4), ("d", 2)].map(obstacle).into();
+        let parked = ParkedStatus { events: 18, waiting: 2, obstacles, ..ParkedStatus::default() };
+        assert_eq!(
+            parked.summary().unwrap(),
+            "20 events are waiting (18 parked): 7 due to `b`, 5 due to `c`, 2 due to `d`, and 6 more"
+        );
+        assert_eq!(ParkedStatus::default().summary(), None);
+    }
 
     const MINUTE: i64 = 60_000_000;
 

@@ -19,6 +19,9 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     let ParkedStatus { obstacles, more_obstacles, failure, .. } = &relay.parked;
     let now = now(relay, *uptime_seconds);
     let mut lines: Vec<StatusLine> = full(relay).into_iter().collect();
+    if obstacles.len() > 1 {
+        lines.extend(relay.parked.summary().map(|text| line(text).tone(Tone::Warning)));
+    }
     for obstacle in obstacles.iter().take(NAMED) {
         lines.push(line(obstacle.sentence(now)).tone(Tone::Warning));
         lines.push(line(format!("  {}", obstacle.way_out())));

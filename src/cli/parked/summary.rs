@@ -1,0 +1,125 @@
+//! `parked list` on a terminal: the total, one row per blocked ordering key, then each cause with its fix.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+
+use super::unit;
+use crate::check::with_file;
+use crate::cli::screen::{StatusLine, Tone};
+use crate::parked::{Fate, ParkedLine};
+use crate::terminal::cut;
+use crate::timestamp::Timestamp;
+use crate::unit::{counted, show_seconds};
+
+const HEADER: [&str; 5] = ["KEY", "CAUSE", "EVENTS", "AGE", "FIRST EVENT"];
+/// Longest key or id in the table, in characters.
+const WIDEST: usize = 60;
+/// At most this many causes are explained below the table.
+const EXPLAINED: usize = 5;
+
+/// Parked events grouped by ordering key and sink.
+#[derive(Debug, Default)]
+pub(super) struct BlockedKeys {
+    cause: Option<String>,
+    /// The first event of each key and its number of events, oldest first.
+    keys: Vec<(ParkedLine, u64)>,
+    /// Positions in `keys`. Dead letters block nothing, so they are grouped separately.
+    index: HashMap<([Option<String>; 5], bool), usize>,
+}
+
+impl BlockedKeys {
+    /// With a `cause`, only keys whose first event has that code are shown.
+    pub(super) fn with_cause(cause: Option<String>) -> Self {
+        Self { cause, ..Self::default() }
+    }
+
+    /// Events must be added oldest first.
+    pub(super) fn add(&mut self, event: ParkedLine) {
+        let group = (unit(&event), event.fate == Fate::Dead);
+        let position = *self.index.entry(group).or_insert(self.keys.len());
+        match self.keys.get_mut(position) {
+            Some((_, events)) => *events += 1,
+            None => self.keys.push((event, 1)),
+        }
+    }
+
+    /// The summary with at most `limit` rows; `None` if there is no key to show.
+    pub(super) fn lines(
+        &self,
+        limit: usize,
+        now: Timestamp,
+        file: Option<&Path>,
+    ) -> Option<Vec<StatusLine>> {
+        let is_selected =
+            |first| self.cause.as_ref().is_none_or(|cause| cause.eq_ignore_ascii_case(code(first)));
+        let mut keys: Vec<_> = self.keys.iter().filter(|(first, _)| is_selected(first)).collect();
+        keys.first()?;
+        let events = counted(keys.iter().map(|(_, events)| events).sum(), "parked event");
+        let total = format!("{events}, {}", counted(keys.len() as u64, "ordering key"));
+        let hidden = keys.len().saturating_sub(limit);
+        keys.truncate(limit);
+
+        let mut lines = vec![StatusLine::whole(total).tone(Tone::Warning), StatusLine::whole("")];
+        lines.extend(table(keys.iter().map(|(first, events)| row(first, *events, now))));
+        if hidden > 0 {
+            lines.push(StatusLine::whole(format!("and {hidden} more; raise --count to list them")));
+        }
+        lines.extend(causes(keys.iter().map(|(first, _)| first)));
+        let hints = [
+            ("details", "`pgoutbox parked show ID`"),
+            ("all events", "`pgoutbox parked list --events`"),
+        ];
+        lines.push(StatusLine::whole(""));
+        lines.extend(hints.map(|(label, hint)| StatusLine::new(label, with_file(hint, file))));
+        Some(lines)
+    }
+}
+
+/// An event has no code if it was parked without a delivery attempt of its own.
+fn code(event: &ParkedLine) -> &str {
+    event.code.as_deref().unwrap_or(if event.reason.is_some() { "(rejected)" } else { "(waiting)" })
+}
+
+fn row(first: &ParkedLine, events: u64, now: Timestamp) -> [String; 5] {
+    let state = match first.fate {
+        Fate::Halted => " (halted)",
+        Fate::Dead => " (dead)",
+        Fate::Parked | Fate::Skipped => "",
+    };
+    [
+        cut(first.key.as_deref().unwrap_or("(none)"), WIDEST),
+        format!("{}{state}", code(first)),
+        events.to_string(),
+        show_seconds(now.seconds_since(first.committed_at).max(0.0)),
+        cut(&first.id, WIDEST),
+    ]
+}
+
+fn table(rows: impl Iterator<Item = [String; 5]>) -> Vec<StatusLine> {
+    let rows: Vec<_> = [HEADER.map(str::to_owned)].into_iter().chain(rows).collect();
+    let [keys, causes, counts, ages] = [0, 1, 2, 3].map(|column| {
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.map(|cell: &String| cell.chars().count()).max().unwrap_or(0)
+    });
+    let line = |[key, cause, count, age, id]: [String; 5]| {
+        format!("{key:keys$}  {cause:causes$}  {count:>counts$}  {age:>ages$}  {id}")
+    };
+    rows.into_iter().map(line).map(StatusLine::whole).collect()
+}
+
+/// The reason and fix of the oldest event for each code and destination.
+fn causes<'a>(events: impl Iterator<Item = &'a ParkedLine>) -> Vec<StatusLine> {
+    let (mut seen, mut lines) = (HashSet::new(), Vec::new());
+    for ParkedLine { code, sink, destination, reason, fix, .. } in events {
+        let Some(reason) = reason else { continue };
+        if seen.insert((code, sink, destination)) && seen.len() <= EXPLAINED {
+            lines.extend([StatusLine::whole(""), StatusLine::new("cause", reason)]);
+            lines.extend(fix.iter().map(|fix| StatusLine::new("fix", fix)));
+        }
+    }
+    if seen.len() > EXPLAINED {
+        let more = counted((seen.len() - EXPLAINED) as u64, "more cause");
+        lines.push(StatusLine::whole(format!("and {more}; filter with --cause or --to")));
+    }
+    lines
+}
