@@ -137,7 +137,7 @@ async fn within<T>(
     question: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let answer = tokio::time::timeout(limit, question).await;
-    let late = |_| Err(Failure::transient(format!("no answer within {} s", limit.as_secs())));
+    let late = |_| Err(Failure::transient(format!("no response within {} s", limit.as_secs())));
     answer.unwrap_or_else(late)
 }
 
@@ -192,8 +192,8 @@ fn unverified(settings: &Settings) -> Option<Finding> {
     let mode = settings.encryption.mode.name();
     let message = format!("`sslmode={mode}` does not verify that the server is `{host}`");
     let warning = Finding::warning("connection", message).fix(
-        "put `sslmode=verify-full` into `source.postgres.url`, and `sslrootcert=/path/to/ca.pem` if the \
-         system does not know the certificate's authority",
+        "add `sslmode=verify-full` to `source.postgres.url`, and `sslrootcert=/path/to/ca.pem` if \
+         the CA is not in the system trust store",
     );
     (settings.encryption.mode != SslMode::VerifyFull).then_some(warning)
 }
@@ -210,7 +210,7 @@ fn connection_failed(settings: &Settings, failure: &Failure) -> Finding {
              pg_reload_conf()`"
         ),
         Some("28P01") => format!("check the password of role `{user}`"),
-        Some("3D000") => format!("check the database's name, `{dbname}`"),
+        Some("3D000") => format!("check the database name `{dbname}`"),
         _ => return finding,
     };
     finding.fix(fix)

@@ -23,7 +23,7 @@ pub fn run(command: &SecretCommand, key: &str) -> Result<Secret, Failure> {
     let SecretCommand { program, arguments } = command;
     let failed = |what: String| {
         Failure::fixable(format!("`{key}` {what}"))
-            .fix("run the command by hand, as the relay's user, to see what it says")
+            .fix("run the command manually as the relay's user to see its output")
     };
     let child = Command::new(program)
         .args(arguments.iter().map(Secret::expose))
@@ -40,20 +40,20 @@ pub fn run(command: &SecretCommand, key: &str) -> Result<Secret, Failure> {
     thread::spawn(move || sender.send(finish(child)).ok());
     let Ok(ended) = ended.recv_timeout(PATIENCE) else {
         group.map(|group| kill_process_group(group, Signal::KILL).ok());
-        return Err(failed(format!("did not end within {} s", PATIENCE.as_secs())));
+        return Err(failed(format!("timed out after {} s", PATIENCE.as_secs())));
     };
     let (status, printed) = ended.map_err(|error| failed(format!("failed: {error}")))?;
     match (status.code(), status.signal()) {
         (Some(0), _) => {}
         (Some(code), _) => return Err(failed(format!("failed with exit code {code}"))),
         (None, signal) => {
-            return Err(failed(format!("was ended by signal {}", signal.unwrap_or_default())));
+            return Err(failed(format!("was terminated by signal {}", signal.unwrap_or_default())));
         }
     }
     match String::from_utf8(printed).as_deref().map(str::trim_end) {
-        Ok("") => Err(failed("printed nothing".to_owned())),
+        Ok("") => Err(failed("produced no output".to_owned())),
         Ok(secret) => Ok(Secret::new(secret)),
-        Err(_) => Err(failed("printed something that is no text".to_owned())),
+        Err(_) => Err(failed("produced output that is not valid UTF-8".to_owned())),
     }
 }
 
@@ -83,9 +83,9 @@ mod tests {
     fn a_failure_says_what_happened_and_nothing_that_was_printed() {
         for (line, expected) in [
             ("echo hush; echo hush >&2; exit 3", "`password_command` failed with exit code 3"),
-            ("true", "`password_command` printed nothing"),
-            ("echo hush; kill -9 $$", "`password_command` was ended by signal 9"),
-            ("exec yes hush", "`password_command` was ended by signal 13"),
+            ("true", "`password_command` produced no output"),
+            ("echo hush; kill -9 $$", "`password_command` was terminated by signal 9"),
+            ("exec yes hush", "`password_command` was terminated by signal 13"),
         ] {
             assert_eq!(shell(line).unwrap_err().to_string(), expected, "{line}");
         }
@@ -99,7 +99,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("pid");
         let failure = shell(&format!("sleep 600 & echo $! > {}; wait", file.display()));
-        assert!(failure.unwrap_err().to_string().contains("did not end within 10 s"));
+        assert!(failure.unwrap_err().to_string().contains("timed out after 10 s"));
         let pid: i32 = std::fs::read_to_string(file).unwrap().trim().parse().unwrap();
         // It ends soon after the signal, and may stay as a zombie that nobody has asked for yet.
         let is_gone = || {

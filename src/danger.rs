@@ -68,8 +68,8 @@ impl Danger {
         (sync_state != "async").then(|| Self {
             subject: format!("the relay's walsender {pid}"),
             message: format!(
-                "is a synchronous standby (`sync_state` {sync_state}): commits wait for the relay, \
-                 and a broker that stops will stop them all"
+                "is a synchronous standby (`sync_state` {sync_state}): commits wait for the \
+                 relay, so a broker outage blocks all commits"
             ),
             fix: NAME_STANDBYS,
             remedy: name_standbys(),
@@ -80,7 +80,7 @@ impl Danger {
         Self {
             subject: "`max_slot_wal_keep_size`".to_owned(),
             message: format!(
-                "is unlimited: while nothing reads slot `{slot}`, WAL grows until the disk is full"
+                "is unlimited: while slot `{slot}` is inactive, WAL grows until the disk is full"
             ),
             fix: LIMIT,
             remedy: limit_wal(),
@@ -90,11 +90,11 @@ impl Danger {
     /// The slot may lose WAL that it needs, or has lost it; `None` if its `wal_status` is `reserved`.
     pub fn of_wal_status(slot: &str, wal_status: &str, reason: Option<&str>) -> Option<Self> {
         let (meaning, remedy) = match wal_status {
-            "extended" => ("keeps more WAL than `max_wal_size`", retain_more_wal()),
+            "extended" => ("retains more WAL than `max_wal_size`", retain_more_wal()),
             "unreserved" => {
                 ("is about to be lost: the next checkpoint may remove its WAL", retain_more_wal())
             }
-            "lost" => ("is lost, and no relay can continue from it", Remedy::Text(RECOVER)),
+            "lost" => ("is lost, and the relay cannot resume from it", Remedy::Text(RECOVER)),
             _ => return None,
         };
         let reason = reason.map_or_else(String::new, |reason| format!(", {reason}"));

@@ -34,20 +34,22 @@ const MAX_ANSWER: usize = 32 << 20;
 pub enum HttpError {
     #[error("the URL is not valid")]
     Url,
-    #[error("the user, password or token contains characters that a header cannot have")]
+    #[error(
+        "the username, password or token contains characters that are invalid in an HTTP header"
+    )]
     Credentials,
     #[error("cannot connect")]
     Connect(#[source] io::Error),
     #[error("{0}")]
     Tls(Failure),
-    #[error("the connection broke")]
+    #[error("the connection was lost")]
     Lost(#[source] hyper::Error),
-    #[error("no answer within {} s", PATIENCE.as_secs())]
+    #[error("no response within {} s", PATIENCE.as_secs())]
     Silent,
-    #[error("the answer did not end within {} s", PATIENCE.as_secs())]
+    #[error("the response did not complete within {} s", PATIENCE.as_secs())]
     Endless,
     /// It breaks off, or is too long.
-    #[error("the answer cannot be read: {0}")]
+    #[error("cannot read the response: {0}")]
     Unreadable(Box<dyn std::error::Error + Send + Sync>),
 }
 

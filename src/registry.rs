@@ -35,7 +35,7 @@ pub async fn ask(routes: &mut [RouteConfig]) -> Result<(), Failure> {
             subject = config.subject,
             version,
             id,
-            "payloads begin with their schema's id"
+            "payloads are prefixed with the schema ID"
         );
         config.prefix = schema.prefix(config.message_index.as_deref());
     }
@@ -66,14 +66,17 @@ pub async fn find(config: &SchemaConfig) -> Result<Schema, Failure> {
             let message = format!(
                 "schema registry `{address}` has no version `{number}` of subject `{subject}`"
             );
-            return Err(refused(&message).fix("register it, or correct `subject` or `version`"));
+            return Err(
+                refused(&message).fix("register the schema, or correct `subject` or `version`")
+            );
         }
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            let message = format!("schema registry `{address}` does not let us read `{subject}`");
+            let message =
+                format!("schema registry `{address}` denied access to subject `{subject}`");
             return Err(refused(&message).fix("`registry: {url: …, username: …, password: …}`"));
         }
         _ if status.is_server_error() => {
-            let message = format!("schema registry `{address}` fails");
+            let message = format!("schema registry `{address}` returned a server error");
             return Err(Failure::transient(message).code(status.as_str()));
         }
         _ => return Err(no_registry(address)),
@@ -81,9 +84,9 @@ pub async fn find(config: &SchemaConfig) -> Result<Schema, Failure> {
     let schema: Schema = serde_json::from_slice(answer.body()).map_err(|_| no_registry(address))?;
     if message_index.is_some() && !schema.is_protobuf() {
         let message = format!(
-            "subject `{subject}` is no Protobuf schema, and has no messages to choose from"
+            "subject `{subject}` is not a Protobuf schema, so `message_index` does not apply"
         );
-        return Err(Failure::fixable(message).fix("leave out `message_index`"));
+        return Err(Failure::fixable(message).fix("remove `message_index`"));
     }
     Ok(schema)
 }
@@ -96,9 +99,10 @@ struct RegistryRefusal {
 }
 
 fn no_registry(address: &str) -> Failure {
-    let message = format!("what answers at `{address}` is no schema registry with Confluent's API");
+    let message = format!("`{address}` is not a Confluent-compatible schema registry");
     Failure::fixable(message).fix(
-        "correct the path of `registry`: Apicurio's ends with `/apis/ccompat/v7`, Confluent's has none",
+        "correct the URL path in `registry`: Apicurio uses `/apis/ccompat/v7`, Confluent uses no \
+         path",
     )
 }
 

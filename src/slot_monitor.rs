@@ -162,9 +162,9 @@ impl Monitor {
             };
             let Err(failure) = looked else { continue };
             if failures == 0 {
-                warn!(%failure, "the slot cannot be watched");
+                warn!(%failure, "slot monitoring failed");
             } else {
-                debug!(%failure, "the slot still cannot be watched");
+                debug!(%failure, "slot monitoring is still failing");
             }
             // The figures stay; their time says how old they are.
             self.reports.send_modify(|report| report.failure = Some(failure.to_string()));
@@ -192,7 +192,7 @@ impl Monitor {
             // It may change while the server answers.
             state = relay.borrow().state.name();
             let report = timeout(PATIENCE, self.look(job, &looker)).await;
-            let silent = |_| Failure::transient("looking at the slot: no answer");
+            let silent = |_| Failure::transient("querying slot status: timed out");
             self.publish(report.map_err(silent)??);
             *failures = 0;
         }
@@ -210,7 +210,7 @@ impl Monitor {
             ticks.tick().await;
             let name = source.slot.as_deref().unwrap_or_default();
             let counted = timeout(PATIENCE, Backlog::count(&session, name, &tables)).await;
-            let silent = |_| Failure::transient("counting new rows: no answer");
+            let silent = |_| Failure::transient("counting unpublished rows: timed out");
             let Backlog { rows, oldest_seconds } = counted.map_err(silent)??;
             self.reports.send_replace(SlotReport {
                 looked_at: Some(Timestamp::now()),
@@ -243,7 +243,7 @@ impl Monitor {
             wal_position = %report.wal_position,
             lag_seconds = report.lag_seconds,
             seconds_to_exhaustion = report.seconds_to_exhaustion,
-            "looked at the slot"
+            "sampled slot status"
         );
         // That nothing limits the WAL is in the log already, with all that `check` finds at a start.
         let (synchronous, wal_status) = (report.synchronous(), report.of_wal_status());

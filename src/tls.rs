@@ -31,10 +31,10 @@ pub(crate) async fn connect(
 ) -> Result<TlsStream<TcpStream>, Failure> {
     let config = client_config(files)?;
     let name = ServerName::try_from(host.to_owned()).map_err(|error| {
-        Failure::fixable(format!("`{host}` cannot be in a certificate")).cause(error)
+        Failure::fixable(format!("`{host}` is not a valid TLS server name")).cause(error)
     })?;
     TlsConnector::from(Arc::new(config)).connect(name, socket).await.map_err(|error| {
-        let message = format!("no TLS with {peer} at `{host}`");
+        let message = format!("TLS handshake failed with {peer} at `{host}`");
         refusal(&error, message.clone())
             .unwrap_or_else(|| Failure::transient(message).code("TLS").cause(error))
     })
@@ -54,11 +54,13 @@ fn fix(error: &Error) -> Option<&'static str> {
     match error {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => Some("name the certificate's authority: `tls: {ca_file: /path/to/ca.pem}`"),
+        ) => Some("specify the CA certificate: `tls: {ca_file: /path/to/ca.pem}`"),
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        ) => Some("connect by a name that is in the server's certificate"),
-        Error::InvalidMessage(_) => Some("is that port one for TLS? AMQP's is 5671"),
+        ) => Some("connect with a host name that matches the server certificate"),
+        Error::InvalidMessage(_) => {
+            Some("check that the port accepts TLS (AMQP over TLS uses 5671)")
+        }
         Error::AlertReceived(
             AlertDescription::CertificateRequired
             | AlertDescription::HandshakeFailure
@@ -67,8 +69,7 @@ fn fix(error: &Error) -> Option<&'static str> {
             | AlertDescription::CertificateExpired
             | AlertDescription::CertificateUnknown,
         ) => Some(
-            "the server wants a client certificate that it trusts: `tls: {cert_file: …, key_file: \
-             …}`",
+            "the server requires a trusted client certificate: `tls: {cert_file: …, key_file: …}`",
         ),
         _ => None,
     }
@@ -95,13 +96,13 @@ fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| Failure::definite("TLS cannot be set up").cause(error))?
+        .map_err(|error| Failure::definite("cannot initialize TLS").cause(error))?
         .with_root_certificates(roots);
     let Some((certificate, key)) = &files.identity else {
         return Ok(builder.with_no_client_auth());
     };
     let names = ["tls.cert_file", "tls.key_file"];
-    let key = private_key(names[1], key, "it must hold an unencrypted PEM key")?;
+    let key = private_key(names[1], key, "the file must contain an unencrypted PEM private key")?;
     with_identity(builder, names, certificate, key)
 }
 
@@ -116,7 +117,7 @@ pub(crate) fn with_identity(
     let chain = certificates(certificate_name, certificate)?;
     builder.with_client_auth_cert(chain, key).map_err(|error| {
         unusable(certificate_name, certificate)
-            .fix(format!("does the key in `{key_name}` belong to it?"))
+            .fix(format!("check that the key in `{key_name}` matches the certificate"))
             .cause(error)
     })
 }
@@ -143,7 +144,8 @@ pub(crate) fn system_roots(setting: &str) -> Result<RootCertStore, Failure> {
     if !roots.is_empty() {
         return Ok(roots);
     }
-    let fix = format!("install the package `ca-certificates`, or name a file with `{setting}`");
+    let fix =
+        format!("install the package `ca-certificates`, or specify a CA file with `{setting}`");
     let failure = Failure::fixable("the system has no root certificates").fix(fix);
     Err(match found.errors.into_iter().next() {
         Some(error) => failure.cause(error),
@@ -165,7 +167,7 @@ fn certificates(name: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>,
         .and_then(Iterator::collect)
         .map_err(|error| unusable(name, path).cause(error))?;
     if certificates.is_empty() {
-        return Err(unusable(name, path).fix("it holds no PEM certificate"));
+        return Err(unusable(name, path).fix("the file must contain a PEM certificate"));
     }
     Ok(certificates)
 }

@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
     let mut findings = vec![replication_connection(context).await];
     let bound = format!("SET statement_timeout = {}", PATIENCE.as_millis());
-    if let Err(failure) = context.session.batch("bounding questions", &bound).await {
+    if let Err(failure) = context.session.batch("setting the statement timeout", &bound).await {
         findings.push(Finding::not_checked("server", "is", &failure));
         return findings;
     }
@@ -64,7 +64,7 @@ pub async fn replication_connection(context: &Context<'_>) -> Finding {
     let (settings, timeout) = (context.settings.clone(), context.config.source.wal_sender_timeout);
     let subject = "replication connection";
     // Pgpool-II, which answers this itself, takes part in everything but the stream.
-    if context.session.texts("asking for Pgpool-II", "SHOW pool_version").await.is_ok() {
+    if context.session.texts("checking for Pgpool-II", "SHOW pool_version").await.is_ok() {
         return Finding::from_failure(subject, &settings.is_pooler());
     }
     // Takes at most a few times the connection's timeout.
@@ -82,7 +82,7 @@ pub async fn replication_connection(context: &Context<'_>) -> Finding {
             Finding::from_failure(subject, &failure).remedy(remedy)
         }
         Ok(Err(failure)) => Finding::from_failure(subject, &failure),
-        Err(error) => Finding::error(subject, format!("was given up: {error}")),
+        Err(error) => Finding::error(subject, format!("check was aborted: {error}")),
     }
 }
 

@@ -79,7 +79,8 @@ fn out_of_reach(
     let finding = |broker: &Broker| {
         let Broker { id, address, obstacle } = broker;
         let message = format!(
-            "broker {id} advertises the address `{address}`, which cannot be reached from here: {}",
+            "broker {id} advertises the address `{address}`, which is unreachable from this host: \
+             {}",
             obstacle.as_ref()?
         );
         let finding = match leaders.is_none_or(|leaders| leaders.contains(id)) {
@@ -87,8 +88,8 @@ fn out_of_reach(
             false => Finding::warning(subject, message),
         };
         Some(finding.fix(format!(
-            "set `advertised.listeners` of broker {id} to an address that can be reached from here; if \
-             `{address}` is right, look at DNS and firewalls"
+            "set `advertised.listeners` of broker {id} to an address that is reachable from this \
+             host; if `{address}` is correct, check DNS and firewalls"
         )))
     };
     brokers.iter().filter_map(finding).collect()
@@ -110,10 +111,10 @@ mod tests {
         let findings = out_of_reach("sink `events`", &brokers, Some(&BTreeSet::from([1, 2])));
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
         insta::assert_snapshot!(lines.join("\n"), @"
-        error    sink `events`: broker 2 advertises the address `b2:9092`, which cannot be reached from here: Connection refused
-                 fix: set `advertised.listeners` of broker 2 to an address that can be reached from here; if `b2:9092` is right, look at DNS and firewalls
-        warning  sink `events`: broker 3 advertises the address `b3:9092`, which cannot be reached from here: Connection refused
-                 fix: set `advertised.listeners` of broker 3 to an address that can be reached from here; if `b3:9092` is right, look at DNS and firewalls
+        error    sink `events`: broker 2 advertises the address `b2:9092`, which is unreachable from this host: Connection refused
+                 fix: set `advertised.listeners` of broker 2 to an address that is reachable from this host; if `b2:9092` is correct, check DNS and firewalls
+        warning  sink `events`: broker 3 advertises the address `b3:9092`, which is unreachable from this host: Connection refused
+                 fix: set `advertised.listeners` of broker 3 to an address that is reachable from this host; if `b3:9092` is correct, check DNS and firewalls
         ");
         assert_eq!(out_of_reach("sink `events`", &brokers, None).len(), 2);
     }

@@ -86,16 +86,19 @@ async fn of_table(
     if findings.is_empty() {
         let way = match &polled.way {
             PollingWay::Transaction { xid, order } => {
-                format!("by `{xid}`, in the order of `{order}`")
+                format!("by `{xid}`, ordered by `{order}`")
             }
             PollingWay::RowVersion { .. } => "once".to_owned(),
-            PollingWay::Mark(mark) => format!("by `{}`, which the relay sets", mark.column),
+            PollingWay::Mark(mark) => {
+                format!("by status column `{}`, which the relay updates", mark.column)
+            }
         };
         findings.push(Finding::ok(subject.clone(), format!("is polled {way}")));
         if polled.are_events != "true" {
             let (publication, filter) = (&source.publication, &polled.are_events);
-            let message =
-                format!("is read only where {filter}, as publication `{publication}` has it");
+            let message = format!(
+                "is read only where {filter} (the row filter of publication `{publication}`)"
+            );
             findings.push(Finding::ok(subject, message));
             restricted.extend(findings.last().cloned());
         }
@@ -109,11 +112,11 @@ async fn hidden_rows(
     polled: &PolledTable,
     subject: &str,
 ) -> Result<Option<Finding>, Failure> {
-    let doing = "asking for row security";
+    let doing = "checking row-level security";
     let row = context.session.query_one(doing, HIDES_ROWS, &[&polled.name.sql()]).await?;
     let role = &context.settings.user;
     let hides = || {
-        let message = format!("has row security, and role `{role}` does not bypass it");
+        let message = format!("has row-level security that role `{role}` does not bypass");
         Finding::error(subject, message)
             .fix(format!("`ALTER ROLE {} BYPASSRLS`", escape_identifier(role)))
     };
@@ -127,10 +130,13 @@ async fn may_mark(
     subject: &str,
 ) -> Result<Option<Finding>, Failure> {
     let PollingWay::Mark(mark) = &polled.way else { return Ok(None) };
-    let (doing, name) = ("looking at privileges", polled.name.sql());
+    let (doing, name) = ("checking privileges", polled.name.sql());
     let row = context.session.query_one(doing, MAY_MARK, &[&name, &mark.column]).await?;
     let denied = || {
-        let message = format!("role `{}` may not set `{}`", context.settings.user, mark.column);
+        let message = format!(
+            "role `{}` lacks the UPDATE privilege on column `{}`",
+            context.settings.user, mark.column
+        );
         Finding::error(subject, message)
             .fix(format!("`{}`", mark.grant(&polled.name, context.settings)))
     };
@@ -144,8 +150,12 @@ pub(super) async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     for table in marked_tables(session, source).await? {
         let subject = table::subject(&table);
         if source.slot.is_none() {
-            let message = "has a `mark`, but only a relay with a `slot` sets it";
-            findings.push(Finding::warning(subject, message).fix("name one: `slot: orders`"));
+            let message =
+                "has a status column (`mark`), but the relay updates it only if `slot` is set";
+            findings.push(
+                Finding::warning(subject, message)
+                    .fix("set a slot name, for example `slot: orders`"),
+            );
             continue;
         }
         match PolledTable::describe(session, source, &table, SourceMode::Table, None).await {
@@ -167,7 +177,7 @@ async fn without_index(
     let Some((column, create)) = missing_index(session, polled, polled.index()).await? else {
         return Ok(None);
     };
-    let message = format!("has no index for `{column}`: each look at it reads the whole table");
+    let message = format!("has no index on `{column}`: every poll scans the whole table");
     Ok(Some(Finding::warning(subject, message).fix(format!("`{create}`"))))
 }
 
@@ -189,7 +199,9 @@ async fn hears(
     let Some(first) = told.first() else { return Ok(None) };
     let tables = publication::tables(session, &config.source).await?;
     if let Some(other) = tables.iter().map(TableName::from).find(|it| !told.contains(it)) {
-        let message = format!("table `{other}` has none, so its rows may wait for `poll_interval`");
+        let message = format!(
+            "is missing on table `{other}`, so new rows may wait for up to `poll_interval`"
+        );
         let fix = with_file("`pgoutbox init --notify`", config.file.as_deref());
         return Ok(Some(Finding::warning(subject, message).fix(fix)));
     }
@@ -197,7 +209,8 @@ async fn hears(
     Ok(Some(match session {
         Some(_) => Finding::ok(subject, "wakes the relay for new rows"),
         None => {
-            let message = "is of no use: a pooler keeps NOTIFY from the relay, which polls at least once a second";
+            let message = "has no effect: a connection pooler does not forward NOTIFY, so the \
+                           relay polls at least once per second";
             let fix = format!("connect without the pooler, or `{}`", trigger.drop_sql(first));
             Finding::warning(subject, message).fix(fix)
         }
@@ -211,7 +224,7 @@ pub async fn missing_index(
     wanted: Option<(String, String)>,
 ) -> Result<Option<(String, String)>, Failure> {
     let Some((column, index)) = wanted else { return Ok(None) };
-    let (doing, name) = ("looking for an index", polled.name.sql());
+    let (doing, name) = ("checking for an index", polled.name.sql());
     let row = session.query_one(doing, IS_INDEXED, &[&name, &column]).await?;
     // PostgreSQL cannot do it otherwise for a partitioned table.
     let how = if row.get(1) { "" } else { " CONCURRENTLY" };
@@ -225,11 +238,10 @@ async fn refusal(
     marker: Option<&Marker>,
 ) -> Result<Option<Failure>, Failure> {
     let Some(marker) = marker.filter(|marker| marker.published.is_some()) else {
-        let message =
-            format!("`pgoutbox.relay` does not say which rows the relay `{name}` has sent");
+        let message = format!("`pgoutbox.relay` has no stored position for relay `{name}`");
         return Ok(Some(
             Failure::fixable(message)
-                .fix("`pgoutbox init`: rows that are there by then count as sent"),
+                .fix("`pgoutbox init` (existing rows are treated as published)"),
         ));
     };
     let server = marker::server(session).await?;
@@ -238,12 +250,13 @@ async fn refusal(
         return Ok(None);
     }
     let message = format!(
-        "the relay `{name}` has polled system {}, but this is system {}: a copy of the database, or another server",
+        "the relay `{name}` last polled system {}, but this is system {}: a copy of the database \
+         or a different server",
         marker.system_identifier, server.system_identifier
     );
     let name = literal(name);
     Ok(Some(Failure::definite(message).fix(format!(
-        "connect to the right server; to go on with this one: `DELETE FROM pgoutbox.relay WHERE slot = {name}`, then \
-         `pgoutbox init`: rows that are there by then count as sent"
+        "connect to the original server; to continue on this one: `DELETE FROM pgoutbox.relay \
+         WHERE slot = {name}`, then `pgoutbox init` (existing rows are treated as published)"
     ))))
 }

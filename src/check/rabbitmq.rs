@@ -25,8 +25,8 @@ pub(super) async fn ask(
         Finding::ok(&sink.subject, format!("{missing} does not exist yet: `run` creates it"))
     }));
     let (Some(api), Some(server)) = (&rabbitmq.management, rabbitmq.servers.first()) else {
-        let message = "bindings and queues are not checked, since that takes RabbitMQ's \
-                       management API (`management: {url: …}`)";
+        let message = "bindings and queues are not checked: this requires the RabbitMQ management \
+                       API (`management: {url: …}`)";
         findings.push(Finding::ok(sink.subject.clone(), message));
         return findings;
     };
@@ -61,14 +61,15 @@ pub(super) async fn ask(
 /// A warning where the broker takes bodies of `limit` bytes at most, and an event may be larger.
 fn too_large(subject: &str, limit: usize, max_event_size: usize) -> Option<Finding> {
     let message = format!(
-        "the broker takes messages of at most {limit} bytes, and `max_event_size` is {max_event_size}: \
-         an event between the two can never be delivered, and holds its key back"
+        "the broker accepts messages of at most {limit} bytes, but `max_event_size` is \
+         {max_event_size}: an event between these sizes is undeliverable and blocks its ordering \
+         key"
     );
     (max_event_size > limit).then(|| {
         Finding::warning(subject, message).fix(format!(
-            "`max_event_size: {limit}` under `source.postgres`; or `max_message_size = \
-             {max_event_size}` in rabbitmq.conf, and `max_message_size: {max_event_size}` in the sink, \
-             which cannot ask for it"
+            "`max_event_size: {limit}` under `source.postgres`; or set both `max_message_size = \
+             {max_event_size}` in rabbitmq.conf and `max_message_size: {max_event_size}` in the \
+             sink, which cannot query the broker's limit"
         ))
     })
 }

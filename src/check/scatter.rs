@@ -45,14 +45,15 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
     let (mut findings, subject) = (Vec::new(), format!("route {}", route.number));
     if let Some(name) = route.unsteady(key, topic) {
         let message = format!(
-            "topic `{}` depends on `{name}`, which is not part of the ordering key ({key}): events of one \
-             key may go to several topics, and there is no order between them",
+            "topic `{}` depends on `{name}`, which is not part of the ordering key ({key}): \
+             events with the same key may go to several topics, with no ordering between them",
             show(topic)
         );
-        let mut fix = format!("take `${{{name}}}` out of `topic`");
+        let mut fix = format!("remove `${{{name}}}` from `topic`");
         if !name.starts_with('@') {
             fix.push_str(&format!(
-                "; or, where it never changes within a key, say so: `order_by: [{}, {name}]`",
+                "; or, if it is constant for each key, add it to the ordering key: `order_by: \
+                 [{}, {name}]`",
                 key.names().join(", ")
             ));
         }
@@ -62,20 +63,21 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
         // It stands in for the key.
         if let Some(name) = route.unsteady(key, column) {
             let message = format!(
-                "`partition: {name}` is not part of the ordering key ({key}): events of one ordering key may \
-                 go to several partitions, and there is no order between them"
+                "`partition: {name}` is not part of the ordering key ({key}): events with the \
+                 same ordering key may go to several partitions, with no ordering between them"
             );
             let names = key.names().join(", ");
             let fix = format!(
-                "where it never changes within a key, say so: `order_by: [{names}, {name}]`"
+                "if the column is constant for each key, add it to the ordering key: `order_by: \
+                 [{names}, {name}]`"
             );
             findings.push(Finding::warning(subject, message).fix(fix));
         }
     } else if let Some(name) = route.unsteady(key, message_key) {
         let message = format!(
-            "the message key `{}` depends on `{name}`, which is not part of the ordering key ({key}): \
-             events of one ordering key spread over the topic's partitions, and there is no order \
-             between them",
+            "the message key `{}` depends on `{name}`, which is not part of the ordering key \
+             ({key}): events with the same ordering key may go to several partitions, with no \
+             ordering between them",
             show(message_key)
         );
         let fix = format!("`key: {}`", key.message_key());
@@ -103,14 +105,14 @@ fn between(key: &OrderingKey<'_>, routes: &[TableRoute<'_>]) -> Vec<Finding> {
             continue;
         }
         let message = format!(
-            "{} takes some events of an ordering key ({key}) by `{by}`, and {} the others: there is \
-             no order between them",
+            "{} matches some events of an ordering key ({key}) by `{by}`, and {} the rest, with \
+             no ordering between them",
             first.describe(),
             others.join(", "),
         );
         let fix = format!(
-            "send all of a key to one place, where its readers choose (an event's type is its header \
-             `eventType`), or `match` by `{}` only",
+            "route all events of a key to one destination and filter in the consumers (the \
+             `eventType` header holds the event type), or `match` by `{}` only",
             key.names().join("` and `"),
         );
         let subject = format!("routes {}, {}", first.number, numbers.join(", "));

@@ -56,9 +56,12 @@ fn suitability(
 ) -> Finding {
     if in_recovery {
         // It may be about to be promoted: after a failover its address is often there first.
-        return Finding::error(subject, "is a standby (in recovery); a relay needs the primary")
-            .fix("connect to the primary")
-            .class(Class::Transient);
+        return Finding::error(
+            subject,
+            "is a standby (in recovery); the relay requires the primary",
+        )
+        .fix("connect to the primary")
+        .class(Class::Transient);
     }
     if number < OLDEST {
         return Finding::error(subject, format!("PostgreSQL {version} is too old"))
@@ -67,7 +70,7 @@ fn suitability(
     }
     let needed = if number >= LOGICAL_ON_DEMAND { "replica" } else { "logical" };
     if mode == SourceMode::Wal && ![needed, "logical"].contains(&wal_level) {
-        let message = format!("`wal_level` is `{wal_level}`; a relay needs `{needed}`");
+        let message = format!("`wal_level` is `{wal_level}`; the relay requires `{needed}`");
         // With `minimal` a server has no walsenders, and would not start with any.
         let mut changes = vec![("wal_level", needed)];
         changes.extend((wal_level == "minimal").then_some(("max_wal_senders", "10")));
@@ -78,7 +81,8 @@ fn suitability(
         return Finding::warning(subject, message).fix("upgrade to PostgreSQL 15 or newer");
     }
     if number >= UNTRIED {
-        let message = format!("PostgreSQL {version} is newer than this release knows");
+        let message =
+            format!("PostgreSQL {version} is newer than the versions tested with this release");
         return Finding::warning(subject, message);
     }
     Finding::ok(subject, format!("PostgreSQL {version}, wal_level {wal_level}"))
@@ -126,15 +130,17 @@ pub(super) async fn settings(
 
 /// A server that cannot do what `origin: none` says.
 fn without_origins(origin: Origin, version: i32) -> Option<Finding> {
-    let message = "needs PostgreSQL 16: this server sends what replication brought too";
+    let message =
+        "requires PostgreSQL 16 or newer: this server cannot filter out replicated changes";
     let finding = Finding::error("`source.postgres.origin: none`", message);
-    let finding = finding.fix("upgrade the server, or take `origin` out");
+    let finding = finding.fix("upgrade the server, or remove `origin`");
     (origin == Origin::None && version < ORIGINS).then(|| finding.class(Class::Definite))
 }
 
 fn used_up(setting: &str, limit: i64, used: i64, view: &str) -> Option<Finding> {
     let fix = format!(
-        "look at `SELECT * FROM {view}`, end what is not needed, or raise `{setting}` and restart"
+        "review `SELECT * FROM {view}` and free unused entries, or increase `{setting}` and \
+         restart the server"
     );
     let finding = Finding::error(format!("`{setting}`"), format!("all {limit} are in use"));
     (used >= limit).then(|| finding.fix(fix).class(Class::Transient))
@@ -182,8 +188,10 @@ fn standby_slot(name: &str, found: Option<&SlotInfo>) -> Option<Finding> {
         Some(_) => return None,
     };
     let subject = format!("`synchronized_standby_slots` slot `{name}`");
-    let message =
-        format!("{problem}, and the server sends a failover slot nothing until it has caught up");
+    let message = format!(
+        "{problem}; the server does not stream from a failover slot until that standby \
+                 has caught up"
+    );
     Some(Finding::error(subject, message).remedy(release_standby("…")).class(class))
 }
 
@@ -219,7 +227,7 @@ mod tests {
     fn a_wal_level_that_has_no_slots_is_refused() {
         check(180_006, false, "replica", Level::Error, "`wal_level` is `replica`");
         check(190_000, false, "replica", Level::Ok, "wal_level replica");
-        check(190_000, false, "minimal", Level::Error, "a relay needs `replica`");
+        check(190_000, false, "minimal", Level::Error, "the relay requires `replica`");
     }
 
     #[test]

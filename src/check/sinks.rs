@@ -45,7 +45,11 @@ pub(super) async fn ask(
             // A table or a grant that is missing has its own line.
             Err(failure) if failure.class() == Class::Fixable => {}
             Err(failure) => {
-                findings.push(Finding::not_checked("routes", "where rows would go is", &failure));
+                findings.push(Finding::not_checked(
+                    "routes",
+                    "destinations of existing rows are",
+                    &failure,
+                ));
             }
         }
     }
@@ -76,26 +80,24 @@ async fn of_schema(config: &SchemaConfig) -> Finding {
         Err(failure) => return Finding::from_failure(subject, &failure),
     };
     let message = format!(
-        "version {} of subject `{}` has the id {}",
+        "version {} of subject `{}` has schema ID {}",
         schema.version, config.subject, schema.id
     );
     if config.version.is_some() {
         return Finding::ok(subject, message);
     }
-    let message = format!(
-        "{message}; it is the latest, and the next start takes a later one if there is one"
-    );
-    Finding::ok(subject, message).fix(format!("to keep it: `version: {}`", schema.version))
+    let message = format!("{message}; the version is not pinned, so each start uses the latest");
+    Finding::ok(subject, message).fix(format!("to pin it: `version: {}`", schema.version))
 }
 
 fn of_trial(Trial { sink, outcome }: Trial) -> Finding {
     let subject = format!("sink `{sink}`");
     match outcome {
         Ok(FixedDestinations { kind, names, .. }) if names.is_empty() => {
-            Finding::ok(subject, format!("connects; {kind} depend on the events"))
+            Finding::ok(subject, format!("connected; {kind} depend on the events"))
         }
         Ok(FixedDestinations { kind, names, .. }) => {
-            Finding::ok(subject, format!("connects; {kind}: {}", names.join(", ")))
+            Finding::ok(subject, format!("connected; {kind}: {}", names.join(", ")))
         }
         Err(failure) => Finding::from_failure(subject, &failure),
     }

@@ -43,7 +43,7 @@ pub(super) async fn ask(
             findings.push(state(&context.config.name, name, slot));
             if matches!(decision, Some(Decision::Adopt)) {
                 let message =
-                    "has no marker, so something else created it; `run` adopts it and writes one";
+                    "has no relay state, so it was created outside pgoutbox; `run` adopts it";
                 let finding = Finding::warning(format!("slot `{name}`"), message);
                 findings.push(finding.fix("`pgoutbox init`"));
             }
@@ -54,7 +54,7 @@ pub(super) async fn ask(
         // What `init` has to make first is named already.
         (None, None) if decision.is_none() => {}
         (None, _) => {
-            let message = "`run` makes it, once the tables are read up to there";
+            let message = "`run` creates it once the backfill has caught up";
             findings.push(Finding::ok(format!("slot `{name}`"), message));
         }
     }
@@ -108,8 +108,8 @@ pub async fn passed_over(
     let source = &config.source;
     let unsent = Unsent::count_before(session, source, Some(marker), Some(xid)).await?;
     let message = format!(
-        "it may lack rows from before it was created: {unsent}; either the relay was killed just after it had \
-         sent them, or the slot was created again"
+        "may be missing rows written before its creation: {unsent}; either the relay was killed \
+         just after publishing them, or the slot was recreated"
     );
     // What is known to be published goes on with the relay.
     let fix = format!(
@@ -147,7 +147,7 @@ pub(super) async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>,
             TableState::Ready => continue,
             TableState::Missing => "does not exist".to_owned(),
             TableState::Lacks(columns) => {
-                format!("is of an earlier release: it lacks `{}`", columns.join("`, `"))
+                format!("was created by an earlier release and lacks `{}`", columns.join("`, `"))
             }
         };
         let fix = "`pgoutbox init`, or `pgoutbox init --url ADMIN` as an administrator";
@@ -156,7 +156,7 @@ pub(super) async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>,
     let server = marker::server(session).await?;
     session.batch("beginning a transaction", "BEGIN").await?;
     let written = marker::write(session, "pgoutbox check", &server, Lsn::ZERO, None).await;
-    session.batch("taking the marker back", "ROLLBACK").await?;
+    session.batch("rolling back the relay state write test", "ROLLBACK").await?;
     let role = escape_identifier(&context.settings.user);
     if let Err(failure) = written {
         let fix = format!(
@@ -165,10 +165,11 @@ pub(super) async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>,
         );
         return Ok(Some(Finding::from_failure("table `pgoutbox.relay`", &failure).fix(fix)));
     }
-    let doing = "looking at privileges";
+    let doing = "checking privileges";
     let may_park: bool = session.query_one(doing, MAY_PARK, &[]).await?.get(0);
     let denied = || {
-        let message = format!("role `{}` may not read and change it", context.settings.user);
+        let message =
+            format!("role `{}` lacks read or write privileges on it", context.settings.user);
         let fix = format!("`GRANT SELECT, INSERT, UPDATE, DELETE ON pgoutbox.parked TO {role}`");
         Finding::error("table `pgoutbox.parked`", message).fix(fix)
     };
@@ -189,11 +190,12 @@ async fn never_usable(
         return Ok(wrong);
     }
     let unsent = Unsent::count(session, &config.source, marker).await?;
-    let reason = slot.invalidation_reason.as_deref().unwrap_or("its WAL is gone");
+    let reason = slot.invalidation_reason.as_deref().unwrap_or("required WAL was removed");
     let position = slot.confirmed_flush_lsn.unwrap_or_default();
     let status = slot.wal_status.as_deref().unwrap_or("unknown");
     let lost = Failure::definite(format!(
-        "slot `{name}` is lost ({reason}; wal_status {status}): it was confirmed to {position}; {unsent}"
+        "slot `{name}` is lost ({reason}; wal_status {status}): it was confirmed up to \
+         {position}; {unsent}"
     ));
     Ok(Some(lost.fix(unsent.fix())))
 }
@@ -203,17 +205,18 @@ pub fn wrong_kind(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure
     let problem = match (&slot.plugin, &slot.database) {
         (None, _) => "is a physical slot".to_owned(),
         (Some(plugin), _) if plugin != PLUGIN => {
-            format!("has the plugin `{plugin}`, not `{PLUGIN}`")
+            format!("uses the plugin `{plugin}`, not `{PLUGIN}`")
         }
         (_, Some(theirs)) if theirs != database => {
             format!("belongs to the database `{theirs}`, not to `{database}`")
         }
         _ if slot.temporary => "is a temporary slot".to_owned(),
-        _ if slot.two_phase => "decodes prepared transactions early (two_phase)".to_owned(),
+        _ if slot.two_phase => "has two-phase decoding enabled (two_phase)".to_owned(),
         _ => return None,
     };
     Some(Failure::definite(format!("slot `{name}` {problem}")).fix(format!(
-        "name another slot in `slot`, or, if this one is not needed, `SELECT pg_drop_replication_slot({})`",
+        "set `slot` to another name, or drop this slot if it is not needed: `SELECT \
+         pg_drop_replication_slot({})`",
         literal(name)
     )))
 }
@@ -224,15 +227,18 @@ fn state(relay: &str, name: &str, slot: &SlotInfo) -> Finding {
     let failover = if slot.failover { ", failover" } else { "" };
     let position = slot.confirmed_flush_lsn.unwrap_or_default();
     let status = slot.wal_status.as_deref().unwrap_or("unknown");
-    let state = format!("confirmed to {position}, wal_status {status}{failover}");
+    let state = format!("confirmed up to {position}, wal_status {status}{failover}");
     let Some(holder) = &slot.holder else { return Finding::ok(subject, state) };
     let (pid, application) = (holder.pid, holder.application_name.as_deref());
     let application = application.unwrap_or("no application name");
     if application == format!("pgoutbox:{relay}") {
-        return Finding::ok(subject, format!("a relay of this name runs (pid {pid}); {state}"));
+        return Finding::ok(
+            subject,
+            format!("a relay with this name is running (pid {pid}); {state}"),
+        );
     }
     Finding::warning(subject, format!("is held by pid {pid} ({application}); `run` waits for it"))
-        .fix(format!("if that is not needed: `SELECT pg_terminate_backend({pid})`"))
+        .fix(format!("if that session is not needed: `SELECT pg_terminate_backend({pid})`"))
 }
 
 #[cfg(test)]

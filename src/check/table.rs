@@ -108,7 +108,7 @@ fn needed(
     let shape = match Shape::resolve(table, existing) {
         Ok(shape) => shape,
         Err(failure) if reading == Reading::Old => {
-            warn!(%failure, "rows written from now on cannot be read");
+            warn!(%failure, "new rows cannot be read");
             return Ok(Vec::new());
         }
         Err(failure) => return Err(failure),
@@ -125,10 +125,14 @@ fn lines(source: &SourceConfig, tables: &[TableConfig], coverage: &Coverage) -> 
         // There may be thousands of them.
         named.extend(source.patterns.iter().map(|pattern| {
             let fits = |it: &&TableConfig| pattern.fits(&it.schema, &it.table);
-            format!("every table `{}` ({} now)", pattern.name(), tables.iter().filter(fits).count())
+            format!(
+                "every table matching `{}` (currently {})",
+                pattern.name(),
+                tables.iter().filter(fits).count()
+            )
         }));
         let message = match named.as_slice() {
-            [] => "exists, and there is no table to publish".to_owned(),
+            [] => "exists; no tables are configured".to_owned(),
             named => {
                 let which = if coverage.restricted.is_empty() { "every insert" } else { "inserts" };
                 format!("publishes {which} into {}", named.join(", "))
@@ -153,8 +157,8 @@ pub fn endangered(
 ) -> Finding {
     let publication = &source.publication;
     let message = format!(
-        "has no primary key or replica identity, and publication `{publication}` publishes \
-         updates or deletes: the application's own UPDATE or DELETE fails"
+        "has no primary key or replica identity, but publication `{publication}` publishes \
+         updates or deletes: the application's UPDATE or DELETE statements will fail"
     );
     let needed = publication::operations(source);
     let fix = if needed.iter().any(|operation| ["update", "delete"].contains(operation)) {
@@ -163,7 +167,8 @@ pub fn endangered(
         keyless.iter().map(alter).collect::<Vec<_>>().join(", ")
     } else {
         format!(
-            "`ALTER PUBLICATION {} SET (publish = '{}')`, where nothing else reads it",
+            "`ALTER PUBLICATION {} SET (publish = '{}')`, if the publication has no other \
+             subscribers",
             escape_identifier(publication),
             needed.join(", ")
         )
@@ -178,7 +183,7 @@ pub(super) async fn select_denied(
 ) -> Result<Option<Finding>, Failure> {
     let name = qualified(table);
     let sql = format!("SELECT FROM {name} LIMIT 0");
-    let Err(failure) = context.session.batch("reading it", &sql).await else {
+    let Err(failure) = context.session.batch("reading the table", &sql).await else {
         return Ok(None);
     };
     match failure.peer_code() {

@@ -12,18 +12,22 @@ pub(super) enum ConninfoError {
     #[error(transparent)]
     Percent(#[from] PercentError),
     #[error(
-        "a part of the URL after the host has an `@`; in user and password write `@` as `%40`, `/` as `%2F`, `?` as `%3F`, `#` as `%23`"
+        "the URL contains `@` after the host; in the user name and password, encode `@` as `%40`, \
+         `/` as `%2F`, `?` as `%3F`, `#` as `%23`"
     )]
     Authority,
-    #[error("`[` without `]` around an IPv6 address")]
+    #[error("missing `]` after an IPv6 address")]
     Bracket,
     #[error(
-        "an IPv6 address must stand in `[…]`, and `:` in a password must be followed by `@host`"
+        "an IPv6 address must be enclosed in `[…]`, and `user:password` must be followed by \
+         `@host`"
     )]
     Colons,
-    #[error("a parameter has no `=`; values with blanks stand in '…'")]
+    #[error(
+        "missing `=` after a parameter name; enclose values that contain spaces in single quotes"
+    )]
     NoEquals,
-    #[error("a '…' value is not closed")]
+    #[error("unterminated quoted value")]
     Quote,
 }
 

@@ -87,8 +87,9 @@ fn service(name: &str, files: &[Option<String>]) -> Result<Pairs, Failure> {
         }
     }
     let files = files.iter().flatten().map(|file| format!("`{file}`")).collect::<Vec<_>>();
-    let message = format!("there is no service `{name}` in {}", files.join(" or "));
-    Err(Failure::configuration(message).fix(format!("begin its lines there with `[{name}]`")))
+    let message = format!("service `{name}` not found in {}", files.join(" or "));
+    Err(Failure::configuration(message)
+        .fix(format!("add a `[{name}]` section to the service file")))
 }
 
 /// The lines `key=value` below `[name]`.
@@ -129,7 +130,7 @@ mod tests {
         assert_eq!(found, pairs(&expected));
 
         let missing = complete(pairs(&[("service", "shops")]), &environment).unwrap_err();
-        assert!(missing.to_string().contains("no service `shops`"), "{missing}");
+        assert!(missing.to_string().contains("service `shops` not found"), "{missing}");
         assert!(missing.to_string().contains(home), "{missing}");
     }
 

@@ -38,7 +38,8 @@ pub fn dial(
         socket.set_tcp_nodelay(true)?;
         Ok(socket)
     };
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last =
+        io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
     for address in (host.as_str(), port).to_socket_addrs().map_err(failed)? {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {

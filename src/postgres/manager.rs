@@ -52,7 +52,7 @@ impl Managed {
     pub async fn find(session: &SqlSession) -> Result<Option<Self>, Failure> {
         let (roles, settings): (Vec<_>, Vec<_>) =
             MARKS.iter().map(|(_, role, setting)| (*role, *setting)).unzip();
-        let doing = "asking who manages the server";
+        let doing = "detecting the hosting platform";
         let row = session.query_one(doing, MANAGER, &[&roles, &settings]).await?;
         let found: Vec<&str> = row.get(2);
         let marked = MARKS.iter().find(|(_, role, _)| found.contains(role)).map(|(by, ..)| *by);
@@ -92,7 +92,8 @@ impl Managed {
         };
         match self.by {
             Manager::Rds => format!(
-                "set `{name}` to `{value}` in the DB parameter group, with Aurora in the cluster's"
+                "set `{name}` to `{value}` in the DB parameter group (on Aurora, the DB cluster \
+                 parameter group)"
             ),
             Manager::CloudSql => {
                 let flags = format!("--database-flags={assignment}");
@@ -104,16 +105,17 @@ impl Managed {
                 &["--server-name", "SERVER", "--name", name, "--value", &value],
             ),
             Manager::Neon if is_level => {
-                "enable Logical Replication in the project's settings in Neon's console".to_owned()
+                "enable Logical Replication in the project settings of the Neon console".to_owned()
             }
-            Manager::Neon => format!("ask Neon's support to set `{name}` to `{value}`"),
+            Manager::Neon => format!("ask Neon support to set `{name}` to `{value}`"),
             Manager::Supabase => command(
                 "supabase postgres-config update --experimental --remote=PROJECT",
                 &["--config", &assignment],
             ),
             Manager::Patroni => command("patronictl edit-config", &[cluster, "--pg", &assignment]),
             Manager::CloudNativePg => format!(
-                "`{name}: '{value}'` under `spec.postgresql.parameters` of the `Cluster` {cluster}"
+                "set `{name}: '{value}'` under `spec.postgresql.parameters` of the `Cluster` \
+                 resource `{cluster}`"
             ),
         }
     }

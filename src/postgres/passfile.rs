@@ -23,7 +23,7 @@ pub(super) fn password(settings: &Settings) -> Option<Secret> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
             let fix = format!("`{}`", shell::command(["chmod", "0600", &path.to_string_lossy()]));
-            warn!(path = %path.display(), %error, fix, "the password file is not used");
+            warn!(path = %path.display(), %error, fix, "ignoring the password file");
             None
         }
     }
@@ -32,10 +32,13 @@ pub(super) fn password(settings: &Settings) -> Option<Secret> {
 fn read(path: &Path) -> io::Result<String> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() {
-        return Err(io::Error::other("it is not a file"));
+        return Err(io::Error::other("not a regular file"));
     }
     if metadata.permissions().mode() & 0o077 != 0 {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "others may read or write it"));
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the file has group or world access",
+        ));
     }
     fs::read_to_string(path)
 }

@@ -10,8 +10,11 @@ const OWNER: &str = "source.postgres";
 impl Settings {
     /// The failure if the server asks for a password.
     pub fn lacks_password(&self) -> Failure {
-        Failure::fixable(format!("role `{}` needs a password, and none is given", self.user))
-            .fix("set the variable `PGPASSWORD`, or `source.postgres.password`")
+        Failure::fixable(format!(
+            "role `{}` requires a password, but none is configured",
+            self.user
+        ))
+        .fix("set the environment variable `PGPASSWORD` or `source.postgres.password`")
     }
 
     /// It blocks for as long as a command takes.

@@ -33,7 +33,9 @@ impl Settings {
     }
 
     pub fn is_pooler(&self) -> Failure {
-        let message = format!("replication needs a direct connection, and `{self}` is a pooler");
+        let message = format!(
+            "replication requires a direct connection, but `{self}` is a connection pooler"
+        );
         Failure::fixable(message).fix(self.way_around())
     }
 
@@ -56,16 +58,16 @@ impl Settings {
             return "connect to port 5432".to_owned();
         }
         if domain.starts_with("proxy-") && domain.ends_with("rds.amazonaws.com") {
-            return "connect to the database's own endpoint: `aws rds describe-db-instances` shows it, and for Aurora \
-                    `aws rds describe-db-clusters`"
+            return "connect directly to the database endpoint; to find it: `aws rds \
+                    describe-db-instances`, or on Aurora `aws rds describe-db-clusters`"
                 .to_owned();
         }
         ELSEWHERE.to_owned()
     }
 }
 
-const ELSEWHERE: &str = "connect to the server's own host and port; through the pooler the tables can only be polled, with \
-                         `mode: table` or `run --poll`";
+const ELSEWHERE: &str = "connect directly to the PostgreSQL host and port; a pooler supports only \
+                         polling (`mode: table` or `run --poll`)";
 
 #[cfg(test)]
 mod tests {
@@ -84,12 +86,9 @@ mod tests {
             ),
             ("postgres://relay@db.abcd.supabase.co:6543/postgres", "port 5432"),
             ("postgres://relay@shop.postgres.database.azure.com:6432/d", "port 5432"),
-            (
-                "postgres://u@shop.proxy-x1.eu-west-1.rds.amazonaws.com/d",
-                "the database's own endpoint",
-            ),
-            ("postgres://u@db:6432/d", "the server's own host and port"),
-            ("postgres:///d?host=/run/pgbouncer&user=u", "the server's own host and port"),
+            ("postgres://u@shop.proxy-x1.eu-west-1.rds.amazonaws.com/d", "the database endpoint"),
+            ("postgres://u@db:6432/d", "the PostgreSQL host and port"),
+            ("postgres:///d?host=/run/pgbouncer&user=u", "the PostgreSQL host and port"),
         ] {
             let refused = Failure::transient("refused").code("08P01");
             let failure = Settings::parse(url, None).unwrap().explained(refused);

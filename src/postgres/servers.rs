@@ -23,7 +23,7 @@ impl Settings {
         }
         let role = if is_standby { "a standby" } else { "a primary" };
         let wanted = self.target.name();
-        let message = format!("`{self}` is {role}, and `target_session_attrs` is `{wanted}`");
+        let message = format!("`{self}` is {role}, but `target_session_attrs` is `{wanted}`");
         Err(Failure::transient(message))
     }
 }
@@ -87,7 +87,7 @@ impl Servers {
         }
         let texts = self.failures.iter().map(|(name, failure)| format!("`{name}`: {failure}"));
         let texts = texts.collect::<Vec<_>>().join("; ");
-        let failure = Failure::transient(format!("no server in the list will do: {texts}"));
+        let failure = Failure::transient(format!("no suitable server in the host list: {texts}"));
         // A standby is passed over without a code, so the primary's says what is the matter.
         let mut codes = self.failures.iter().filter_map(|(_, failure)| failure.peer_code());
         match (codes.next(), codes.next()) {
@@ -117,7 +117,7 @@ mod tests {
             servers.pass_over(&server, Failure::transient("away")).unwrap();
         }
         let failure = servers.try_next().unwrap_err().to_string();
-        assert_eq!(failure, "no server in the list will do: `a:1/d`: away; `b:2/d`: away");
+        assert_eq!(failure, "no suitable server in the host list: `a:1/d`: away; `b:2/d`: away");
     }
 
     #[test]

@@ -104,7 +104,7 @@ async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSe
 /// The failure if it takes longer than it may.
 pub(super) fn late(settings: &Settings, doing: &str) -> Failure {
     let seconds = settings.connect_timeout.as_secs();
-    Failure::transient(format!("{doing}: no answer within {seconds} s"))
+    Failure::transient(format!("{doing}: no response within {seconds} s"))
 }
 
 /// How tokio-postgres says that the server asks for one.
@@ -164,7 +164,9 @@ async fn socket(settings: &Settings, doing: &str) -> Result<SqlSocket, Failure> 
         Host::Tcp(_) => TcpStream::from_std(socket.into()).map(Either::Left),
         Host::Unix(_) => UnixStream::from_std(socket.into()).map(Either::Right),
     });
-    adopted.map_err(|error| Failure::transient(format!("{doing}: no socket")).cause(error))
+    adopted.map_err(|error| {
+        Failure::transient(format!("{doing}: cannot set up the socket")).cause(error)
+    })
 }
 
 impl SqlSession {
@@ -175,8 +177,8 @@ impl SqlSession {
         let (ended, closed) = watch::channel(None);
         let driver = tokio::spawn(async move {
             let why = match connection.await {
-                Ok(()) => Failure::transient("the ordinary connection was closed"),
-                Err(error) => failure("the ordinary connection ended", &error),
+                Ok(()) => Failure::transient("the SQL connection was closed"),
+                Err(error) => failure("the SQL connection was lost", &error),
             };
             debug!(%why, "session ended");
             ended.send_replace(Some(why));
@@ -205,7 +207,7 @@ impl SqlSession {
         let mut closed = self.closed.clone();
         match closed.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(why)) => why.clone(),
-            _ => Failure::transient("the ordinary connection was given up"),
+            _ => Failure::transient("the SQL connection was aborted"),
         }
     }
 
@@ -256,7 +258,7 @@ impl SqlSession {
         let mut found = Vec::new();
         while let Some(row) = rows.next().await {
             found.push(serde_json::from_str(row.map_err(failed)?.get(0)).map_err(|error| {
-                Failure::definite(format!("{doing}: the answer makes no sense")).cause(error)
+                Failure::definite(format!("{doing}: unexpected query result")).cause(error)
             })?);
         }
         Ok(found)

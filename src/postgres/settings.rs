@@ -119,9 +119,8 @@ impl Settings {
         password: Option<&Secret>,
         environment: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, Failure> {
-        let own = conninfo::pairs(text).map_err(|error| {
-            Failure::configuration("the connection string is broken").cause(error)
-        })?;
+        let own = conninfo::pairs(text)
+            .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
         let pairs = defaults::complete(own, environment)?;
         if let Some((key, _)) = pairs.iter().find(|(key, _)| !KEYS.contains(&key.as_str())) {
             return Err(refused(key));
@@ -168,11 +167,14 @@ fn servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
     let ports = ports.split(',').map(port).collect::<Result<Vec<_>, _>>()?;
     let hosts: Vec<_> = host.split(',').collect();
     if ports.len() != 1 && ports.len() != hosts.len() {
-        let message = format!("{} values of `port` for {} of `host`", ports.len(), hosts.len());
-        return Err(Failure::configuration(message).fix("give one port for all, or one for each"));
+        let message =
+            format!("cannot match {} `port` values to {} `host` values", ports.len(), hosts.len());
+        return Err(
+            Failure::configuration(message).fix("specify a single port, or one port per host")
+        );
     }
     let server = |(host, port): (&str, u16)| match host {
-        "" => Err(Failure::configuration("a name in `host` is empty")),
+        "" => Err(Failure::configuration("`host` contains an empty entry")),
         host if host.starts_with(['/', '@']) => Ok((Host::Unix(host.into()), port)),
         host => Ok((Host::Tcp(host.to_owned()), port)),
     };
@@ -188,14 +190,14 @@ fn port(value: &str) -> Result<u16, Failure> {
         .parse()
         .ok()
         .filter(|port| *port != 0)
-        .ok_or_else(|| Failure::configuration("`port` is not a number from 1 to 65535"))
+        .ok_or_else(|| Failure::configuration("`port` must be a number from 1 to 65535"))
 }
 
 fn seconds(value: &str) -> Result<Duration, Failure> {
     // libpq's are no longer, and the clock must be able to tell the end.
     let seconds = value.parse::<u32>().ok().filter(|seconds| *seconds > 0);
     seconds.map(|seconds| Duration::from_secs(seconds.into())).ok_or_else(|| {
-        Failure::configuration("`connect_timeout` is not a number of seconds above 0")
+        Failure::configuration("`connect_timeout` must be a positive number of seconds")
     })
 }
 
@@ -210,8 +212,10 @@ fn refused(key: &str) -> Failure {
             Failure::configuration(message).fix(format!("did you mean `{known}`?"))
         }
         // It may be a stray part of a password, and is not repeated.
-        None => Failure::configuration("the connection string has an unknown key")
-            .fix(format!("known are {}; a value with blanks stands in '…'", KEYS.join(", "))),
+        None => Failure::configuration("the connection string has an unknown key").fix(format!(
+            "supported keys: {}; enclose values that contain spaces in single quotes",
+            KEYS.join(", ")
+        )),
     }
 }
 
@@ -293,14 +297,14 @@ mod tests {
         assert_eq!(shown("postgres://u@a:1,b:2/d"), "a:1,b:2/d");
         assert_eq!(shown("postgres://u@a,[::1]:2/d"), "a:5432,[::1]:2/d");
         assert_eq!(shown("host=a,b port=7 user=u"), "a:7,b:7/u");
-        is_refused("host=a,b,c port=1,2 user=u", "2 values of `port` for 3 of `host`");
-        is_refused("host=a,,c user=u", "a name in `host` is empty");
+        is_refused("host=a,b,c port=1,2 user=u", "2 `port` values to 3 `host` values");
+        is_refused("host=a,,c user=u", "`host` contains an empty entry");
     }
 
     /// A row of the table for each key of libpq, and what it says is so.
     #[test]
     fn the_documentation_says_which_keys_are_supported() {
-        let page = include_str!("../../docs/postgresql.md");
+        let page = include_str!("../../docs/connection-strings.md");
         let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
         let says = |answer: &str| {
             let rows = rows.clone().filter(|(_, rest)| rest.starts_with(answer));
@@ -334,7 +338,7 @@ mod tests {
         assert_eq!(mode("sslrootcert=system"), SslMode::VerifyFull);
         is_refused(
             "host=h user=u sslmode=require sslrootcert=system",
-            "needs `sslmode=verify-full`",
+            "requires `sslmode=verify-full`",
         );
     }
 
@@ -343,22 +347,28 @@ mod tests {
         is_refused("postgres://u:hush@h/d?ssl_mode=require", "did you mean `sslmode`?");
         is_refused(
             "postgres://u:hush@h/d?target_session_attrs=hush",
-            "`target_session_attrs` is none of any, read-write",
+            "`target_session_attrs` must be one of any, read-write",
         );
-        is_refused("postgres://u:hush@h/d?sslnegotiation=direct", "needs `sslmode=require`");
-        is_refused("postgres://u:hush@h/d?keepalives_idle=-1", "`keepalives_idle` is not a number");
-        is_refused("postgres://u:hush@h/d?sslcert=/a", "need each other");
-        is_refused("postgres://u:hush@h/d?channel_binding=hush", "`channel_binding` is none of");
+        is_refused("postgres://u:hush@h/d?sslnegotiation=direct", "requires `sslmode=require`");
+        is_refused(
+            "postgres://u:hush@h/d?keepalives_idle=-1",
+            "`keepalives_idle` must be a non-negative integer",
+        );
+        is_refused("postgres://u:hush@h/d?sslcert=/a", "must be set together");
+        is_refused(
+            "postgres://u:hush@h/d?channel_binding=hush",
+            "`channel_binding` must be one of",
+        );
         let endless = format!("postgres://u:hush@h/d?connect_timeout={}", u64::MAX);
-        is_refused(&endless, "`connect_timeout` is not a number");
-        is_refused("postgres://u:hush@h/d?sslmode=maybe", "`sslmode` is none of");
-        is_refused("postgres://u:hush@h:70000/d", "`port` is not a number");
+        is_refused(&endless, "`connect_timeout` must be a positive number");
+        is_refused("postgres://u:hush@h/d?sslmode=maybe", "`sslmode` must be one of");
+        is_refused("postgres://u:hush@h:70000/d", "`port` must be a number");
         is_refused("postgres://u:hu/sh@h/d", "`@`");
-        is_refused("postgres://u:hush/d", "`port` is not a number");
+        is_refused("postgres://u:hush/d", "`port` must be a number");
         is_refused("postgres://u:12?HUSH=1", "unknown key");
         is_refused("postgres://:hush@h/d", "no `user`");
         is_refused("user=u password=hush", "no `host`");
-        is_refused("user=u password=my hush", "no `=`");
+        is_refused("user=u password=my hush", "missing `=`");
         is_refused("user=u password=my hush=1", "unknown key");
     }
 }

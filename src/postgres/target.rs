@@ -47,7 +47,7 @@ impl SessionTarget {
     pub(super) fn parse(value: &str) -> Result<Self, Failure> {
         Self::ALL.into_iter().find(|target| target.name() == value).ok_or_else(|| {
             let names = Self::ALL.map(Self::name).join(", ");
-            Failure::configuration(format!("`target_session_attrs` is none of {names}"))
+            Failure::configuration(format!("`target_session_attrs` must be one of {names}"))
         })
     }
 

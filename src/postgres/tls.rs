@@ -37,7 +37,7 @@ pub fn client_config(settings: &Settings) -> Result<ClientConfig, Failure> {
     let versions = if encryption.only_tls13 { &[&TLS13][..] } else { DEFAULT_VERSIONS };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)
-        .map_err(|error| Failure::definite("TLS cannot be set up").cause(error))?
+        .map_err(|error| Failure::definite("cannot initialize TLS").cause(error))?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match &encryption.identity {
@@ -57,7 +57,8 @@ pub fn client_config(settings: &Settings) -> Result<ClientConfig, Failure> {
 fn client_key(identity: &ClientIdentity) -> Result<PrivateKeyDer<'static>, Failure> {
     let ClientIdentity { key, key_password, .. } = identity;
     let Some(password) = key_password else {
-        let fix = "it must hold a PEM key; give the password of an encrypted one as `sslpassword`";
+        let fix =
+            "the file must contain a PEM private key; if the key is encrypted, set `sslpassword`";
         return private_key("sslkey", key, fix);
     };
     let failed = || unusable("sslkey", key);
@@ -66,7 +67,9 @@ fn client_key(identity: &ClientIdentity) -> Result<PrivateKeyDer<'static>, Failu
         .and_then(|key| key.private_key_to_pkcs8())
         // OpenSSL's error has nothing of the key or the password, and nothing that helps either.
         .map_err(|_| {
-            failed().fix("is it a PEM key, and is `sslpassword` the one it is encrypted with?")
+            failed().fix(
+                "check that the file contains a PEM private key and that `sslpassword` is correct",
+            )
         })?;
     Ok(PrivatePkcs8KeyDer::from(key).into())
 }
@@ -90,10 +93,12 @@ pub fn fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
         // An authority that was renewed under its old name gives a bad signature.
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => Some("name the certificate's authority: `sslrootcert=/path/to/ca.pem`"),
+        ) => Some("specify the CA certificate: `sslrootcert=/path/to/ca.pem`"),
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        ) => Some("connect by a name in the certificate, or use `sslmode=verify-ca`"),
+        ) => Some(
+            "connect with a host name that matches the certificate, or use `sslmode=verify-ca`",
+        ),
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         ) => Some("renew the server's certificate, and reload the server"),
@@ -102,8 +107,8 @@ pub fn fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
             if other.to_string() == "CaUsedAsEndEntity" =>
         {
             Some(
-                "the server shows an authority's own certificate (`CA:TRUE`); give it one that is \
-                 issued by that authority, or use `sslmode=require`, which does not verify",
+                "the server presents a CA certificate (`CA:TRUE`); install a server certificate \
+                 issued by that CA, or use `sslmode=require`, which skips verification",
             )
         }
         _ => None,

@@ -120,17 +120,18 @@ impl Connection {
             // Without a session, it is unknown who manages the server.
             let role = escape_identifier(&settings.user);
             failure.fix(format!(
-                "`ALTER ROLE {role} REPLICATION`; on Amazon RDS or Aurora: \
-                 `GRANT rds_replication TO {role}`"
+                "`ALTER ROLE {role} REPLICATION` (on Amazon RDS, grant rds_replication instead)"
             ))
         })?;
         if settings.is_choosy() {
-            let row = connection.query("ask for the server's role", ROLE)?.concat();
+            let row = connection.query("query the server role", ROLE)?.concat();
             let field = |index: usize| row.get(index)?.as_deref();
             settings.accept(field(0), field(1))?;
         }
         let pin = format!("{NEED_MARK}; {PIN}");
-        connection.query("pin settings", &pin).map_err(|failure| settings.explained(failure))?;
+        connection
+            .query("set session parameters", &pin)
+            .map_err(|failure| settings.explained(failure))?;
         Ok(connection)
     }
 
@@ -150,13 +151,14 @@ impl Connection {
                 wal_sender_timeout: Duration::from_millis(field(4)?.parse().ok()?),
             })
         };
-        identity().ok_or_else(|| Failure::transient("the server's IDENTIFY_SYSTEM makes no sense"))
+        identity().ok_or_else(|| Failure::transient("invalid response to IDENTIFY_SYSTEM"))
     }
 
     /// Where `timeline` ended for a server that is on the timeline `now`, if that descends from it: a line of the
     /// history file says "number, end, reason" for each timeline before.
     pub fn end_of_timeline(&mut self, timeline: u32, now: u32) -> Result<Option<Lsn>, Failure> {
-        let row = self.query("read the timelines", &format!("TIMELINE_HISTORY {now}"))?.concat();
+        let row =
+            self.query("read the timeline history", &format!("TIMELINE_HISTORY {now}"))?.concat();
         let lines = row.get(1).and_then(Option::as_deref).unwrap_or_default().lines();
         let mut ends = lines.filter_map(|line| {
             let mut fields = line.split_whitespace();
@@ -250,7 +252,7 @@ impl Connection {
     fn read_some(&mut self, doing: &str, deadline: Instant) -> Result<(), Failure> {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            let message = format!("the server did not answer within {} s", self.timeout.as_secs());
+            let message = format!("the server did not respond within {} s", self.timeout.as_secs());
             let cause = io::Error::new(io::ErrorKind::TimedOut, format!("cannot {doing}"));
             return Err(Failure::transient(message).cause(cause));
         }
@@ -280,8 +282,8 @@ pub(super) fn is_timeout(error: &io::Error) -> bool {
 pub(super) fn lost(doing: &str, error: io::Error) -> Failure {
     let fix = postgres::tls::fix(&error);
     let what = match is_timeout(&error) {
-        true => "the server did not answer in time",
-        false => "the replication connection broke",
+        true => "the server did not respond in time",
+        false => "the replication connection was lost",
     };
     let message = format!("cannot {doing}: {what}");
     match fix {
@@ -303,7 +305,7 @@ pub(super) fn server_failure(doing: &str, mut fields: ErrorFields<'_>) -> Failur
 }
 
 fn unexpected(doing: &str) -> Failure {
-    Failure::transient(format!("cannot {doing}: the server's answer is not PostgreSQL's protocol"))
+    Failure::transient(format!("cannot {doing}: the response violates the PostgreSQL protocol"))
 }
 
 fn text_row(row: &DataRowBody, doing: &str) -> Result<Vec<Option<String>>, Failure> {

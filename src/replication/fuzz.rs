@@ -106,6 +106,6 @@ mod tests {
         let settings = Settings::parse("host=db user=relay", None).unwrap();
         let deadline = Instant::now() + NO_WAIT;
         let refused = Connection::over(transport, &settings, ("fuzz", None), deadline).unwrap_err();
-        assert!(refused.to_string().contains("not PostgreSQL's protocol"), "{refused}");
+        assert!(refused.to_string().contains("violates the PostgreSQL protocol"), "{refused}");
     }
 }

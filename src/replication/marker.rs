@@ -181,7 +181,7 @@ async fn table_state(
     name: &str,
     added: &[&str],
 ) -> Result<TableState, Failure> {
-    let doing = format!("looking for `pgoutbox.{name}`");
+    let doing = format!("checking for `pgoutbox.{name}`");
     let Some(row) = session.query_opt(&doing, LACKING, &[&added, &name]).await? else {
         return Ok(TableState::Missing);
     };
@@ -204,7 +204,7 @@ async fn ask<T: DeserializeOwned>(
 }
 
 pub async fn read(session: &SqlSession, slot: &str) -> Result<Option<Marker>, Failure> {
-    ask(session, &format!("reading the marker of slot `{slot}`"), READ, &[&slot]).await
+    ask(session, &format!("reading the relay state of slot `{slot}`"), READ, &[&slot]).await
 }
 
 #[derive(Deserialize)]
@@ -218,7 +218,7 @@ pub async fn other_reader(
     slot: &str,
     publication: &str,
 ) -> Result<Option<String>, Failure> {
-    let doing = format!("asking who reads publication `{publication}`");
+    let doing = format!("checking for other readers of publication `{publication}`");
     let other: Option<OtherReader> =
         ask(session, &doing, OTHER_READER, &[&slot, &publication]).await?;
     Ok(other.map(|other| other.slot))
@@ -229,7 +229,7 @@ pub async fn renamed(
     session: &SqlSession,
     table: &TableName,
 ) -> Result<Option<TableName>, Failure> {
-    let doing = format!("asking what has become of `{table}`");
+    let doing = format!("checking whether `{table}` was renamed");
     ask(session, &doing, RENAMED, &[&table.to_string()]).await
 }
 
@@ -237,14 +237,17 @@ pub async fn renamed(
 pub async fn server(session: &SqlSession) -> Result<Server, Failure> {
     let doing = "identifying the server";
     let server = session.read(doing, SERVER, &[]).await?.pop();
-    server.ok_or_else(|| Failure::transient(format!("{doing}: no answer")))
+    server.ok_or_else(|| Failure::transient(format!("{doing}: the query returned no rows")))
 }
 
 /// The warning that a table, or its place in the publication, is not what it was.
 pub fn created_again(unsent: &Unsent) -> Failure {
     Failure::fixable(format!(
-        "an outbox table or its entry in the publication was created again or late, and what was written before may \
-         be missing: {unsent}"
+        "an outbox table or its publication entry was recreated or added late, so earlier rows \
+         may not have been delivered: {unsent}"
     ))
-    .fix("`pgoutbox recover` sends them, and once more what has come since; `pgoutbox init` counts them as settled")
+    .fix(
+        "`pgoutbox recover` backfills these rows and redelivers later ones; `pgoutbox init` \
+          treats them as settled",
+    )
 }

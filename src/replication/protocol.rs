@@ -54,7 +54,7 @@ impl Frame {
             Some(Message::CopyDone | Message::CommandComplete(_) | Message::ParameterStatus(_)) => {
                 Ok(Self::Other)
             }
-            _ => Err(broken(&format!("a message with the tag {:?}", char::from(tag)))),
+            _ => Err(broken(&format!("unexpected message tag {:?}", char::from(tag)))),
         }
     }
 
@@ -73,7 +73,9 @@ impl Frame {
             }
             kind => {
                 let kind = kind.copied().map(char::from);
-                Err(broken(&format!("a replication message of kind {kind:?} and {length} bytes")))
+                Err(broken(&format!(
+                    "unexpected replication message of kind {kind:?} and {length} bytes"
+                )))
             }
         }
     }
@@ -81,7 +83,7 @@ impl Frame {
 
 /// The stream is not what the protocol says.
 pub(super) fn broken(what: &dyn std::fmt::Display) -> Failure {
-    Failure::transient(format!("the replication stream is broken: {what}"))
+    Failure::transient(format!("protocol error in the replication stream: {what}"))
 }
 
 /// Appends a standby status update, as a whole CopyData message, that reports `confirmed` as

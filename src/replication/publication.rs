@@ -93,7 +93,7 @@ pub fn publish_sql(publication: &str, operations: &str) -> String {
 }
 
 pub async fn exists(session: &SqlSession, publication: &str) -> Result<bool, Failure> {
-    let doing = format!("looking for publication `{publication}`");
+    let doing = format!("checking for publication `{publication}`");
     Ok(session.query_one(&doing, EXISTS, &[&publication]).await?.get(0))
 }
 
@@ -101,13 +101,11 @@ pub async fn exists(session: &SqlSession, publication: &str) -> Result<bool, Fai
 /// publication: it was made after the slot's position.
 pub fn made_after_slot(publication: &str, slot: &str, position: Lsn, unsent: &Unsent) -> Failure {
     Failure::definite(format!(
-        "publication `{publication}` was made after the position of slot `{slot}` ({position}), \
-         where it does not exist yet; nothing was confirmed, and {unsent}"
+        "publication `{publication}` was created after the position of slot `{slot}` \
+         ({position}), so the server cannot decode from there; nothing was confirmed, and \
+         {unsent}"
     ))
-    .fix(format!(
-        "{}; `pgoutbox recover --skip` leaves out what was written before now",
-        unsent.fix()
-    ))
+    .fix(format!("{}; `pgoutbox recover --skip` skips all existing rows", unsent.fix()))
 }
 
 /// What a table is whose rows come through the publication, though the configuration does not name it.
@@ -129,7 +127,7 @@ pub async fn stranger(
     name: &TableName,
 ) -> Result<Stranger, Failure> {
     let publication = &source.publication;
-    let doing = format!("asking what table `{name}` is");
+    let doing = format!("identifying table `{name}`");
     let ancestors: Vec<TableName> = session.read(&doing, ANCESTORS, &[&oid]).await?;
     let is_root = |it: &TableName| source.table(&it.schema, &it.table).is_some();
     if let Some(root) = ancestors.into_iter().find(is_root) {
@@ -145,11 +143,12 @@ pub async fn stranger(
     if is_published && is_ours {
         return Ok(Stranger::Gone(
             Failure::fixable(format!(
-                "table `{name}` is an outbox table that was renamed, and the configuration does not name it"
+                "table `{name}` is an outbox table that was renamed, and this name is not \
+                 configured"
             ))
             .fix(format!(
-                "to have its rows sent, name `{name}` in `source.postgres.tables`; to leave them out, \
-                 `pgoutbox init`; then start the relay again"
+                "to publish its rows, add `{name}` to `source.postgres.tables`; to skip them, run \
+                 `pgoutbox init`; then restart the relay"
             )),
         ));
     }
@@ -159,12 +158,13 @@ pub async fn stranger(
     let add = add_table_sql(publication, name);
     Ok(Stranger::Gone(
         Failure::fixable(format!(
-            "publication `{publication}` brings rows of table `{name}`, which is an outbox by its columns, and \
-             neither configured nor published now: it was detached, renamed or dropped since they were written"
+            "publication `{publication}` streams rows of table `{name}`, which has outbox columns \
+             but is neither configured nor currently published: it was detached, renamed or \
+             dropped after the rows were written"
         ))
         .fix(format!(
-            "to have them sent, name `{name}` in `source.postgres.tables` too; to leave them out, do not. Then \
-             `{add}`, and start the relay again"
+            "to publish the rows, add `{name}` to `source.postgres.tables`; to skip them, leave \
+             it unlisted; in both cases, run `{add}` and restart the relay"
         )),
     ))
 }

@@ -131,7 +131,7 @@ impl Stream {
             return self.next_frame();
         }
         if total > self.max_frame.max(CHUNK) {
-            return Err(broken(&format!("a message of {total} bytes")));
+            return Err(broken(&format!("oversized message of {total} bytes")));
         }
         if self.filled < total {
             return Ok(None);

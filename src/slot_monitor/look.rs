@@ -17,7 +17,7 @@ use crate::lsn::Lsn;
 use crate::postgres::{self, Managed, Settings, SqlSession};
 
 /// For error messages.
-const DOING: &str = "looking at the slot";
+const DOING: &str = "querying slot status";
 
 /// A look never keeps the server busy for long. Compiling a query takes longer than this one does.
 const PIN: &str = "\
@@ -183,7 +183,7 @@ impl Looker {
 
     /// What `pg_wal` holds, if [`Look::lists_wal`]; it costs a look at every file there.
     pub(super) async fn wal_files(&self, position: Lsn) -> Result<WalFiles, Failure> {
-        self.ask("looking at the WAL's files", WAL_FILES, &[&position.to_string()]).await
+        self.ask("listing WAL files", WAL_FILES, &[&position.to_string()]).await
     }
 
     /// Reads the one document that `statement` gives.
@@ -202,7 +202,7 @@ impl Looker {
 
 /// How many copies the consumers' inbox has known, for a relay that has no slot to look at.
 pub(super) async fn inbox_duplicates(session: &SqlSession) -> Result<Option<u64>, Failure> {
-    let row = session.query_opt("looking at the inbox", INBOX_DUPLICATES, &[]).await?;
+    let row = session.query_opt("querying inbox statistics", INBOX_DUPLICATES, &[]).await?;
     Ok(row.and_then(|row| u64::try_from(row.get::<_, i64>(0)).ok()))
 }
 

@@ -176,7 +176,7 @@ impl Watcher {
             ));
         }
         if !look.lists_wal {
-            lines.push(format!("the size and age of the WAL's files (`pg_ls_waldir`): `{grant}`"));
+            lines.push(format!("the size and age of WAL files (`pg_ls_waldir`): `{grant}`"));
         }
         if look.version < 170_000 {
             let newer = "`inactive_since`, `invalidation_reason`, `failover` and `synced`";
@@ -184,10 +184,12 @@ impl Watcher {
         }
         lines.extend(match &relay.slot {
             Some(_) if look.report.slot.is_some() => None,
-            Some(name) => Some(format!("the slot: there is none named `{name}`")),
-            None => {
-                Some("the slot: a temporary one has no name until the relay streams".to_owned())
-            }
+            Some(name) => Some(format!("slot metrics: slot `{name}` does not exist")),
+            None => Some(
+                "slot metrics: the temporary slot does not exist until the relay starts \
+                      streaming"
+                    .to_owned(),
+            ),
         });
         let until_full = "the time until the disk is full";
         if let Some(Err(why)) = &disk.free {

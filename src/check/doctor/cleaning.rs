@@ -47,12 +47,13 @@ async fn cleaning(
         }
         CleaningWay::Days => Finding::ok(
             subject,
-            format!("days are dropped once they are {keep} past and published"),
+            format!("daily partitions are dropped once they are {keep} old and fully published"),
         ),
         CleaningWay::Partman => {
-            let message = "is left to pg_partman, which does not ask whether rows are published: its own `retention` \
-                           counts";
-            Finding::warning(subject, message).fix("leave out `retention` of the table here")
+            let message = "is managed by pg_partman, which applies its own `retention` even to \
+                           unpublished rows";
+            Finding::warning(subject, message)
+                .fix("remove this table's `retention` from the pgoutbox configuration")
         }
     }))
 }
@@ -66,10 +67,11 @@ async fn next_partitions(
     let subject = format!("partitions of `{table}`");
     if !lacking.tomorrow {
         let ahead = i64::from(AHEAD) + 1 - lacking.days;
-        let message = format!("are there for {}", counted(ahead.unsigned_abs(), "day"));
+        let message = format!("exist for {}", counted(ahead.unsigned_abs(), "day"));
         return Ok(Some(Finding::ok(subject, message)));
     }
     let fix = with_file("`pgoutbox init`", context.config.file.as_deref());
-    let message = "tomorrow has none; a running relay makes them";
+    let message =
+        "tomorrow's partition is missing; a running relay creates partitions automatically";
     Ok(Some(Finding::warning(subject, message).fix(fix)))
 }

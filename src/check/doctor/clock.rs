@@ -34,13 +34,13 @@ fn judge([before, theirs, after]: [f64; 3]) -> Finding {
     let (off, half_trip) = (difference.abs(), (after - before).abs() / 2.0);
     if off - half_trip <= TOLERATED {
         let millis = ((off + half_trip) * 1000.0).ceil();
-        let message = format!("differs from the server's by at most {millis} ms");
+        let message = format!("differs from the server clock by at most {millis} ms");
         return Finding::ok("clock", message);
     }
     let side = if difference > 0.0 { "ahead of" } else { "behind" };
     let message = format!(
-        "the server's is {off:.1} s {side} the relay's: `delivery_seconds`, ages and lags in seconds \
-         are wrong by as much, and alerts on them"
+        "the server clock is {off:.1} s {side} the relay's: `delivery_seconds`, ages, lag times \
+         and their alerts are off by the same amount"
     );
     Finding::warning("clock", message)
         .fix("`timedatectl set-ntp true` on both machines (`chronyc tracking` shows the offset)")
@@ -68,8 +68,8 @@ mod tests {
     #[test]
     fn a_difference_beyond_the_round_trip_is_told() {
         let ahead = check(100.0, 105.0, 100.2, Level::Warning);
-        assert!(ahead.starts_with("the server's is 4.9 s ahead of"), "{ahead}");
+        assert!(ahead.starts_with("the server clock is 4.9 s ahead of"), "{ahead}");
         let behind = check(100.0, 97.0, 100.0, Level::Warning);
-        assert!(behind.starts_with("the server's is 3.0 s behind"), "{behind}");
+        assert!(behind.starts_with("the server clock is 3.0 s behind"), "{behind}");
     }
 }

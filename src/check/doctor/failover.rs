@@ -27,7 +27,7 @@ SELECT current_setting('synchronized_standby_slots', true),
                WHERE slot_type = 'physical' AND catalog_xmin IS NOT NULL)";
 
 const GONE: &str =
-    "once one is promoted, the slot is gone, and what was committed meanwhile is not delivered";
+    "a failover loses the slot, and events committed in the meantime are not delivered";
 
 pub(super) async fn ask(
     context: &Context<'_>,
@@ -37,7 +37,7 @@ pub(super) async fn ask(
     let (Some(name), Some(slot)) = (&config.source.slot, slot) else {
         return Ok(Vec::new());
     };
-    let row = session.query_one("reading the standbys", STANDBYS, &[]).await?;
+    let row = session.query_one("listing standbys", STANDBYS, &[]).await?;
     let (standbys, is_copied): (Vec<String>, bool) = (row.get(1), row.get(2));
     let managed = Managed::find(session).await?;
     let by = managed.as_ref().map(|it| it.by);
@@ -67,14 +67,14 @@ fn unknown_to_patroni(slot: &str, database: &str, cluster: &str, failover: bool)
     };
     let subject = format!("slot `{slot}`");
     if failover {
-        let message = format!("is on no standby of this Patroni cluster: {GONE}");
+        let message = format!("is not synchronized to any standby of this Patroni cluster: {GONE}");
         let edit = edit("--pg", &["sync_replication_slots=on", "hot_standby_feedback=on"]);
         return Finding::warning(subject, message).fix(format!(
             "`{edit}` (requires Patroni 4.1 or newer; older versions drop failover slots)"
         ));
     }
-    let message = "is not in the configuration of Patroni, which drops it when the server restarts, and does not copy \
-                   it to the standbys";
+    let message = "is not in the Patroni configuration, so Patroni drops it when the server \
+                   restarts and does not synchronize it to the standbys";
     let key = |name: &str, value: &str| format!("slots.{slot}.{name}={value}");
     let edit = edit(
         "-s",
@@ -98,7 +98,7 @@ fn not_copied(slot: &str, cluster: &str, has_failover_slots: bool) -> Finding {
         shell::command(["kubectl", "patch", "cluster", cluster, "--type", "merge", "-p", &patch]);
     Finding::warning(
         format!("slot `{slot}`"),
-        format!("is on no standby of this CloudNativePG cluster: {GONE}"),
+        format!("is not synchronized to any standby of this CloudNativePG cluster: {GONE}"),
     )
     .fix(format!("`{patch}`"))
 }
@@ -135,14 +135,15 @@ fn conninfo_value(value: &str) -> String {
 fn ahead(mut standbys: Vec<String>, is_patroni: bool) -> Finding {
     standbys.retain(|slot| !slot.is_empty());
     let names = if standbys.is_empty() { "…".to_owned() } else { standbys.join(", ") };
-    let message = "is empty: the relay may deliver events that a standby does not have yet, and that are \
-                   gone from the database once it is promoted";
+    let message = "is empty: the relay may deliver events that have not reached a standby and \
+                   would be missing from the database after a failover";
     let finding = Finding::warning("`synchronized_standby_slots`", message);
     if is_patroni {
         // The configuration of the whole cluster would make a new primary wait for itself.
         return finding.fix(format!(
-            "in this member's own Patroni file, `synchronized_standby_slots: '{names}'` under `postgresql.parameters`, \
-             and in each other one the names of the others (while one of them is away, nothing is delivered)"
+            "set `synchronized_standby_slots: '{names}'` under `postgresql.parameters` in this \
+             member's local Patroni file, and on every other member list that member's peers \
+             (delivery pauses while any of them is unavailable)"
         ));
     }
     let note = "the standbys' physical slots; delivery pauses while any of them is unavailable";

@@ -43,12 +43,13 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     // A relay that polls needs none. It may have been killed on its way from or to the WAL.
     let is_read = config.source.mode == SourceMode::Wal;
     let own = config.source.slot.as_ref().filter(|_| is_read);
-    let doing = "looking for slots without a reader";
+    let doing = "listing inactive slots";
     let found = session.read::<LeftBehind>(doing, LEFT_BEHIND, &[&own]).await?;
     let file = config.file.as_deref();
     let finding = |it: &LeftBehind| {
         let is_own = config.source.slot.as_ref() == Some(&it.slot);
-        let finding = it.finding(if is_own { "this relay, which polls" } else { "another relay" });
+        let finding =
+            it.finding(if is_own { "this relay (now in polling mode)" } else { "another relay" });
         let fix = finding.fix.as_ref().map(|fix| super::super::with_file(fix, file));
         Finding { fix, ..finding }
     };
@@ -59,7 +60,7 @@ impl LeftBehind {
     fn finding(&self, owner: &str) -> Finding {
         let Self { slot, kept, since, may_drop } = self;
         let message = format!(
-            "belongs to {owner}, has had no reader since {since}, and keeps {} of WAL",
+            "belongs to {owner}, has been inactive since {since}, and retains {} of WAL",
             show_bytes(*kept as f64)
         );
         let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };

@@ -31,12 +31,12 @@ const EXPIRY: f64 = 30.0 * 86_400.0;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, settings, session } = context;
-    let row = session.query_one("reading the role", ROLE, &[]).await?;
+    let row = session.query_one("reading role attributes", ROLE, &[]).await?;
     let limits = [row.get(1), row.get(2)];
     let mut findings = of_role(settings, row.get(0), limits, row.get(3));
     if findings.is_empty() {
         let subject = format!("role `{}`", settings.user);
-        findings.push(Finding::ok(subject, "may see what the monitor asks for"));
+        findings.push(Finding::ok(subject, "has the privileges required for slot monitoring"));
     }
     let timeout = |column| Duration::from_millis(row.get::<_, i64>(column).unsigned_abs());
     // The relay's session may have one of its own.
@@ -57,8 +57,9 @@ fn of_role(
     let (role, database) = (escape_identifier(user), escape_identifier(dbname));
     let (mut findings, subject) = (Vec::new(), format!("role `{user}`"));
     if !may_monitor {
-        let message = "lacks `pg_monitor`: the monitor sees no other session, and so neither what the \
-                       walsender waits for nor the transaction that holds the slot back";
+        let message = "lacks `pg_monitor`: the slot monitor cannot see other sessions, so it \
+                       cannot report walsender wait events or transactions that hold the slot \
+                       back";
         let fix = format!("`GRANT pg_monitor TO {role}`");
         findings.push(Finding::warning(&subject, message).fix(fix));
     }
@@ -69,7 +70,7 @@ fn of_role(
     for ((subject, owner), limit) in owners.into_iter().zip(limits) {
         if (0..CONNECTIONS).contains(&limit) {
             let message = format!(
-                "may have {limit} connections, and a relay has three, and more while one is replaced"
+                "is limited to {limit} connections; a relay uses 3, and more during a handover"
             );
             let fix = format!("`ALTER {owner} CONNECTION LIMIT -1`");
             findings.push(Finding::warning(subject, message).fix(fix));
@@ -77,11 +78,14 @@ fn of_role(
     }
     if let Some(left) = expires_in.filter(|left| *left < EXPIRY) {
         let message = if left > 0.0 {
-            format!("its password ends in {}: no connection after that", show_seconds(left))
+            format!("password expires in {}, after which new connections fail", show_seconds(left))
         } else {
-            "its password has ended: other ways to log in may still work".to_owned()
+            "password has expired; other authentication methods may still work".to_owned()
         };
-        let fix = format!("`ALTER ROLE {role} VALID UNTIL 'infinity'`, or a new password in time");
+        let fix = format!(
+            "`ALTER ROLE {role} VALID UNTIL 'infinity'`, or rotate the password and \
+                           extend its validity"
+        );
         findings.push(Finding::warning(subject, message).fix(fix));
     }
     findings
@@ -91,18 +95,19 @@ fn of_role(
 fn of_walsender(timeout: Duration) -> Option<Finding> {
     let consequence = match timeout.as_millis() {
         0 => {
-            "the server does not notice a relay that has died or cannot be reached, and the slot stays \
-             held for as long as TCP takes"
+            "the server does not detect a crashed or unreachable relay, so the slot stays active \
+             until TCP times out"
         }
         // The relay reports four times in this.
         1..5_000 => {
-            "a pause of that length, of a machine or a network, ends the session, and everything on its way \
-             is sent again"
+            "a host or network stall of that length ends the session, and all in-flight events \
+             are redelivered"
         }
         5_000..=600_000 => return None,
         _ => "a relay that takes over after a crash waits that long for the slot",
     };
-    let fix = "`wal_sender_timeout: 60s` under `source.postgres`, for the relay's session alone";
+    let fix = "set `wal_sender_timeout: 60s` under `source.postgres`; it applies only to the \
+               relay's session";
     let message = format!("is {}: {consequence}", show_duration(timeout));
     Some(Finding::warning("`wal_sender_timeout`", message).fix(fix))
 }
@@ -110,8 +115,8 @@ fn of_walsender(timeout: Duration) -> Option<Finding> {
 /// The kernel counts a reader that takes nothing as one that does not answer.
 fn of_tcp(timeout: Duration, settings: &Settings) -> Option<Finding> {
     let message = format!(
-        "is {}: while a broker takes nothing the relay reads nothing, and after that time the server \
-         ends its connection",
+        "is {}: the relay stops reading under broker backpressure, and the server closes the \
+         connection after this timeout",
         show_duration(timeout)
     );
     let (role, database) = (escape_identifier(&settings.user), escape_identifier(&settings.dbname));
@@ -149,7 +154,7 @@ mod tests {
             found.map(|finding| finding.message)
         };
         assert!(message(86_400.0 * 3.0).unwrap().contains("in 3d"));
-        assert!(message(-1.0).unwrap().contains("has ended"));
+        assert!(message(-1.0).unwrap().contains("has expired"));
         assert_eq!(message(86_400.0 * 40.0), None);
     }
 
@@ -163,8 +168,8 @@ mod tests {
     #[test]
     fn each_extreme_says_what_comes_of_it() {
         let message = |timeout| of_walsender(timeout).unwrap().message;
-        assert!(message(Duration::ZERO).contains("stays held"));
-        assert!(message(Duration::from_secs(1)).contains("sent again"));
+        assert!(message(Duration::ZERO).contains("stays active"));
+        assert!(message(Duration::from_secs(1)).contains("redelivered"));
         assert!(message(Duration::from_secs(3_600)).contains("takes over"));
     }
 }

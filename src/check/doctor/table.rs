@@ -46,7 +46,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     findings.extend(deleted_at_once(context).await?);
     for table in &publication::tables(context.session, &context.config.source).await? {
         let rows = Rows::describe(context.session, &context.config.source, table).await?;
-        let doing = format!("reading the catalogue about `{}`", rows.table);
+        let doing = format!("reading catalog entries for `{}`", rows.table);
         let row = context.session.query_opt(&doing, TABLE, &[&table.schema, &table.table]).await?;
         // The coverage reports a table that does not exist.
         let Some(row) = row else { continue };
@@ -55,21 +55,21 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
             findings.push(Finding::warning(subject, message).fix(fix));
         };
         for index in row.get::<_, Vec<String>>(1) {
-            let message = "is invalid: building it failed, and every insert still maintains it";
+            let message = "is invalid: its build failed, but every insert still updates it";
             let fix = format!("`REINDEX INDEX CONCURRENTLY {index}`");
             warn(format!("index `{index}` {message}"), fix);
         }
         if rows.order.is_none() {
-            let message = "has no column that counts up with each insert: if the slot is ever lost, the events \
-                           that it still had can be sent again, but in no order";
+            let message = "has no identity or serial column: if the slot is lost, unpublished \
+                           events can be backfilled, but not in order";
             let add = add_column(&rows.table.sql(), row.get(2), &row.get::<_, Vec<String>>(3));
-            let fix = format!("{add} (this rewrites the table, which cannot be used meanwhile)");
+            let fix = format!("{add} (this rewrites the table under an exclusive lock)");
             warn(message.to_owned(), fix);
         }
         if row.get(0) {
             let message = format!(
-                "has row security, and role `{role}` does not bypass it: if the slot is ever lost, the \
-                 relay cannot count the rows that are not published"
+                "has row-level security that role `{role}` does not bypass: if the slot is lost, \
+                 the relay cannot count unpublished rows"
             );
             // A policy that lets the role see every row would not do: the relay does not trust policies.
             warn(message, format!("`ALTER ROLE {} BYPASSRLS`", escape_identifier(role)));
@@ -86,20 +86,20 @@ async fn deleted_at_once(context: &Context<'_>) -> Result<Option<Finding>, Failu
     if !config.source.messages.is_empty() || marker::read(session, slot).await?.is_none() {
         return Ok(None);
     }
-    let doing = "asking when events were sent";
+    let doing = "reading the last publish time";
     let Some(row) = session.query_opt(doing, SENT_LATELY, &[slot]).await? else { return Ok(None) };
     for table in &publication::tables(session, &config.source).await? {
         let sql = format!("SELECT EXISTS (SELECT FROM {})", TableName::from(table).sql());
-        if session.query_one("looking for rows", &sql, &[]).await?.get(0) {
+        if session.query_one("checking for rows", &sql, &[]).await?.get(0) {
             return Ok(None);
         }
     }
     let message = format!(
-        "have no row, though events were sent at {}: if the slot is ever lost, rows that are deleted at once \
-         cannot be sent again",
+        "are empty although events were published at {}: if the slot is lost, rows that are \
+         deleted immediately cannot be backfilled",
         row.get::<_, &str>(0)
     );
-    let fix = "delete them only once they are some days old";
+    let fix = "keep rows for a few days before deleting them";
     Ok(Some(Finding::warning("outbox tables", message).fix(fix)))
 }
 

@@ -35,7 +35,7 @@ pub(super) async fn retention(
 ) -> Result<Vec<Finding>, Failure> {
     let Some(name) = &context.config.source.slot else { return Ok(Vec::new()) };
     let mut findings: Vec<Finding> = slot.and_then(|slot| behind(name, slot)).into_iter().collect();
-    let row = context.session.query_one("reading the growth of WAL", RETENTION, &[]).await?;
+    let row = context.session.query_one("reading WAL statistics", RETENTION, &[]).await?;
     let limit: f64 = row.get(0);
     if limit >= 0.0 {
         findings.extend(beyond_the_disk(limit, context.config.monitor.wal_volume.as_ref()));
@@ -52,7 +52,7 @@ fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
     let lasts = limit / rate.max(1.0);
     if lasts >= OUTAGE {
         let message = format!(
-            "is {}; at {} of WAL an hour, a relay may be away for {}",
+            "is {}; at {} of WAL per hour, the slot survives a relay outage of {}",
             show_bytes(limit),
             show_bytes(rate * 3_600.0),
             show_seconds(lasts)
@@ -60,8 +60,8 @@ fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
         return Finding::ok(SUBJECT, message);
     }
     let message = format!(
-        "is {}, and the server wrote {} of WAL in the last {}: a relay that is away for an hour loses \
-         its slot, and with it the events of that time",
+        "is {}, but the server wrote {} of WAL in the last {}: a one-hour relay outage loses the \
+         slot and the events it has not yet streamed",
         show_bytes(limit),
         show_bytes(bytes),
         show_seconds(seconds)
@@ -81,8 +81,8 @@ fn beyond_the_disk(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
         return None;
     }
     let message = format!(
-        "is {}, and the volume has {} (`monitor.wal_volume_size`): the disk is full before the slot \
-         is given up, and then no client can write",
+        "is {}, but the volume size is {} (`monitor.wal_volume_size`): the disk fills up before \
+         the slot is invalidated, which stops all writes",
         show_bytes(limit),
         show_bytes(size)
     );
@@ -105,7 +105,8 @@ pub(super) async fn volume(context: &Context<'_>) -> Result<Vec<Finding>, Failur
     let asked = path.clone();
     // A file system over a network may keep its caller waiting.
     let looked = tokio::task::spawn_blocking(move || look(&asked)).await;
-    let looked = looked.map_err(|_| Failure::transient("looking at it was interrupted"))?;
+    let looked =
+        looked.map_err(|_| Failure::transient("reading file system statistics was interrupted"))?;
     Ok(looked.err().map(|error| not_seen(path, &error)).into_iter().collect())
 }
 
@@ -115,12 +116,13 @@ fn look(path: &Path) -> io::Result<()> {
 
 fn not_seen(path: &Path, error: &io::Error) -> Finding {
     let message = format!(
-        "`{}` cannot be looked at, so the relay cannot say when WAL will fill the disk: {error}",
+        "`{}` is not accessible, so the relay cannot forecast when WAL will fill the disk: \
+         {error}",
         path.display()
     );
     Finding::warning("`monitor.wal_volume_path`", message).fix(
-        "a path on the volume of the server's `pg_wal` as this machine or container sees it; where \
-         it does not see that, `monitor.wal_volume_size` in its place",
+        "set it to a local path on the volume that holds the server's `pg_wal`; if that volume is \
+         not mounted on this host or container, use `monitor.wal_volume_size` instead",
     )
 }
 

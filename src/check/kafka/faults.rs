@@ -14,16 +14,16 @@ const OUTAGE: i64 = 24 * 3_600_000;
 /// How far the clocks of two machines may differ, in ms.
 const SKEW: i64 = 60_000;
 
-const REFUSES_OLD: &str =
-    "an event whose commit is older is refused, as after an outage, and holds its key back";
+const REFUSES_OLD: &str = "an event with an older commit time, for example after an outage, is rejected and blocks its \
+     ordering key";
 
 /// Settings in ms that concern an event's age: the least that is safe, what comes of less, and a good value.
 const BY_AGE: [(&str, i64, &str, i64); 4] = [
     (
         "retention.ms",
         OUTAGE,
-        "it counts from the commit, and what is delivered after a longer outage may be deleted before \
-         anybody has read it",
+        "retention counts from the commit time, so events delivered after a longer outage may be \
+         deleted before they are consumed",
         604_800_000,
     ),
     ("message.timestamp.before.max.ms", OUTAGE, REFUSES_OLD, i64::MAX),
@@ -32,7 +32,8 @@ const BY_AGE: [(&str, i64, &str, i64); 4] = [
     (
         "message.timestamp.after.max.ms",
         SKEW,
-        "if PostgreSQL's clock is ahead of the broker's by more, events are refused, and halt",
+        "if the PostgreSQL clock is further ahead of the broker clock than this, events are \
+         rejected and block their ordering keys",
         3_600_000,
     ),
 ];
@@ -76,26 +77,26 @@ fn setting(message: impl Into<String>, setting: impl Into<String>) -> TopicFault
 /// How many brokers have an event when it is acknowledged. A cluster of one broker can do no better.
 fn copies(copies: usize, least: Option<usize>, size: usize) -> Option<TopicFault> {
     let reassign = Fix::Other(
-        "three copies: `kafka-reassign-partitions.sh` with a plan that names three brokers for each \
-         partition, then `min.insync.replicas=2`",
+        "increase the replication factor to 3 with `kafka-reassign-partitions.sh`, then set \
+         `min.insync.replicas=2`",
     );
     let (message, wanted) = match (copies, least) {
         _ if size < 2 || copies == 0 => return None,
         (1, _) => {
-            let message = "has one copy: the loss of its broker's disk loses acknowledged events, and \
-                           while that broker is away nothing is taken";
+            let message = "has replication factor 1: a disk failure loses acknowledged events, \
+                           and writes fail while the broker is unavailable";
             return Some(warning(message, reassign));
         }
         (_, Some(least)) if least >= copies => {
-            ("while one broker is away, nothing is taken", copies - 1)
+            ("writes fail while any replica is unavailable", copies - 1)
         }
         (_, Some(0 | 1)) => {
-            ("an event may be acknowledged with one copy, and is gone if that is lost", 2)
+            ("an event may be acknowledged by a single replica and lost if that replica fails", 2)
         }
         _ => return None,
     };
     let least = least.unwrap_or_default();
-    let message = format!("`min.insync.replicas` is {least} of {copies} copies: {message}");
+    let message = format!("`min.insync.replicas` is {least} of {copies} replicas: {message}");
     Some(match copies {
         2 => warning(message, reassign),
         _ => setting(message, format!("min.insync.replicas={wanted}")),
@@ -108,12 +109,12 @@ fn out_of_sync(topic: &FoundTopic, least: usize) -> Option<TopicFault> {
     (in_sync < least.min(copies)).then(|| TopicFault {
         severity: Level::Error,
         message: format!(
-            "partition {partition} has {in_sync} of {copies} copies in sync, and `min.insync.replicas` \
-             asks for {least}: it takes nothing now"
+            "partition {partition} has {in_sync} of {copies} replicas in sync, but \
+             `min.insync.replicas` requires {least}: it currently rejects writes"
         ),
         fix: Fix::Other(
-            "start the brokers that are away: `kafka-topics.sh --describe --under-min-isr-partitions` \
-             shows them",
+            "start the unavailable brokers; to identify them: `kafka-topics.sh --describe \
+             --under-min-isr-partitions`",
         ),
     })
 }
@@ -122,8 +123,8 @@ fn unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
     let name = "unclean.leader.election.enable";
     (topic.settings.get(name)? == "true").then(|| {
         let message = format!(
-            "`{name}` is true: a copy that was behind may become the leader, and acknowledged events are \
-             gone"
+            "`{name}` is true: an out-of-sync replica may become the leader, which loses \
+             acknowledged events"
         );
         setting(message, format!("{name}=false"))
     })
@@ -133,8 +134,9 @@ fn too_small(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
     let limit: usize = number(&topic.settings, "max.message.bytes")?;
     (max_event_size > limit).then(|| {
         let message = format!(
-            "`max.message.bytes` is {limit}, and `max_event_size` is {max_event_size}: an event between \
-             the two can never be delivered, and holds its key back (or set `max_event_size: {limit}`)"
+            "`max.message.bytes` is {limit}, but `max_event_size` is {max_event_size}: an event \
+             between these sizes is undeliverable and blocks its ordering key (raise the topic \
+             limit or set `max_event_size: {limit}`)"
         );
         setting(message, format!("max.message.bytes={}", with_overhead(max_event_size)))
     })
@@ -144,8 +146,8 @@ fn compaction(topic: &FoundTopic) -> Option<TopicFault> {
     let policy = topic.settings.get("cleanup.policy")?;
     policy.contains("compact").then(|| {
         let message = format!(
-            "`cleanup.policy` is `{policy}`: of each key only the last event stays, and an event without \
-             a key (its aggregate id is NULL) is refused"
+            "`cleanup.policy` is `{policy}`: compaction keeps only the latest event per key, and \
+             events without a key (NULL aggregate ID) are rejected"
         );
         setting(message, "cleanup.policy=delete")
     })

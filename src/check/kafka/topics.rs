@@ -28,7 +28,7 @@ pub(super) fn judge(subject: &str, cluster: &Cluster, max_event_size: usize) -> 
 fn finding(subject: &str, fault: TopicFault, topics: &[&FoundTopic], cluster: &Cluster) -> Finding {
     let message = format!("{}: {}", names(topics), fault.message);
     let finding = Finding { severity: fault.severity, ..Finding::warning(subject, message) };
-    let others = if topics.len() > 1 { ", and so for the others" } else { "" };
+    let others = if topics.len() > 1 { ", and repeat for the other topics" } else { "" };
     match (fault.fix, topics) {
         (Fix::Setting(setting), [topic, ..]) => {
             finding.fix(format!("`{}`{others}", cluster.site.configure(&topic.name, &setting)))
@@ -46,11 +46,11 @@ fn absent(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
         return Finding::ok(subject, message);
     }
     let consequence = if cluster.creates_topics {
-        "the brokers would create it when it is first used, with their defaults"
+        "the brokers will auto-create it with default settings on first use"
     } else {
-        "its events are parked, unless the brokers create topics by themselves"
+        "its events are parked unless the brokers auto-create topics"
     };
-    let message = format!("topic `{topic}` does not exist (or may not be seen): {consequence}");
+    let message = format!("topic `{topic}` does not exist (or is hidden by ACLs): {consequence}");
     Finding::warning(subject, message).fix(format!("`{}`", cluster.site.create(topic)))
 }
 
@@ -60,10 +60,10 @@ fn words(how: &CreateTopics) -> String {
         count.map(|count| format!("{count} {}", if count == 1 { one } else { many }))
     };
     let partitions = count(how.partitions, "partition", "partitions");
-    let copies = count(how.replication_factor, "copy", "copies");
+    let copies = count(how.replication_factor, "replica", "replicas");
     let settings = how.config.iter().map(|(name, value)| format!("`{name}={value}`"));
     let words: Vec<String> = partitions.into_iter().chain(copies).chain(settings).collect();
-    if words.is_empty() { "the brokers' defaults".to_owned() } else { words.join(", ") }
+    if words.is_empty() { "the broker defaults".to_owned() } else { words.join(", ") }
 }
 
 /// Which topics' settings could be read, and which not: `run` does without them.
@@ -73,7 +73,8 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(topic) = unread.first() {
         let message = format!(
-            "{}: sizes, copies and retention are not checked, since the relay may not read the settings",
+            "{}: size limits, replication and retention are not checked because the relay is not \
+             authorized to read the topic configuration",
             names(&unread)
         );
         let allow = shell::command(["--operation", "DescribeConfigs", "--topic", &topic.name]);
@@ -82,10 +83,8 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
     }
     if !read.is_empty() {
         let message = match cluster.size {
-            1 => {
-                "settings are read; the cluster is one broker, and an event is as safe as its disk"
-            }
-            _ => "settings are read",
+            1 => "configuration checked; the cluster has one broker, so events are not replicated",
+            _ => "configuration checked",
         };
         findings.push(Finding::ok(subject, format!("{}: {message}", names(&read))));
     }

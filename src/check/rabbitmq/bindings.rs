@@ -24,8 +24,8 @@ pub(super) fn judge(
             }
             Reach::Unknown(kind) => {
                 let message = format!(
-                    "routing key `{routing_key}` of exchange `{exchange}` is not checked: exchanges \
-                     of type `{kind}` decide by more than keys"
+                    "routing key `{routing_key}` of exchange `{exchange}` is not checked: \
+                     exchanges of type `{kind}` do not route by key alone"
                 );
                 unknown.push(Finding::ok(subject, message));
             }
@@ -47,8 +47,12 @@ pub(super) fn judge(
     findings.extend(first(unknown));
     let names: Vec<&str> = queues.iter().map(String::as_str).take(NAMED).collect();
     let message = match destinations.len() {
-        0 => "no routing key is known before there are events, so no binding is checked".into(),
-        asked => format!("{routed} of {asked} routing keys lead to queues: {}", names.join(", ")),
+        0 => {
+            "bindings are not checked: routing keys depend on events, and there are none yet".into()
+        }
+        asked => {
+            format!("{routed} of {asked} routing keys are bound to queues: {}", names.join(", "))
+        }
     };
     if destinations.is_empty() || routed > 0 {
         findings.push(Finding::ok(subject, message));
@@ -60,21 +64,24 @@ pub(super) fn judge(
 fn error(subject: &str, exchange: &str, routing_key: &str, fault: &Reach) -> Finding {
     let (message, fix) = match fault {
         Reach::NoExchange => (
-            format!("there is no exchange `{exchange}`"),
-            format!("declare the exchange `{exchange}`, durable"),
+            format!("exchange `{exchange}` does not exist"),
+            format!("declare the exchange `{exchange}` as durable"),
         ),
         Reach::Internal => {
-            let message = format!("exchange `{exchange}` is internal: nobody may publish to it");
+            let message =
+                format!("exchange `{exchange}` is internal: clients cannot publish to it");
             return Finding::error(subject, message);
         }
         _ if exchange.is_empty() => (
-            format!("there is no queue `{routing_key}` for the default exchange"),
+            format!(
+                "queue `{routing_key}`, addressed through the default exchange, does not exist"
+            ),
             format!("declare the queue `{routing_key}`"),
         ),
         _ => (
             format!(
-                "nothing is bound to exchange `{exchange}` for the routing key `{routing_key}`: \
-                 the broker would return its events"
+                "no queue is bound to exchange `{exchange}` for the routing key `{routing_key}`: \
+                 the broker would return these events as unroutable"
             ),
             format!("bind a queue to `{exchange}` with the routing key `{routing_key}`"),
         ),
@@ -87,13 +94,15 @@ fn volatile(subject: &str, topology: &Topology, name: &str) -> Option<Finding> {
     let exchange = topology.exchanges.get(name)?;
     let why = match exchange {
         Exchange { durable: false, .. } => {
-            "is not durable: a restart of the broker loses it with its bindings"
+            "is not durable: a broker restart deletes it and its bindings"
         }
-        Exchange { auto_delete: true, .. } => "is deleted with its last binding (auto-delete)",
+        Exchange { auto_delete: true, .. } => {
+            "is deleted when its last binding is removed (auto-delete)"
+        }
         _ => return None,
     };
     let finding = Finding::warning(subject, format!("exchange `{name}` {why}"));
-    Some(finding.fix("declare it durable, without auto-delete"))
+    Some(finding.fix("declare the exchange as durable, without auto-delete"))
 }
 
 /// The first of many lines, and how many more there are.
@@ -159,20 +168,20 @@ mod tests {
             ("", "r"),
         ];
         insta::assert_snapshot!(lines(&topology, &asked).join("\n"), @"
-        warning exchange `h` is not durable: a restart of the broker loses it with its bindings
-        warning queue `q` is not durable: a restart of the broker loses it
-        error there is no queue `r` for the default exchange
-        error nothing is bound to exchange `a` for the routing key `z`: the broker would return its events
-        error there is no exchange `gone`
-        ok routing key `x` of exchange `h` is not checked: exchanges of type `headers` decide by more than keys
-        ok 2 of 7 routing keys lead to queues: q
+        warning exchange `h` is not durable: a broker restart deletes it and its bindings
+        warning queue `q` is not durable: a broker restart deletes it
+        error queue `r`, addressed through the default exchange, does not exist
+        error no queue is bound to exchange `a` for the routing key `z`: the broker would return these events as unroutable
+        error exchange `gone` does not exist
+        ok routing key `x` of exchange `h` is not checked: exchanges of type `headers` do not route by key alone
+        ok 2 of 7 routing keys are bound to queues: q
         ");
     }
 
     #[test]
     fn what_cannot_be_known_is_not_called_well() {
         let topology = topology(json!([]), json!([]), json!([]));
-        insta::assert_snapshot!(lines(&topology, &[]).join("\n"), @"ok no routing key is known before there are events, so no binding is checked");
+        insta::assert_snapshot!(lines(&topology, &[]).join("\n"), @"ok bindings are not checked: routing keys depend on events, and there are none yet");
     }
 
     #[test]

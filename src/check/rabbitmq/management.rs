@@ -65,7 +65,7 @@ impl Api<'_> {
         let answer = peer.get(path).await.map_err(|error| self.no_answer(error))?;
         self.judge(answer.status())?;
         serde_json::from_slice(answer.body()).map_err(|error| {
-            let said = "is no answer of RabbitMQ's management API";
+            let said = "did not return a RabbitMQ management API response";
             Failure::fixable(format!("`{}{path}` {said}", self.config.url)).cause(error)
         })
     }
@@ -74,7 +74,7 @@ impl Api<'_> {
         let url = &self.config.url;
         match error {
             HttpError::Tls(failure) => failure,
-            HttpError::Url => Failure::fixable(format!("`{url}` is no URL")),
+            HttpError::Url => Failure::fixable(format!("`{url}` is not a valid URL")),
             error => Failure::transient(format!("management API at `{url}`")).cause(error),
         }
     }
@@ -85,8 +85,10 @@ impl Api<'_> {
         match status {
             StatusCode::OK => Ok(()),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                let message =
-                    format!("user `{username}` may not read the management API at `{url}`");
+                let message = format!(
+                    "user `{username}` is not authorized to read the management API at \
+                             `{url}`"
+                );
                 let tag = shell::command(["rabbitmqctl", "set_user_tags", username, "management"]);
                 let fix = format!(
                     "configure a user with access (`management: {{username: …, password: …}}`), or \
@@ -96,11 +98,11 @@ impl Api<'_> {
             }
             StatusCode::NOT_FOUND => {
                 let message =
-                    format!("the management API at `{url}` does not know the virtual host");
+                    format!("the management API at `{url}` did not find the virtual host");
                 Err(Failure::fixable(message).code(code))
             }
             _ => {
-                let message = format!("management API at `{url}`: refused to answer");
+                let message = format!("management API at `{url}`: request failed");
                 Err(Failure::transient(message).code(code))
             }
         }

@@ -48,25 +48,25 @@ const fn loss(message: &'static str, fix: &'static str) -> Loss {
     Loss { message: Cow::Borrowed(message), fix: Cow::Borrowed(fix) }
 }
 
-const DURABLE: &str = "declare it durable, neither exclusive nor with auto-delete";
+const DURABLE: &str = "declare the queue as durable, non-exclusive and without auto-delete";
 
-const NOT_DURABLE: Loss = loss("is not durable: a restart of the broker loses it", DURABLE);
-const LEAVES: Loss = loss("is deleted with its last consumer or its connection", DURABLE);
+const NOT_DURABLE: Loss = loss("is not durable: a broker restart deletes it", DURABLE);
+const LEAVES: Loss = loss("is deleted when its last consumer or its connection closes", DURABLE);
 const EXPIRES: Loss = loss(
-    "is deleted when nobody uses it for a while (`x-expires`)",
-    "declare it without `x-expires`, and clear the policy that sets `expires`",
+    "is deleted after a period of inactivity (`x-expires`)",
+    "declare the queue without `x-expires`, and clear any policy that sets `expires`",
 );
 const DROPS_HEAD: Loss = loss(
     "drops its oldest message when it is full (`x-overflow` is `drop-head`, the default)",
-    "declare it with `x-overflow: reject-publish`, or set `overflow` by a policy",
+    "declare the queue with `x-overflow: reject-publish`, or set `overflow` in a policy",
 );
 const MESSAGES_END: Loss = loss(
-    "drops messages after a while (`x-message-ttl`), and has no dead letter exchange",
-    "give it an `x-dead-letter-exchange`, or no `x-message-ttl`",
+    "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
+    "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
 );
 
-const DEAD_LETTERS: &str =
-    "declare it with an `x-dead-letter-exchange`, or set `dead-letter-exchange` by a policy";
+const DEAD_LETTERS: &str = "declare the queue with an `x-dead-letter-exchange`, or set `dead-letter-exchange` in a \
+     policy";
 
 impl Queue {
     /// One that is still to be created.
@@ -120,8 +120,8 @@ impl Queue {
     /// A message ends when it has come back from consumers more often than this, and goes nowhere.
     fn gives_up(&self, limit: i64) -> Loss {
         let message = format!(
-            "drops a message that comes back from its consumers more than {limit} times (its delivery \
-             limit), and has no dead letter exchange"
+            "drops a message that is redelivered more than {limit} times (its delivery limit) and \
+             has no dead letter exchange"
         );
         let fix = match self.delivery_limits().next() {
             None => self.lift_delivery_limit().into(),

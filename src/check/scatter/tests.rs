@@ -38,7 +38,7 @@ fn the_default_route_keeps_everything_together() {
 
 #[test]
 fn a_topic_by_what_changes_within_a_key_is_named() {
-    insta::assert_snapshot!(found("", "{sink: k, topic: 't.${event_type}'}").join("\n"), @"route 1: topic `t.${event_type}` depends on `event_type`, which is not part of the ordering key (aggregate type and id): events of one key may go to several topics, and there is no order between them | take `${event_type}` out of `topic`; or, where it never changes within a key, say so: `order_by: [aggregate_type, aggregate_id, event_type]`");
+    insta::assert_snapshot!(found("", "{sink: k, topic: 't.${event_type}'}").join("\n"), @"route 1: topic `t.${event_type}` depends on `event_type`, which is not part of the ordering key (aggregate type and id): events with the same key may go to several topics, with no ordering between them | remove `${event_type}` from `topic`; or, if it is constant for each key, add it to the ordering key: `order_by: [aggregate_type, aggregate_id, event_type]`");
     is_silent(
         ", order_by: [aggregate_type, aggregate_id, region]",
         "{sink: k, topic: 't.${region}'}",
@@ -51,8 +51,8 @@ fn a_topic_by_what_changes_within_a_key_is_named() {
 
 #[test]
 fn a_key_by_what_changes_within_a_key_is_named() {
-    insta::assert_snapshot!(found("", "{sink: k, topic: t, key: '${id}'}").join("\n"), @"route 1: the message key `${id}` depends on `id`, which is not part of the ordering key (aggregate type and id): events of one ordering key spread over the topic's partitions, and there is no order between them | `key: ${aggregate_id}`");
-    insta::assert_snapshot!(found(", order_by: [tenant, account]", "{sink: k, topic: t}").join("\n"), @"route 1: the message key `${aggregate_id}` depends on `aggregate_id`, which is not part of the ordering key (`order_by` of `public.outbox`: tenant, account): events of one ordering key spread over the topic's partitions, and there is no order between them | `key: ${tenant}-${account}`");
+    insta::assert_snapshot!(found("", "{sink: k, topic: t, key: '${id}'}").join("\n"), @"route 1: the message key `${id}` depends on `id`, which is not part of the ordering key (aggregate type and id): events with the same ordering key may go to several partitions, with no ordering between them | `key: ${aggregate_id}`");
+    insta::assert_snapshot!(found(", order_by: [tenant, account]", "{sink: k, topic: t}").join("\n"), @"route 1: the message key `${aggregate_id}` depends on `aggregate_id`, which is not part of the ordering key (`order_by` of `public.outbox`: tenant, account): events with the same ordering key may go to several partitions, with no ordering between them | `key: ${tenant}-${account}`");
     is_silent(", order_by: [tenant, account]", "{sink: k, topic: t, key: '${tenant}'}");
     is_silent(", columns: {aggregate_id: order_id}", "{sink: k, topic: t, key: '${order_id}'}");
     is_silent("", "{sink: k, topic: t, key: '${aggregateid}'}");
@@ -62,13 +62,13 @@ fn a_key_by_what_changes_within_a_key_is_named() {
 #[test]
 fn a_partition_by_what_changes_within_a_key_is_named() {
     let route = "{sink: k, topic: t, key: '${id}', partition: shard}";
-    insta::assert_snapshot!(found("", route).join("\n"), @"route 1: `partition: shard` is not part of the ordering key (aggregate type and id): events of one ordering key may go to several partitions, and there is no order between them | where it never changes within a key, say so: `order_by: [aggregate_type, aggregate_id, shard]`");
+    insta::assert_snapshot!(found("", route).join("\n"), @"route 1: `partition: shard` is not part of the ordering key (aggregate type and id): events with the same ordering key may go to several partitions, with no ordering between them | if the column is constant for each key, add it to the ordering key: `order_by: [aggregate_type, aggregate_id, shard]`");
     is_silent(", order_by: [aggregate_type, aggregate_id, shard]", route);
 }
 
 #[test]
 fn routes_that_part_a_key_are_named() {
-    insta::assert_snapshot!(found("", "{match: {event_type: Paid}, sink: k, topic: paid}, {sink: k, topic: orders}").join("\n"), @"routes 1, 2: route 1 (topic `paid`) takes some events of an ordering key (aggregate type and id) by `event_type`, and route 2 (topic `orders`) the others: there is no order between them | send all of a key to one place, where its readers choose (an event's type is its header `eventType`), or `match` by `aggregate_type` and `aggregate_id` only");
+    insta::assert_snapshot!(found("", "{match: {event_type: Paid}, sink: k, topic: paid}, {sink: k, topic: orders}").join("\n"), @"routes 1, 2: route 1 (topic `paid`) matches some events of an ordering key (aggregate type and id) by `event_type`, and route 2 (topic `orders`) the rest, with no ordering between them | route all events of a key to one destination and filter in the consumers (the `eventType` header holds the event type), or `match` by `aggregate_type` and `aggregate_id` only");
     check("{match: {event_type: Paid}, sink: r, exchange: e}, {sink: k, topic: t}", &["1, 2"]);
     check(
         "{match: {event_type: A}, sink: k, topic: a}, {match: {event_type: B}, sink: k, topic: b}, {sink: k}",

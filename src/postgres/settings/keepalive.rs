@@ -27,7 +27,7 @@ impl Keepalive {
         for (number, (key, usual)) in numbers.iter_mut().zip(USUAL) {
             let Some(text) = value(key) else { continue };
             let given = text.parse().map_err(|_| {
-                Failure::configuration(format!("`{key}` is not a number of 0 or above"))
+                Failure::configuration(format!("`{key}` must be a non-negative integer"))
             })?;
             *number = if given == 0 && key != "keepalives" { usual } else { given };
         }

@@ -46,7 +46,7 @@ impl Encryption {
                 key_password: value("sslpassword").map(Secret::new),
             }),
             (None, None) => None,
-            _ => return Err(Failure::configuration("`sslcert` and `sslkey` need each other")),
+            _ => return Err(Failure::configuration("`sslcert` and `sslkey` must be set together")),
         };
         Ok(Self {
             mode,
@@ -59,7 +59,7 @@ impl Encryption {
                 Some("disable") => ChannelBinding::Disable,
                 Some("require") => ChannelBinding::Require,
                 Some(_) => {
-                    let message = "`channel_binding` is none of disable, prefer, require";
+                    let message = "`channel_binding` must be one of disable, prefer, require";
                     return Err(Failure::configuration(message));
                 }
             },
@@ -109,7 +109,7 @@ fn ssl_mode_in_force(mode: Option<SslMode>, root: Option<&str>) -> Result<SslMod
     match (mode, root) {
         (None | Some(SslMode::VerifyFull), Some(SYSTEM)) => Ok(SslMode::VerifyFull),
         (_, Some(SYSTEM)) => {
-            Err(Failure::configuration("`sslrootcert=system` needs `sslmode=verify-full`"))
+            Err(Failure::configuration("`sslrootcert=system` requires `sslmode=verify-full`"))
         }
         (Some(SslMode::Require), Some(_)) => Ok(SslMode::VerifyCa),
         (mode, _) => Ok(mode.unwrap_or_default()),
@@ -126,7 +126,7 @@ fn ssl_mode(value: &str) -> Result<SslMode, Failure> {
         );
     }
     let names = SslMode::ALL.map(SslMode::name).join(", ");
-    Err(Failure::configuration(format!("`sslmode` is none of {names}")))
+    Err(Failure::configuration(format!("`sslmode` must be one of {names}")))
 }
 
 /// Whether only TLS 1.3 will do; the relay knows no version below 1.2.
@@ -134,9 +134,7 @@ fn wants_tls13(value: &str) -> Result<bool, Failure> {
     match value {
         "TLSv1" | "TLSv1.1" | "TLSv1.2" => Ok(false),
         "TLSv1.3" => Ok(true),
-        _ => {
-            Err(Failure::configuration("`ssl_min_protocol_version` is neither TLSv1.2 nor TLSv1.3"))
-        }
+        _ => Err(Failure::configuration("`ssl_min_protocol_version` must be TLSv1.2 or TLSv1.3")),
     }
 }
 
@@ -144,10 +142,10 @@ fn wants_tls13(value: &str) -> Result<bool, Failure> {
 fn is_direct(value: &str, mode: SslMode) -> Result<bool, Failure> {
     match (value, mode) {
         ("postgres", _) => Ok(false),
-        ("direct", SslMode::Disable | SslMode::Prefer) => {
-            Err(Failure::configuration("`sslnegotiation=direct` needs `sslmode=require` or better"))
-        }
+        ("direct", SslMode::Disable | SslMode::Prefer) => Err(Failure::configuration(
+            "`sslnegotiation=direct` requires `sslmode=require` or stricter",
+        )),
         ("direct", _) => Ok(true),
-        _ => Err(Failure::configuration("`sslnegotiation` is neither postgres nor direct")),
+        _ => Err(Failure::configuration("`sslnegotiation` must be postgres or direct")),
     }
 }

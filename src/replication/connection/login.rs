@@ -78,12 +78,12 @@ impl Connection {
                     self.send_password(password(settings)?)?;
                 }
                 Message::AuthenticationCleartextPassword => {
-                    return Err(Failure::fixable("the server wants the password in clear text")
-                        .fix("use `sslmode=require` or better, or SCRAM in pg_hba.conf"));
+                    return Err(Failure::fixable("the server requests the password in clear text")
+                        .fix("use `sslmode=require` or stricter, or SCRAM in pg_hba.conf"));
                 }
                 _ => {
                     return Err(Failure::fixable(
-                        "the server asks for an authentication method that is not supported yet",
+                        "the server requests an unsupported authentication method",
                     )
                     .fix("use `scram-sha-256` for this role in pg_hba.conf"));
                 }
@@ -111,7 +111,7 @@ impl Connection {
             }
             _ if wanted == Binding::Require => return Err(unbound()),
             _ if !offered.contains(&SCRAM_SHA_256) => {
-                return Err(Failure::fixable("the server offers no SCRAM-SHA-256"));
+                return Err(Failure::fixable("the server does not offer SCRAM-SHA-256"));
             }
             // So that the server notices if somebody on the way has taken the better offer out.
             Some(_) => (SCRAM_SHA_256, ChannelBinding::unrequested()),
@@ -143,7 +143,7 @@ fn password(settings: &Settings) -> Result<&[u8], Failure> {
 }
 
 fn unbound() -> Failure {
-    let message = "the server offers no channel binding, and `channel_binding` is `require`";
+    let message = "the server does not offer channel binding, but `channel_binding` is `require`";
     Failure::fixable(message).fix("use TLS, and `scram-sha-256` for this role in pg_hba.conf")
 }
 

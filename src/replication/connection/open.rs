@@ -31,7 +31,7 @@ fn encrypt(
     transport: &mut Transport,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let doing = format!("ask `{host}` for TLS");
+    let doing = format!("request TLS from `{host}`");
     let bounded = |transport: &Transport| {
         let left = deadline.saturating_duration_since(Instant::now());
         transport.socket.set_read_timeout(left)
@@ -40,7 +40,7 @@ fn encrypt(
         let mut tls = start_tls(settings, host)?;
         bounded(transport)
             .and_then(|()| tls.complete_io(&mut transport.socket))
-            .map_err(|error| lost(&format!("begin TLS with `{host}`"), error))?;
+            .map_err(|error| lost(&format!("complete the TLS handshake with `{host}`"), error))?;
         transport.tls = Some(tls);
         Ok(())
     };
@@ -62,11 +62,12 @@ fn encrypt(
         ([b'N'], _) => {
             let message = format!("the server at `{host}` does not support TLS");
             return Err(Failure::fixable(message).fix(
-                "set `ssl = on` on the server, or `sslmode=disable` where the network is trusted",
+                "set `ssl = on` on the server, or use `sslmode=disable` on a trusted network",
             ));
         }
         _ => {
-            let message = format!("`{host}` does not answer as PostgreSQL does");
+            let message =
+                format!("`{host}` sent an invalid response to the PostgreSQL TLS request");
             return Err(Failure::transient(message));
         }
     }
@@ -75,8 +76,9 @@ fn encrypt(
 
 fn start_tls(settings: &Settings, host: &str) -> Result<ClientConnection, Failure> {
     let config = Arc::new(postgres::tls::client_config(settings)?);
-    let name = ServerName::try_from(host.to_owned())
-        .map_err(|error| Failure::configuration(format!("bad host `{host}`")).cause(error))?;
+    let name = ServerName::try_from(host.to_owned()).map_err(|error| {
+        Failure::configuration(format!("invalid host name `{host}`")).cause(error)
+    })?;
     ClientConnection::new(config, name)
         .map_err(|error| Failure::fixable(format!("cannot start TLS with `{host}`")).cause(error))
 }

@@ -48,7 +48,7 @@ pub async fn judge(
         let decision = match found {
             Some(_) => Decision::Adopt,
             None => Decision::NeverMade(
-                Failure::fixable(format!("slot `{name}` does not exist and never has"))
+                Failure::fixable(format!("slot `{name}` does not exist and was never created"))
                     .fix("create it with `pgoutbox init`, or start with `pgoutbox run --init`"),
             ),
         };
@@ -101,22 +101,22 @@ pub async fn refusal(
     let fix = unsent.fix();
     Ok(match mismatch {
         Mismatch::OtherSystem => Failure::definite(format!(
-            "slot `{name}` was made in system {system_identifier}, but this is system {}: a copy of the \
-             database, or another server; {unsent}",
+            "slot `{name}` was created on system {system_identifier}, but this is system {}: a \
+             copy of the database or a different server; {unsent}",
             server.system_identifier
         ))
-        .fix(format!("connect to the right server; to go on with this one: {fix}")),
+        .fix(format!("connect to the original server; to continue on this one: {fix}")),
         Mismatch::Gone => {
             let made = match &marker.created_at {
-                Some(time) => format!("made at {time}, position {created_lsn},"),
+                Some(time) => format!("created at {time}, position {created_lsn},"),
                 None => format!("adopted at position {created_lsn}"),
             };
             let now = match *timeline == server.timeline {
                 true => String::new(),
-                false => format!(", and this is timeline {} now", server.timeline),
+                false => format!(", and the current timeline is {}", server.timeline),
             };
             Failure::definite(format!(
-                "slot `{name}` is gone: it was {made} on timeline {timeline} of system \
+                "slot `{name}` no longer exists: it was {made} on timeline {timeline} of system \
                  {system_identifier}{now}; {unsent}"
             ))
             .fix(fix)
@@ -124,14 +124,14 @@ pub async fn refusal(
         Mismatch::Strange => {
             let position = found.and_then(|slot| slot.confirmed_flush_lsn).unwrap_or_default();
             let why = match limit {
-                None | Some(Lsn::ZERO) => "that one is gone".to_owned(),
+                None | Some(Lsn::ZERO) => "the original slot was dropped".to_owned(),
                 Some(limit) => format!(
-                    "it begins at {position}, and the relay has confirmed nothing past {limit} \
-                     (unless it could not write `pgoutbox.relay` before it ended)"
+                    "it starts at {position}, but the relay confirmed nothing past {limit} \
+                     (unless it could not update `pgoutbox.relay` before it stopped)"
                 ),
             };
             Failure::definite(format!(
-                "slot `{name}` is not the one that this relay has read: {why}; {unsent}"
+                "slot `{name}` is not the slot that this relay last read: {why}; {unsent}"
             ))
             .fix(fix)
         }

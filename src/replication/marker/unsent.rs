@@ -52,7 +52,7 @@ impl Unsent {
         // A large table is not worth a long wait, and rows that a policy hides are an error, not none: the
         // number is then not known.
         let bounds = "SET statement_timeout = '5s'; SET row_security = off";
-        session.batch("bounding the count", bounds).await?;
+        session.batch("setting the statement timeout", bounds).await?;
         for table in &publication::tables(session, source).await? {
             let rows = Rows::describe(session, source, table).await?;
             let mut condition = unsent.condition(&rows);
@@ -61,14 +61,14 @@ impl Unsent {
             }
             if let Ok(sum) = unsent.count {
                 let sql = format!("SELECT count(*) FROM {} WHERE {condition}", rows.table.sql());
-                let counted = session.query_one("counting its rows", &sql, &[]).await;
+                let counted = session.query_one("counting rows", &sql, &[]).await;
                 let added = counted.map(|row| sum + row.get::<_, i64>(0));
                 unsent.count = added.map_err(|failure| format!("`{}`: {failure}", rows.table));
             }
             unsent.tables.push(rows);
         }
         let bounds = "SET statement_timeout = '30s'; RESET row_security";
-        session.batch("bounding the count", bounds).await?;
+        session.batch("setting the statement timeout", bounds).await?;
         Ok(unsent)
     }
 
@@ -89,7 +89,8 @@ impl Unsent {
     fn lost_messages(&self) -> &'static str {
         match self.has_messages {
             true => {
-                "; logical messages that the slot has not sent by then are lost, since they are in no table"
+                "; logical messages that the slot has not yet streamed are lost because they are \
+                 not stored in a table"
             }
             false => "",
         }
@@ -98,17 +99,20 @@ impl Unsent {
     /// What was there and cannot be sent, as far as anybody can tell.
     pub fn lost(&self) -> Option<String> {
         let messages = match self.has_messages {
-            true => ", and logical messages that the slot has not sent, since they are in no table",
+            true => {
+                ", and logical messages that the slot has not streamed, which are not stored \
+                     in a table"
+            }
             false => "",
         };
         (!self.tables.is_empty() || self.has_messages)
-            .then(|| format!("rows that were deleted before they were sent{messages}"))
+            .then(|| format!("rows that were deleted before they were published{messages}"))
     }
 
     /// What to type where a new slot is needed: the rows are read from the table, and that knows where to begin.
     pub fn fix(&self) -> String {
         format!(
-            "`pgoutbox recover` sends them, and goes on with a new slot{}",
+            "`pgoutbox recover` backfills unpublished rows and resumes on a new slot{}",
             self.lost_messages()
         )
     }
@@ -133,7 +137,7 @@ impl Unsent {
         let lost = self.lost_messages();
         let Some((table, id)) = events.first() else {
             return Ok(Failure::definite(format!("{why}; the row is no longer in its table"))
-                .fix(format!("`pgoutbox recover` sends all that is there{lost}")));
+                .fix(format!("`pgoutbox recover` backfills the remaining rows{lost}")));
         };
         let without = events.iter().flat_map(|(_, id)| ["--without", id.as_str()]);
         let recover = shell::command(["pgoutbox", "recover"].into_iter().chain(without));
@@ -155,8 +159,8 @@ impl fmt::Display for Unsent {
         }
         f.write_str(" not known to be published")?;
         match &self.published {
-            Some(Published { at, .. }) => write!(f, ", those committed after {at}"),
-            None => f.write_str(", all that there are"),
+            Some(Published { at, .. }) => write!(f, " (committed after {at})"),
+            None => f.write_str(" (all existing rows)"),
         }
     }
 }

@@ -35,7 +35,7 @@ pub async fn write(
     position: Lsn,
     created: Option<&Created>,
 ) -> Result<(), Failure> {
-    let doing = format!("writing the marker of slot `{slot}`");
+    let doing = format!("writing the relay state of slot `{slot}`");
     let (timeline, position) = (i64::from(server.timeline), position.to_string());
     // Everything that only this slot has was written after the server began to make it.
     let began_at = created.map(|created| &created.began_at);
@@ -60,7 +60,7 @@ RETURNING created_at = now()";
 /// Makes the marker of a relay that polls its tables, from the next row on. One that says how far a relay of this name
 /// has come stays as it is. Gives whether there was none.
 pub async fn begin_polling(session: &SqlSession, name: &str) -> Result<bool, Failure> {
-    let doing = format!("writing the marker of relay `{name}`");
+    let doing = format!("writing the state of relay `{name}`");
     let Server { system_identifier, timeline, .. } = server(session).await?;
     let timeline = i64::from(timeline);
     let row =
@@ -108,7 +108,7 @@ pub async fn close(session: &SqlSession, slot: &str) -> Result<(), Failure> {
 
 /// From here on the slot may be confirmed up to `limit`, and no further.
 pub async fn set_limit(session: &SqlSession, slot: &str, limit: Lsn) -> Result<(), Failure> {
-    debug!(%slot, %limit, "the slot's limit");
+    debug!(%slot, %limit, "updating the slot's confirmation limit");
     update_read(session, slot, &format!("slot_limit = '{limit}'")).await
 }
 
@@ -139,7 +139,7 @@ pub async fn set_last_limit(session: &SqlSession, slot: &str) -> Result<Lsn, Fai
 
 pub async fn wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
     let sql = "SELECT pg_current_wal_insert_lsn()::text";
-    let row = session.query_one("reading the server's position", sql, &[]).await?;
+    let row = session.query_one("reading the current WAL position", sql, &[]).await?;
     Ok(row.get::<_, String>(0).parse().unwrap_or(Lsn::ZERO))
 }
 
@@ -185,7 +185,7 @@ async fn update_where(session: &SqlSession, set: &str, condition: &str) -> Resul
     let written = session.batch("writing `pgoutbox.relay`", &sql).await;
     if written.is_err() {
         // The connection may be gone as well.
-        drop(session.batch("taking it back", "ROLLBACK").await);
+        drop(session.batch("rolling back", "ROLLBACK").await);
     }
     written
 }

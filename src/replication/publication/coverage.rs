@@ -101,7 +101,8 @@ pub async fn coverage(
     {
         let (table, operation) = (TableName::from(table), operation.name());
         let message = format!(
-            "publication `{publication}` does not publish what `on_{operation}` of table `{table}` waits for"
+            "publication `{publication}` does not publish the operation required by \
+             `on_{operation}` of table `{table}`"
         );
         coverage.gaps.push(Failure::fixable(message).fix("`pgoutbox init`"));
         let more = operations(source).into_iter().filter(|it| !publishes(it));
@@ -144,10 +145,10 @@ pub fn no_table(table: &TableName, now: Option<TableName>) -> Failure {
     match now {
         Some(now) => {
             Failure::fixable(format!("table `{table}` does not exist: it was renamed to `{now}`"))
-                .fix(format!("name `{now}` in `source.postgres.tables`, and start the relay again"))
+                .fix(format!("list `{now}` in `source.postgres.tables` and restart the relay"))
         }
         None => Failure::fixable(format!("table `{table}` does not exist"))
-            .fix("`pgoutbox init --create-table`, or name the right table in `tables`"),
+            .fix("`pgoutbox init --create-table`, or correct the name in `tables`"),
     }
 }
 

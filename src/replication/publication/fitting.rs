@@ -39,7 +39,7 @@ pub async fn came_late(
     publication: &str,
     table: &TableName,
 ) -> Result<bool, Failure> {
-    let (doing, name) = (format!("looking for old rows of `{table}`"), table.sql());
+    let (doing, name) = (format!("checking for existing rows in `{table}`"), table.sql());
     let sql = LATE.replace("$table$", &name);
     Ok(session.query_one(&doing, &sql, &[&name, &publication]).await?.get(0))
 }
@@ -52,7 +52,7 @@ pub async fn tables(
     let mut tables = source.tables.clone();
     for pattern in &source.patterns {
         let (schema, table) = pattern.expressions();
-        let doing = format!("looking for tables `{}`", pattern.name());
+        let doing = format!("listing tables that match `{}`", pattern.name());
         for TableName { schema, table } in
             session.read::<TableName>(&doing, FITTING, &[&schema, &table]).await?
         {

@@ -52,10 +52,10 @@ pub(super) async fn look_for_waited(
     pid: i32,
 ) -> Option<Vec<WaitedFor>> {
     let found: Result<Vec<WaitedFor>, _> =
-        watcher.read("looking for open transactions", WAITED_FOR, &[&pid]).await;
+        watcher.read("listing open transactions", WAITED_FOR, &[&pid]).await;
     let found = found.inspect_err(|failure| warn!(slot = name, "{failure}")).ok()?;
     for transaction in &found {
-        warn!(slot = name, "creating the slot waits for {transaction}");
+        warn!(slot = name, "slot creation is waiting for {transaction}");
     }
     Some(found)
 }
@@ -63,7 +63,7 @@ pub(super) async fn look_for_waited(
 /// The failure once the server has given up.
 pub(super) fn gave_up(name: &str, timeout: Duration, waited_for: Option<&WaitedFor>) -> Failure {
     let seconds = timeout.as_secs();
-    let what = format!("creating slot `{name}`: gave up after {seconds} s, no slot was made");
+    let what = format!("creating slot `{name}`: timed out after {seconds} s, no slot was created");
     let Some(transaction) = waited_for else {
         return Failure::transient(what).code(QUERY_CANCELED);
     };
@@ -74,9 +74,9 @@ pub(super) fn gave_up(name: &str, timeout: Duration, waited_for: Option<&WaitedF
         (None, Some(pid)) => format!("`SELECT pg_terminate_backend({pid})`"),
         (None, None) => "try again".to_owned(),
     };
-    Failure::fixable(format!("{what}: it waited for {transaction}"))
+    Failure::fixable(format!("{what}: blocked by {transaction}"))
         .code(QUERY_CANCELED)
-        .fix(format!("end that transaction ({fix}), or wait longer with `--timeout`"))
+        .fix(format!("end that transaction ({fix}), or increase `--timeout`"))
 }
 
 impl fmt::Display for WaitedFor {

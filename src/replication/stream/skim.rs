@@ -25,7 +25,7 @@ const WHOLE_LOGICAL_HEADER: usize = LOGICAL_HEADER + MAX_PREFIX + 1 + 4;
 
 /// A message that is not an XLogData message with a well-formed row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a message too large to be kept is not well-formed")]
+#[error("malformed oversized message")]
 pub(super) struct Malformed;
 
 /// Reads one such message, fed with whatever has arrived.

@@ -57,7 +57,7 @@ fn a_healthy_topic_is_silent() {
 
 #[test]
 fn an_event_that_a_topic_refuses_for_its_size_is_foreseen() {
-    insta::assert_snapshot!(lines(vec![healthy("a"), healthy("b")], 3, 16 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, and `max_event_size` is 16777216: an event between the two can never be delivered, and holds its key back (or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=18875392`, and so for the others");
+    insta::assert_snapshot!(lines(vec![healthy("a"), healthy("b")], 3, 16 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, but `max_event_size` is 16777216: an event between these sizes is undeliverable and blocks its ordering key (raise the topic limit or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=18875392`, and repeat for the other topics");
 }
 
 #[test]
@@ -67,13 +67,13 @@ fn copies_are_held_against_what_an_ack_asks_for() {
         in_sync: (0, copies),
         ..with("min.insync.replicas", least)
     };
-    assert!(fault(of(1, "1")).contains("has one copy"));
-    assert!(fault(of(2, "1")).contains("an event may be acknowledged with one copy"));
-    assert!(fault(of(2, "2")).contains("2 of 2 copies: while one broker is away, nothing"));
+    assert!(fault(of(1, "1")).contains("has replication factor 1"));
+    assert!(fault(of(2, "1")).contains("an event may be acknowledged by a single replica"));
+    assert!(fault(of(2, "2")).contains("2 of 2 replicas: writes fail while any replica"));
     assert!(fault(of(3, "1")).ends_with("--add-config min.insync.replicas=2`"));
     assert!(fault(of(3, "3")).ends_with("--add-config min.insync.replicas=2`"));
     let behind = FoundTopic { in_sync: (4, 1), ..healthy("t") };
-    assert!(fault(behind).starts_with("error: topic `t`: partition 4 has 1 of 3 copies in sync"));
+    assert!(fault(behind).starts_with("error: topic `t`: partition 4 has 1 of 3 replicas in sync"));
     let unclean = with("unclean.leader.election.enable", "true");
     assert!(fault(unclean).ends_with("unclean.leader.election.enable=false`"));
 }
@@ -82,10 +82,10 @@ fn copies_are_held_against_what_an_ack_asks_for() {
 fn what_a_topic_decides_by_age_counts_from_the_commit() {
     assert!(fault(with("retention.ms", "3600000")).contains("3600000 (1h)"));
     let before = fault(with("message.timestamp.before.max.ms", "7200000"));
-    assert!(before.contains("7200000 (2h): an event whose commit is older is refused"));
+    assert!(before.contains("7200000 (2h): an event with an older commit time"));
     assert!(fault(with("message.timestamp.difference.max.ms", "1000")).contains("(1s)"));
     assert!(
-        fault(with("message.timestamp.after.max.ms", "0")).contains("is ahead of the broker's")
+        fault(with("message.timestamp.after.max.ms", "0")).contains("ahead of the broker clock")
     );
     let mut broker_time = with("retention.ms", "3600000");
     broker_time.settings.insert("message.timestamp.type".to_owned(), "LogAppendTime".to_owned());
@@ -94,7 +94,9 @@ fn what_a_topic_decides_by_age_counts_from_the_commit() {
 
 #[test]
 fn compaction_keeps_the_last_event_of_a_key_only() {
-    assert!(fault(with("cleanup.policy", "compact,delete")).contains("only the last event stays"));
+    assert!(
+        fault(with("cleanup.policy", "compact,delete")).contains("only the latest event per key")
+    );
 }
 
 #[test]
@@ -110,9 +112,9 @@ fn what_may_not_be_read_is_said_to_be_unknown() {
     let lines: Vec<String> =
         judge("sink `events`", &cluster, MIB).iter().map(ToString::to_string).collect();
     insta::assert_snapshot!(lines.join("\n"), @"
-    warning  sink `events`: topic `gone` does not exist (or may not be seen): its events are parked, unless the brokers create topics by themselves
+    warning  sink `events`: topic `gone` does not exist (or is hidden by ACLs): its events are parked unless the brokers auto-create topics
              fix: `kafka-topics.sh --bootstrap-server b:9092 --create --topic gone`
-    ok       sink `events`: topic `t`: sizes, copies and retention are not checked, since the relay may not read the settings
+    ok       sink `events`: topic `t`: size limits, replication and retention are not checked because the relay is not authorized to read the topic configuration
              fix: `kafka-acls.sh --bootstrap-server b:9092 --add --allow-principal User:relay --operation DescribeConfigs --topic t`
     ");
 }

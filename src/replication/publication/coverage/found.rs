@@ -145,15 +145,15 @@ impl Found {
         left_out.retain(|column| !self.published_columns.contains(column));
         Some(if let Some(kind) = self.why_unpublishable() {
             let what = format!("is {kind}, which PostgreSQL does not replicate");
-            (what, "use an ordinary table in its place".to_owned())
+            (what, "use an ordinary table instead".to_owned())
         } else if self.is_unlisted() {
             let what = format!("is not in publication `{publication}`");
             (what, alter(publication, &format!("ADD TABLE {table}")))
         } else if !self.is_published && self.publishes_partitions {
             // Once a partition is dropped, its name no longer leads back to the table.
             let what = format!(
-                "is partitioned and publication `{publication}` has `publish_via_partition_root` off, so \
-                 its rows would come under its partitions' names"
+                "is partitioned and publication `{publication}` has `publish_via_partition_root` \
+                 off, so its rows would be published under the partition names"
             );
             (what, alter(publication, "SET (publish_via_partition_root = true)"))
         } else if !self.is_published {
@@ -163,17 +163,19 @@ impl Found {
             let what = format!("is published by `{publication}` without {}", backticked(&left_out));
             (what, self.publish_too(&left_out, &table, publication))
         } else if let Some(column) = generated.iter().find(|it| self.virtual_columns.contains(it)) {
-            let what = format!(
-                "has the generated column `{column}`, which is only computed when it is read"
-            );
-            (what, "make it a `STORED` one, or an ordinary column".to_owned())
+            let what =
+                format!("has the virtual generated column `{column}`, which is not replicated");
+            (what, "make it a `STORED` generated column or an ordinary column".to_owned())
         } else if !generated.is_empty() {
             let what = format!(
                 "has generated columns, which are not replicated: {}",
                 backticked(&generated)
             );
             let publish = alter(publication, "SET (publish_generated_columns = stored)");
-            (what, format!("make them ordinary columns, or from PostgreSQL 18 on {publish}"))
+            (
+                what,
+                format!("make them ordinary columns, or on PostgreSQL 18 or newer run {publish}"),
+            )
         } else {
             return None;
         })
@@ -215,7 +217,7 @@ impl Found {
             ("r" | "p", _) => Some("a temporary table"),
             ("v" | "m", _) => Some("a view"),
             ("f", _) => Some("a foreign table"),
-            _ => Some("no table"),
+            _ => Some("a non-table relation"),
         }
     }
 }
