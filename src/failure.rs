@@ -4,7 +4,6 @@
 //! a [`Failure`]: one sentence that names the thing, a fix that can be typed, and a [`Class`] that says what
 //! the relay does.
 
-use std::borrow::Cow;
 use std::error::Error;
 use std::fmt;
 use std::path::Path;
@@ -137,16 +136,6 @@ impl fmt::Display for Failure {
 // The chain of causes is part of the text above, so `source` stays empty: a reporter that walks
 // the chain must not print it twice.
 impl Error for Failure {}
-
-/// `text` as one word of a POSIX shell.
-pub fn shell_word(text: &str) -> Cow<'_, str> {
-    let is_plain =
-        |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':' | '/' | '@' | '%');
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return Cow::Borrowed(text);
-    }
-    Cow::Owned(format!("'{}'", text.replace('\'', r"'\''")))
-}
 
 /// Those that a fix may name.
 const COMMANDS: [&str; 12] = [

@@ -3,7 +3,6 @@
 use super::faults::{self, Fix, TopicFault};
 use crate::check::Finding;
 use crate::config::CreateTopics;
-use crate::shell;
 use crate::sink::kafka::cluster::{Cluster, FoundTopic};
 
 /// Topics that are named, of those with one fault.
@@ -77,8 +76,7 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
              authorized to read the topic configuration",
             names(&unread)
         );
-        let allow = shell::command(["--operation", "DescribeConfigs", "--topic", &topic.name]);
-        let fix = format!("`{}`", cluster.site.allow(&allow));
+        let fix = format!("`{}`", cluster.site.allow_on(&topic.name, &["DescribeConfigs"]));
         findings.push(Finding::ok(subject, message).fix(fix));
     }
     if !read.is_empty() {
