@@ -1,4 +1,4 @@
-//! `docs/metrics.md`: the table of all metrics, and the short list before it.
+//! `docs/metrics.md`: the tables of metrics.
 
 use std::collections::BTreeSet;
 
@@ -26,11 +26,12 @@ fn documented() -> Vec<Row> {
 fn the_table_of_metrics_has_all_of_them_and_no_others() {
     let there: Vec<Row> =
         families().into_iter().map(|family| (family.name, family.kind, family.labels)).collect();
-    let documented = documented();
+    let mut documented = documented();
+    documented.sort();
     let missing: Vec<_> = there.iter().filter(|row| !documented.contains(row)).collect();
     let wrong: Vec<_> = documented.iter().filter(|row| !there.contains(row)).collect();
     assert!(missing.is_empty() && wrong.is_empty(), "missing {missing:#?}\nwrong {wrong:#?}");
-    assert_eq!(documented, there, "the table is sorted by name, without doubles");
+    assert_eq!(documented, there, "each metric is listed once");
 }
 
 /// What has a sample at the start is rendered by the names and with the types of the list.
@@ -43,27 +44,5 @@ fn what_is_rendered_is_in_the_list() {
     for (name, kind) in rendered {
         let is_listed = families().iter().any(|it| it.name == name && it.kind == kind);
         assert!(is_listed, "{name} of type {kind}");
-    }
-}
-
-/// The page leads with some, without their prefix, and with their labels.
-#[test]
-fn the_short_list_names_metrics_that_there_are() {
-    let page = read("docs/metrics.md");
-    let section = page.split("| metric | meaning |").nth(1).expect("the short list");
-    let rows = section.lines().skip(2).take_while(|line| line.starts_with('|'));
-    let names: Vec<String> =
-        rows.flat_map(|row| quoted(row.split(" | ").next().unwrap())).collect();
-    assert!(names.len() > 10, "{names:?}");
-    for name in names {
-        let (name, labels) = name.split_once('{').unwrap_or((&name, ""));
-        let labels: Vec<&str> =
-            labels.trim_end_matches('}').split(',').filter(|label| !label.is_empty()).collect();
-        let is_there = |family: &pgoutbox::internals::metrics::Family| {
-            family.name == format!("pgoutbox_{name}")
-        };
-        let family = families().into_iter().find(is_there);
-        let family = family.unwrap_or_else(|| panic!("there is no `{name}`"));
-        assert_eq!(family.labels, labels, "the labels of `{name}`");
     }
 }

@@ -15,8 +15,7 @@ on_postgres!(what_a_page_asks_postgresql_has_an_answer);
 const FOLDER: &str = "docs/runbooks";
 
 /// What an operator under pressure looks for, in this order.
-const SECTIONS: [&str; 4] =
-    ["## What it means", "## What to look at", "## What to type", "## How it clears"];
+const SECTIONS: [&str; 4] = ["## Meaning", "## Diagnosis", "## Remediation", "## Resolution"];
 
 /// Commands of this release.
 const COMMANDS: [&str; 8] =
