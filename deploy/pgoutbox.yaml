@@ -1,18 +1,18 @@
-# What the service `pgoutbox` runs. Further relays have files of their own: NAME.yaml is pgoutbox@NAME.
+# Configuration of the `pgoutbox` service. For additional relays, pgoutbox@NAME reads NAME.yaml.
 #
 # cd /etc/pgoutbox
 # pgoutbox init --url postgres://postgres:PASSWORD@localhost/shop --create-table   # once
 # pgoutbox check
 # systemctl enable --now pgoutbox
 #
-# Every key: /usr/share/doc/pgoutbox/docs/configuration.md. Those in force: `pgoutbox config show`.
+# Reference: /usr/share/doc/pgoutbox/docs/configuration.md. Effective settings: `pgoutbox config show`.
 name: pgoutbox
 
 source:
   postgres:
     url: postgres://relay@localhost:5432/shop
-    # Only root needs to read what is in `secrets`: systemd hands the service a copy of `postgres`, `kafka`
-    # and `rabbitmq` there.
+    # Files in `secrets` can be readable by root only: systemd passes `postgres`, `kafka` and `rabbitmq`
+    # to the service as credentials.
     #password: ${file:secrets/postgres}
     slot: pgoutbox
 
@@ -26,7 +26,7 @@ sinks:
       #  sasl.username: relay
       #  sasl.password: ${file:secrets/kafka}
 
-  # To send to RabbitMQ instead, or as well: then `routes` say what goes where.
+  # RabbitMQ sink. With more than one sink, `routes` selects the sink for each event.
   #tasks:
   #  rabbitmq:
   #    url: amqp://relay@localhost:5672/%2f
@@ -39,9 +39,9 @@ sinks:
 #    routing_key: ${event_type}
 #  - sink: events
 
-# If something is missing that only a person can bring back, such as a new password, the service starts again
-# and again until it is there.
+# Exit on errors that need an operator, such as a changed password. systemd restarts the service
+# until the error is fixed.
 on_halt: exit
 
-# Probes, metrics, and what `pgoutbox status` asks.
+# Serves the web UI, health probes, metrics and `pgoutbox status`.
 http: {listen: '127.0.0.1:7432'}

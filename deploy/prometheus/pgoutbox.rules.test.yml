@@ -1,6 +1,6 @@
 # promtool test rules pgoutbox.rules.test.yml
 #
-# Each rule: not yet, firing for the relay `orders` and not for its neighbour `payments`, which is on the edge; over.
+# Each rule is tested pending, firing and resolved for relay `orders`. Relay `payments` stays just within the threshold.
 rule_files: [pgoutbox.rules.yml]
 evaluation_interval: 15s
 tests:
@@ -24,8 +24,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders holds 12000 events that are not settled"
-              description: "The brokers accept events more slowly than they are written. Find out what is full or slow there."
+              summary: "orders holds 12000 unsettled events"
+              description: "Events are written faster than the brokers acknowledge them. Check broker health and throughput."
               runbook_url: docs/runbooks/backlog.md
       - eval_time: 12m
         alertname: PgoutboxBacklog
@@ -54,8 +54,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders has delivered nothing for five minutes, and 5 events wait"
-              description: "Events have been read, but none has been acknowledged. The relay's status shows what holds them."
+              summary: "orders has delivered nothing for five minutes, and 5 events are waiting"
+              description: "Events were read, but no broker has acknowledged any. Run pgoutbox status to find the cause."
               runbook_url: docs/runbooks/nothing-delivered.md
       - eval_time: 14m
         alertname: PgoutboxNothingDelivered
@@ -82,7 +82,7 @@ tests:
               sink: events
             exp_annotations:
               summary: "orders cannot reach the broker of sink events"
-              description: "Nothing is delivered there. Its events are parked while another sink is connected; else they wait, and the server keeps the WAL."
+              description: "Delivery to this sink has stopped. Its events are parked if another sink is connected; otherwise they wait and WAL accumulates."
               runbook_url: docs/runbooks/broker-unreachable.md
       - eval_time: 12m
         alertname: PgoutboxBrokerUnreachable
@@ -113,7 +113,7 @@ tests:
               sink: events
             exp_annotations:
               summary: "orders: sink events or one of its destinations is blocked"
-              description: "The broker is connected and does not take events: a full queue, too few replicas, an alarm, a missing topic."
+              description: "The broker is connected but is not accepting events. Check for a full queue, too few replicas, a resource alarm or a missing topic."
               runbook_url: docs/runbooks/broker-blocked.md
       - eval_time: 12m
         alertname: PgoutboxBrokerBlocked
@@ -142,8 +142,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: 20 deliveries a minute fail"
-              description: "They are sent again, in order. pgoutbox_events_failed_total says which sink fails, and why."
+              summary: "orders: 20 failed deliveries per minute"
+              description: "Failed deliveries are retried in order. See pgoutbox_events_failed_total for the sink and error code."
               runbook_url: docs/runbooks/publish-errors.md
       - eval_time: 14m
         alertname: PgoutboxPublishErrors
@@ -169,7 +169,7 @@ tests:
               relay: orders
             exp_annotations:
               summary: "orders: 43 events are parked"
-              description: "Their destination refuses them. Later events of their keys wait behind them, and all others flow."
+              description: "Undeliverable events are blocking their ordering keys; other keys continue. Run pgoutbox parked list to see the causes."
               runbook_url: docs/runbooks/parked.md
       - eval_time: 12m
         alertname: PgoutboxParked
@@ -194,8 +194,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: the table of parked events is 85% full"
-              description: "At its limit nothing more is parked: events wait in memory, and then in the server's WAL."
+              summary: "orders: the parked events table is 85% full"
+              description: "At the limit, undeliverable events wait in memory and WAL accumulates."
               runbook_url: docs/runbooks/parking-full.md
       - eval_time: 12m
         alertname: PgoutboxParkingFull
@@ -220,8 +220,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: the window is full of events that cannot be delivered"
-              description: "Nothing more is read until the oldest of them is settled or parked. The relay's status names it."
+              summary: "orders: the window is full of undeliverable events"
+              description: "Reading has stopped until the oldest event is settled or parked. Run pgoutbox status to identify it."
               runbook_url: docs/runbooks/window-full.md
       - eval_time: 12m
         alertname: PgoutboxWindowFull
@@ -247,8 +247,8 @@ tests:
               relay: orders
               sink: events
             exp_annotations:
-              summary: "orders: a topic of sink events has another number of partitions"
-              description: "Keys have moved to other partitions, and there is no order between the old one and the new one."
+              summary: "orders: a topic of sink events changed its partition count"
+              description: "Keys now map to different partitions, and Kafka does not order records across partitions."
               runbook_url: docs/runbooks/partitions-changed.md
       - eval_time: 12m
         alertname: PgoutboxPartitionsChanged
@@ -274,7 +274,7 @@ tests:
               relay: orders
             exp_annotations:
               summary: "orders: 1 outbox tables have no partition for tomorrow"
-              description: "The relay makes partitions a week ahead, and could not. Rows without one go to the default partition."
+              description: "The relay failed to create partitions in advance. Tomorrow's rows will go to the default partition."
               runbook_url: docs/runbooks/partition-missing.md
       - eval_time: 12m
         alertname: PgoutboxPartitionMissing
@@ -305,7 +305,7 @@ tests:
               state: halted
             exp_annotations:
               summary: "orders is halted"
-              description: "An operator must act. Nothing past the cause is confirmed, so the server keeps the WAL."
+              description: "Operator action is required. Nothing past the error is confirmed, so WAL accumulates."
               runbook_url: docs/runbooks/halted.md
       - eval_time: 12m
         alertname: PgoutboxHalted
@@ -330,8 +330,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: the publication leaves out something that the relay needs"
-              description: "Events may be written that no relay can ever read from the WAL. Until this is fixed, no idle position is confirmed."
+              summary: "orders: the publication is incomplete"
+              description: "Events written now may never be readable from the WAL. Nothing is confirmed until the publication is repaired."
               runbook_url: docs/runbooks/publication-gap.md
       - eval_time: 12m
         alertname: PgoutboxPublicationGap
@@ -357,7 +357,7 @@ tests:
               relay: orders
             exp_annotations:
               summary: "orders is 1.5GiB of WAL behind"
-              description: "The confirmed position stays behind the end of the WAL."
+              description: "The confirmed position is lagging behind the end of the WAL."
               runbook_url: docs/runbooks/slot-lag-bytes.md
       - eval_time: 12m
         alertname: PgoutboxSlotLagBytes
@@ -383,7 +383,7 @@ tests:
               relay: orders
             exp_annotations:
               summary: "orders is 6m 0s behind"
-              description: "This is the age of the oldest commit that is not confirmed, whether the relay has read it or not."
+              description: "Lag is the age of the oldest unconfirmed commit, including commits that the relay has not read."
               runbook_url: docs/runbooks/slot-lag-seconds.md
       - eval_time: 12m
         alertname: PgoutboxSlotLagSeconds
@@ -409,7 +409,7 @@ tests:
               relay: orders
             exp_annotations:
               summary: "orders: the slot may be lost in 5h 0m 0s"
-              description: "If the WAL keeps growing like this, the slot will then be behind by max_slot_wal_keep_size."
+              description: "At the current WAL growth rate, the slot will exceed max_slot_wal_keep_size and be invalidated."
               runbook_url: docs/runbooks/slot-exhaustion.md
       - eval_time: 12m
         alertname: PgoutboxSlotExhaustion
@@ -435,7 +435,7 @@ tests:
               relay: orders
             exp_annotations:
               summary: "orders: the slot may be lost in 30m 0s"
-              description: "If the WAL keeps growing like this, the slot will then be behind by max_slot_wal_keep_size. Raise it now, then find the cause."
+              description: "At the current WAL growth rate, the slot will exceed max_slot_wal_keep_size. Raise the limit now, then find the cause."
               runbook_url: docs/runbooks/slot-exhaustion.md
       - eval_time: 12m
         alertname: PgoutboxSlotExhaustionImminent
@@ -461,7 +461,7 @@ tests:
               relay: orders
             exp_annotations:
               summary: "orders: the WAL will fill its volume in 5h 0m 0s"
-              description: "PostgreSQL stops when it cannot write WAL."
+              description: "PostgreSQL shuts down when it cannot write WAL."
               runbook_url: docs/runbooks/disk-exhaustion.md
       - eval_time: 12m
         alertname: PgoutboxDiskExhaustion
@@ -487,7 +487,7 @@ tests:
               relay: orders
             exp_annotations:
               summary: "orders: the WAL will fill its volume in 30m 0s"
-              description: "PostgreSQL stops when it cannot write WAL. Make room now, then find the cause."
+              description: "PostgreSQL shuts down when it cannot write WAL. Add disk space now, then find the cause."
               runbook_url: docs/runbooks/disk-exhaustion.md
       - eval_time: 12m
         alertname: PgoutboxDiskExhaustionImminent
@@ -518,7 +518,7 @@ tests:
               status: extended
             exp_annotations:
               summary: "orders: the slot's wal_status is extended"
-              description: "The slot holds back more WAL than max_wal_size; the server keeps it as max_slot_wal_keep_size allows."
+              description: "The slot needs more WAL than max_wal_size. PostgreSQL retains it up to max_slot_wal_keep_size."
               runbook_url: docs/runbooks/wal-status.md
       - eval_time: 12m
         alertname: PgoutboxWalStatusExtended
@@ -549,7 +549,7 @@ tests:
               status: unreserved
             exp_annotations:
               summary: "orders: the slot's wal_status is unreserved"
-              description: "unreserved: the slot is lost at the next checkpoint unless the relay catches up. lost: it can no longer be used."
+              description: "An unreserved slot is invalidated at the next checkpoint unless the relay catches up. A lost slot requires pgoutbox recover."
               runbook_url: docs/runbooks/wal-status.md
       - eval_time: 12m
         alertname: PgoutboxWalStatusUnreserved
@@ -576,8 +576,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: the server keeps 20GiB of WAL, and nothing limits it"
-              description: "max_slot_wal_keep_size is not set: the WAL grows until the disk is full and PostgreSQL stops."
+              summary: "orders: the slot retains 20GiB of WAL with no limit set"
+              description: "max_slot_wal_keep_size is not set, so WAL can fill the disk and shut down PostgreSQL."
               runbook_url: docs/runbooks/wal-unlimited.md
       - eval_time: 12m
         alertname: PgoutboxWalUnlimited
@@ -602,8 +602,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: the slot has kept vacuum from the catalogues for 120M transactions"
-              description: "The catalogues grow, and in the end the server runs out of transaction ids and refuses to write."
+              summary: "orders: the slot has held back catalog vacuum for 120M transactions"
+              description: "The system catalogs bloat, and PostgreSQL eventually rejects writes to prevent transaction ID wraparound."
               runbook_url: docs/runbooks/slot-holds-vacuum.md
       - eval_time: 12m
         alertname: PgoutboxSlotHoldsVacuum
@@ -632,8 +632,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: nothing reads the slot"
-              description: "The server keeps all WAL from its position on."
+              summary: "orders: the slot is inactive"
+              description: "No client is reading the slot, so WAL accumulates."
               runbook_url: docs/runbooks/slot-inactive.md
       - eval_time: 12m
         alertname: PgoutboxSlotInactive
@@ -658,8 +658,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: the confirmed position does not move while the WAL grows"
-              description: "The relay may look healthy, but it makes the server keep the WAL."
+              summary: "orders: the confirmed position has stalled while WAL is growing"
+              description: "PostgreSQL retains all WAL after the confirmed position, even if the relay reports ready."
               runbook_url: docs/runbooks/position-stuck.md
       - eval_time: 12m
         alertname: PgoutboxPositionStuck
@@ -684,8 +684,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: the database's commits wait for the relay"
-              description: "synchronous_standby_names matches the relay: when a broker stops, every commit of the database stops."
+              summary: "orders: database commits are waiting for the relay"
+              description: "synchronous_standby_names matches the relay, so a broker outage blocks every commit."
               runbook_url: docs/runbooks/synchronous-walsender.md
       - eval_time: 12m
         alertname: PgoutboxSynchronousWalsender
@@ -710,8 +710,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders: a transaction of 40m 0s holds the slot back"
-              description: "The server keeps the WAL written since that transaction began, however fast the relay is."
+              summary: "orders: a transaction open for 40m 0s is holding back the slot"
+              description: "PostgreSQL retains all WAL written since the transaction began, regardless of the relay's progress."
               runbook_url: docs/runbooks/transaction-holds-slot.md
       - eval_time: 12m
         alertname: PgoutboxTransactionHoldsSlot
@@ -736,8 +736,8 @@ tests:
               instance: a:7432
               relay: orders
             exp_annotations:
-              summary: "orders cannot watch its slot"
-              description: "The slot's metrics and alerts are out of date or missing."
+              summary: "orders cannot monitor its slot"
+              description: "Slot metrics and alerts are stale or missing."
               runbook_url: docs/runbooks/monitor-down.md
       - eval_time: 12m
         alertname: PgoutboxMonitorDown
@@ -761,8 +761,8 @@ tests:
               job: pgoutbox
               relay: orders
             exp_annotations:
-              summary: "No relay orders is active"
-              description: "No instance of it holds the slot, or none is running. Nothing is delivered, and the server keeps the WAL."
+              summary: "No instance of relay orders is active"
+              description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
               runbook_url: docs/runbooks/no-relay-active.md
       - eval_time: 12m
         alertname: PgoutboxNoRelayActive
@@ -784,8 +784,8 @@ tests:
               job: pgoutbox
               relay: orders
             exp_annotations:
-              summary: "No relay orders is active"
-              description: "No instance of it holds the slot, or none is running. Nothing is delivered, and the server keeps the WAL."
+              summary: "No instance of relay orders is active"
+              description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
               runbook_url: docs/runbooks/no-relay-active.md
   - name: PgoutboxNoRelayActive, another instance takes over
     interval: 15s

@@ -1,11 +1,10 @@
-# Alerting rules for pgoutbox, evaluated by Prometheus, with the same names, thresholds and severities as the relay's own
-# alerts. Use only one of the two, because they do not know about each other. Prometheus must see all relays with the same name
-# under one `job`.
+# Prometheus alerting rules for pgoutbox, with the same names, thresholds and severities as the relay's built-in alerts.
+# Use one or the other to avoid duplicate notifications. Scrape all instances of a relay under one `job`.
 #
-# `runbook_url` is a path in this repository. To point at a copy of your own:
+# `runbook_url` is a path in this repository. To link to your own copy:
 #   sed 's|docs/runbooks/|https://wiki.example.com/pgoutbox/|' pgoutbox.rules.yml
 #
-# PgoutboxPublicationGap and PgoutboxPositionStuck only repeat what the relay finds, because Prometheus could not find it out.
+# PgoutboxPublicationGap and PgoutboxPositionStuck report conditions that the relay itself detects.
 #
 # Tests: promtool test rules pgoutbox.rules.test.yml
 groups:
@@ -17,8 +16,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }} holds {{ $value }} events that are not settled"
-          description: "The brokers accept events more slowly than they are written. Find out what is full or slow there."
+          summary: "{{ $labels.relay }} holds {{ $value }} unsettled events"
+          description: "Events are written faster than the brokers acknowledge them. Check broker health and throughput."
           runbook_url: docs/runbooks/backlog.md
       - alert: PgoutboxNothingDelivered
         expr: |
@@ -29,8 +28,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.relay }} has delivered nothing for five minutes, and {{ $value }} events wait"
-          description: "Events have been read, but none has been acknowledged. The relay's status shows what holds them."
+          summary: "{{ $labels.relay }} has delivered nothing for five minutes, and {{ $value }} events are waiting"
+          description: "Events were read, but no broker has acknowledged any. Run pgoutbox status to find the cause."
           runbook_url: docs/runbooks/nothing-delivered.md
       - alert: PgoutboxBrokerUnreachable
         expr: pgoutbox_sink_connected == 0
@@ -39,7 +38,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.relay }} cannot reach the broker of sink {{ $labels.sink }}"
-          description: "Nothing is delivered there. Its events are parked while another sink is connected; else they wait, and the server keeps the WAL."
+          description: "Delivery to this sink has stopped. Its events are parked if another sink is connected; otherwise they wait and WAL accumulates."
           runbook_url: docs/runbooks/broker-unreachable.md
       - alert: PgoutboxBrokerBlocked
         expr: |
@@ -51,7 +50,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.relay }}: sink {{ $labels.sink }} or one of its destinations is blocked"
-          description: "The broker is connected and does not take events: a full queue, too few replicas, an alarm, a missing topic."
+          description: "The broker is connected but is not accepting events. Check for a full queue, too few replicas, a resource alarm or a missing topic."
           runbook_url: docs/runbooks/broker-blocked.md
       - alert: PgoutboxPublishErrors
         expr: 60 * sum by (job, instance, relay) (rate(pgoutbox_events_failed_total[2m])) > 10
@@ -59,8 +58,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }}: {{ $value | humanize }} deliveries a minute fail"
-          description: "They are sent again, in order. pgoutbox_events_failed_total says which sink fails, and why."
+          summary: "{{ $labels.relay }}: {{ $value | humanize }} failed deliveries per minute"
+          description: "Failed deliveries are retried in order. See pgoutbox_events_failed_total for the sink and error code."
           runbook_url: docs/runbooks/publish-errors.md
       - alert: PgoutboxParked
         expr: pgoutbox_parked_events > 0
@@ -69,7 +68,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.relay }}: {{ $value }} events are parked"
-          description: "Their destination refuses them. Later events of their keys wait behind them, and all others flow."
+          description: "Undeliverable events are blocking their ordering keys; other keys continue. Run pgoutbox parked list to see the causes."
           runbook_url: docs/runbooks/parked.md
       - alert: PgoutboxParkingFull
         expr: pgoutbox_parked_share > 0.8
@@ -77,8 +76,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.relay }}: the table of parked events is {{ $value | humanizePercentage }} full"
-          description: "At its limit nothing more is parked: events wait in memory, and then in the server's WAL."
+          summary: "{{ $labels.relay }}: the parked events table is {{ $value | humanizePercentage }} full"
+          description: "At the limit, undeliverable events wait in memory and WAL accumulates."
           runbook_url: docs/runbooks/parking-full.md
       - alert: PgoutboxWindowFull
         expr: pgoutbox_window_full == 1
@@ -86,8 +85,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.relay }}: the window is full of events that cannot be delivered"
-          description: "Nothing more is read until the oldest of them is settled or parked. The relay's status names it."
+          summary: "{{ $labels.relay }}: the window is full of undeliverable events"
+          description: "Reading has stopped until the oldest event is settled or parked. Run pgoutbox status to identify it."
           runbook_url: docs/runbooks/window-full.md
       - alert: PgoutboxPartitionsChanged
         expr: pgoutbox_partitions_changed == 1
@@ -95,8 +94,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }}: a topic of sink {{ $labels.sink }} has another number of partitions"
-          description: "Keys have moved to other partitions, and there is no order between the old one and the new one."
+          summary: "{{ $labels.relay }}: a topic of sink {{ $labels.sink }} changed its partition count"
+          description: "Keys now map to different partitions, and Kafka does not order records across partitions."
           runbook_url: docs/runbooks/partitions-changed.md
       - alert: PgoutboxPartitionMissing
         expr: pgoutbox_missing_partitions > 0
@@ -105,7 +104,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.relay }}: {{ $value }} outbox tables have no partition for tomorrow"
-          description: "The relay makes partitions a week ahead, and could not. Rows without one go to the default partition."
+          description: "The relay failed to create partitions in advance. Tomorrow's rows will go to the default partition."
           runbook_url: docs/runbooks/partition-missing.md
       - alert: PgoutboxHalted
         expr: pgoutbox_state{state="halted"} == 1
@@ -114,7 +113,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.relay }} is halted"
-          description: "An operator must act. Nothing past the cause is confirmed, so the server keeps the WAL."
+          description: "Operator action is required. Nothing past the error is confirmed, so WAL accumulates."
           runbook_url: docs/runbooks/halted.md
       - alert: PgoutboxPublicationGap
         expr: pgoutbox_publication_gap == 1
@@ -122,8 +121,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.relay }}: the publication leaves out something that the relay needs"
-          description: "Events may be written that no relay can ever read from the WAL. Until this is fixed, no idle position is confirmed."
+          summary: "{{ $labels.relay }}: the publication is incomplete"
+          description: "Events written now may never be readable from the WAL. Nothing is confirmed until the publication is repaired."
           runbook_url: docs/runbooks/publication-gap.md
   - name: pgoutbox-slot
     rules:
@@ -134,7 +133,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.relay }} is {{ $value | humanize1024 }}B of WAL behind"
-          description: "The confirmed position stays behind the end of the WAL."
+          description: "The confirmed position is lagging behind the end of the WAL."
           runbook_url: docs/runbooks/slot-lag-bytes.md
       - alert: PgoutboxSlotLagSeconds
         expr: pgoutbox_slot_lag_seconds > 300
@@ -143,7 +142,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.relay }} is {{ $value | humanizeDuration }} behind"
-          description: "This is the age of the oldest commit that is not confirmed, whether the relay has read it or not."
+          description: "Lag is the age of the oldest unconfirmed commit, including commits that the relay has not read."
           runbook_url: docs/runbooks/slot-lag-seconds.md
       - alert: PgoutboxSlotExhaustion
         expr: pgoutbox_slot_seconds_to_exhaustion < 21600
@@ -152,7 +151,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.relay }}: the slot may be lost in {{ $value | humanizeDuration }}"
-          description: "If the WAL keeps growing like this, the slot will then be behind by max_slot_wal_keep_size."
+          description: "At the current WAL growth rate, the slot will exceed max_slot_wal_keep_size and be invalidated."
           runbook_url: docs/runbooks/slot-exhaustion.md
       - alert: PgoutboxSlotExhaustionImminent
         expr: pgoutbox_slot_seconds_to_exhaustion < 3600
@@ -161,7 +160,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.relay }}: the slot may be lost in {{ $value | humanizeDuration }}"
-          description: "If the WAL keeps growing like this, the slot will then be behind by max_slot_wal_keep_size. Raise it now, then find the cause."
+          description: "At the current WAL growth rate, the slot will exceed max_slot_wal_keep_size. Raise the limit now, then find the cause."
           runbook_url: docs/runbooks/slot-exhaustion.md
       - alert: PgoutboxDiskExhaustion
         expr: pgoutbox_slot_seconds_to_full_disk < 21600
@@ -170,7 +169,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.relay }}: the WAL will fill its volume in {{ $value | humanizeDuration }}"
-          description: "PostgreSQL stops when it cannot write WAL."
+          description: "PostgreSQL shuts down when it cannot write WAL."
           runbook_url: docs/runbooks/disk-exhaustion.md
       - alert: PgoutboxDiskExhaustionImminent
         expr: pgoutbox_slot_seconds_to_full_disk < 3600
@@ -179,7 +178,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.relay }}: the WAL will fill its volume in {{ $value | humanizeDuration }}"
-          description: "PostgreSQL stops when it cannot write WAL. Make room now, then find the cause."
+          description: "PostgreSQL shuts down when it cannot write WAL. Add disk space now, then find the cause."
           runbook_url: docs/runbooks/disk-exhaustion.md
       - alert: PgoutboxWalStatusExtended
         expr: pgoutbox_slot_wal_status{status=~"extended|unreserved|lost"} == 1
@@ -188,7 +187,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.relay }}: the slot's wal_status is {{ $labels.status }}"
-          description: "The slot holds back more WAL than max_wal_size; the server keeps it as max_slot_wal_keep_size allows."
+          description: "The slot needs more WAL than max_wal_size. PostgreSQL retains it up to max_slot_wal_keep_size."
           runbook_url: docs/runbooks/wal-status.md
       - alert: PgoutboxWalStatusUnreserved
         expr: pgoutbox_slot_wal_status{status=~"unreserved|lost"} == 1
@@ -197,7 +196,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.relay }}: the slot's wal_status is {{ $labels.status }}"
-          description: "unreserved: the slot is lost at the next checkpoint unless the relay catches up. lost: it can no longer be used."
+          description: "An unreserved slot is invalidated at the next checkpoint unless the relay catches up. A lost slot requires pgoutbox recover."
           runbook_url: docs/runbooks/wal-status.md
       - alert: PgoutboxWalUnlimited
         expr: |
@@ -208,8 +207,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }}: the server keeps {{ $value | humanize1024 }}B of WAL, and nothing limits it"
-          description: "max_slot_wal_keep_size is not set: the WAL grows until the disk is full and PostgreSQL stops."
+          summary: "{{ $labels.relay }}: the slot retains {{ $value | humanize1024 }}B of WAL with no limit set"
+          description: "max_slot_wal_keep_size is not set, so WAL can fill the disk and shut down PostgreSQL."
           runbook_url: docs/runbooks/wal-unlimited.md
       - alert: PgoutboxSlotHoldsVacuum
         expr: pgoutbox_slot_catalog_xmin_age > 100000000
@@ -217,8 +216,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }}: the slot has kept vacuum from the catalogues for {{ $value | humanize }} transactions"
-          description: "The catalogues grow, and in the end the server runs out of transaction ids and refuses to write."
+          summary: "{{ $labels.relay }}: the slot has held back catalog vacuum for {{ $value | humanize }} transactions"
+          description: "The system catalogs bloat, and PostgreSQL eventually rejects writes to prevent transaction ID wraparound."
           runbook_url: docs/runbooks/slot-holds-vacuum.md
       - alert: PgoutboxSlotInactive
         expr: |
@@ -229,8 +228,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }}: nothing reads the slot"
-          description: "The server keeps all WAL from its position on."
+          summary: "{{ $labels.relay }}: the slot is inactive"
+          description: "No client is reading the slot, so WAL accumulates."
           runbook_url: docs/runbooks/slot-inactive.md
       - alert: PgoutboxNoRelayActive
         expr: |
@@ -243,8 +242,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No relay {{ $labels.relay }} is active"
-          description: "No instance of it holds the slot, or none is running. Nothing is delivered, and the server keeps the WAL."
+          summary: "No instance of relay {{ $labels.relay }} is active"
+          description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
           runbook_url: docs/runbooks/no-relay-active.md
       - alert: PgoutboxPositionStuck
         expr: pgoutbox_seconds_since_confirm > 600
@@ -252,8 +251,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }}: the confirmed position does not move while the WAL grows"
-          description: "The relay may look healthy, but it makes the server keep the WAL."
+          summary: "{{ $labels.relay }}: the confirmed position has stalled while WAL is growing"
+          description: "PostgreSQL retains all WAL after the confirmed position, even if the relay reports ready."
           runbook_url: docs/runbooks/position-stuck.md
       - alert: PgoutboxSynchronousWalsender
         expr: pgoutbox_walsender_synchronous == 1
@@ -261,8 +260,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.relay }}: the database's commits wait for the relay"
-          description: "synchronous_standby_names matches the relay: when a broker stops, every commit of the database stops."
+          summary: "{{ $labels.relay }}: database commits are waiting for the relay"
+          description: "synchronous_standby_names matches the relay, so a broker outage blocks every commit."
           runbook_url: docs/runbooks/synchronous-walsender.md
       - alert: PgoutboxTransactionHoldsSlot
         expr: pgoutbox_holding_transaction_seconds > 1800
@@ -270,8 +269,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }}: a transaction of {{ $value | humanizeDuration }} holds the slot back"
-          description: "The server keeps the WAL written since that transaction began, however fast the relay is."
+          summary: "{{ $labels.relay }}: a transaction open for {{ $value | humanizeDuration }} is holding back the slot"
+          description: "PostgreSQL retains all WAL written since the transaction began, regardless of the relay's progress."
           runbook_url: docs/runbooks/transaction-holds-slot.md
       - alert: PgoutboxMonitorDown
         expr: pgoutbox_monitor_up == 0
@@ -279,6 +278,6 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }} cannot watch its slot"
-          description: "The slot's metrics and alerts are out of date or missing."
+          summary: "{{ $labels.relay }} cannot monitor its slot"
+          description: "Slot metrics and alerts are stale or missing."
           runbook_url: docs/runbooks/monitor-down.md

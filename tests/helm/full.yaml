@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.1.0
+    helm.sh/chart: pgoutbox-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -36,12 +36,12 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.1.0
+    helm.sh/chart: pgoutbox-0.2.0
 spec:
   maxUnavailable: 1
-  # While a broker is away no relay is ready, and none needs protection.
+  # Pods that are unready during a broker outage must not block eviction.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
@@ -57,9 +57,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.1.0
+    helm.sh/chart: pgoutbox-0.2.0
 data:
   pgoutbox.yaml: |
     grace_period: 1m
@@ -96,7 +96,7 @@ data:
 
 ---
 # Source: pgoutbox/templates/prometheus.yaml
-# Without an address: it only names the pods, of which each is asked. All are of one job, as the rules want it.
+# Headless Service: Prometheus scrapes every pod under one job, as the alert rules require.
 apiVersion: v1
 kind: Service
 metadata:
@@ -104,9 +104,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.1.0
+    helm.sh/chart: pgoutbox-0.2.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -115,7 +115,6 @@ spec:
     app.kubernetes.io/instance: shop
   ports:
     - {name: http, port: 7432, targetPort: http}
-
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -125,12 +124,12 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.1.0
+    helm.sh/chart: pgoutbox-0.2.0
 spec:
   replicas: 3
-  # The next one is ready before one goes: it stands by, and takes the slot over.
+  # A new pod must be ready, on standby, before an old pod stops.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
@@ -144,12 +143,12 @@ spec:
         app.kubernetes.io/name: pgoutbox
         app.kubernetes.io/instance: shop
       annotations:
-        # A changed configuration is rolled out like a new version.
+        # A configuration change triggers a rollout.
         checksum/config: f953cb3e40c4338b8e72ab4c2503546bd269674b328d41cf83d0fbdd22dd4dcb
     spec:
       # `grace_period`, and ten seconds to confirm and close.
       terminationGracePeriodSeconds: 70
-      # On nodes of their own where that is possible.
+      # Spread replicas across nodes where possible.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -169,7 +168,7 @@ spec:
         runAsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       volumes:
-        # One directory, at which the configuration's relative paths begin: `${file:ca.crt}` is a key of the secret.
+        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
         - name: config
           projected:
             sources:
@@ -190,7 +189,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           env:
-            # For every command, as in `kubectl exec … -- pgoutbox status`.
+            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
             - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
           volumeMounts:
             - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
@@ -198,17 +197,17 @@ spec:
             - secretRef: {name: shop}
           ports:
             - {name: http, containerPort: 7432}
-          # Answers within a second. A slow node has a minute, and then liveness counts.
+          # Startup normally takes under a second; allow 60 s on a slow node.
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 1
             failureThreshold: 60
-          # 200 while it streams or stands by, which takes some seconds. A rollout waits for it, so it is asked often.
+          # Ready when streaming or on standby. The short period speeds up rollouts.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 1
-          # Fails only if the relay itself has stood still for 30 seconds, never because of PostgreSQL or a broker: a
-          # restart would send everything again that is not confirmed.
+          # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
+          # restart would redeliver all unconfirmed events.
           livenessProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 10
@@ -230,8 +229,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: pgoutbox-0.1.0
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: pgoutbox-0.2.0
     release: kube-prometheus-stack
 spec:
   selector:
@@ -283,7 +282,6 @@ data:
         slot: shop
         url: postgres://relay@db.example.com/shop?sslmode=verify-full&sslrootcert=/etc/pgoutbox/ca.crt
         wal_sender_timeout: 10s
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -327,7 +325,6 @@ data:
         slot: shop
         url: postgres://relay@db.example.com/shop?sslmode=verify-full&sslrootcert=/etc/pgoutbox/ca.crt
         wal_sender_timeout: 10s
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -351,7 +348,7 @@ spec:
         runAsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       volumes:
-        # One directory, at which the configuration's relative paths begin: `${file:ca.crt}` is a key of the secret.
+        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
         - name: config
           projected:
             sources:
@@ -372,14 +369,13 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           env:
-            # For every command, as in `kubectl exec … -- pgoutbox status`.
+            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
             - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
           volumeMounts:
             - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
           envFrom:
             - secretRef: {name: shop}
             - secretRef: {name: shop-admin}
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -403,7 +399,7 @@ spec:
         runAsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       volumes:
-        # One directory, at which the configuration's relative paths begin: `${file:ca.crt}` is a key of the secret.
+        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
         - name: config
           projected:
             sources:
@@ -424,7 +420,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           env:
-            # For every command, as in `kubectl exec … -- pgoutbox status`.
+            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
             - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
           volumeMounts:
             - {name: config, mountPath: /etc/pgoutbox, readOnly: true}

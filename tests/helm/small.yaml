@@ -7,12 +7,12 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.1.0
+    helm.sh/chart: pgoutbox-0.2.0
 spec:
   maxUnavailable: 1
-  # While a broker is away no relay is ready, and none needs protection.
+  # Pods that are unready during a broker outage must not block eviction.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
@@ -28,9 +28,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.1.0
+    helm.sh/chart: pgoutbox-0.2.0
 data:
   pgoutbox.yaml: |
     http:
@@ -55,12 +55,12 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.1.0
+    helm.sh/chart: pgoutbox-0.2.0
 spec:
   replicas: 2
-  # The next one is ready before one goes: it stands by, and takes the slot over.
+  # A new pod must be ready, on standby, before an old pod stops.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
@@ -74,12 +74,12 @@ spec:
         app.kubernetes.io/name: pgoutbox
         app.kubernetes.io/instance: shop
       annotations:
-        # A changed configuration is rolled out like a new version.
+        # A configuration change triggers a rollout.
         checksum/config: 91986db4a8c6dc4e69c30168258021a1cbb205089257668d6a7ba2bc020051d8
     spec:
       # `grace_period`, and ten seconds to confirm and close.
       terminationGracePeriodSeconds: 35
-      # On nodes of their own where that is possible.
+      # Spread replicas across nodes where possible.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -97,7 +97,7 @@ spec:
         runAsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       volumes:
-        # One directory, at which the configuration's relative paths begin: `${file:ca.crt}` is a key of the secret.
+        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
         - name: config
           projected:
             sources:
@@ -106,13 +106,13 @@ spec:
       containers:
         - name: pgoutbox
           args: [run]
-          image: pgoutbox:0.1.0
+          image: pgoutbox:0.2.0
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           env:
-            # For every command, as in `kubectl exec … -- pgoutbox status`.
+            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
             - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
           volumeMounts:
             - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
@@ -120,17 +120,17 @@ spec:
             - secretRef: {name: pgoutbox}
           ports:
             - {name: http, containerPort: 7432}
-          # Answers within a second. A slow node has a minute, and then liveness counts.
+          # Startup normally takes under a second; allow 60 s on a slow node.
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 1
             failureThreshold: 60
-          # 200 while it streams or stands by, which takes some seconds. A rollout waits for it, so it is asked often.
+          # Ready when streaming or on standby. The short period speeds up rollouts.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 1
-          # Fails only if the relay itself has stood still for 30 seconds, never because of PostgreSQL or a broker: a
-          # restart would send everything again that is not confirmed.
+          # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
+          # restart would redeliver all unconfirmed events.
           livenessProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 10

@@ -1,26 +1,25 @@
-# The relay's configuration, as in docs/configuration.md. It needs a `slot`, for which the second replica waits.
+# Relay configuration (docs/configuration.md). `slot` is required: the replicas share it.
 config: {}
 
-# A secret with what must not be in `config`. Each key is a variable, ${env:KEY}, and a file, ${file:KEY}.
+# Secret with credentials for `config`. Each key is available as ${env:KEY} and ${file:KEY}.
 existingSecret: ""
 
 image:
   repository: pgoutbox
-  # The chart's appVersion if empty.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullSecrets: []
 
-# One streams, the others stand by. With 1, nothing flows while a lost one is replaced.
+# One replica is active; the rest are standbys. With 1, delivery stops while a failed pod is replaced.
 replicas: 2
 
-# Measured (docs/performance.md): less than 20 MiB idle, less than 60 MiB at its peak, a million events in 5 to 8 CPU
-# seconds. Raise the limit by as much as you raise `window.bytes`.
+# Sized for the default window. Raise the memory limit with `window.bytes`; see docs/sizing.md.
 resources:
   requests: {cpu: 50m, memory: 32Mi}
   limits: {memory: 128Mi}
 
-# `pgoutbox init` before each installation and upgrade, and `pgoutbox drop` after `helm uninstall`. The variables of
-# `adminSecret` are for these two only, as in `args: [--url, $(ADMIN_URL)]`.
+# Hooks that run `pgoutbox init` before each install and upgrade, and `pgoutbox drop` after uninstall. Only these
+# hooks receive the keys of `adminSecret`, as in `args: [--url, $(ADMIN_URL)]`.
 init:
   enabled: false
   args: []
@@ -29,18 +28,17 @@ drop:
   args: []
 adminSecret: ""
 
-# For the Prometheus operator. `labels` are those by which your Prometheus finds its objects.
+# Prometheus Operator resources. `labels` must match your Prometheus selectors.
 prometheus:
   serviceMonitor: false
   rules: false
   labels: {}
 
-# Lets only `from` (peers of a NetworkPolicy) reach the HTTP endpoint, and the relay only what `egress` (rules) allows, if
-# there are some.
+# `from` lists the NetworkPolicy peers that may reach the HTTP endpoint. `egress` rules, if any, restrict outbound traffic.
 networkPolicy:
   enabled: false
   from: []
   egress: []
 
-# More fields of the pods: nodeSelector, tolerations, priorityClassName, …
+# Extra pod spec fields, such as nodeSelector, tolerations and priorityClassName.
 podSpec: {}

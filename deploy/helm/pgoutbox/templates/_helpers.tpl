@@ -37,7 +37,7 @@ securityContext:
   runAsGroup: 10001
   seccompProfile: {type: RuntimeDefault}
 volumes:
-  # One directory, at which the configuration's relative paths begin: `${file:ca.crt}` is a key of the secret.
+  # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
   - name: config
     projected:
       sources:
@@ -57,7 +57,7 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 env:
-  # For every command, as in `kubectl exec … -- pgoutbox status`.
+  # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
   - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
 volumeMounts:
   - {name: config, mountPath: /etc/pgoutbox, readOnly: true}

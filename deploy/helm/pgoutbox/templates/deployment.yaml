@@ -5,7 +5,7 @@ metadata:
   labels: {{- include "pgoutbox.labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.replicas }}
-  # The next one is ready before one goes: it stands by, and takes the slot over.
+  # A new pod must be ready, on standby, before an old pod stops.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
@@ -15,12 +15,12 @@ spec:
     metadata:
       labels: {{- include "pgoutbox.selector" . | nindent 8 }}
       annotations:
-        # A changed configuration is rolled out like a new version.
+        # A configuration change triggers a rollout.
         checksum/config: {{ include "pgoutbox.config" . | sha256sum }}
     spec:
       # `grace_period`, and ten seconds to confirm and close.
       terminationGracePeriodSeconds: {{ include "pgoutbox.grace" . }}
-      # On nodes of their own where that is possible.
+      # Spread replicas across nodes where possible.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -39,17 +39,17 @@ spec:
           {{- end }}
           ports:
             - {name: http, containerPort: 7432}
-          # Answers within a second. A slow node has a minute, and then liveness counts.
+          # Startup normally takes under a second; allow 60 s on a slow node.
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 1
             failureThreshold: 60
-          # 200 while it streams or stands by, which takes some seconds. A rollout waits for it, so it is asked often.
+          # Ready when streaming or on standby. The short period speeds up rollouts.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 1
-          # Fails only if the relay itself has stood still for 30 seconds, never because of PostgreSQL or a broker: a
-          # restart would send everything again that is not confirmed.
+          # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
+          # restart would redeliver all unconfirmed events.
           livenessProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 10

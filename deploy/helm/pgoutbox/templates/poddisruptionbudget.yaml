@@ -5,7 +5,7 @@ metadata:
   labels: {{- include "pgoutbox.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
-  # While a broker is away no relay is ready, and none needs protection.
+  # Pods that are unready during a broker outage must not block eviction.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "pgoutbox.selector" . | nindent 6 }}

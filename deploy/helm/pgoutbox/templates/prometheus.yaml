@@ -1,6 +1,6 @@
 {{- with .Values.prometheus }}
 {{- if .serviceMonitor }}
-# Without an address: it only names the pods, of which each is asked. All are of one job, as the rules want it.
+# Headless Service: Prometheus scrapes every pod under one job, as the alert rules require.
 apiVersion: v1
 kind: Service
 metadata:
