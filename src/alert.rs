@@ -136,7 +136,7 @@ fn log(Alert { name, severity, annotations, ends_at, .. }: &Alert) {
 fn note(Alert { name, severity, annotations, ends_at, .. }: &Alert, journal: &Journal) {
     let summary = annotations.get("summary").map_or("", String::as_str);
     match severity {
-        _ if ends_at.is_some() => journal.note(Tone::Good, format!("alert {name} is over")),
+        _ if ends_at.is_some() => journal.note(Tone::Good, format!("alert {name} resolved")),
         Severity::Critical => journal.note(Tone::Bad, format!("alert {name}: {summary}")),
         _ => journal.note(Tone::Warning, format!("alert {name}: {summary}")),
     }
@@ -159,7 +159,7 @@ pub async fn send_test(config: &Config) -> Vec<(&ReceiverConfig, Result<(), Fail
 
 fn test_alert(config: &Config) -> Alert {
     let (name, severity) = ("PgoutboxTest", Severity::Info);
-    let summary = format!("relay `{}`: a test of its alerts, nothing is wrong", config.name);
+    let summary = format!("relay `{}`: test alert, no action required", config.name);
     let description = "sent by `pgoutbox alerts test`".to_owned();
     Alert {
         name: name.to_owned(),

@@ -99,7 +99,7 @@ pub struct HttpServer {
 /// A failure that names `http.listen`.
 pub async fn bind(listen: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(listen).await.map_err(|error| {
-        Failure::fixable(format!("`http.listen` cannot have `{listen}`"))
+        Failure::fixable(format!("cannot listen on `{listen}` (`http.listen`)"))
             .fix("set `http.listen` to a free address")
             .cause(error)
     })
@@ -109,7 +109,7 @@ impl HttpServer {
     /// Answers questions about `status` from now on.
     pub fn start(listener: TcpListener, status: Status) -> Self {
         if let Ok(address) = listener.local_addr() {
-            tracing::info!(%address, "http endpoint listens");
+            tracing::info!(%address, "http endpoint listening");
         }
         let (status, shown) = watch::channel(status);
         let served =
@@ -167,7 +167,7 @@ async fn serve(stream: TcpStream, peer: SocketAddr, served: Arc<Served>) {
     match tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "http connection failed"),
-        Err(_) => tracing::debug!("http connection took too long"),
+        Err(_) => tracing::debug!("http connection timed out"),
     }
 }
 
@@ -197,7 +197,7 @@ fn show(request: &Request<Incoming>, served: &Served) -> Response<Full<Bytes>> {
         "/metrics" => document(prometheus::TEXT_FORMAT, status.metrics()),
         "/livez" if status.is_alive() => response(StatusCode::OK, TEXT, "alive\n"),
         "/livez" => {
-            response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the relay's loop does not turn\n")
+            response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the relay's main loop is stalled\n")
         }
         "/readyz" => readiness(&status.relay(), status.config.file.as_deref()),
         "/status" => document(JSON, status.json().map(|text| text + "\n")),

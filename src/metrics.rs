@@ -123,11 +123,15 @@ impl Metrics {
 
         let delivered =
             counters("events_delivered_total", "Events acknowledged by the broker", &["sink"])?;
-        let resent = counters("events_resent_total", "Events sent again", &["sink"])?;
+        let resent = counters("events_resent_total", "Delivery retries", &["sink"])?;
         let failed = counters("events_failed_total", "Failed deliveries", &["sink", "reason"])?;
-        let dropped = counters("events_dropped_total", "Events that nobody wants", &["by"])?;
-        let delivery = seconds("delivery_seconds", "Commit to ack")?;
-        let created = seconds("created_delivery_seconds", "The row's created_at to ack")?;
+        let dropped = counters("events_dropped_total", "Events dropped as configured", &["by"])?;
+        let delivery =
+            seconds("delivery_seconds", "Latency from commit to broker acknowledgement")?;
+        let created = seconds(
+            "created_delivery_seconds",
+            "Latency from the row's created_at to broker acknowledgement",
+        )?;
         let reconnects = counters("reconnects_total", "Reconnects", &["peer"])?;
         let of_sink = |name: &str| SinkMetrics {
             delivered: delivered.with_label_values(&[name]),
@@ -152,18 +156,18 @@ impl Metrics {
             events_refused: dropped.with_label_values(&["refused"]),
             events_dead: counter(
                 "events_dead_total",
-                "Events set aside as dead letters, in a topic, an exchange or the table",
+                "Events dead-lettered to a topic, an exchange or `pgoutbox.parked`",
             )?,
-            events_skipped: counter("events_skipped_total", "Events that an operator gave up")?,
+            events_skipped: counter("events_skipped_total", "Events skipped by an operator")?,
             seconds_since_confirm: gauge(
                 "seconds_since_confirm",
-                "How long the confirmed position has not moved although the WAL grew",
+                "Seconds for which the confirmed position has not advanced although the WAL grew",
             )?,
             active: flag("active", "1 while this relay holds the slot")?,
             source_connected: flag("source_connected", "1 while replication is connected")?,
             alerts: AlertMetrics::new(r)?,
             cleaning: CleaningMetrics::new(r)?,
-            reloads: counters("reloads_total", "Reloads of the configuration", &["outcome"])?,
+            reloads: counters("reloads_total", "Configuration reloads", &["outcome"])?,
             reconnects,
             failed,
             registry: r.clone(),

@@ -124,7 +124,7 @@ impl Relay {
         let router = Router::new(&config);
         let names = config.sinks.iter().map(|(name, _)| name.as_str());
         let metrics = Metrics::new(&config.name, names).map_err(|error| {
-            Failure::configuration("two sinks cannot share their metrics").cause(error)
+            Failure::configuration("cannot register the sinks' metrics").cause(error)
         })?;
         let metrics = Arc::new(metrics);
         let (desk, asks) = Desk::new();
@@ -250,7 +250,7 @@ impl Relay {
     /// has to end.
     fn failed(&self, failure: Failure) -> Result<Pauses, Failure> {
         if failure.class() == Class::Transient {
-            warn!(%failure, "cannot stream at present; trying again");
+            warn!(%failure, "cannot stream; retrying");
             if self.setback.is_none() {
                 self.publisher.state(State::Starting { reason: failure.to_string() });
             }

@@ -41,7 +41,9 @@ impl Readings {
         let state = &self.relay.state;
         let cause = match state {
             State::Streaming => return each(self.disconnected(), blocked),
-            State::Standby { holder } => format!("the relay is on standby: {holder} has the slot"),
+            State::Standby { holder } => {
+                format!("the relay is on standby: {holder} holds the slot")
+            }
             _ => format!("the relay is {}: {}", state.name(), state.reason().unwrap_or_default()),
         };
         vec![(cause, self.fix_of_halt())]
@@ -87,7 +89,7 @@ pub(super) fn blocked(sink: &SinkStatus) -> String {
 pub(super) fn failed(FailureCount { sink, reason, total }: &FailureCount) -> String {
     match sink.as_str() {
         "" => format!("{total} without a route: {reason}"),
-        sink => format!("{total} of sink `{sink}`: {reason}"),
+        sink => format!("{total} in sink `{sink}`: {reason}"),
     }
 }
 
@@ -120,16 +122,18 @@ fn standby(Walsender { pid, wait_event, .. }: &Walsender) -> Option<AlertCause> 
     let text = format!(
         "walsender {pid} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`"
     );
-    let fix = "bring that standby back, or remove it: `ALTER SYSTEM SET synchronized_standby_slots = \
-               ''`, `SELECT pg_reload_conf()`";
+    let fix = "restore that standby, or remove it: `ALTER SYSTEM SET synchronized_standby_slots = ''`, \
+     `SELECT pg_reload_conf()`";
     (wait_event.as_deref() == Some(STANDBY_WAIT)).then(|| (text, Some(fix.to_owned())))
 }
 
 /// The event that nothing is confirmed past.
 fn blocking(HoldsBack { event, sink, destination, .. }: &HoldsBack) -> String {
     match sink.as_str() {
-        "" => format!("event `{event}` holds the position"),
-        sink => format!("event `{event}` to `{destination}` of sink `{sink}` holds the position"),
+        "" => format!("event `{event}` holds back the confirmed position"),
+        sink => format!(
+            "event `{event}` to `{destination}` of sink `{sink}` holds back the confirmed position"
+        ),
     }
 }
 

@@ -14,8 +14,8 @@ use crate::unit::show_bytes;
 /// It tries the same connections, and finds out more about what is wrong with them.
 const CHECK: &str = "`pgoutbox check`";
 
-const LARGER_VOLUME: &str = "make the volume larger, or fix what holds the slot back; to give the slot \
-     up: `SELECT pg_drop_replication_slot('…')`";
+const LARGER_VOLUME: &str = "enlarge the volume, or fix what holds the slot back; as a last resort, drop the slot: `SELECT \
+ pg_drop_replication_slot('…')`";
 
 /// What a figure means; never with a payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,30 +128,33 @@ impl Readings {
             )),
             M::SlotConfirmedLagBytes => late(format!("{slot} is {shown} of WAL behind the server")),
             M::SlotLagSeconds if report.unsent_events.is_some() => {
-                late(format!("the oldest row that is to be sent was written {shown} ago"))
+                late(format!("the oldest unpublished row was written {shown} ago"))
             }
             M::SlotLagSeconds => late(format!("{slot} is {shown} behind the server")),
-            M::UnsentEvents => late(format!("{shown} rows of the polled tables are to be sent")),
+            M::UnsentEvents => late(format!("the polled tables have {shown} unpublished rows")),
             M::SlotUnreadWalBytes => late(format!("{shown} of WAL for {slot} has not been read")),
             M::SlotRetainedWalBytes => {
-                kept(format!("the server keeps {shown} of WAL for {slot}"), None)
+                kept(format!("the server retains {shown} of WAL for {slot}"), None)
             }
             M::SlotUnlimitedWalBytes => kept(
-                format!("the server keeps {shown} of WAL for {slot}, and nothing limits that"),
+                format!("the server retains {shown} of WAL for {slot}, with no retention limit"),
                 Some(LIMIT),
             ),
             M::SlotSafeWalBytes => {
-                kept(format!("{slot} may be lost after {shown} more of WAL"), Some(MORE_ROOM))
+                kept(format!("{slot} may be lost after another {shown} of WAL"), Some(MORE_ROOM))
             }
             M::SlotSecondsToExhaustion => kept(
-                format!("{slot} may be lost in {shown}: `safe_wal_size` is then used up"),
+                format!("{slot} may be lost in {shown}, when `safe_wal_size` reaches zero"),
                 Some(MORE_ROOM),
             ),
-            M::SlotSecondsToFullDisk => {
-                kept(format!("the server's WAL fills its volume in {shown}"), Some(LARGER_VOLUME))
-            }
+            M::SlotSecondsToFullDisk => kept(
+                format!("the server's WAL volume will be full in {shown}"),
+                Some(LARGER_VOLUME),
+            ),
             M::SlotCatalogXminAge => kept(
-                format!("{slot} has kept vacuum from the catalogues for {shown} transactions"),
+                format!(
+                    "{slot} has held back vacuum of the system catalogs for {shown} transactions"
+                ),
                 None,
             ),
             M::SlotWalStatus => {
@@ -170,20 +173,22 @@ impl Readings {
         Some(match metric {
             // Nothing is wrong with a 1 here.
             M::RelayActive | M::SlotActive | M::MonitorUp if shown == "1" => return None,
-            M::RelayActive => (format!("no relay reads {slot}"), self.why_not_streaming(), None),
+            M::RelayActive => {
+                (format!("no relay is reading {slot}"), self.why_not_streaming(), None)
+            }
             M::SlotActive => {
                 let (headline, fix) = match &report.slot {
                     Some(SlotFigures { inactive_since: Some(since), .. }) => {
-                        (format!("{slot} has not been read since {since}"), None)
+                        (format!("{slot} has been inactive since {since}"), None)
                     }
-                    Some(_) => (format!("nothing reads {slot}"), None),
+                    Some(_) => (format!("{slot} is inactive"), None),
                     None => (format!("{slot} does not exist"), Some(CHECK.to_owned())),
                 };
                 (headline, self.why_not_streaming(), fix)
             }
             M::MonitorUp => {
                 let cause = report.failure.clone().unwrap_or_default();
-                let headline = "the slot cannot be watched".to_owned();
+                let headline = "the slot cannot be monitored".to_owned();
                 (headline, vec![(cause, None)], Some(CHECK.to_owned()))
             }
             M::WindowFull if shown == "0" => return None,
@@ -199,7 +204,7 @@ impl Readings {
                 (self.parked(), self.waiting(), None)
             }
             M::WaitingEvents => {
-                let headline = format!("events that wait in memory since one was refused: {shown}");
+                let headline = format!("events waiting in memory after a rejection: {shown}");
                 (headline, self.waiting(), None)
             }
             M::Halted => {
@@ -220,21 +225,20 @@ impl Readings {
                 (headline, each(self.failures.iter(), causes::failed), None)
             }
             M::PartitionsChanged => {
-                let headline = format!(
-                    "topics whose number of partitions changed, so that keys have moved: {shown}"
-                );
+                let headline =
+                    format!("topics whose partition count changed, which remaps keys: {shown}");
                 (headline, each(self.changed_topics(), |topic| format!("`{topic}`")), None)
             }
             M::MissingPartitions => {
                 let headline = format!("outbox tables without a partition for tomorrow: {shown}");
-                let effect =
-                    "rows without one go to the default partition, and are deleted one by one";
+                let effect = "rows without a daily partition go to the default partition and must be \
+                     deleted individually";
                 (headline, vec![(effect.to_owned(), None)], Some(CHECK.to_owned()))
             }
             M::PublicationGap => {
                 let PublicationGap { reason, fix } = relay.publication_gap.as_ref()?;
-                let effect = "until that is fixed, events may be missed, and no idle position is \
-                              confirmed";
+                let effect = "until this is fixed, events may be missed and the confirmed position does not \
+                 advance while idle";
                 (reason.clone(), vec![(effect.to_owned(), None)], fix.clone())
             }
             M::WalsenderSynchronous => {
@@ -244,7 +248,7 @@ impl Readings {
             M::HoldingTransactionSeconds => {
                 let (headline, fix) = causes::holding(report.holding.first()?);
                 let others = report.holding.len() - 1;
-                let others = format!("other transactions that hold it back too: {others}");
+                let others = format!("other transactions holding the slot back: {others}");
                 let cause = report.holding.get(1).map(|_| (others, None));
                 (headline, cause.into_iter().collect(), fix)
             }

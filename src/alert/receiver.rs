@@ -51,7 +51,7 @@ pub(super) async fn serve(
                 metrics.alerts.failed.with_label_values(&[kind]).inc();
                 let error = failure.to_string();
                 if error != last_error {
-                    let message = "alerts are not accepted; trying again";
+                    let message = "cannot deliver alerts; retrying";
                     warn!(receiver = kind, address, tries = tries + 1, error, "{message}");
                     last_error = error;
                 }
@@ -61,7 +61,7 @@ pub(super) async fn serve(
             }
             metrics.alerts.sent.with_label_values(&[kind]).inc();
             if tries > 0 {
-                info!(receiver = kind, address, "alerts are accepted again");
+                info!(receiver = kind, address, "alert delivery has recovered");
                 (tries, last_error) = (0, String::new());
             }
             sent = current;
@@ -105,14 +105,14 @@ pub(super) async fn send(
     };
     let peer = Peer { url, name: kind.name(), credentials: credentials.as_ref(), tls };
     let answer = peer.post_json(path, body.to_string().into()).await;
-    let answer = answer.map_err(|error| Failure::transient("no answer").cause(error))?;
+    let answer = answer.map_err(|error| Failure::transient("no response").cause(error))?;
     let status = answer.status();
     debug!(receiver = kind.name(), address, alerts = alerts.len(), %status, "alerts sent");
     if status.is_success() {
         return Ok(());
     }
     let code = status.as_u16();
-    Err(Failure::transient(format!("it answered {code}{}", beginning(answer.body()))))
+    Err(Failure::transient(format!("HTTP status {code}{}", beginning(answer.body()))))
 }
 
 /// The beginning of an answer, on one line after a colon.

@@ -5,8 +5,7 @@ use super::readings::Readings;
 use crate::relay::state::{HoldsBack, ObstacleStatus, ParkedStatus, decide};
 use crate::unit::{counted, show_bytes};
 
-const AT_LIMIT: &str =
-    "at a limit nothing more is parked: events wait in memory, and then in the server's WAL";
+const AT_LIMIT: &str = "parking stops at either limit: events then accumulate in memory, and after that in the server's WAL";
 
 impl Readings {
     /// How many events are parked.
@@ -14,7 +13,7 @@ impl Readings {
         let ParkedStatus { events, bytes, keys, .. } = self.relay.parked;
         let are = if events == 1 { "is" } else { "are" };
         let (events, keys) = (counted(events, "event"), counted(keys, "key"));
-        format!("{events} of {keys} {are} parked, in {}", show_bytes(bytes as f64))
+        format!("{events} with {keys} {are} parked ({})", show_bytes(bytes as f64))
     }
 
     /// How full the table is, and what follows from that.
@@ -23,7 +22,7 @@ impl Readings {
         let events = self.relay.parked.stored();
         let (bytes, max_bytes) = (show_bytes(bytes as f64), show_bytes(max_bytes as f64));
         let headline = format!(
-            "{events} of at most {max_events} events are parked, in {bytes} of at most {max_bytes}"
+            "{events} of at most {max_events} events are parked, using {bytes} of at most {max_bytes}"
         );
         let mut causes = self.waiting();
         causes.push((AT_LIMIT.to_owned(), None));
@@ -37,7 +36,7 @@ impl Readings {
         let mut causes: Vec<AlertCause> = named.map(|it| self.obstacle(it)).collect();
         let more = obstacles.len().saturating_sub(NAMED) as u64 + more_obstacles;
         causes.extend((more > 0).then(|| (format!("{more} more causes"), None)));
-        let unwritable = |failure| (format!("nothing can be parked now: {failure}"), None);
+        let unwritable = |failure| (format!("cannot park events: {failure}"), None);
         causes.extend(failure.as_ref().map(unwritable));
         causes
     }
@@ -58,14 +57,13 @@ impl Readings {
         let ParkedStatus { obstacles, .. } = &self.relay.parked;
         let Some(HoldsBack { event, sink, destination, reason, .. }) = &self.relay.blocked_by
         else {
-            return ("the window is full: nothing more is read".to_owned(), self.waiting());
+            return ("the window is full: reading is paused".to_owned(), self.waiting());
         };
         let place = match sink.as_str() {
             "" => String::new(),
             sink => format!(" to `{destination}` of sink `{sink}`"),
         };
-        let headline =
-            format!("the window is full, and everything waits for event `{event}`{place}");
+        let headline = format!("the window is full: delivery is blocked by event `{event}`{place}");
         let own = match (obstacles.iter().find(|it| it.event == *event), reason) {
             (Some(obstacle), _) => Some(self.obstacle(obstacle)),
             // It waits behind another event of its key.

@@ -103,7 +103,7 @@ enum ParkedCommand {
 struct RelayArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Where the relay answers, in place of the configuration's `http.listen`.
+    /// URL of the relay's HTTP endpoint; overrides `http.listen`.
     #[arg(long, value_name = "URL")]
     url: Option<String>,
 }
@@ -114,19 +114,19 @@ struct ListArgs {
     relay: RelayArgs,
     #[command(flatten)]
     wanted: ParkedWanted,
-    /// List events that were given up, by whom and why.
+    /// List skipped events, with the user and the reason.
     #[arg(long)]
     skipped: bool,
     /// List individual events instead of one row per ordering key.
     #[arg(long)]
     events: bool,
-    /// At most this many events.
+    /// Maximum number of events or table rows to print.
     #[arg(short = 'n', long, value_name = "NUMBER", default_value_t = 50)]
     count: usize,
-    /// Begin behind this one, as the last line of the page before says.
-    #[arg(long, value_name = "PLACE")]
+    /// Continue after this position, which is printed at the end of the previous page.
+    #[arg(long, value_name = "POSITION")]
     after: Option<Place>,
-    /// Print a line of JSON for each event.
+    /// Print one line of JSON per event.
     #[arg(long)]
     json: bool,
 }
@@ -135,10 +135,10 @@ struct ListArgs {
 struct ParkedShowArgs {
     #[command(flatten)]
     relay: RelayArgs,
-    /// The event's id.
+    /// The event ID.
     #[arg(allow_hyphen_values = true)]
     id: String,
-    /// Print a line of JSON, with whole values.
+    /// Print one line of JSON, without truncating values.
     #[arg(long)]
     json: bool,
 }
@@ -149,7 +149,7 @@ struct RetryArgs {
     relay: RelayArgs,
     #[command(flatten)]
     chosen: Chosen,
-    /// Only show what would be tried.
+    /// List the selected events without retrying them.
     #[arg(long)]
     dry_run: bool,
 }
@@ -160,13 +160,13 @@ struct SkipArgs {
     relay: RelayArgs,
     #[command(flatten)]
     chosen: Chosen,
-    /// Why they are not needed; kept with the events.
+    /// Reason for skipping, stored with the events.
     #[arg(long, value_name = "TEXT", required_unless_present = "dry_run")]
     reason: Option<String>,
-    /// Who gives them up, for the record; the system's user if left out.
+    /// User name to store with the events [default: the operating system user]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// Only show what would be given up.
+    /// List the selected events without skipping them.
     #[arg(long)]
     dry_run: bool,
 }
@@ -201,7 +201,7 @@ async fn list(
     let filter = wanted.filter();
     let is_everything = filter.all && !skipped && after.is_none();
     let fates = if skipped { &[Fate::Skipped][..] } else { &OPEN };
-    let nothing = if is_everything { "nothing is parked\n" } else { "no event fits\n" };
+    let nothing = if is_everything { "nothing is parked\n" } else { "no matching events\n" };
     let selects_events = !filter.ids.is_empty() || filter.key.is_some() || after.is_some();
     if stdout().is_terminal() && !(events || json || skipped || selects_events) {
         let keys = table.blocked_keys(filter).await?;
@@ -220,7 +220,7 @@ async fn list(
     found.truncate(count);
     print_events(&found, json)?;
     if let Some(last) = found.last().filter(|_| !is_whole) {
-        note(&format!("there are more: --after {}", last.place()));
+        note(&format!("more events follow; continue with --after {}", last.place()));
     }
     Ok(())
 }
@@ -233,8 +233,8 @@ async fn show(
     let table = Table::open(config, line).await?;
     let rows = parked::show(&table.session, &table.slot, &id).await?;
     if rows.is_empty() {
-        return Err(Failure::definite(format!("no event `{id}` is parked"))
-            .fix("see which are: `pgoutbox parked list`"));
+        return Err(Failure::definite(format!("event `{id}` is not parked"))
+            .fix("list parked events: `pgoutbox parked list`"));
     }
     let (mut screen, file) = (Screen::new(false), config.file.as_deref());
     for row in &rows {
@@ -257,11 +257,11 @@ async fn retry(
         vec![Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped]
     };
     if dry_run {
-        return preview(config, line, &filter, &fates, "would be tried").await;
+        return preview(config, line, &filter, &fates, "would retry").await;
     }
     let answer = line?.ask(&ParkedRequest::Retry(filter)).await?;
-    done(answer, "tried now")?;
-    let look = "to see what came of it: `pgoutbox parked list`";
+    done(answer, "retrying")?;
+    let look = "to check the result: `pgoutbox parked list`";
     note(&fix_with_file(look, config.file.as_deref()));
     Ok(())
 }
@@ -273,11 +273,11 @@ async fn skip(
 ) -> Result<(), Failure> {
     let filter = chosen.filter();
     if dry_run {
-        return preview(config, line, &filter, &OPEN, "would be given up").await;
+        return preview(config, line, &filter, &OPEN, "would skip").await;
     }
     let (reason, by) = (reason.unwrap_or_default(), by.unwrap_or_else(user));
     let answer = line?.ask(&ParkedRequest::Skip { filter, reason, by }).await?;
-    done(answer, "given up")
+    done(answer, "skipped")
 }
 
 /// The table, in which the relay has written what it had only in memory.
@@ -288,15 +288,17 @@ struct Table {
 
 impl Table {
     async fn open(config: &Config, line: Result<RelayLine, Failure>) -> Result<Self, Failure> {
-        let slot = config.source.slot.clone().ok_or_else(|| {
-            Failure::configuration("nothing is parked without a `source.postgres.slot`")
-        })?;
+        let slot = config
+            .source
+            .slot
+            .clone()
+            .ok_or_else(|| Failure::configuration("parking requires `source.postgres.slot`"))?;
         let refreshed = match line {
             Ok(line) => line.ask(&ParkedRequest::Refresh).await,
             Err(failure) => Err(failure),
         };
         if let Err(failure) = refreshed {
-            note(&format!("events that wait only in the relay's memory may be missing: {failure}"));
+            note(&format!("events held only in the relay's memory may be missing: {failure}"));
         }
         let session = connect(&Settings::of(config)?, "pgoutbox parked").await?;
         Ok(Self { session, slot })
@@ -364,13 +366,12 @@ fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
 /// The last line of a command that was about some events; about none is a failure.
 fn done(ParkedAnswer { events, keys }: ParkedAnswer, what: &str) -> Result<(), Failure> {
     if events == 0 {
-        return Err(
-            Failure::definite("no event fits").fix("see what is parked: `pgoutbox parked list`")
-        );
+        return Err(Failure::definite("no matching events")
+            .fix("list parked events: `pgoutbox parked list`"));
     }
     let events = counted(events, "event");
     // The relay does not always know.
-    let keys = if keys == 0 { String::new() } else { format!(" of {}", counted(keys, "key")) };
+    let keys = if keys == 0 { String::new() } else { format!(" with {}", counted(keys, "key")) };
     let line = format!("{what}: {events}{keys}");
     Screen::new(false).show(&[StatusLine::whole(line)]).map_err(unwritable)
 }

@@ -24,10 +24,10 @@ const USUAL: &str = "http://127.0.0.1:7432";
 const INTERVAL: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
-Takes two looks, a second apart, at the relay's own /status; with --json one.
+Queries the relay's /status endpoint twice, 1 s apart, to calculate rates (once with --json).
 
-Exit code 0 where the relay is ready (streaming, or standby behind another one of its name), 1 where it is
-not or does not run, 2 for a wrong configuration. With --watch, 0 once Ctrl-C ends it.
+Exit codes: 0 if the relay is ready (streaming, or on standby for a relay with the same name), 1 if it is
+not ready or not running, 2 if the configuration is invalid. With --watch, Ctrl-C exits with 0.
 
 Examples:
   pgoutbox status -c orders.yaml
@@ -41,13 +41,13 @@ Examples:
 pub(super) struct StatusArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Where the relay answers, in place of the configuration's `http.listen` [without a file: http://127.0.0.1:7432]
+    /// URL of the relay's HTTP endpoint; overrides `http.listen` [default without a configuration file: http://127.0.0.1:7432]
     #[arg(long, value_name = "URL")]
     url: Option<String>,
-    /// Look again every second, until Ctrl-C.
+    /// Refresh every second until Ctrl-C.
     #[arg(long)]
     watch: bool,
-    /// Print the relay's own answer; with --watch a line for each look.
+    /// Print the /status response as JSON; with --watch, one line per refresh.
     #[arg(long)]
     json: bool,
 }
@@ -84,15 +84,16 @@ pub(super) fn checked(url: &str) -> Result<String, Failure> {
         return Ok(url.trim_end_matches('/').to_owned());
     }
     let message = format!("`--url {url}` does not begin with `http://` or `https://`");
-    Err(Failure::configuration(message).fix("as in `--url http://127.0.0.1:7432`"))
+    Err(Failure::configuration(message)
+        .fix("use a full URL, such as `--url http://127.0.0.1:7432`"))
 }
 
 /// Where the relay of this configuration answers.
 pub(super) fn configured(config: &Config) -> Result<String, Failure> {
     match config.http_listen {
         Some(listen) => Ok(format!("http://{}", reached(listen))),
-        None => Err(Failure::configuration("`http.listen` is `off`: the relay cannot be asked")
-            .fix("set `http.listen`, and start the relay again")),
+        None => Err(Failure::configuration("cannot query the relay: `http.listen` is `off`")
+            .fix("set `http.listen` and restart the relay")),
     }
 }
 
@@ -157,29 +158,31 @@ impl AskedRelay {
 async fn ask(url: &str) -> Result<(Value, StatusAnswer), Failure> {
     let peer = Peer { url, name: url, credentials: None, tls: &TlsFiles::default() };
     let answer = peer.get("/status").await.map_err(|error| unanswered(url, error))?;
-    let is_other = "is that a relay's `http.listen`?";
+    let is_other = "check that the URL is a relay's `http.listen` address";
     if !answer.status().is_success() {
-        let message = format!("`{url}/status` answered {}", answer.status());
+        let message = format!("`{url}/status` returned {}", answer.status());
         return Err(Failure::definite(message).fix(is_other));
     }
     let read = serde_json::from_slice::<Value>(answer.body())
         .and_then(|document| Ok((StatusAnswer::deserialize(&document)?, document)));
     let (status, document) = read.map_err(|error| {
-        Failure::definite(format!("`{url}/status` is not a relay's, or not of this version"))
-            .cause(error)
-            .fix(is_other)
+        Failure::definite(format!(
+            "`{url}/status` did not return a relay status that this version can read"
+        ))
+        .cause(error)
+        .fix(is_other)
     })?;
     Ok((document, status))
 }
 
 pub(super) fn unanswered(url: &str, error: HttpError) -> Failure {
     let message = match error {
-        HttpError::Connect(_) => format!("no relay runs at `{url}`, or it cannot be reached"),
-        _ => format!("the relay at `{url}` does not answer"),
+        HttpError::Connect(_) => format!("the relay at `{url}` is not running or is unreachable"),
+        _ => format!("the relay at `{url}` is not responding"),
     };
     Failure::transient(message)
         .cause(error)
-        .fix("start it (`pgoutbox run`), or say where it answers: `--url http://HOST:PORT`")
+        .fix("start it (`pgoutbox run`), or specify its address: `--url http://HOST:PORT`")
 }
 
 #[cfg(test)]

@@ -35,12 +35,12 @@ impl Checks {
     /// Begins one with the configuration in force, and does not wait for its end.
     pub(super) fn begin(&self, config: Arc<Config>) -> Result<(), Failure> {
         if std::mem::replace(&mut self.0.lock().is_running, true) {
-            return Err(Failure::definite("a check runs already: its findings come in a moment"));
+            return Err(Failure::definite("a check is already running"));
         }
         let report = Arc::clone(&self.0);
         tokio::spawn(async move {
             let found = timeout(PATIENCE, everything(&config)).await;
-            let late = |_| Err(Failure::transient("no answer within a minute"));
+            let late = |_| Err(Failure::transient("the check timed out after 60 s"));
             let found = found.unwrap_or_else(late);
             let failed = |failure: Failure| vec![Finding::from_failure("check", &failure)];
             let findings = found.unwrap_or_else(failed);

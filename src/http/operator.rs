@@ -66,7 +66,7 @@ pub(super) async fn respond(
     let (head, body) = request.into_parts();
     let status = served.status.borrow().clone();
     if head.method != Method::POST {
-        let failure = Failure::definite(format!("`{}` takes only POST", head.uri.path()));
+        let failure = Failure::definite(format!("`{}` accepts only POST", head.uri.path()));
         let mut refusal = refusal(&(StatusCode::METHOD_NOT_ALLOWED, failure));
         refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
         return refusal;
@@ -101,9 +101,10 @@ fn authorize(
         || !host(headers).is_some_and(|host| ends.is_named(host))
         || is_of_another_site(headers)
     {
-        let failure = "without `http.token`, this is taken only from the relay's own machine";
+        let failure =
+            "without `http.token`, this request is accepted only from the relay's own host";
         let failure = Failure::definite(failure)
-            .fix("run the command there, or set `http.token` in the relay's configuration");
+            .fix("run the command on that host, or set `http.token` in the relay's configuration");
         return Err((StatusCode::FORBIDDEN, failure));
     }
     let kind = text(headers, CONTENT_TYPE).and_then(|kind| kind.split(';').next());
@@ -131,8 +132,8 @@ pub(super) fn show_token(headers: &HeaderMap, token: &Secret) -> Result<(), Refu
     if is_let_in {
         return Ok(());
     }
-    let failure = Failure::definite("this needs the token of the relay's `http.token`")
-        .fix("use the relay's configuration: `pgoutbox parked`");
+    let failure = Failure::definite("missing or invalid bearer token (`http.token`)")
+        .fix("use the token from the relay's configuration file");
     Err((StatusCode::UNAUTHORIZED, failure))
 }
 
@@ -146,14 +147,17 @@ fn is_of_another_site(headers: &HeaderMap) -> bool {
 async fn read(body: Incoming) -> Result<ParkedRequest, RefusedRequest> {
     let body = Limited::new(body, MAX_BODY).collect().await.map_err(|error| {
         if error.is::<LengthLimitError>() {
-            let failure = format!("the request is longer than {MAX_BODY} bytes");
-            let failure = Failure::definite(failure).fix("choose fewer events at a time");
+            let failure = format!("the request body exceeds {MAX_BODY} bytes");
+            let failure = Failure::definite(failure).fix("select fewer events per request");
             return (StatusCode::PAYLOAD_TOO_LARGE, failure);
         }
-        (StatusCode::BAD_REQUEST, Failure::definite(format!("the request broke off: {error}")))
+        (
+            StatusCode::BAD_REQUEST,
+            Failure::definite(format!("cannot read the request body: {error}")),
+        )
     })?;
     serde_json::from_slice(&body.to_bytes()).map_err(|error| {
-        let failure = Failure::definite("the request is not one that this version knows");
+        let failure = Failure::definite("the request is invalid or not supported by this version");
         (StatusCode::BAD_REQUEST, failure.cause(error))
     })
 }
@@ -171,7 +175,7 @@ fn named(mut request: ParkedRequest, peer: IpAddr) -> ParkedRequest {
 /// Why a relay in standby does nothing.
 fn elsewhere(holder: &str) -> Failure {
     Failure::transient(format!("this relay is in standby: the slot is held by {holder}"))
-        .fix("ask the relay that holds it: `--url http://HOST:PORT`")
+        .fix("send the request to the active relay: `--url http://HOST:PORT`")
 }
 
 fn code_of(failure: &Failure) -> StatusCode {

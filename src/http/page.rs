@@ -89,9 +89,10 @@ fn check_host(headers: &HeaderMap) -> Result<(), RefusedRequest> {
     if host(headers).is_some_and(is_unmistakable) {
         return Ok(());
     }
-    let failure = "without `http.token`, the page is shown only where its address has no domain";
+    let failure =
+        "without `http.token`, the web UI is available only by IP address or unqualified host name";
     let failure = Failure::definite(failure)
-        .fix("open it by the relay's IP address, or set `http.token` in the configuration");
+        .fix("use the relay's IP address, or set `http.token` in the configuration");
     Err((StatusCode::FORBIDDEN, failure))
 }
 

@@ -201,9 +201,9 @@ async fn an_operators_request_reaches_the_relay() {
     assert_eq!(answer, (200, "{\"events\":3,\"keys\":1}\n".to_owned()));
     for (host, body, code, word) in [
         ("example.com", skip, 403, "http.token"),
-        ("localhost", "{}", 400, "not one that this version knows"),
+        ("localhost", "{}", 400, "not supported by this version"),
         ("localhost", r#"{"retry": {}}"#, 400, "--all"),
-        ("localhost", &"x".repeat(70_000), 413, "longer than"),
+        ("localhost", &"x".repeat(70_000), 413, "body exceeds"),
     ] {
         let answer = post(&server, host, body).await;
         assert!(answer.0 == code && answer.1.contains(word), "{answer:?}");

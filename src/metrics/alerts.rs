@@ -21,7 +21,7 @@ impl AlertMetrics {
         Ok(Self {
             firing: register(r, IntGaugeVec::new(firing, &["alert", "severity"])?)?,
             sent: counter("alert_notifications_total", "Notifications sent")?,
-            failed: counter("alert_notification_failures_total", "Notifications not sent")?,
+            failed: counter("alert_notification_failures_total", "Failed notification attempts")?,
         })
     }
 }

@@ -21,11 +21,11 @@ impl CleaningMetrics {
             partitions: counter("partitions_dropped_total", "Partitions dropped by `retention`")?,
             overdue_rows: gauge(
                 "overdue_rows",
-                "Rows past their `retention` that stay, since they are not known to be published",
+                "Rows kept past their `retention` because they are not known to be published",
             )?,
             missing_partitions: gauge(
                 "missing_partitions",
-                "Outbox tables in daily partitions that have none for tomorrow",
+                "Daily-partitioned outbox tables without a partition for tomorrow",
             )?,
         })
     }

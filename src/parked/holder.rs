@@ -32,7 +32,7 @@ impl ParkingHolder {
     pub async fn take(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
         let doing = "taking over `pgoutbox.parked`";
         let Some(row) = session.query_opt(doing, TAKE, &[&slot]).await? else {
-            return Err(Failure::definite(format!("{doing}: slot `{slot}` has no marker"))
+            return Err(Failure::definite(format!("{doing}: slot `{slot}` has no relay state"))
                 .fix("`pgoutbox init`"));
         };
         let column = TextColumn::of(row.get(1));
@@ -57,7 +57,7 @@ impl ParkingHolder {
                AND (kept.commit_lsn, kept.ordinal) >= ($3::text::pg_lsn, $4::bigint) AND {comes_again}"
         );
         let (position, ordinal) = (place.commit_lsn.to_string(), i64::from(place.ordinal));
-        let doing = "forgetting copies in `pgoutbox.parked`";
+        let doing = "removing events that will be redelivered from `pgoutbox.parked`";
         self.change(session, doing, &copies, &[&position, &ordinal]).await.map(drop)
     }
 
@@ -84,7 +84,7 @@ impl ParkingHolder {
         let ours: [&(dyn ToSql + Sync); 2] = [&self.slot, &self.epoch];
         let row = session.query_one(doing, &sql, &[&ours, parameters].concat()).await?;
         if !row.get::<_, bool>(0) {
-            let message = format!("{doing}: another relay has the slot");
+            let message = format!("{doing}: another relay holds the slot");
             return Err(Failure::definite(message).code(OTHER_HOLDER));
         }
         let places: Vec<&str> = row.get(1);

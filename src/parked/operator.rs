@@ -212,7 +212,7 @@ pub async fn skip(
     let (reason, by) = (holder.column.readable(reason), holder.column.readable(by));
     let ours: [&(dyn ToSql + Sync); 2] = [&reason, &by];
     let parameters = [&ours[..], &sought.parameters()].concat();
-    holder.change(session, "giving up parked events", &sql, &parameters).await
+    holder.change(session, "skipping parked events", &sql, &parameters).await
 }
 
 /// Parks dead and skipped events again, if they are named by their ids. Gives the first place of each unit that has an
@@ -240,7 +240,14 @@ pub async fn revive(
                      AND other.ordinal = kept.ordinal AND other.fate IN ('parked', 'halted'))",
             Sought::condition(3)
         );
-        holder.change(session, "parking events again", &sql, &sought.parameters()).await?;
+        holder
+            .change(
+                session,
+                "requeuing skipped or dead-lettered events",
+                &sql,
+                &sought.parameters(),
+            )
+            .await?;
     }
     let sql = format!(
         "SELECT concat('0/0'::pg_lsn + place[1]::numeric, ':', place[2]) AS place

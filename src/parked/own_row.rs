@@ -7,7 +7,7 @@ use crate::outbox::{OutboxEvent, Role, RoleSource};
 use crate::postgres::{SqlSession, is_lasting};
 use crate::replication::quote::{TableName, literal};
 
-const DOING: &str = "looking for an event's row";
+const DOING: &str = "looking up an event's outbox row";
 
 // Without an encoding of its own, the database may have bytes that no text of ours can hold.
 const ENCODING: &str =

@@ -21,7 +21,9 @@ impl FromStr for Place {
         let place = parts.and_then(|(lsn, ordinal)| {
             Some(Self { commit_lsn: lsn.parse().ok()?, ordinal: ordinal.parse().ok()? })
         });
-        place.ok_or_else(|| format!("`{text}` is not an event's place (as `16/B374D848:3` is)"))
+        place.ok_or_else(|| {
+            format!("invalid event position `{text}`; expected a value such as `16/B374D848:3`")
+        })
     }
 }
 

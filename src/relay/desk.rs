@@ -76,14 +76,14 @@ impl ParkedRequest {
             Self::Retry(filter) | Self::Skip { filter, .. } => filter,
         };
         if *filter == ParkedFilter::default() {
-            return Err(Failure::configuration("nothing says which events are meant")
-                .fix("choose them with --id, --key, --to or --cause, or take --all"));
+            return Err(Failure::configuration("no events selected")
+                .fix("select events with --id, --key, --to or --cause, or use --all"));
         }
         match self {
             // Our own fixes have `WHY` where the reason belongs.
             Self::Skip { reason, .. } if matches!(reason.trim(), "" | "WHY") => {
-                Err(Failure::configuration("events are given up only for a reason, which is kept")
-                    .fix("say why, as in `--reason 'test order'`"))
+                Err(Failure::configuration("a reason is required to skip events")
+                    .fix("give a reason, such as `--reason 'test order'`"))
             }
             _ => Ok(()),
         }
@@ -137,15 +137,19 @@ impl Desk {
         // It may be taken at this very moment.
         is_taken.close();
         if !was_taken && is_taken.try_recv().is_err() {
-            let message = "the relay does not stream at present, and takes no requests";
-            return Err(Failure::transient(message).fix("see why: `pgoutbox status`"));
+            let message = "the relay is not streaming and cannot accept requests";
+            return Err(Failure::transient(message).fix("check its state: `pgoutbox status`"));
         }
         match timeout_at(deadline, answered).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(Failure::transient("the relay was interrupted before it was done")
-                .fix("see what is left: `pgoutbox parked list`")),
-            Err(_) => Err(Failure::transient("the relay is not done yet, and goes on with it")
-                .fix("see what is left: `pgoutbox parked list`")),
+            Ok(Err(_)) => {
+                Err(Failure::transient("the relay was interrupted before it completed the request")
+                    .fix("list the remaining events: `pgoutbox parked list`"))
+            }
+            Err(_) => Err(Failure::transient(
+                "timed out waiting for the relay, which is still processing the request",
+            )
+            .fix("list the remaining events: `pgoutbox parked list`")),
         }
     }
 }
@@ -200,7 +204,7 @@ mod tests {
     async fn what_was_given_up_is_not_done_later() {
         let (desk, mut asks) = Desk::new();
         let failure = desk.ask(skip(everything(), "not needed")).await.unwrap_err();
-        assert!(failure.to_string().contains("does not stream"), "{failure}");
+        assert!(failure.to_string().contains("is not streaming"), "{failure}");
         let next = tokio::spawn(async move { desk.ask(ParkedRequest::Refresh).await });
         assert_eq!(asks.recv().await.unwrap().request, ParkedRequest::Refresh);
         let failure = next.await.unwrap().unwrap_err();
@@ -214,6 +218,6 @@ mod tests {
         let asked = tokio::spawn(async move { desk.ask(ParkedRequest::Refresh).await });
         let _ask = asks.recv().await.unwrap();
         let failure = asked.await.unwrap().unwrap_err();
-        assert!(failure.to_string().contains("goes on"), "{failure}");
+        assert!(failure.to_string().contains("still processing"), "{failure}");
     }
 }

@@ -184,7 +184,7 @@ impl Work {
                 let noted =
                     async { parked::refuse(self.session().await?, &holder, place, &refusal).await };
                 if let Err(failure) = noted.await {
-                    debug!(%failure, "cannot note that an event was refused again");
+                    debug!(%failure, "cannot record another rejection of a parked event");
                 }
                 return None;
             }
@@ -214,7 +214,7 @@ impl Work {
             let parked = async { parked::park(self.session().await?, &holder, events).await };
             match parked.await {
                 Err(failure) if !is_certain(&failure) => {
-                    debug!(%failure, "events may be parked or not; trying again");
+                    debug!(%failure, "the outcome of parking events is unknown; retrying");
                     self.session = None;
                     sleep(RETRY.after(tries)).await;
                     tries += 1;
@@ -256,7 +256,7 @@ impl Work {
                 }
                 Err(failure) => {
                     if tries == 0 {
-                        warn!(%failure, "cannot remove delivered events from `pgoutbox.parked`; trying again");
+                        warn!(%failure, "cannot remove delivered events from `pgoutbox.parked`; retrying");
                     }
                     self.session = None;
                     sleep(RETRY.after(tries)).await;

@@ -32,7 +32,7 @@ impl Lost {
             marker::raise_limit(&session, slot, self.position.lsn()).await
         };
         if let Err(failure) = raised.await {
-            debug!(%failure, "the slot's limit is not raised");
+            debug!(%failure, "cannot raise the slot's position limit in the relay state");
         }
     }
 
@@ -48,7 +48,8 @@ impl Lost {
         if let (Some(name), Some(slot)) = (&source.slot, &report.slot) {
             let marker = report.marker.as_ref().filter(|marker| left.written.is_in(marker));
             let Some(marker) = marker else {
-                info!(slot = %name, "the marker is not as this relay left it: the slot says where to go on");
+                info!(slot = %name, "the relay state changed since this relay last wrote it; resuming from the \
+                 slot's position");
                 return Ok(None);
             };
             if slot.confirmed_flush_lsn > Some(position.lsn()) {
@@ -77,8 +78,9 @@ impl Lost {
         let end = connection.end_of_timeline(old.timeline, now.timeline)?;
         Ok(end.filter(|end| eventful > end).map(|end| {
             format!(
-                "the failover has lost transactions whose events may have been sent: this server has \
-                 timeline {} up to {end}, and the relay had read events up to {eventful}",
+                "the failover lost transactions whose events may have been published: this \
+                 server has timeline {} up to {end}, but the relay had read events up to \
+                 {eventful}",
                 old.timeline
             )
         }))

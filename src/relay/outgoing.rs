@@ -27,8 +27,7 @@ use crate::window::Share;
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
 
 /// Nothing is wrong, but it may take long.
-const LIMITED: &str =
-    "under way, or waiting for its turn: `max_rate` lets no more through at present";
+const LIMITED: &str = "in flight, or throttled by the `max_rate` rate limit";
 
 /// A sink and what the relay keeps for it. It outlives a session of the source.
 #[derive(Debug)]
@@ -215,7 +214,7 @@ impl Outgoing {
         let now = Instant::now();
         self.order.wake(now);
         if let Some(events) = self.refusals.rest(now) {
-            warn!(sink = self.name, events, "more events were refused, and are sent again");
+            warn!(sink = self.name, events, "more events were rejected and will be retried");
         }
         if self.is_full {
             return;
@@ -332,7 +331,7 @@ impl Outgoing {
             let event = String::from_utf8_lossy(&event);
             warn!(
                 sink = self.name, %event, attempt = returns, ?pause, %failure,
-                fix = failure.known_fix().unwrap_or(""), suppressed, "refused, and sent again after a pause"
+                fix = failure.known_fix().unwrap_or(""), suppressed, "event rejected; retrying with backoff"
             );
         }
         if self.order.give_back(id, now + pause) {
@@ -374,7 +373,7 @@ impl Outgoing {
         let again = self.order.reset(pace, now);
         self.is_full = false;
         self.metrics.resent.inc_by(again);
-        info!(sink = self.name, again, ?pace, "sending again what was not acknowledged");
+        info!(sink = self.name, again, ?pace, "retrying unacknowledged events");
     }
 
     fn relane(&mut self, lane: Lane, now: Instant) {

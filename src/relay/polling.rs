@@ -118,10 +118,12 @@ async fn drop_slot(session: &SqlSession, name: &str, slot: &SlotInfo, database: 
         return;
     }
     match slot::drop_slot(session, name).await {
-        Ok(()) => info!(slot = name, "dropped the slot: the tables are polled from here on"),
+        Ok(()) => {
+            info!(slot = name, "dropped the replication slot; polling the tables from now on")
+        }
         Err(failure) => {
             let fix = format!("`SELECT pg_drop_replication_slot('{name}')` as an administrator");
-            error!(slot = name, %failure, fix, "the server keeps WAL for a slot that nobody reads");
+            error!(slot = name, %failure, fix, "the server retains WAL for an unused replication slot");
         }
     }
 }

@@ -67,7 +67,7 @@ impl Publisher {
         for (before, now) in before.iter().zip(now).filter(|(a, b)| a.connected != b.connected) {
             let (tone, verb) = match now.connected {
                 true => (Tone::Good, "is connected"),
-                false => (Tone::Warning, "has lost its connection"),
+                false => (Tone::Warning, "lost its connection"),
             };
             if before.name == now.name {
                 self.journal.note(tone, format!("sink `{}` {verb}", now.name));

@@ -117,7 +117,7 @@ impl ResendWork {
                     return;
                 }
                 if tries == 0 {
-                    warn!(%failure, "cannot send events again at present; trying again");
+                    warn!(%failure, "cannot resend events; retrying");
                 }
                 // Nothing waits for this meanwhile.
                 drop(self.watch(Vec::new()).await);
@@ -134,7 +134,7 @@ impl ResendWork {
         info!(
             events = job.events,
             sent = job.progress.sent,
-            "sending events again, as an operator wants"
+            "resending events at an operator's request"
         );
         let mut run = Progressing::new(job, self.config.max_rate);
         let done = self.resend(&mut run).await;
@@ -197,8 +197,9 @@ impl ResendWork {
             |key: &ResendKey| key.ordering_key.is_some_and(|it| watched.parked.contains(&it));
         let is_canceled = run.job.is_canceled;
         if keys.iter().any(|key| is_parked(key) && run.has_begun(key.key) && !is_canceled) {
-            let message = "a key that is sent again has parked events, which come first";
-            return Err(Failure::transient(message).fix("see why: `pgoutbox parked list`"));
+            let message =
+                "an ordering key being resent has parked events, which must be delivered first";
+            return Err(Failure::transient(message).fix("list them: `pgoutbox parked list`"));
         }
         let before = keys.len();
         keys.retain(|key| !is_parked(key));
@@ -346,7 +347,7 @@ impl ResendWork {
 }
 
 fn over() -> Failure {
-    Failure::transient("the session that sends has ended")
+    Failure::transient("the relay session has ended")
 }
 
 /// Rows that were found at once, key by key.

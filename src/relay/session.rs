@@ -171,7 +171,7 @@ impl<'a> Session<'a> {
                 }
                 () = self.source.server_stops(SHUTDOWN_GRACE), if self.is_connected() => {
                     // It would wait for us. Nothing is confirmed that is not settled.
-                    warn!("the server is shutting down: closing the connection to it");
+                    warn!("the server is shutting down; closing the connection");
                     let failure = Failure::transient("the server is shutting down").code("57P03");
                     (self.phase, self.deadline) = (Phase::Lost(failure), Some(Instant::now()));
                 }
@@ -290,7 +290,7 @@ impl<'a> Session<'a> {
             }
             KeeperAnswer::Parked(Err(failure)) => {
                 if self.parking.why_not_written().is_none() {
-                    warn!(%failure, "cannot write to `pgoutbox.parked`: what cannot be delivered waits in memory");
+                    warn!(%failure, "cannot write to `pgoutbox.parked`; undeliverable events stay in memory");
                 }
                 self.parking.not_written(failure, now);
             }
@@ -439,17 +439,23 @@ impl<'a> Session<'a> {
         let confirmed = marks.confirmed();
         match source.finish().await {
             Ok(()) if marks.in_transaction() => {
-                warn!(%confirmed, "stopped within a transaction; its events are sent again");
+                warn!(%confirmed, "stopped within a transaction; its events will be redelivered");
             }
             Ok(()) if has_gap => {
-                warn!("stopped with a gap in the publication: what came since is sent again");
+                warn!(
+                    "stopped with a gap in the publication; events since the gap will be redelivered"
+                );
             }
             Ok(()) if is_idle => info!(%confirmed, "stopped, everything confirmed"),
             Ok(()) if again == 0 => {
-                info!(%confirmed, "stopped, everything confirmed that was taken; later events are left");
+                info!(%confirmed, "stopped, everything confirmed that was read; later events remain for the next start");
             }
-            Ok(()) => warn!(%confirmed, again, "stopped; unacknowledged events are sent again"),
-            Err(failure) => warn!(%failure, "the last position may not have reached the server"),
+            Ok(()) => {
+                warn!(%confirmed, again, "stopped; unacknowledged events will be redelivered")
+            }
+            Err(failure) => {
+                warn!(%failure, "the last confirmed position may not have reached the server")
+            }
         }
     }
 

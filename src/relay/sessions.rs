@@ -51,7 +51,7 @@ pub(super) async fn checked(config: &Config, settings: &Settings) -> Result<Pref
             marker::close(&session, slot).await
         };
         if let Err(failure) = closed.await {
-            warn!(%slot, %failure, "cannot note in `pgoutbox.relay` that the slot is gone");
+            warn!(%slot, %failure, "cannot record the loss of the slot in `pgoutbox.relay`");
         }
     }
     match report.first_error() {
@@ -176,12 +176,12 @@ impl Relay {
         let (settings, now) = (self.settings.clone(), now.clone());
         match spawn_blocking(move || lost.overtook(&settings, &now)).await {
             Ok(Ok(Some(span))) => {
-                let fix = "`pgoutbox verify` lists the events that have no row; \
-                           `synchronized_standby_slots` prevents it (`pgoutbox check`)";
+                let fix = "`pgoutbox verify` lists published events that have no row; to prevent this, \
+                 set `synchronized_standby_slots` (see `pgoutbox check`)";
                 warn!(fix, "{span}");
                 self.publisher.note(Tone::Warning, &span);
             }
-            Ok(Err(failure)) => debug!(%failure, "cannot read the server's timelines"),
+            Ok(Err(failure)) => debug!(%failure, "cannot read the server's timeline history"),
             Ok(Ok(None)) | Err(_) => {}
         }
     }
@@ -256,7 +256,7 @@ impl Relay {
         match decision {
             Decision::Adopt => {
                 let position = slot.confirmed_flush_lsn.unwrap_or_default();
-                info!(slot = %name, %position, "adopting a slot that something else created");
+                info!(slot = %name, %position, "adopting a slot that pgoutbox did not create");
             }
             Decision::RunOnNewTimeline => {
                 info!(slot = %name, "the cluster was promoted and kept the slot");

@@ -108,7 +108,12 @@ impl Standby {
         let text = text(holder.as_ref());
         let last = self.seen.take();
         if last.as_ref().is_none_or(|(last, ..)| self::text(last.as_ref()) != text) {
-            warn!(slot, holder = text, sqlstate = SLOT_ACTIVE, "the slot is held; waiting for it");
+            warn!(
+                slot,
+                holder = text,
+                sqlstate = SLOT_ACTIVE,
+                "the slot is held by another process; waiting for it"
+            );
         }
         let same = last.filter(|(last, ..)| *last == holder);
         let (since, heard_at) =
@@ -117,19 +122,25 @@ impl Standby {
 
         let held = format!("slot `{slot}` is held by {text}");
         let Some(holder) = holder else { return State::Blocked { reason: held } };
-        let end = format!("end it: `SELECT pg_terminate_backend({})`", holder.pid);
+        let end = format!("terminate it: `SELECT pg_terminate_backend({})`", holder.pid);
         let reason = if holder.application_name != Some(format!("pgoutbox:{name}")) {
-            format!("{held}, no relay of this name: wait for its end, or {end}")
+            format!(
+                "{held}, which is not a relay with this name: wait for it to disconnect, or {end}"
+            )
         } else if since.elapsed() > SILENT && holder.reported.is_some() {
             let silent = heard_at.second();
             let ends = match self.timeout.unwrap_or_default() {
-                Duration::ZERO => "the server does not end it, having no".to_owned(),
+                Duration::ZERO => "the server will not disconnect it without a".to_owned(),
                 timeout => {
-                    format!("the server ends it {} after that, by its", show_duration(timeout))
+                    format!(
+                        "the server will disconnect it after {} of silence, per",
+                        show_duration(timeout)
+                    )
                 }
             };
             format!(
-                "{held}, a relay that has reported nothing since {silent}: {ends} `wal_sender_timeout`; or {end}"
+                "{held}, a relay that has sent no status update since {silent}: {ends} \
+                 `wal_sender_timeout`; or {end}"
             )
         } else {
             return State::Standby { holder: text };
@@ -140,7 +151,7 @@ impl Standby {
 
 fn text(holder: Option<&Holder>) -> String {
     match holder {
-        None => "a process that has just let it go".to_owned(),
+        None => "a process that has just released it".to_owned(),
         Some(Holder { pid, application_name, .. }) => {
             format!("pid {pid} (`{}`)", application_name.as_deref().unwrap_or(""))
         }

@@ -117,7 +117,7 @@ impl RabbitMqSink {
                 // It must not stop the others, and is tried again with its first event.
                 Err((_, failure)) => {
                     let fix = failure.known_fix().unwrap_or("");
-                    tracing::warn!(sink = name, %failure, fix, "its events will have to wait");
+                    tracing::warn!(sink = name, %failure, fix, "a destination is unavailable; its events will wait");
                 }
             }
         }
@@ -175,7 +175,8 @@ impl RabbitMqSink {
             Err(unfit) => {
                 let destination = event.destination.name();
                 let id_text = String::from_utf8_lossy(&event.id);
-                let message = format!("event `{id_text}` cannot go to `{destination}`: {unfit}");
+                let message =
+                    format!("event `{id_text}` cannot be published to `{destination}`: {unfit}");
                 let failure = Failure::new(Class::Poison, message).code("limit");
                 self.shared.mailbox.outcome(id, Outcome::Rejected(failure));
             }
@@ -213,7 +214,7 @@ impl RabbitMqSink {
         let patience = grace + Duration::from_secs(2);
         match tokio::time::timeout(patience, &mut driver).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(sink = self.name, %error, "the driver failed"),
+            Ok(Err(error)) => tracing::error!(sink = self.name, %error, "the sink's task failed"),
             Err(_) => driver.abort(),
         }
     }

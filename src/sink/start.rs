@@ -111,7 +111,7 @@ pub async fn faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Failure> {
 async fn trials(config: &Config) -> Result<Vec<(Trial, Mailbox)>, Failure> {
     let names = config.sinks.iter().map(|(name, _)| name.as_str());
     let metrics = Metrics::new(&config.name, names).map_err(|error| {
-        Failure::configuration("two sinks cannot share their metrics").cause(error)
+        Failure::configuration("cannot register the sinks' metrics").cause(error)
     })?;
     let mut trials = Vec::new();
     for (index, (name, _)) in config.sinks.iter().enumerate() {

@@ -104,7 +104,7 @@ impl StdoutSink {
         self.seal();
         drop(self.lines);
         if tokio::time::timeout(grace, self.writer).await.is_err() {
-            tracing::warn!("standard output did not take everything within the grace period");
+            tracing::warn!("standard output was not flushed within the grace period");
         }
     }
 }
@@ -114,7 +114,9 @@ impl Lines {
         let before = self.text.len();
         if let Err(error) = serde_json::to_writer(&mut self.text, &Line(event)) {
             self.text.truncate(before);
-            return Err(Failure::new(Class::Poison, "event has no JSON form").cause(error));
+            return Err(
+                Failure::new(Class::Poison, "cannot serialize the event as JSON").cause(error)
+            );
         }
         self.text.push(b'\n');
         self.deliveries.push(id);
@@ -153,7 +155,8 @@ fn write_lines(
 
 fn refusal(error: io::Error) -> Failure {
     if error.kind() == io::ErrorKind::BrokenPipe {
-        return Failure::definite("stdout closed").fix("start pgoutbox again with a reader");
+        return Failure::definite("stdout closed")
+            .fix("restart pgoutbox with a process reading its output");
     }
     Failure::definite("cannot write to stdout").cause(error)
 }

@@ -20,7 +20,7 @@ pub(super) fn gauges(
     let up = flag(monitor.looked_at.is_some() && monitor.failure.is_none());
     let up = one("monitor_up", "1 while the monitor can query the server", up);
     let lag = number(confirmed_lag(relay, monitor));
-    let lag = one("slot_confirmed_lag_bytes", "WAL past the confirmed position", lag);
+    let lag = one("slot_confirmed_lag_bytes", "Bytes of WAL past the confirmed position", lag);
     // What was seen before the server went away may be long out of date.
     let unknown = SlotReport::default();
     let monitor = if monitor.failure.is_none() { monitor } else { &unknown };
@@ -38,16 +38,41 @@ fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
         each(name, help, "sink", relay.sinks.iter().map(|it| (&*it.name, flag(is_set(it)))))
     };
     vec![
-        each("build_info", "Always 1", "version", [(env!("CARGO_PKG_VERSION"), flag(true))]),
+        each(
+            "build_info",
+            "Always 1; the label gives the pgoutbox version",
+            "version",
+            [(env!("CARGO_PKG_VERSION"), flag(true))],
+        ),
         each("state", "1 for the current state", "state", State::NAMES.map(state)),
-        one("publication_gap", "1 while the publication lacks what the relay needs", gap),
+        one("publication_gap", "1 while the publication omits changes that the relay needs", gap),
         one("window_events", "Events read but not settled", number(Some(relay.window_events))),
-        one("window_full", "1 while it is full of what waits", flag(relay.window_full)),
-        one("waiting_events", "Refused, or behind one, in memory", waiting),
-        one("parked_events", "Events in `pgoutbox.parked` to be sent", figure(|it| it.events)),
-        one("parked_bytes", "Their size in the table", figure(|it| it.bytes)),
+        one(
+            "window_full",
+            "1 while the window is full of undeliverable events",
+            flag(relay.window_full),
+        ),
+        one(
+            "waiting_events",
+            "Events in memory that were rejected or wait behind a rejected event",
+            waiting,
+        ),
+        one(
+            "parked_events",
+            "Events in `pgoutbox.parked` awaiting delivery",
+            figure(|it| it.events),
+        ),
+        one(
+            "parked_bytes",
+            "Bytes of parked and dead-lettered events in `pgoutbox.parked`",
+            figure(|it| it.bytes),
+        ),
         one("parked_keys", "Ordering keys with parked events", figure(|it| it.keys)),
-        one("parked_share", "How full the table is, by the nearer limit", relay.parked.share()),
+        one(
+            "parked_share",
+            "Used fraction of the closer parking limit (events or bytes)",
+            relay.parked.share(),
+        ),
         one("window_bytes", "Memory held by unsettled events", number(Some(relay.window_bytes))),
         one("oldest_unacknowledged_seconds", "Age of the oldest unsettled commit", Some(age)),
         by_sink("sink_connected", "1 while the broker is connected", &|sink: &SinkStatus| {
@@ -55,12 +80,12 @@ fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
         }),
         by_sink(
             "sink_blocked",
-            "1 while the sink or a destination accepts nothing",
+            "1 while the sink or one of its destinations is blocked",
             &|sink: &SinkStatus| relay.is_blocked(sink),
         ),
         by_sink(
             "partitions_changed",
-            "1 after a topic's partitions changed",
+            "1 after a topic's partition count changed",
             &|sink: &SinkStatus| !sink.changed_topics.is_empty(),
         ),
     ]
@@ -80,23 +105,43 @@ fn of_slot(monitor: &SlotReport) -> Gauges {
     let (to_exhaustion, to_full_disk) =
         (monitor.seconds_to_exhaustion, monitor.seconds_to_full_disk);
     vec![
-        one("slot_retained_wal_bytes", "WAL kept for the slot", number(slot.retained_wal_bytes)),
-        one("slot_unread_wal_bytes", "WAL that the relay has not read yet", unread),
+        one(
+            "slot_retained_wal_bytes",
+            "Bytes of WAL retained for the slot",
+            number(slot.retained_wal_bytes),
+        ),
+        one("slot_unread_wal_bytes", "Bytes of WAL that the relay has not read yet", unread),
         one("slot_lag_seconds", "Age of the oldest unconfirmed WAL", monitor.lag_seconds),
-        one("slot_safe_wal_bytes", "WAL until the slot may be lost", number(slot.safe_wal_size)),
-        one("slot_seconds_to_exhaustion", "Time until the slot may be lost", to_exhaustion),
-        one("slot_seconds_to_full_disk", "Time until WAL has filled its volume", to_full_disk),
+        one(
+            "slot_safe_wal_bytes",
+            "Bytes of WAL that can be written before the slot may be lost",
+            number(slot.safe_wal_size),
+        ),
+        one(
+            "slot_seconds_to_exhaustion",
+            "Estimated seconds until the slot may be lost",
+            to_exhaustion,
+        ),
+        one(
+            "slot_seconds_to_full_disk",
+            "Estimated seconds until the WAL volume is full",
+            to_full_disk,
+        ),
         one("slot_catalog_xmin_age", "Age of the slot's catalog_xmin", xmin_age),
-        one("slot_inactive_seconds", "How long the slot has not been read", inactive),
-        one("slot_active", "1 while the slot is read", seen(slot.active)),
+        one("slot_inactive_seconds", "Seconds since the slot became inactive", inactive),
+        one("slot_active", "1 while the slot is active", seen(slot.active)),
         one(
             "slot_invalidated",
             "1 if the slot is invalidated",
             seen(slot.invalidation_reason.is_some()),
         ),
         one("slot_conflicting", "1 if the slot conflicts with recovery", known(slot.conflicting)),
-        one("slot_failover", "1 if the slot is copied to standbys", known(slot.failover)),
-        one("slot_synced", "1 if the slot is a standby's copy", known(slot.synced)),
+        one(
+            "slot_failover",
+            "1 if the slot is enabled for synchronization to standbys",
+            known(slot.failover),
+        ),
+        one("slot_synced", "1 if the slot was synchronized from a primary", known(slot.synced)),
         each("slot_wal_status", "1 for the slot's wal_status", "status", statuses),
         each("slot_decoding", "Counters of pg_stat_replication_slots", "counter", decoding),
     ]
@@ -116,27 +161,35 @@ fn of_server(monitor: &SlotReport) -> Gauges {
         each(name, help, "slot", monitor.other_slots.iter().map(|it| (&*it.name, figure(it))))
     };
     vec![
-        one(
-            "unsent_events",
-            "Rows to be sent, where tables are polled",
-            number(monitor.unsent_events),
-        ),
+        one("unsent_events", "Unpublished rows in polled tables", number(monitor.unsent_events)),
         one(
             "inbox_duplicates",
-            "Copies that the consumers' inbox has known",
+            "Duplicates detected by the consumer inbox",
             number(monitor.inbox_duplicates),
         ),
-        one("wal_bytes_per_second", "Growth of the server's WAL", monitor.wal_bytes_per_second),
-        one("holding_transaction_seconds", "Oldest transaction that holds the slot back", oldest),
+        one(
+            "wal_bytes_per_second",
+            "Rate at which the server writes WAL",
+            monitor.wal_bytes_per_second,
+        ),
+        one(
+            "holding_transaction_seconds",
+            "Age of the oldest transaction that holds the slot back",
+            oldest,
+        ),
         one("walsender_synchronous", "1 if commits wait for the relay", is_synchronous),
-        each("walsender_lag_bytes", "WAL that the walsender is behind by", "stage", lags),
-        by_slot("other_slot_active", "1 while another slot is read", |slot| flag(slot.active)),
-        by_slot("other_slot_retained_wal_bytes", "WAL kept for another slot", |slot| {
-            number(slot.retained_wal_bytes)
-        }),
-        by_slot("other_slot_safe_wal_bytes", "WAL until another slot may be lost", |slot| {
-            number(slot.safe_wal_size)
-        }),
+        each("walsender_lag_bytes", "Walsender lag in bytes of WAL", "stage", lags),
+        by_slot("other_slot_active", "1 while another slot is active", |slot| flag(slot.active)),
+        by_slot(
+            "other_slot_retained_wal_bytes",
+            "Bytes of WAL retained for another slot",
+            |slot| number(slot.retained_wal_bytes),
+        ),
+        by_slot(
+            "other_slot_safe_wal_bytes",
+            "Bytes of WAL that can be written before another slot may be lost",
+            |slot| number(slot.safe_wal_size),
+        ),
     ]
 }
 

@@ -33,7 +33,7 @@ impl Headline {
             State::Halted { fix: Some(fix), .. } => (Tone::Bad, relay.reason(), Some(fix.clone())),
             State::Standby { .. } => (
                 Tone::Good,
-                format!("{}; this relay takes over when that ends", relay.reason()),
+                format!("{}; this relay takes over when the slot is released", relay.reason()),
                 None,
             ),
             state => (state.tone(), relay.reason(), fix_of_alert),
@@ -44,8 +44,8 @@ impl Headline {
 
 fn flow(relay: &RelayStatus) -> String {
     match relay.window_events {
-        0 => "everything that was read is delivered".to_owned(),
-        _ => "events flow".to_owned(),
+        0 => "all received events are settled".to_owned(),
+        _ => "delivering events".to_owned(),
     }
 }
 
@@ -112,14 +112,14 @@ mod tests {
         let blocked = State::Blocked { reason: text("no leader") };
         says(relay(blocked), vec![alert()], (Tone::Warning, "no leader", Some("look")));
         let standby = State::Standby { holder: text("pid 7") };
-        let text = "slot `a` is held by pid 7; this relay takes over when that ends";
+        let text = "slot `a` is held by pid 7; this relay takes over when the slot is released";
         says(relay(standby), vec![alert()], (Tone::Good, text, None));
     }
 
     #[test]
     fn a_relay_that_streams_tells_of_trouble_if_there_is_any() {
         let relay = RelayStatus { state: State::Streaming, ..RelayStatus::default() };
-        says(relay.clone(), vec![], (Tone::Good, "everything that was read is delivered", None));
+        says(relay.clone(), vec![], (Tone::Good, "all received events are settled", None));
         says(relay.clone(), vec![alert()], (Tone::Warning, "it lags", Some("look")));
         let mut parked = relay;
         for (code, events) in [("illegal_topic", 1), ("too_large", 26)] {

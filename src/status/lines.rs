@@ -83,7 +83,7 @@ fn unsettled(status: &StatusAnswer) -> StatusLine {
     }
     let (events, bytes) = (counted(window_events, "event"), show_bytes(window_bytes as f64));
     let age = figure(status.oldest_unacknowledged_seconds, show_seconds);
-    StatusLine::new("unsettled", format!("{events} in {bytes}, the oldest committed {age} ago"))
+    StatusLine::new("unsettled", format!("{events} ({bytes}), the oldest committed {age} ago"))
 }
 
 /// Where the WAL ended at the monitor's last look, if everything up to there is delivered: what an operator waits for
@@ -94,7 +94,7 @@ fn drained(status: &StatusAnswer) -> Option<String> {
     let is_drained = Lsn::ZERO < end && end <= *confirmed;
     let has_parked = parked.waiting > 0 || !parked.obstacles.is_empty();
     (is_drained && !has_parked)
-        .then(|| format!("drained at {end}, 0 unsent of what was committed by {looked_at}"))
+        .then(|| format!("drained at {end}, 0 unsent events committed by {looked_at}"))
 }
 
 /// The event that holds the confirmed position.
@@ -112,7 +112,7 @@ fn held_by(relay: &RelayStatus) -> StatusLine {
         Some(reason) => {
             StatusLine::new(label, format!("event `{event}`{place}: {reason}")).tone(Tone::Warning)
         }
-        None => StatusLine::new(label, format!("event `{event}`{place}, which is under way")),
+        None => StatusLine::new(label, format!("event `{event}`{place}, in flight")),
     }
 }
 
@@ -141,7 +141,7 @@ fn alerts(alerts: &[AlertStatus]) -> Vec<StatusLine> {
         lines.extend(fix.iter().map(|fix| StatusLine::new("alerts", format!("  {fix}"))));
     }
     if lines.is_empty() {
-        lines.push(StatusLine::new("alerts", "none fires"));
+        lines.push(StatusLine::new("alerts", "none firing"));
     }
     lines
 }

@@ -129,7 +129,7 @@ fn failures_are_those_of_the_last_minute_by_reason() {
     }
     let (value, explanation) = known(&at(90.0, 90.0), M::FailuresPerMinute);
     assert!((55.0..=65.0).contains(&value), "{value}");
-    let cause = "of sink `events`: NOT_ENOUGH_REPLICAS";
+    let cause = "in sink `events`: NOT_ENOUGH_REPLICAS";
     assert!(explanation.cause.ends_with(cause), "{explanation:?}");
     for second in [120.0, 180.0, 200.0] {
         at(second, 90.0);
@@ -173,7 +173,9 @@ fn a_sink_is_blocked_too_by_an_event_that_must_not_be_parked() {
     let readings = read(RelayStatus { state, parked: parked.clone(), ..relay() }, report());
     check(&readings, M::SinksBlocked, 1.0);
     let (_, explanation) = known(&readings, M::SinksBlocked);
-    assert!(explanation.cause.starts_with("sink `events`: 43 events of 2 keys have waited"));
+    assert!(
+        explanation.cause.starts_with("sink `events`: 43 events with 2 keys have been waiting")
+    );
     // An operator is told of it by the halt.
     let state = State::Halted { reason: "event `7`".to_owned(), fix: None };
     check(&read(RelayStatus { state, parked, ..relay() }, report()), M::SinksBlocked, 0.0);
@@ -203,7 +205,7 @@ fn a_halt_names_its_events_and_what_to_type() {
     assert_eq!(explanation.fix.as_deref(), Some("pgoutbox parked skip --id 0"));
 }
 
-/// 43 events of two keys, which a topic has refused since the first minute.
+/// 43 events with two keys, which a topic has refused since the first minute.
 fn refund() -> ObstacleStatus {
     ObstacleStatus {
         sink: "events".to_owned(),
@@ -237,8 +239,8 @@ fn parked_events_are_told_with_what_refuses_them() {
     check(&readings, M::ParkedEvents, 43.0);
     check(&readings, M::ParkedShare, 0.215);
     let (_, explanation) = known(&readings, M::ParkedEvents);
-    assert_eq!(explanation.headline, "43 events of 2 keys are parked, in 12KiB");
-    insta::assert_snapshot!(explanation.cause, @"43 events of 2 keys have been parked since 2026-01-02 03:04 UTC: writing to topic `refund` is not allowed");
+    assert_eq!(explanation.headline, "43 events with 2 keys are parked (12KiB)");
+    insta::assert_snapshot!(explanation.cause, @"43 events with 2 keys have been parked since 2026-01-02 03:04 UTC, starting with event `7`: writing to topic `refund` is not allowed");
     assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
 
     // The table has not been read, or there is none.
@@ -252,8 +254,8 @@ fn a_limit_that_comes_near_is_told_with_what_follows() {
     let readings = read(RelayStatus { parked: parked(180), ..relay() }, report());
     check(&readings, M::ParkedShare, 0.9);
     let (_, explanation) = known(&readings, M::ParkedShare);
-    insta::assert_snapshot!(explanation.headline, @"180 of at most 200 events are parked, in 12KiB of at most 1GiB");
-    assert!(explanation.cause.ends_with("and then in the server's WAL"), "{explanation:?}");
+    insta::assert_snapshot!(explanation.headline, @"180 of at most 200 events are parked, using 12KiB of at most 1GiB");
+    assert!(explanation.cause.ends_with("after that in the server's WAL"), "{explanation:?}");
 }
 
 #[test]
@@ -273,8 +275,11 @@ fn a_full_window_names_the_event_that_everything_waits_for() {
         ..relay()
     };
     let (_, explanation) = known(&read(full(event("7")), report()), M::WindowFull);
-    insta::assert_snapshot!(explanation.headline, @"the window is full, and everything waits for event `7` to `refund` of sink `events`");
-    assert!(explanation.cause.ends_with("parked now: the server is read-only"), "{explanation:?}");
+    insta::assert_snapshot!(explanation.headline, @"the window is full: delivery is blocked by event `7` to `refund` of sink `events`");
+    assert!(
+        explanation.cause.ends_with("cannot park events: the server is read-only"),
+        "{explanation:?}"
+    );
     assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
 
     // One that only waits behind another.
@@ -321,7 +326,7 @@ fn an_open_transaction_is_why_wal_is_kept() {
     let readings = read(relay(), open_transaction());
     let (value, explanation) = known(&readings, M::SlotRetainedWalBytes);
     assert!((value - 3.0 * 1_073_741_824.0).abs() < 1.0);
-    assert_eq!(explanation.headline, "the server keeps 3GiB of WAL for slot `orders`");
+    assert_eq!(explanation.headline, "the server retains 3GiB of WAL for slot `orders`");
     assert!(explanation.cause.contains("pid 4711 in database `shop`, 12m old"), "{explanation:?}");
     assert_eq!(explanation.fix.as_deref(), Some("`SELECT pg_terminate_backend(4711)`"));
     check(&readings, M::SlotCatalogXminAge, 120e6);

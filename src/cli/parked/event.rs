@@ -37,13 +37,15 @@ pub(super) fn details(
     lines.push(StatusLine::new("committed", format!("{committed_at}, at {commit_lsn}")));
     if !schema.is_empty() {
         let size = show_bytes(*bytes as f64);
-        lines.push(StatusLine::new("row", format!("of {schema}.{table}, {size}")));
+        lines.push(StatusLine::new("row", format!("in {schema}.{table}, {size}")));
     }
     lines.extend(columns.iter().map(column));
     lines.extend(event.fix.as_ref().map(|fix| StatusLine::new("fix", fix)));
     for (what, command) in ways_out(event, file) {
         // Long, so on a line of its own.
-        lines.extend([StatusLine::whole(what), StatusLine::whole(format!("  {command}"))]);
+        lines.push(StatusLine::whole(what));
+        // An id's trailing newline stays literal in the command, and within a line it would be shown as a space.
+        lines.extend(format!("  {command}").split('\n').map(StatusLine::whole));
     }
     lines
 }
@@ -54,7 +56,7 @@ fn name(ParkedLine { event_type, id, .. }: &ParkedLine) -> String {
 
 fn to(ParkedLine { sink, destination, .. }: &ParkedLine) -> String {
     match (sink, destination.as_str()) {
-        (None, "") => "nowhere".to_owned(),
+        (None, "") => "no destination".to_owned(),
         // A dead event belongs to no sink any more.
         (None, destination) => destination.to_owned(),
         (Some(sink), "") => sink.clone(),
@@ -78,13 +80,19 @@ fn state(event: &ParkedLine) -> Vec<StatusLine> {
     }
     let (label, text, tone) = match event.fate {
         Fate::Parked if reason.is_some() => return lines,
-        Fate::Parked => ("waits", "behind an earlier event of its key".to_owned(), Tone::Plain),
+        Fate::Parked => (
+            "waiting",
+            "behind an earlier event with the same ordering key".to_owned(),
+            Tone::Plain,
+        ),
         Fate::Halted => (
             "halted",
-            "PostgreSQL keeps its WAL until this event is sent or given up".to_owned(),
+            "PostgreSQL retains WAL until this event is delivered or skipped".to_owned(),
             Tone::Bad,
         ),
-        Fate::Dead => ("dead", "its key has gone on without it".to_owned(), Tone::Bad),
+        Fate::Dead => {
+            ("dead", "dead-lettered; it no longer blocks its ordering key".to_owned(), Tone::Bad)
+        }
         Fate::Skipped => ("skipped", skipped(event), Tone::Plain),
     };
     lines.push(StatusLine::new(label, text).tone(tone));
@@ -101,7 +109,7 @@ fn column(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusL
     let value = match (value, omitted_bytes) {
         (Some(value), _) => cut(value, BEGINNING),
         (None, Some(bytes)) => {
-            format!("({} that are only in the table)", show_bytes(*bytes as f64))
+            format!("({}, stored only in the outbox table)", show_bytes(*bytes as f64))
         }
         (None, None) => "null".to_owned(),
     };
@@ -119,9 +127,9 @@ fn ways_out(event: &ParkedLine, file: Option<&Path>) -> Vec<(&'static str, Strin
     };
     let (retry, skip) = (command("retry"), command("skip") + " --reason 'WHY'");
     match event.fate {
-        Fate::Parked | Fate::Halted => vec![("to try it now:", retry), ("to give it up:", skip)],
-        Fate::Dead => vec![("to send it after all:", retry), ("to give it up:", skip)],
-        Fate::Skipped => vec![("to send it after all:", retry)],
+        Fate::Parked | Fate::Halted => vec![("to retry it now:", retry), ("to skip it:", skip)],
+        Fate::Dead => vec![("to deliver it anyway:", retry), ("to skip it:", skip)],
+        Fate::Skipped => vec![("to deliver it anyway:", retry)],
     }
 }
 
@@ -178,7 +186,7 @@ mod tests {
         insta::assert_snapshot!(text(&block(&none)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
-        waits       behind an earlier event of its key
+        waiting     behind an earlier event with the same ordering key
         ");
         let by = Some("ann".to_owned());
         let (at, why) = (Some(event().parked_at), Some("test order".to_owned()));
@@ -214,14 +222,14 @@ mod tests {
         last tried  2026-01-02T03:05:06.000000Z
         parked      2026-01-02T03:04:16.000000Z
         committed   2026-01-02T03:04:05.000000Z, at 16/B374D848
-        row         of public.outbox, 2KiB
+        row         in public.outbox, 2KiB
                     aggregate_type = refund
                     trace = null
-                    payload = (3MiB that are only in the table)
+                    payload = (3MiB, stored only in the outbox table)
         fix         allow the relay's user to write to the topic `refund`
-        to try it now:
+        to retry it now:
           pgoutbox parked retry -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
-        to give it up:
+        to skip it:
           pgoutbox parked skip -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --reason 'WHY'
         ");
     }

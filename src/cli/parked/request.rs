@@ -28,9 +28,9 @@ impl RelayLine {
         let tls = TlsFiles::default();
         let peer = Peer { url, name: url, credentials: credentials.as_ref(), tls: &tls };
         let unreadable = |error| {
-            Failure::definite(format!("the answer of `{url}/parked` makes no sense"))
+            Failure::definite(format!("invalid response from `{url}/parked`"))
                 .cause(error)
-                .fix("is that a relay's `http.listen`, and of this version?")
+                .fix("check that the URL is the `http.listen` address of a relay of this version")
         };
         let json = serde_json::to_vec(request).map_err(unreadable)?;
         let answer = peer.post_json("/parked", json.into()).await;

@@ -7,16 +7,16 @@ use crate::parked::ParkedFilter;
 /// Filters of a list, which shows everything if there are none: all of them must hold.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ParkedWanted {
-    /// Only the event with this id; may be given several times.
+    /// Only the event with this ID; can be repeated.
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     id: Vec<String>,
-    /// Only events with this aggregate id, or with this ordering key as `list` shows it.
+    /// Only events with this aggregate ID, or this ordering key as shown by `list`.
     #[arg(long, allow_hyphen_values = true)]
     key: Option<String>,
     /// Only events for this sink, topic, exchange or routing key.
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
-    /// Only events that were refused with this code, as `list` shows it.
+    /// Only events rejected with this error code, as shown by `list`.
     #[arg(long, value_name = "CODE")]
     cause: Option<String>,
 }
@@ -38,7 +38,7 @@ impl ParkedWanted {
 pub(super) struct Chosen {
     #[command(flatten)]
     wanted: ParkedWanted,
-    /// Every parked event.
+    /// Select all parked events.
     #[arg(long, conflicts_with_all = ["id", "key", "to", "cause"])]
     all: bool,
 }

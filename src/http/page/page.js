@@ -6,10 +6,10 @@ import { bytes, clock, duration, find, fix, make, prose, rate, show, write } fro
 const EVERY = 1000;
 const HOUR_EVERY = 10_000;
 const MOST_ROWS = 200;
-const OUTCOMES = { acknowledged: "acknowledged", refused: "refused", waits: "waits for its key", dropped: "dropped by a route" };
+const OUTCOMES = { acknowledged: "acknowledged", refused: "rejected", waits: "waiting", dropped: "dropped by a route" };
 
 const charts = [
-  chart("WAL", [["kept", (it) => it.kept], ["unconfirmed", (it) => it.unconfirmed], ["unread", (it) => it.unread]], bytes),
+  chart("WAL", [["retained", (it) => it.kept], ["unconfirmed", (it) => it.unconfirmed], ["unread", (it) => it.unread]], bytes),
   chart("Delivered", [["events", (it) => it.delivered / it.seconds]], rate),
   chart("Commit to acknowledgement", [["p50", (it) => it.p50], ["p99", (it) => it.p99]], duration),
 ];
@@ -84,7 +84,7 @@ function question({ title, text = "", answer = null, secret = false, button }, a
 
 const askForToken = () =>
   question(
-    { title: "The relay wants its token", text: "It is `http.token` in its configuration.", answer: "Token", secret: true, button: "Look" },
+    { title: "Token required", text: "Enter the value of `http.token` from the relay's configuration.", answer: "Token", secret: true, button: "Sign in" },
     async (token) => {
       sessionStorage.setItem("token", token);
       await ask("page.json");
@@ -124,11 +124,11 @@ function displayHeadline({ state, tone, text, fix: toType, since }, now) {
 
 function displayAbsence({ message, fix: toType }) {
   document.body.classList.add("away");
-  document.title = "no answer – pgoutbox";
+  document.title = "no response – pgoutbox";
   find("#now").dataset.tone = "bad";
-  find("#state b").textContent = "no answer";
+  find("#state b").textContent = "no response";
   find("#since").textContent = "";
-  write(find("#sentence"), toType ? message : "The relay does not run, or cannot be reached");
+  write(find("#sentence"), toType ? message : "The relay is not running or is unreachable");
   show(find("#fix"), toType, () => (toType ? fix(toType) : []));
 }
 
@@ -194,7 +194,7 @@ function displayEvents(news) {
     && [it.id, it.key, it.event_type, it.destination].some((text) => text.toLowerCase().includes(words));
   const shown = (paused ?? events).filter(fits);
   const tones = { acknowledged: "good", refused: "bad", waits: "warning", dropped: "plain" };
-  const nothing = [make("li", { class: "note" }, words || outcome ? "No event fits" : "No event yet")];
+  const nothing = [make("li", { class: "note" }, words || outcome ? "No matching events" : "No events yet")];
   show(find("#events ol"), shown, () => (!shown.length ? nothing : shown.map((it) =>
     toned(tones[it.outcome],
       make("time", { datetime: it.at }, clock(it.at)),
@@ -206,10 +206,10 @@ function displayEvents(news) {
 
 function displayParked({ parked, more_parked: more }) {
   const retry = (it) => question(
-    { title: `Try ${it.events === 1 ? "it" : `${it.events} events`} again now?`, text: it.text, button: "Try again" },
+    { title: `Retry ${it.events === 1 ? "this event" : `${it.events} events`} now?`, text: it.text, button: "Retry" },
     () => ask("parked", { retry: { cause: it.code, ...(it.destination && { to: it.destination }) } }));
   const skip = (it) => question(
-    { title: "Give this event up for good?", text: `\`${it.event}\` will not be sent. Its key goes on without it.`, answer: "Why it is not needed", button: "Give it up" },
+    { title: "Skip this event?", text: `\`${it.event}\` will not be sent. Later events with the same ordering key will be delivered without it.`, answer: "Reason", button: "Skip event" },
     (reason) => ask("parked", { skip: { filter: { ids: [it.event] }, reason, by: "" } }));
   const button = (it, what, text, act) =>
     make("button", { type: "button", "data-key": `${what} ${it.event}`, onclick: () => act(it).then(look) }, text);
@@ -219,8 +219,8 @@ function displayParked({ parked, more_parked: more }) {
   show(find("#parked ul"), [parked, more], () => [
     ...(parked.length ? [] : [make("li", { class: "note" }, "Nothing is parked")]),
     ...parked.map((it) => toned("warning", make("div", {}, make("p", {}, ...prose(it.text)), make("div", { class: "fix" }, ...fix(it.fix)),
-      make("div", { class: "tools" }, button(it, "retry", "Try again", retry), button(it, "skip", "Skip the oldest…", skip))))),
-    ...(more ? [make("li", { class: "note" }, `and for ${more} more reasons`)] : []),
+      make("div", { class: "tools" }, button(it, "retry", "Retry", retry), button(it, "skip", "Skip first event…", skip))))),
+    ...(more ? [make("li", { class: "note" }, `and ${more} more causes`)] : []),
   ]);
 }
 
@@ -228,7 +228,7 @@ function displayCheck({ is_running: runs, at, findings }) {
   const button = find("#check button");
   button.disabled = runs;
   button.textContent = runs ? "Running…" : at ? "Run again" : "Run";
-  find("#check .note").textContent = at ? `of ${clock(at)}` : "what `pgoutbox check` finds; it changes nothing".replaceAll("`", "");
+  find("#check .note").textContent = at ? `last run at ${clock(at)}` : "Runs pgoutbox check, which is read-only";
   const tones = { ok: "good", warning: "warning", error: "bad" };
   show(find("#check ul"), findings, () => findings.map((it) =>
     toned(tones[it.severity], make("div", {}, make("b", {}, ...prose(it.subject)), " ", ...prose(it.message),
@@ -249,7 +249,7 @@ find("#check button").addEventListener("click", async () => {
 find("#pause").addEventListener("click", (event) => {
   paused = paused ? null : events;
   event.target.setAttribute("aria-pressed", Boolean(paused));
-  event.target.textContent = paused ? "Go on" : "Pause";
+  event.target.textContent = paused ? "Resume" : "Pause";
   displayEvents([]);
 });
 find("#filter").addEventListener("input", () => displayEvents([]));

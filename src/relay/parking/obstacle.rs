@@ -38,7 +38,7 @@ pub(in crate::relay) struct Cause {
 
 /// Why an event waits that was not refused itself, if nothing more is known.
 pub(in crate::relay) fn behind() -> Failure {
-    Failure::transient("an earlier event of its key was refused").code("behind")
+    Failure::transient("an earlier event with the same ordering key was rejected").code("behind")
 }
 
 /// One destination that does not take events for one reason, and the queues that wait for it.
@@ -98,7 +98,7 @@ impl Obstacles {
             let fix = failure.known_fix().unwrap_or("");
             warn!(
                 event, destination, reason = %failure, fix,
-                "an event cannot be delivered, and the later ones of its key wait"
+                "an event cannot be delivered; later events with the same ordering key will wait"
             );
         }
         self.know(cause, now)
@@ -271,7 +271,7 @@ impl Obstacles {
             let stands = obstacle.trying > 0 || !obstacle.queues.is_empty();
             if !stands {
                 let Cause { destination, failure, .. } = &obstacle.cause;
-                info!(destination, was = %failure, "nothing waits there any more");
+                info!(destination, was = %failure, "no events are waiting on this failure any more");
             }
             stands
         });

@@ -168,13 +168,13 @@ impl Progressing {
         self.job.progress.ended_at = Some(Timestamp::now());
         self.note(session, holder).await?;
         let resend::ResendProgress { sent, not_sent, left_out, .. } = self.job.progress;
-        info!(sent, not_sent, keys_left_out = left_out, "sent events again, as an operator wanted");
+        info!(sent, not_sent, keys_left_out = left_out, "resend finished");
         Ok(())
     }
 
     async fn note(&mut self, session: &SqlSession, holder: &ParkingHolder) -> Result<(), Failure> {
         let Some(job) = resend::note(session, holder, &self.job.progress).await? else {
-            return Err(Failure::transient("another relay has the slot").code(OTHER_HOLDER));
+            return Err(Failure::transient("another relay holds the slot").code(OTHER_HOLDER));
         };
         self.job.is_canceled = job.is_canceled;
         self.noted = Instant::now();

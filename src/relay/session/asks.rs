@@ -34,7 +34,7 @@ pub(super) struct Asking {
 impl Session<'_> {
     pub(super) fn begin_ask(&mut self, ask: Ask) {
         if self.keeper.is_none() {
-            let message = "without a `slot` nothing is parked: there is no table to keep it in";
+            let message = "parking requires `source.postgres.slot`";
             return drop(ask.answer.send(Err(Failure::fixable(message))));
         }
         if ask.request == ParkedRequest::Resend {
@@ -107,11 +107,9 @@ impl Session<'_> {
                 let units = content.units.iter().filter(|unit| places.contains(&unit.first));
                 answer.keys = places.len() as u64;
                 answer.events = units.map(|unit| unit.events).sum::<u64>().max(answer.keys);
-                info!(?answer, "trying parked events again, as an operator wants");
+                info!(?answer, "retrying parked events at an operator's request");
                 let events = counted(answer.events, "parked event");
-                self.relay
-                    .journal
-                    .note(Tone::Plain, format!("an operator had {events} tried again"));
+                self.relay.journal.note(Tone::Plain, format!("an operator retried {events}"));
                 // An answer from memory would be an old one.
                 self.relay.outgoing.iter_mut().for_each(|it| it.sink.hurry());
                 self.take_up(content, &[]);
@@ -120,9 +118,9 @@ impl Session<'_> {
             ParkedRequest::Skip { filter, reason, by } => {
                 answer.events += self.take_up(content, &filter.ids);
                 let events = answer.events;
-                info!(events, reason, by, "an operator gave parked events up");
+                info!(events, reason, by, "an operator skipped parked events");
                 let given_up = counted(events, "event");
-                let text = format!("{by} gave {given_up} up: {reason}");
+                let text = format!("{by} skipped {given_up}: {reason}");
                 self.relay.journal.note(Tone::Warning, text);
                 self.relay.metrics.events_skipped.inc_by(events);
             }

@@ -56,7 +56,7 @@ impl Session<'_> {
             }
             Change::Halt(failure) => {
                 let fix = failure.known_fix().unwrap_or("");
-                error!(%failure, fix, "halted: what comes next cannot be read");
+                error!(%failure, fix, "halted: cannot read the next change");
                 self.source_halt = Some(failure);
             }
         }

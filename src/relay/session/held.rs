@@ -97,7 +97,7 @@ impl Session<'_> {
         let fate = match self.relay.router.refused(Some(event.event.route)) {
             Refused::Drop if is_final => return self.drop_refused(number, &cause),
             Refused::DeadLetter(_) if is_final => {
-                warn!(event = cause.event, reason = %cause.failure, "refused: a dead letter");
+                warn!(event = cause.event, reason = %cause.failure, "event permanently rejected; dead-lettering it");
                 let Some(dead) = self.dead_letter(&event.event, &cause, attempts) else {
                     let held = self.held_sent(event, number, Some(refusal), Fate::Dead);
                     return self.bury(held);
@@ -189,14 +189,17 @@ impl Session<'_> {
     }
 
     fn count_dropped(&self, Cause { event, failure, .. }: &Cause) {
-        warn!(event, reason = %failure, "refused: dropped, as its route says");
+        warn!(event, reason = %failure, "event permanently rejected; dropped as configured by its route");
         self.relay.metrics.events_refused.inc();
     }
 
     /// An event that goes to the table while its key goes on.
     fn bury(&mut self, event: HeldEvent) {
         if self.keeper.is_none() {
-            warn!(event = event.id, "there is no table for dead letters without a `slot`: dropped");
+            warn!(
+                event = event.id,
+                "event dropped: storing dead letters requires `source.postgres.slot`"
+            );
             return self.marks.settle(event.number);
         }
         let id = QueueId::new(None, None, event.place);

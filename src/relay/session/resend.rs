@@ -106,12 +106,12 @@ impl Session<'_> {
 }
 
 fn no_route() -> Failure {
-    Failure::definite("no route takes it")
+    Failure::definite("no route delivers the event")
 }
 
 /// Which event is not sent again, and why.
 fn never_sent(event: &str, reason: &Failure) -> String {
-    warn!(event, %reason, "an event is not sent again");
+    warn!(event, %reason, "cannot resend an event");
     let fix = reason.known_fix().map_or_else(String::new, |fix| format!("; {fix}"));
     format!("`{event}`: {reason}{fix}")
 }

@@ -90,7 +90,7 @@ impl Session<'_> {
         };
         counter.inc();
         if let Some(suppressed) = self.unwanted.admit(now) {
-            warn!(event, suppressed, "an event that waited is dropped, as {setting} says now");
+            warn!(event, suppressed, "dropped a waiting event, as {setting} now specifies");
         }
     }
 
@@ -169,7 +169,10 @@ impl Session<'_> {
             fate,
         });
         if !keeper.give(KeeperJob::Park(parked.collect())) {
-            self.parking.not_written(Failure::transient("the table is busy"), now);
+            self.parking.not_written(
+                Failure::transient("too many pending operations on `pgoutbox.parked`"),
+                now,
+            );
         }
     }
 

@@ -18,11 +18,11 @@ impl Session<'_> {
             Phase::Stopping => {
                 let reason = match self.unsettled() {
                     0 if self.marks.in_transaction() => {
-                        "reads the open transaction to its end".to_owned()
+                        "reading the rest of the current transaction".to_owned()
                     }
-                    0 => "confirms what was acknowledged".to_owned(),
-                    1 => "waits for 1 event's acknowledgement".to_owned(),
-                    events => format!("waits for the acknowledgements of {events} events"),
+                    0 => "confirming acknowledged events".to_owned(),
+                    1 => "waiting for 1 event to be acknowledged".to_owned(),
+                    events => format!("waiting for {events} events to be acknowledged"),
                 };
                 Some(State::Stopping { reason })
             }
@@ -70,11 +70,10 @@ impl Session<'_> {
         if self.relay.outgoing.iter().any(Outgoing::is_moving) {
             return None;
         }
-        let why =
-            why.map_or_else(String::new, |why| format!("; nothing more can be parked: {why}"));
+        let why = why.map_or_else(String::new, |why| format!("; cannot park more events: {why}"));
         let waits = self.holds_back().map(|event| {
             let reason = event.reason.map_or_else(String::new, |reason| format!(", {reason}"));
-            format!(": everything waits for event `{}`{reason}", event.event)
+            format!(": delivery is blocked by event `{}`{reason}", event.event)
         });
         let waits = waits.unwrap_or_default();
         Some(State::Blocked {

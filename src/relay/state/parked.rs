@@ -107,20 +107,20 @@ impl ParkedStatus {
 }
 
 impl ObstacleStatus {
-    /// `43 events of 2 keys have been parked since 10:41 UTC, starting with event `7`: REASON`.
+    /// `43 events with 2 keys have been parked since 10:41 UTC, starting with event `7`: REASON`.
     pub fn sentence(&self, now: Timestamp) -> String {
         let Self { events, parked, keys, since, reason, halts, .. } = self;
         let mut text = counted(*events, "event");
         // Where each has a key of its own, there is nothing to say of them.
         if keys < events {
-            text.push_str(&format!(" of {}", counted(*keys, "key")));
+            text.push_str(&format!(" with {}", counted(*keys, "key")));
         }
         let have = if *events == 1 { "has" } else { "have" };
         let state = match *parked {
-            0 if *halts => "waited (`refused: halt`)".to_owned(),
-            0 => "waited in memory".to_owned(),
+            0 if *halts => "been waiting (`refused: halt`)".to_owned(),
+            0 => "been waiting in memory".to_owned(),
             parked if parked >= *events => "been parked".to_owned(),
-            parked => format!("waited, {parked} of them parked,"),
+            parked => format!("been waiting ({parked} parked)"),
         };
         let first = match self.event.as_str() {
             "" => String::new(),
@@ -180,21 +180,21 @@ mod tests {
 
     #[test]
     fn a_sentence_counts_the_events_and_says_where_they_are() {
-        says(&obstacle(43, 43, 2), "43 events of 2 keys have been parked since 00:00 UTC");
+        says(&obstacle(43, 43, 2), "43 events with 2 keys have been parked since 00:00 UTC");
         says(
             &obstacle(43, 40, 1),
-            "43 events of 1 key have waited, 40 of them parked, since 00:00 UTC",
+            "43 events with 1 key have been waiting (40 parked) since 00:00 UTC",
         );
-        says(&obstacle(2, 0, 2), "2 events have waited in memory since 00:00 UTC");
+        says(&obstacle(2, 0, 2), "2 events have been waiting in memory since 00:00 UTC");
         says(&obstacle(1, 1, 1), "1 event has been parked since 00:00 UTC");
         let halts = ObstacleStatus { halts: true, ..obstacle(1, 0, 1) };
-        says(&halts, "1 event has waited (`refused: halt`) since 00:00 UTC");
+        says(&halts, "1 event has been waiting (`refused: halt`) since 00:00 UTC");
     }
 
     #[test]
     fn a_cause_without_a_fix_leads_to_its_oldest_event() {
         let obstacle = ObstacleStatus { event: "it's".to_owned(), ..obstacle(2, 2, 1) };
-        insta::assert_snapshot!(obstacle.way_out(), @r"`pgoutbox parked show 'it'\''s'`; to give the event up: `pgoutbox parked skip --id 'it'\''s' --reason 'WHY'`");
+        insta::assert_snapshot!(obstacle.way_out(), @"`pgoutbox parked show 'it'\\''s'`; to skip the event: `pgoutbox parked skip --id 'it'\\''s' --reason 'WHY'`");
         let fix = "kafka-topics.sh --create".to_owned();
         let obstacle = ObstacleStatus { fix: Some(fix.clone()), ..obstacle };
         assert_eq!(obstacle.way_out(), fix);

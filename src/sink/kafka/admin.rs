@@ -67,8 +67,8 @@ impl Replicas {
         }
         (*in_sync < least).then(|| {
             Failure::transient(format!(
-                "partition {partition} of topic `{topic}` has {in_sync} in-sync replicas, and \
-                 `min.insync.replicas` asks for {least}"
+                "partition {partition} of topic `{topic}` has {in_sync} in-sync replicas, but \
+                 `min.insync.replicas` requires {least}"
             ))
             .code("NOT_ENOUGH_REPLICAS")
         })
@@ -148,7 +148,7 @@ impl Admin {
     pub(super) fn topic_settings(&self, topic: &str) -> TopicSettings {
         let found = self.settings(&[ResourceSpecifier::Topic(topic)]);
         let found = found.inspect_err(|error| {
-            tracing::debug!(topic, %error, "the topic's settings cannot be read");
+            tracing::debug!(topic, %error, "cannot read the topic's configuration");
         });
         found.ok().and_then(|mut found| found.pop()).unwrap_or_default()
     }

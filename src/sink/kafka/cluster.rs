@@ -112,7 +112,7 @@ pub async fn cluster(
         let site = Site::of(&properties);
         let cluster = ask(&admin, &site, topics).map_err(|error| {
             let code = error::code(&error);
-            Failure::transient(format!("brokers `{}` do not answer: {code}", site.brokers))
+            Failure::transient(format!("brokers `{}` are not responding: {code}", site.brokers))
                 .code(error::name(code))
         })?;
         Ok(Cluster { create_topics, ..cluster })
@@ -123,7 +123,7 @@ pub async fn cluster(
 pub(super) async fn blocking<T: Send + 'static>(
     ask: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let interrupted = |_| Failure::transient("asking the brokers was interrupted");
+    let interrupted = |_| Failure::transient("the request to the brokers was interrupted");
     spawn_blocking(ask).await.map_err(interrupted)?
 }
 

@@ -95,27 +95,28 @@ impl Site {
     fn uncreated(&self, topic: &str, code: Code, size: impl FnOnce() -> usize) -> Failure {
         let (why, fix) = match code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
-                ("that is not allowed", format!("`{}`", self.allow_on(topic, &["Create"])))
+                ("not authorized", format!("`{}`", self.allow_on(topic, &["Create"])))
             }
             Code::InvalidReplicationFactor => (
-                "there are fewer brokers than copies of each partition",
-                format!("`replication_factor: {}` under `create_topics`", size()),
+                "the replication factor exceeds the number of brokers",
+                format!("set `replication_factor: {}` under `create_topics`", size()),
             ),
             // Up to Kafka 2.3, brokers have no defaults to offer.
             Code::UnsupportedFeature | Code::UnsupportedVersion | Code::InvalidPartitions => (
-                "the brokers want to be told the numbers",
-                "`partitions` and `replication_factor` under `create_topics`".to_owned(),
+                "the broker requires an explicit partition count and replication factor",
+                "set `partitions` and `replication_factor` under `create_topics`".to_owned(),
             ),
             Code::InvalidTopic => (
-                "the brokers refuse its name",
-                "is there a topic that differs from it by `.` and `_` alone? Rename one".to_owned(),
+                "the broker rejected its name",
+                "if another topic's name differs only in `.` and `_`, rename one of them"
+                    .to_owned(),
             ),
             Code::PolicyViolation => (
-                "the brokers' `create.topic.policy.class.name` refuses it",
-                "change `create_topics` as that policy wants it".to_owned(),
+                "it violates the broker's `create.topic.policy.class.name`",
+                "change `create_topics` to comply with that policy".to_owned(),
             ),
             _ => {
-                let message = format!("topic `{topic}` is not created yet: {code}");
+                let message = format!("cannot create topic `{topic}` yet: {code}");
                 return Failure::transient(message).code(error::name(code));
             }
         };
@@ -125,14 +126,14 @@ impl Site {
 
     fn invalid_setting(&self, topic: &str, setting: Option<&(&str, &str)>) -> Failure {
         let setting = setting.map_or_else(
-            || "its settings together".to_owned(),
+            || "this combination of settings".to_owned(),
             |(name, value)| format!("`{name}: {value}`"),
         );
         let message = format!(
-            "topic `{topic}` does not exist and cannot be created: the brokers refuse {setting}"
+            "topic `{topic}` does not exist and cannot be created: the broker rejected {setting}"
         );
         Failure::fixable(message)
-            .fix("correct `create_topics.config`: its names and values are Kafka's topic settings")
+            .fix("correct `create_topics.config`, which must contain valid Kafka topic settings")
             .code(error::name(Code::InvalidConfig))
     }
 }

@@ -56,18 +56,18 @@ pub(super) fn creation(error: &KafkaError) -> Failure {
             Failure::configuration(format!("kafka property `{key}`: {reason}"))
         }
         KafkaError::ClientCreation(reason) => {
-            Failure::fixable(format!("the Kafka client cannot be made: {reason}"))
+            Failure::fixable(format!("cannot create the Kafka client: {reason}"))
         }
-        other => Failure::transient(format!("the Kafka client cannot be made: {other}")),
+        other => Failure::transient(format!("cannot create the Kafka client: {other}")),
     }
 }
 
 /// An event that the client itself does not take.
 pub(super) fn too_large_for_client(size: usize) -> Failure {
-    let message = format!("an event of {size} bytes is larger than any that the relay sends");
+    let message = format!("an event of {size} bytes exceeds the Kafka producer's size limit");
     Failure::new(Class::Poison, message)
         .code(name(Code::MessageSizeTooLarge))
-        .fix("a higher `source.postgres.max_event_size`, from which the limit follows")
+        .fix("raise `source.postgres.max_event_size`, which determines that limit")
 }
 
 /// Where an operator's commands connect to, and who we are there.
@@ -101,11 +101,6 @@ impl Site {
         self.command("kafka-topics.sh", &["--create", "--topic", topic])
     }
 
-    /// The command that allows us something: `--operation … --topic …`, with one space between arguments.
-    pub fn allow(&self, what: &str) -> String {
-        self.add_acl(&what.split(' ').collect::<Vec<_>>())
-    }
-
     /// The command that allows our principal these operations on a topic.
     pub fn allow_on(&self, topic: &str, operations: &[&str]) -> String {
         let operations = operations.iter().flat_map(|operation| ["--operation", operation]);
@@ -131,12 +126,12 @@ impl Site {
         limit: Option<u32>,
     ) -> Failure {
         if !is_size(code) {
-            let message = format!("topic `{topic}` refuses the event: {code}");
+            let message = format!("topic `{topic}` rejected the event: {code}");
             return Failure::new(Class::Poison, message).code(name(code));
         }
         let limit = limit.map_or_else(String::new, |limit| format!(" of {limit} bytes"));
         let message =
-            format!("an event of {size} bytes exceeds the limit{limit} of topic `{topic}`");
+            format!("an event of {size} bytes exceeds the size limit{limit} for topic `{topic}`");
         let raise = self.configure(topic, &format!("max.message.bytes={}", with_overhead(size)));
         Failure::new(Class::Poison, message)
             .code(name(Code::MessageSizeTooLarge))
@@ -145,7 +140,7 @@ impl Site {
 
     /// A topic that refuses one event after the other, whatever their size.
     pub(super) fn refuses_all(&self, topic: &str, code: Code) -> Failure {
-        let failure = Failure::fixable(format!("topic `{topic}` refuses all events: {code}"));
+        let failure = Failure::fixable(format!("topic `{topic}` rejects all events: {code}"));
         match code {
             Code::InvalidRecord => {
                 let settings = "cleanup.policy=delete";
@@ -162,7 +157,8 @@ impl Site {
     /// be smaller.
     pub(super) fn unsure(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
-            "an event of {size} bytes may exceed the limit of topic `{topic}`, which has just refused another"
+            "an event of {size} bytes may exceed the size limit for topic `{topic}`, which just \
+             rejected another event as too large"
         ))
         .code("maybe_too_large")
     }
@@ -173,7 +169,8 @@ impl Site {
         let alter = self
             .command("kafka-topics.sh", &["--alter", "--topic", topic, "--partitions", &needed]);
         let message = format!(
-            "the event is for partition {partition}, and topic `{topic}` has only {partitions}, counted from 0"
+            "the event is routed to partition {partition}, but topic `{topic}` has only \
+             {partitions} (numbered from 0)"
         );
         Failure::new(Class::Poison, message).code("no_partition").fix(format!("`{alter}`"))
     }
@@ -182,7 +179,7 @@ impl Site {
     pub(super) fn topic(&self, topic: &str, code: Code) -> Failure {
         let (message, fix) = match code {
             Code::TopicAuthorizationFailed => (
-                format!("writing to topic `{topic}` is not allowed"),
+                format!("not authorized to write to topic `{topic}`"),
                 self.allow_on(topic, &["Write", "Describe"]),
             ),
             _ if is_missing(code) => {
@@ -194,12 +191,14 @@ impl Site {
                     ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms");
                 let most = i64::MAX;
                 (
-                    format!("topic `{topic}` refuses events of that time (`{before}`, `{after}`)"),
+                    format!(
+                        "topic `{topic}` rejected the event's timestamp (`{before}`, `{after}`)"
+                    ),
                     self.configure(topic, &format!("{before}={most},{after}={most}")),
                 )
             }
             _ => {
-                let message = format!("topic `{topic}` takes nothing: {code}");
+                let message = format!("cannot write to topic `{topic}`: {code}");
                 return Failure::fixable(message).code(name(code));
             }
         };
@@ -213,36 +212,39 @@ impl Site {
         let fixable = |what: &str, fix: &str| {
             Failure::fixable(format!("brokers `{brokers}` {what}: {reason}")).fix(fix)
         };
-        let transient = || Failure::transient(format!("brokers `{brokers}` fail: {reason}"));
+        let transient =
+            || Failure::transient(format!("connection to brokers `{brokers}` failed: {reason}"));
         match code {
             Code::Authentication | Code::SaslAuthenticationFailed if self.has_token => fixable(
-                "refuse our token",
-                "look at the broker's log, which says why: the token's audience, its issuer or its time, or the \
-                 role's permissions",
+                "rejected the token",
+                "check the broker's log for the cause: the token's audience, issuer or expiry, \
+                 or the role's permissions",
             ),
             Code::Authentication | Code::SaslAuthenticationFailed => fixable(
-                "refuse our login",
+                "rejected the credentials",
                 "check `sasl.mechanism`, `sasl.username` and `sasl.password`",
             ),
             Code::UnsupportedSASLMechanism => {
-                fixable("do not offer our SASL mechanism", "check `sasl.mechanism`")
+                fixable("do not support the configured SASL mechanism", "check `sasl.mechanism`")
             }
-            Code::SSL => fixable("fail at TLS", "check `security.protocol` and `ssl.ca.location`"),
+            Code::SSL => fixable(
+                "failed the TLS handshake",
+                "check `security.protocol` and `ssl.ca.location`",
+            ),
             Code::BrokerTransportFailure if asks_for_certificate(reason) => fixable(
-                "refuse our certificate, or the lack of one",
+                "require a valid client certificate",
                 "check `ssl.certificate.location` and `ssl.key.location`",
             ),
             Code::ClusterAuthorizationFailed => {
                 let allow = self.add_acl(&["--operation", "IdempotentWrite", "--cluster"]);
-Failure::fixable("idempotent writing is not allowed")
-                    .fix(format!("`{allow}`"))
+                Failure::fixable("not authorized for idempotent writes").fix(format!("`{allow}`"))
             }
             Code::AllBrokersDown => {
-                Failure::transient(format!("no broker of `{brokers}` can be reached"))
+                Failure::transient(format!("all brokers of `{brokers}` are unreachable"))
             }
             // A broker that restarts ends connections in these states too.
             Code::BrokerTransportFailure if speaks_otherwise(reason) => {
-                transient().fix("if it goes on, check the port and `security.protocol`")
+                transient().fix("if this persists, check the port and `security.protocol`")
             }
             _ => transient(),
         }

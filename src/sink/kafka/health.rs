@@ -176,7 +176,7 @@ impl TopicHealth {
             Ok(found) => found,
             Err(code) => {
                 let brokers = &self.shared.site.brokers;
-                let failure = Failure::transient(format!("no broker of `{brokers}` answers"));
+                let failure = Failure::transient(format!("no broker of `{brokers}` is responding"));
                 return self.no_answer(failure.code(error::name(code)), now);
             }
         };
@@ -331,8 +331,8 @@ impl TopicHealth {
         let failure = lacks.into_values().next().or_else(|| self.shared.client_failure());
         let failure = failure.unwrap_or_else(|| {
             Failure::transient(format!(
-                "topic `{name}` acknowledges nothing, though it has leaders and enough replicas in sync: \
-                 one of them may hang"
+                "topic `{name}` is not acknowledging events although it has leaders and enough \
+                 in-sync replicas: a broker may be unresponsive"
             ))
             .code(NO_PROGRESS)
         });

@@ -237,7 +237,7 @@ impl TopicLogs {
         let failure = match code {
             Code::TopicAuthorizationFailed => {
                 let allow = self.site.allow_on(topic, &["Read", "Describe"]);
-                Failure::fixable(format!("reading topic `{topic}` is not allowed"))
+                Failure::fixable(format!("not authorized to read topic `{topic}`"))
                     .fix(format!("`{allow}`"))
             }
             _ => Failure::transient(format!("topic `{topic}` cannot be read: {code}")),
@@ -271,7 +271,7 @@ fn consumer(properties: &ClientConfig) -> Result<BaseConsumer<Quiet>, Failure> {
 
 fn silent(site: &Site, error: &KafkaError) -> Failure {
     let code = error::code(error);
-    Failure::transient(format!("brokers `{}` do not answer: {code}", site.brokers))
+    Failure::transient(format!("brokers `{}` are not responding: {code}", site.brokers))
         .code(error::name(code))
 }
 

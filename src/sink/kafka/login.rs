@@ -104,13 +104,13 @@ async fn renew(config: KafkaConfig, sink: String, newest: watch::Sender<Newest>)
             Ok(Some(token)) => {
                 tries = 0;
                 let left = token.expires.duration_since(SystemTime::now()).unwrap_or_default();
-                tracing::debug!(%sink, seconds = left.as_secs(), "a new token for Kafka");
+                tracing::debug!(%sink, seconds = left.as_secs(), "obtained a new Kafka token");
                 newest.send_replace(Newest { login: Some(Login::Token(token)), failure: None });
                 left.mul_f64(RENEW_AT).max(RETRY.first)
             }
             Err(failure) => {
                 let fix = failure.known_fix().unwrap_or_default();
-                tracing::warn!(%sink, %failure, fix, "no new token for Kafka: trying again");
+                tracing::warn!(%sink, %failure, fix, "cannot refresh the Kafka token; retrying");
                 newest.send_modify(|newest| newest.failure = Some(failure));
                 tries += 1;
                 RETRY.after(tries - 1)
@@ -131,7 +131,7 @@ async fn follow(file: PathBuf, config: KafkaConfig, sink: String, newest: watch:
         // One that cannot be read is being replaced.
         let Ok(password) = password::wait_for(&source, "sasl").await else { continue };
         if last.as_ref() != Some(&password) {
-            tracing::info!(%sink, "a new password for Kafka, for the next connections");
+            tracing::info!(%sink, "the Kafka password changed; new connections will use it");
             last = Some(password.clone());
             let login = Some(Login::Password { username: username.to_owned(), password });
             newest.send_replace(Newest { login, failure: None });

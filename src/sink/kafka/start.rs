@@ -88,8 +88,8 @@ impl KafkaSink {
         let (is_trial, needs_broker) = (start.is_trial, start.needs_broker);
         let connect = move || connect(&connecting, &topics, is_trial, needs_broker);
         let connected = tokio::task::spawn_blocking(connect).await;
-        let producer =
-            connected.map_err(|_| Failure::transient("connecting was interrupted"))??;
+        let producer = connected
+            .map_err(|_| Failure::transient("the connection attempt was interrupted"))??;
         let (alive, is_done) = oneshot::channel();
         let driver = Driver::new(Arc::clone(&shared));
         let run = move || {
@@ -157,7 +157,8 @@ fn wait_for_brokers(shared: &Shared, producer: &Producer) -> Result<(), Failure>
         if Instant::now() >= deadline {
             let brokers = &shared.site.brokers;
             return Err(failure.unwrap_or_else(|| {
-                Failure::transient(format!("no broker of `{brokers}` answers")).code("_TIMED_OUT")
+                Failure::transient(format!("no broker of `{brokers}` is responding"))
+                    .code("_TIMED_OUT")
             }));
         }
     }

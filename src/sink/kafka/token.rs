@@ -53,8 +53,8 @@ async fn of_command(command: SecretCommand) -> Result<Token, Failure> {
     let printed = spawn_blocking(move || command::run(&command, COMMAND)).await;
     let printed = printed.map_err(|_| Failure::transient("`token_command` was interrupted"))??;
     Token::read(printed.expose()).map_err(|must| {
-        Failure::fixable(format!("what `{COMMAND}` prints {must}"))
-            .fix("have it print the token and nothing else, or a token endpoint's JSON")
+        Failure::fixable(format!("the output of `{COMMAND}` {must}"))
+            .fix("make the command print only the token, or a token endpoint's JSON response")
     })
 }
 
@@ -69,16 +69,17 @@ async fn of_endpoint(client: &OidcClient) -> Result<Token, Failure> {
     }
     let headers = [(CONTENT_TYPE, "application/x-www-form-urlencoded")];
     let answer = peer.exchange(Method::POST, "", &headers, form.into()).await;
-    let answer = answer
-        .map_err(|error| Failure::transient(format!("no token from `{url}`")).cause(error))?;
+    let answer = answer.map_err(|error| {
+        Failure::transient(format!("cannot get a token from `{url}`")).cause(error)
+    })?;
     let (status, body) = (answer.status(), String::from_utf8_lossy(answer.body()));
     if status.is_success() {
         let read = Token::read(&body);
-        return read.map_err(|must| Failure::fixable(format!("the answer of `{url}` {must}")));
+        return read.map_err(|must| Failure::fixable(format!("the response from `{url}` {must}")));
     }
     let refusal =
         serde_json::from_str(&body).unwrap_or(EndpointRefusal { error: status.to_string() });
-    let message = format!("`{url}` gives client `{id}` no token: {}", refusal.error);
+    let message = format!("`{url}` did not issue a token to client `{id}`: {}", refusal.error);
     if status.is_server_error() {
         return Err(Failure::transient(message));
     }
@@ -93,7 +94,7 @@ async fn of_aws(brokers: &[String]) -> Result<Token, Failure> {
     let region =
         region.or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION"));
     let region = region.ok_or_else(|| {
-        Failure::fixable("the brokers' names do not say in which AWS region they are")
+        Failure::fixable("cannot determine the AWS region from the broker host names")
             .fix("set `AWS_REGION`")
     })?;
     let credentials = credentials::find(&variable, &region).await?;
@@ -131,7 +132,7 @@ impl Token {
             .unwrap_or_else(|_| EndpointAnswer { access_token: text.to_owned(), expires_in: None });
         let value = answer.access_token;
         if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err("is no token");
+            return Err("is not a valid token");
         }
         let now = SystemTime::now();
         let in_it = || {
@@ -143,7 +144,7 @@ impl Token {
         let given = answer.expires_in.and_then(|left| now.checked_add(Duration::from_secs(left)));
         let expires = given.or_else(in_it).unwrap_or(now + UNKNOWN_LIFETIME);
         if expires <= now {
-            return Err("has expired already: are the clocks right?");
+            return Err("contains an expired token; check for clock skew");
         }
         Ok(Self { value: Secret::new(value), expires, extensions: Vec::new() })
     }

@@ -57,7 +57,7 @@ impl Connector {
     ///
     /// What an operator must fix, if any of them reports that; else what the last one reports.
     pub(super) async fn connect(&mut self) -> Result<Link, Failure> {
-        let mut failed = Failure::configuration("no RabbitMQ server is named");
+        let mut failed = Failure::configuration("no RabbitMQ server is configured");
         for (index, server) in self.config.servers.iter().enumerate() {
             match self.connect_to(server).await {
                 Ok(link) => {
@@ -65,7 +65,7 @@ impl Connector {
                     return Ok(link);
                 }
                 Err(failure) => {
-                    tracing::debug!(server = server.host, %failure, "not connected");
+                    tracing::debug!(server = server.host, %failure, "connection attempt failed");
                     if failed.class() != Class::Fixable {
                         failed = failure;
                     }
@@ -91,7 +91,7 @@ impl Connector {
             management: self.config.management.as_ref().map(|it| it.url.clone()),
         };
         let late = || {
-            let message = format!("RabbitMQ at `{}` does not answer in time", site.server);
+            let message = format!("timed out connecting to RabbitMQ at `{}`", site.server);
             Failure::transient(message).code("timeout")
         };
         let connecting = self.open(server, &site);
@@ -200,17 +200,20 @@ impl Connector {
     fn not_offered(&self, site: &Site, tap: &Tap) -> Option<Failure> {
         let offered = &tap.greeting()?.mechanisms;
         let (mechanism, fix) = match self.config.sasl {
-            Sasl::Plain => ("PLAIN", "allow it in `auth_mechanisms` of rabbitmq.conf"),
+            Sasl::Plain => ("PLAIN", "add PLAIN to `auth_mechanisms` in rabbitmq.conf"),
             Sasl::External => (
                 "EXTERNAL",
-                "rabbitmq-plugins enable rabbitmq_auth_mechanism_ssl, and name EXTERNAL in \
-                 `auth_mechanisms` of rabbitmq.conf",
+                "run `rabbitmq-plugins enable rabbitmq_auth_mechanism_ssl` and add EXTERNAL to \
+                 `auth_mechanisms` in rabbitmq.conf",
             ),
         };
         if offered.split_whitespace().any(|offered| offered == mechanism) {
             return None;
         }
-        let message = format!("RabbitMQ at `{}` offers {offered} and not {mechanism}", site.server);
+        let message = format!(
+            "RabbitMQ at `{}` offers the SASL mechanisms {offered}, but not {mechanism}",
+            site.server
+        );
         Some(Failure::fixable(message).code("sasl").fix(fix))
     }
 }

@@ -190,10 +190,10 @@ impl Site {
         let (Part::Exchange(name) | Part::Queue(name)) = part;
         let what = if matches!(part, Part::Exchange(_)) { "exchange" } else { "queue" };
         if reply_code(error) != Some(403) {
-            let message = format!("{what} `{name}` is not created yet");
+            let message = format!("cannot create {what} `{name}` yet");
             return coded(Class::Transient, message, error);
         }
-        let message = format!("`{username}` may not create {what} `{name}`, or bind it");
+        let message = format!("`{username}` lacks permission to create or bind {what} `{name}`");
         coded(Class::Fixable, message, error).fix(format!(
             "`{}` (or use patterns that match only these exchanges and queues)",
             self.permit(".*", ".*", ".*")

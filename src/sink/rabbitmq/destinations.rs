@@ -141,7 +141,7 @@ impl Destinations {
         self.created.iter_mut().for_each(|created| created.add(envelope));
         if self.exchanges.open(&envelope.exchange) {
             let exchange = &*envelope.exchange;
-            tracing::info!(sink = self.sink, exchange, "exchange takes messages");
+            tracing::info!(sink = self.sink, exchange, "exchange accepts messages");
         }
         if self.suspects.remove(&id) {
             self.suspected = Some(now);

@@ -151,7 +151,7 @@ impl Driver {
             mailbox.put(Report::Blocked { destination: None, failure: failure.clone() });
         };
         mailbox.set_connected(false);
-        tracing::warn!(sink = self.name, %failure, "connecting again");
+        tracing::warn!(sink = self.name, %failure, "reconnecting to RabbitMQ");
         self.connector.turn();
         loop {
             self.fruitless = self.fruitless.saturating_add(1);

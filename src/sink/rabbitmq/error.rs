@@ -7,7 +7,7 @@ use super::message::Envelope;
 use crate::failure::{Class, Failure};
 use crate::{shell, tls};
 
-const IS_AMQP: &str = "is that RabbitMQ's AMQP port? 5672, or 5671 with TLS";
+const IS_AMQP: &str = "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
 
 /// What messages and fixes name.
 #[derive(Clone, Debug)]
@@ -90,11 +90,11 @@ impl Site {
         match reply_code(error) {
             None if !has_greeted && matches!(error.kind(), ErrorKind::IOError(_)) => {
                 // A broker that is starting does so too.
-                self.lost(error, "hangs up before it says anything").fix(IS_AMQP)
+                self.lost(error, "closed the connection before the AMQP handshake").fix(IS_AMQP)
             }
             Some(403) => coded(
                 Class::Fixable,
-                format!("RabbitMQ at `{server}` refuses the login of `{username}`"),
+                format!("RabbitMQ at `{server}` rejected the credentials of `{username}`"),
                 error,
             )
             .fix(format!(
@@ -112,7 +112,7 @@ impl Site {
                 let add = shell::command(["rabbitmqctl", "add_vhost", vhost]);
                 format!("`{add}; {}`", self.permit("", ".*", ".*"))
             }),
-            _ => self.lost(error, "cannot be logged in to"),
+            _ => self.lost(error, "did not complete the login"),
         }
     }
 
@@ -130,14 +130,14 @@ impl Site {
         }
         match error.kind() {
             ErrorKind::MissingHeartbeatError => {
-                Failure::transient(format!("RabbitMQ at `{}` does not answer", self.server))
+                Failure::transient(format!("RabbitMQ at `{}` is not responding", self.server))
                     .code("heartbeat")
             }
-            ErrorKind::InvalidProtocolVersion(_) | ErrorKind::ParsingError(_) => {
-                Failure::fixable(format!("what answers at `{}` does not speak AMQP", self.server))
-                    .code("protocol")
-                    .fix(IS_AMQP)
-            }
+            ErrorKind::InvalidProtocolVersion(_) | ErrorKind::ParsingError(_) => Failure::fixable(
+                format!("the server at `{}` does not support AMQP 0-9-1", self.server),
+            )
+            .code("protocol")
+            .fix(IS_AMQP),
             _ => coded(Class::Transient, message, error),
         }
     }
@@ -146,7 +146,7 @@ impl Site {
     pub(super) fn message(&self, envelope: &Envelope, size: usize, error: &Error) -> Failure {
         let exchange = &envelope.exchange;
         let message =
-            format!("RabbitMQ refuses a message of {size} bytes to exchange `{exchange}`");
+            format!("RabbitMQ rejected a message of {size} bytes to exchange `{exchange}`");
         coded(Class::Poison, message, error)
     }
 
@@ -172,7 +172,7 @@ impl Site {
             }),
             Some(403) => coded(
                 Class::Fixable,
-                format!("`{username}` may not publish to exchange `{exchange}`"),
+                format!("`{username}` lacks permission to publish to exchange `{exchange}`"),
                 error,
             )
             .fix(format!(
@@ -182,7 +182,7 @@ impl Site {
             )),
             Some(_) => coded(
                 Class::Transient,
-                format!("RabbitMQ closes the channel over exchange `{exchange}`"),
+                format!("RabbitMQ closed the channel after an error on exchange `{exchange}`"),
                 error,
             ),
             None => {
@@ -193,7 +193,7 @@ impl Site {
 
     /// A destination whose queues do not answer.
     pub(super) fn unconfirmed(&self, envelope: &Envelope) -> Failure {
-        let message = format!("RabbitMQ does not confirm what goes to {}", place(envelope));
+        let message = format!("RabbitMQ is not confirming messages to {}", place(envelope));
         Failure::transient(message).code("unconfirmed").fix(format!(
             "check whether a bound queue has lost its quorum: `{}`",
             shell::command([
@@ -212,7 +212,7 @@ impl Site {
     pub(super) fn returned(&self, envelope: &Envelope, returned: &basic::Return) -> Failure {
         let to = place(envelope);
         if returned.reply_code != 312 {
-            let message = format!("RabbitMQ returns what goes to {to}: {}", returned.reply_text);
+            let message = format!("RabbitMQ returned a message to {to}: {}", returned.reply_text);
             return Failure::transient(message).code(returned.reply_code.to_string());
         }
         Failure::fixable(format!("no queue is bound for {to}"))
@@ -223,9 +223,9 @@ impl Site {
 
 /// A message that a queue refused.
 pub(super) fn nacked(envelope: &Envelope) -> Failure {
-    Failure::transient(format!("RabbitMQ does not take what goes to {}", place(envelope)))
+    Failure::transient(format!("RabbitMQ rejected a message to {}", place(envelope)))
         .code("nack")
-        .fix("a queue that it is bound to is full (`x-max-length` with `reject-publish`) or broken")
+        .fix("check whether a bound queue is full (`x-max-length` with `reject-publish`) or has failed")
 }
 
 /// A permission pattern that matches only this exchange. Permissions call the default exchange `amq.default`.

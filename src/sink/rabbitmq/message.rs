@@ -104,15 +104,15 @@ fn default_body(greeting: Option<&Greeting>) -> usize {
 /// Why an event can never be a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unfit {
-    #[error("{what} has {size} bytes, and AMQP takes at most {SHORT}")]
+    #[error("{what} has {size} bytes, but AMQP allows at most {SHORT}")]
     LongText { what: &'static str, size: usize },
-    #[error("its headers make a frame of {size} bytes, and the broker takes at most {limit}")]
+    #[error("its headers need a frame of {size} bytes, but the broker allows at most {limit}")]
     LargeHeaders { size: usize, limit: usize },
-    #[error("its payload has {size} bytes, and the broker takes at most {limit}")]
+    #[error("its payload has {size} bytes, but the broker allows at most {limit}")]
     LargeBody { size: usize, limit: usize },
     #[error("{0} is not UTF-8")]
     NotUtf8(&'static str),
-    #[error("{0} has a zero byte, which no AMQP name may have")]
+    #[error("{0} contains a zero byte, which is not allowed in AMQP names")]
     HasZero(&'static str),
     #[error("it has no exchange")]
     NoExchange,

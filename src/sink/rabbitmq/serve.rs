@@ -171,7 +171,7 @@ impl Driver {
     fn event(&mut self, link: &Link, event: Option<Event>) -> Option<Error> {
         match event {
             Some(Event::ConnectionBlocked(reason)) => {
-                let message = format!("RabbitMQ takes nothing: {reason}");
+                let message = format!("RabbitMQ has blocked publishing: {reason}");
                 let failure = Failure::transient(message).code("connection.blocked");
                 self.shared.mailbox.put(Report::Blocked { destination: None, failure });
                 None
@@ -193,11 +193,12 @@ impl Driver {
         let (server, now) = (&link.broker.site.server, Instant::now());
         self.destinations.forget(now);
         if !link.is_up() {
-            let message = format!("the connection to RabbitMQ at `{server}` is gone");
+            let message = format!("lost the connection to RabbitMQ at `{server}`");
             return Some(Failure::transient(message).code("connection"));
         }
         if link.broker.is_worn() {
-            let message = format!("the connection to RabbitMQ at `{server}` has no channel left");
+            let message =
+                format!("the connection to RabbitMQ at `{server}` has run out of channels");
             return Some(Failure::transient(message).code("channels"));
         }
         if link.broker.connection.status().blocked() {
@@ -209,7 +210,7 @@ impl Driver {
             return None;
         }
         publisher.unconfirmed().for_each(|sent| self.destinations.doubt(&sent.envelope));
-        let message = format!("RabbitMQ at `{server}` does not confirm");
+        let message = format!("RabbitMQ at `{server}` is not sending publisher confirms");
         Some(Failure::transient(message).code("unconfirmed"))
     }
 

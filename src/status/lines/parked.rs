@@ -28,10 +28,10 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     }
     let more = obstacles.len().saturating_sub(NAMED) as u64 + more_obstacles;
     if more > 0 {
-        lines.push(line(format!("and for {more} more reasons: `pgoutbox parked list`")));
+        lines.push(line(format!("and {more} more causes: `pgoutbox parked list`")));
     }
     lines.extend(limits(&relay.parked));
-    let unwritable = |failure| line(format!("nothing can be parked now: {failure}"));
+    let unwritable = |failure| line(format!("cannot park events: {failure}"));
     lines.extend(failure.as_ref().map(unwritable).map(|line| line.tone(Tone::Bad)));
     lines
 }
@@ -49,7 +49,7 @@ fn line(text: String) -> StatusLine {
 
 fn full(relay: &RelayStatus) -> Option<StatusLine> {
     let event = relay.blocked_by.as_ref().map_or("", |it| it.event.as_str());
-    let text = format!("the window is full: everything waits for event `{event}`");
+    let text = format!("the window is full: delivery is blocked by event `{event}`");
     relay.window_full.then(|| line(text).tone(Tone::Bad))
 }
 
@@ -58,6 +58,9 @@ fn limits(parked: &ParkedStatus) -> Option<StatusLine> {
     let share = parked.share().filter(|share| *share >= NEARLY_FULL)?;
     let tone = if share >= 1.0 { Tone::Bad } else { Tone::Warning };
     let (bytes, max_bytes) = (show_bytes(*bytes as f64), show_bytes(*max_bytes as f64));
-    let text = format!("in all {} of {max_events} events, {bytes} of {max_bytes}", parked.stored());
+    let text = format!(
+        "capacity used: {} of {max_events} events, {bytes} of {max_bytes}",
+        parked.stored()
+    );
     Some(line(text).tone(tone))
 }

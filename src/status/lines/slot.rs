@@ -22,8 +22,8 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     if let Some(unsent) = monitor.unsent_events {
         let oldest = figure(monitor.lag_seconds, show_seconds);
         let text =
-            format!("{} to be sent, the oldest written {oldest} ago", counted(unsent, "row"));
-        let text = if unsent == 0 { "no row is to be sent".to_owned() } else { text };
+            format!("{} unpublished, the oldest written {oldest} ago", counted(unsent, "row"));
+        let text = if unsent == 0 { "no unpublished rows".to_owned() } else { text };
         return std::iter::once(StatusLine::new("tables", text))
             .chain(monitor_itself(monitor))
             .collect();
@@ -53,7 +53,7 @@ fn lag(status: &StatusAnswer) -> StatusLine {
 fn time_left(monitor: &SlotReport) -> StatusLine {
     let ends = [
         (monitor.seconds_to_exhaustion, "until the slot may be lost"),
-        (monitor.seconds_to_full_disk, "until the WAL has filled its volume"),
+        (monitor.seconds_to_full_disk, "until the WAL volume is full"),
     ];
     let known = ends.into_iter().filter_map(|(seconds, what)| Some((seconds?, what)));
     let words = known.clone().map(|(seconds, what)| format!("{} {what}", show_seconds(seconds)));
@@ -72,12 +72,11 @@ fn no_end_in_sight(monitor: &SlotReport) -> (&'static str, Tone) {
     match &monitor.slot {
         Some(slot) if slot.is_lost() => ("none: the slot is lost", Tone::Bad),
         Some(slot) if slot.safe_wal_size.is_some() => {
-            ("no end in sight: what is left does not shrink", Tone::Plain)
+            ("not at risk: WAL headroom is not shrinking", Tone::Plain)
         }
-        Some(_) if monitor.max_slot_wal_keep_size.is_none() => (
-            "unknown: nothing limits the WAL that slots keep (`max_slot_wal_keep_size`)",
-            Tone::Warning,
-        ),
+        Some(_) if monitor.max_slot_wal_keep_size.is_none() => {
+            ("unknown: WAL retention is unlimited (`max_slot_wal_keep_size`)", Tone::Warning)
+        }
         _ => ("unknown", Tone::Plain),
     }
 }
@@ -105,10 +104,10 @@ fn slot(status: &StatusAnswer) -> StatusLine {
 
 fn reader(slot: &SlotFigures) -> String {
     match (slot.active, slot.active_pid, slot.inactive_since) {
-        (true, Some(pid), _) => format!("read by pid {pid}"),
-        (true, None, _) => "read".to_owned(),
-        (false, _, Some(since)) => format!("not read since {since}"),
-        (false, _, None) => "not read".to_owned(),
+        (true, Some(pid), _) => format!("active (pid {pid})"),
+        (true, None, _) => "active".to_owned(),
+        (false, _, Some(since)) => format!("inactive since {since}"),
+        (false, _, None) => "inactive".to_owned(),
     }
 }
 
@@ -119,11 +118,11 @@ fn wal(status: &StatusAnswer) -> StatusLine {
     let safe = slot.and_then(|slot| slot.safe_wal_size);
     let safe = match slot {
         Some(_) if monitor.max_slot_wal_keep_size.is_none() => "no limit".to_owned(),
-        _ => format!("{} safe", figure(safe, |bytes| show_bytes(bytes as f64))),
+        _ => format!("{} headroom", figure(safe, |bytes| show_bytes(bytes as f64))),
     };
     let growth = figure(monitor.wal_bytes_per_second, |it| format!("{}/s", show_bytes(it)));
     let confirmed = figure(confirmed(status), |lsn| lsn.to_string());
-    let text = format!("{kept} kept, {safe}, grows {growth}; confirmed up to {confirmed}");
+    let text = format!("{kept} retained, {safe}, growth {growth}; confirmed up to {confirmed}");
     StatusLine::new("WAL", text)
 }
 
@@ -140,9 +139,9 @@ fn walsender(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
     let Walsender { pid, sent_lag_bytes, write_lag_bytes, flush_lag_bytes, .. } = walsender;
     let [sent, write, flush] = [*sent_lag_bytes, *write_lag_bytes, *flush_lag_bytes].map(size);
     let sync_state = walsender.sync_state.as_deref().unwrap_or("sync_state unknown");
-    let wait = walsender.wait_event.as_ref().map(|event| format!(", waits for {event}"));
+    let wait = walsender.wait_event.as_ref().map(|event| format!(", waiting on {event}"));
     let text = format!(
-        "pid {pid}, behind by: sent {sent}, write {write}, flush {flush}; {sync_state}{}",
+        "pid {pid}, lag: sent {sent}, write {write}, flush {flush}; {sync_state}{}",
         wait.unwrap_or_default()
     );
     let tone = if monitor.synchronous().is_some() { Tone::Bad } else { Tone::Plain };
@@ -174,7 +173,7 @@ fn in_words(transaction: &HoldingTransaction) -> String {
 fn monitor_itself(monitor: &SlotReport) -> impl Iterator<Item = StatusLine> {
     let failure = monitor.failure.as_ref().map(|failure| {
         let of = monitor.looked_at.map_or_else(|| "never".to_owned(), |at| at.to_string());
-        format!("the last look failed: {failure}; figures are of {of}")
+        format!("the last check failed: {failure}; last successful check: {of}")
     });
     let warnings = failure.into_iter().chain(monitor.warnings.iter().cloned());
     let warnings = warnings.map(|text| (text, Tone::Warning));

@@ -95,12 +95,12 @@ fn a_relay_in_order() {
     unsettled   none
     held by     nothing
     lag         2KiB, 250ms
-    time left   no end in sight: what is left does not shrink
-    slot        orders: read by pid 4711, wal_status reserved, failover
-    WAL         24MiB kept, 4GiB safe, grows 1.3MiB/s; confirmed up to 16/B374D848
-    walsender   pid 4711, behind by: sent 0B, write 512B, flush 2KiB; async, waits for WalSenderWaitForWal
+    time left   not at risk: WAL headroom is not shrinking
+    slot        orders: active (pid 4711), wal_status reserved, failover
+    WAL         24MiB retained, 4GiB headroom, growth 1.3MiB/s; confirmed up to 16/B374D848
+    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting on WalSenderWaitForWal
     sinks       events: connected, delivered 1234567
-    alerts      none fires
+    alerts      none firing
     last error  none
     ");
 }
@@ -115,7 +115,7 @@ fn a_relay_is_drained_once_it_has_confirmed_the_end_that_the_monitor_saw() {
     };
     insta::assert_snapshot!(
         unsettled(&relay, &monitor),
-        @"unsettled   none; drained at 16/B374D848, 0 unsent of what was committed by 2026-01-02T03:04:05.000000Z"
+        @"unsettled   none; drained at 16/B374D848, 0 unsent events committed by 2026-01-02T03:04:05.000000Z"
     );
     relay.parked.waiting = 1;
     assert_eq!(unsettled(&relay, &monitor), "unsettled   none");
@@ -181,14 +181,14 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
     reason      event `7` cannot be delivered to `orders`: too large (10)
     fix         to give it up: `pgoutbox parked skip --id 7`
     events      received unknown, delivered unknown
-    unsettled   3 events in 12KiB, the oldest committed 12s ago
+    unsettled   3 events (12KiB), the oldest committed 12s ago
     held by     event `7` for sink `events`, `orders`: too large (10)
     lag         2KiB, 2h5m
-    time left   3m20s until the slot may be lost, 1d3h until the WAL has filled its volume
-    slot        orders: read by pid 4711, wal_status unreserved, failover
-    WAL         24MiB kept, -1KiB safe, grows 1.3MiB/s; confirmed up to 16/B374D848
-    walsender   pid 4711, behind by: sent 0B, write 512B, flush 2KiB; async, waits for WalSenderWaitForWal
-    monitor     the last look failed: cannot connect; figures are of 2026-01-02T03:04:05.000000Z
+    time left   3m20s until the slot may be lost, 1d3h until the WAL volume is full
+    slot        orders: active (pid 4711), wal_status unreserved, failover
+    WAL         24MiB retained, -1KiB headroom, growth 1.3MiB/s; confirmed up to 16/B374D848
+    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting on WalSenderWaitForWal
+    monitor     the last check failed: cannot connect; last successful check: 2026-01-02T03:04:05.000000Z
                 the slot is about to be lost: raise it
                 `safe_wal_size`: cannot be read
     sinks       events: connected, delivered 1234567
@@ -241,10 +241,10 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
     unsettled   none
     held by     nothing
     lag         2KiB, 250ms
-    time left   unknown: nothing limits the WAL that slots keep (`max_slot_wal_keep_size`)
-    slot        orders: not read since 2026-01-02T03:04:05.000000Z, wal_status reserved, failover
-    WAL         24MiB kept, no limit, grows 1.3MiB/s; confirmed up to 16/B374D848
-    walsender   pid 4711, behind by: sent 0B, write 512B, flush 2KiB; quorum, waits for WalSenderWaitForWal
+    time left   unknown: WAL retention is unlimited (`max_slot_wal_keep_size`)
+    slot        orders: inactive since 2026-01-02T03:04:05.000000Z, wal_status reserved, failover
+    WAL         24MiB retained, no limit, growth 1.3MiB/s; confirmed up to 16/B374D848
+    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; quorum, waiting on WalSenderWaitForWal
     WAL held    by prepared transaction `tx-1`, for 1d1h
                 by pid 7 (`billing`) in `shop`, for 12m30s
                 by pid 8 in `shop`, for 12m30s
@@ -253,7 +253,7 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
                   `all`: no broker
                 tasks: connected, blocked, delivered 3
                   `payments with paid`: nack
-    alerts      none fires
+    alerts      none firing
     last error  none
     ");
 }
@@ -266,6 +266,7 @@ fn a_relay_with_events_that_wait() {
         |minutes: i64| Timestamp::from_micros(relay.started_at.as_micros() + minutes * 60_000_000);
     let refund = ObstacleStatus {
         reason: "writing to topic `refund` is not allowed (TOPIC_AUTHORIZATION_FAILED)".to_owned(),
+        code: "TOPIC_AUTHORIZATION_FAILED".to_owned(),
         fix: Some("kafka-acls.sh --bootstrap-server b:9092 --add --topic refund".to_owned()),
         since: at(7),
         events: 43,
@@ -274,6 +275,7 @@ fn a_relay_with_events_that_wait() {
         ..ObstacleStatus::default()
     };
     let order = ObstacleStatus {
+        code: "INVALID_RECORD".to_owned(),
         reason: "topic `order` refuses the event: invalid record (INVALID_RECORD)".to_owned(),
         since: at(-60 * 24),
         event: "7".to_owned(),
@@ -299,11 +301,12 @@ fn a_relay_with_events_that_wait() {
         shown[begin..shown.find("lag  ").unwrap()].to_owned()
     };
     insta::assert_snapshot!(parked(&relay), @r"
-    parked      1 event has waited in memory since 2026-01-01 03:04 UTC: topic `order` refuses the event: invalid record (INVALID_RECORD)
-                  `pgoutbox parked show 7`; to give the event up: `pgoutbox parked skip --id 7 --reason 'WHY'`
-                43 events of 2 keys have been parked since 03:11 UTC: writing to topic `refund` is not allowed (TOPIC_AUTHORIZATION_FAILED)
+    parked      44 events are waiting (43 parked): 43 due to `TOPIC_AUTHORIZATION_FAILED`, 1 due to `INVALID_RECORD`
+                1 event has been waiting in memory since 2026-01-01 03:04 UTC (event `7`): topic `order` refuses the event: invalid record (INVALID_RECORD)
+                  `pgoutbox parked show 7`; to skip the event: `pgoutbox parked skip --id 7 --reason 'WHY'`
+                43 events with 2 keys have been parked since 03:11 UTC: writing to topic `refund` is not allowed (TOPIC_AUTHORIZATION_FAILED)
                   kafka-acls.sh --bootstrap-server b:9092 --add --topic refund
-                and for 3 more reasons: `pgoutbox parked list`
+                and 3 more causes: `pgoutbox parked list`
     ");
 
     relay.parked.events = 200_000;
@@ -312,9 +315,9 @@ fn a_relay_with_events_that_wait() {
     relay.window_full = true;
     relay.blocked_by = Some(HoldsBack { event: "7".to_owned(), ..HoldsBack::default() });
     insta::assert_snapshot!(parked(&relay), @r"
-    parked      the window is full: everything waits for event `7`
-                in all 200000 of 200000 events, 12KiB of 1GiB
-                nothing can be parked now: cannot execute INSERT in a read-only transaction
+    parked      the window is full: delivery is blocked by event `7`
+                capacity used: 200000 of 200000 events, 12KiB of 1GiB
+                cannot park events: cannot execute INSERT in a read-only transaction
     ");
 }
 
@@ -377,7 +380,7 @@ fn one_event_and_one_reconnect_are_singular() {
     relay.oldest_unacknowledged = Some(Timestamp::default());
     let lines = shown(&answer(&relay, &monitor), None);
     assert!(lines.contains(", 1 reconnect to PostgreSQL\n"), "{lines}");
-    assert!(lines.contains("unsettled   1 event in 512B, "), "{lines}");
+    assert!(lines.contains("unsettled   1 event (512B), "), "{lines}");
 }
 
 #[test]

@@ -80,7 +80,7 @@ pub(super) async fn find(variables: &Environment, region: &str) -> Result<AwsCre
     if let Some(profile) = profile {
         let file = file.unwrap_or_default();
         let message = format!("`{}` has no access key for profile `{profile}`", file.display());
-        return Err(Failure::fixable(message).fix("look at `AWS_PROFILE`"));
+        return Err(Failure::fixable(message).fix("check `AWS_PROFILE`"));
     }
     let relative = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
     let container = relative.map(|path| format!("{CONTAINER}{path}"));
@@ -96,9 +96,10 @@ pub(super) async fn find(variables: &Environment, region: &str) -> Result<AwsCre
     let endpoint = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT");
     let endpoint = endpoint.unwrap_or_else(|| INSTANCE.to_owned());
     instance(endpoint.trim_end_matches('/')).await.map_err(|failure| {
-        let message = format!("there are no AWS credentials here: {failure}");
+        let message = format!("no AWS credentials found: {failure}");
         Failure::fixable(message).fix(
-            "give the instance or pod a role, or set `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`",
+            "attach an IAM role to the instance or pod, or set `AWS_ACCESS_KEY_ID` and \
+             `AWS_SECRET_ACCESS_KEY`",
         )
     })
 }
@@ -145,7 +146,7 @@ async fn web_identity(endpoint: &str, file: &str, role: &str) -> Result<AwsCrede
         credentials: Answer,
     }
     let token = fs::read_to_string(file).map_err(|error| {
-        Failure::fixable(format!("`AWS_WEB_IDENTITY_TOKEN_FILE`, `{file}`, cannot be read"))
+        Failure::fixable(format!("cannot read `{file}` (`AWS_WEB_IDENTITY_TOKEN_FILE`)"))
             .cause(error)
     })?;
     let url = format!(
@@ -181,19 +182,19 @@ async fn ask(
 ) -> Result<Bytes, Failure> {
     let peer = Peer { url, name: "AWS", credentials: None, tls: &TlsFiles::default() };
     let answer = peer.exchange(method, "", headers, Bytes::new()).await.map_err(|error| {
-        Failure::transient(format!("AWS does not give credentials for {what}")).cause(error)
+        Failure::transient(format!("cannot get AWS credentials for {what}")).cause(error)
     })?;
     let status = answer.status();
     if status.is_success() {
         return Ok(answer.into_body());
     }
-    Err(Failure::fixable(format!("AWS refuses credentials for {what}: HTTP status {status}")))
+    Err(Failure::fixable(format!("AWS denied credentials for {what}: HTTP status {status}")))
 }
 
 fn read<T: for<'a> Deserialize<'a>>(what: &str, answer: &[u8]) -> Result<T, Failure> {
     // Serde's errors may quote what they cannot read.
     serde_json::from_slice(answer)
-        .map_err(|_| Failure::transient(format!("AWS's credentials for {what} cannot be read")))
+        .map_err(|_| Failure::transient(format!("cannot parse the AWS credentials for {what}")))
 }
 
 #[cfg(test)]
