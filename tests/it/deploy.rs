@@ -2,6 +2,7 @@
 //! dashboard, the runbooks, the service.
 
 mod dashboard;
+mod docs;
 pub(crate) mod helm;
 mod metric_table;
 mod promql;

@@ -1,0 +1,42 @@
+//! The documentation agrees with the repository and the binary.
+
+mod markdown;
+mod links;
+mod examples;
+mod cli_reference;
+mod quickstart;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::path;
+
+/// All files below `directory`, except hidden files, build output and symbolic links.
+///
+/// This does not ask git, because the tests also run in a source archive.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let (name, kind) = (entry.file_name(), entry.file_type().unwrap());
+        if name.to_string_lossy().starts_with('.') || name == "target" {
+            continue;
+        }
+        if kind.is_dir() {
+            found.extend(files(&entry.path()));
+        } else if kind.is_file() {
+            found.push(entry.path());
+        }
+    }
+    found.sort();
+    found
+}
+
+/// The path and text of every Markdown file in the repository.
+fn pages() -> Vec<(PathBuf, String)> {
+    let pages = files(&path("")).into_iter().filter(|file| is_markdown(file));
+    pages.map(|page| (page.clone(), fs::read_to_string(page).unwrap())).collect()
+}
+
+fn is_markdown(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "md")
+}
