@@ -11,11 +11,14 @@
 //!    └──── Mailbox: Report::Outcome, Report::Reset ◀─┘
 //! ```
 
+#[cfg(test)]
+mod pasted;
 pub mod kafka;
 pub mod mailbox;
 pub mod null;
 pub mod rabbitmq;
 pub mod stdout;
+mod fault;
 pub mod start;
 
 use std::time::Duration;

@@ -5,7 +5,8 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::danger::Danger;
-use crate::failure::{Class, Failure};
+use crate::failure::{Class, Failure, ends_in_quotes};
+use crate::postgres::Remedy;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -24,6 +25,9 @@ pub struct Finding {
     pub subject: String,
     pub message: String,
     pub fix: Option<String>,
+    /// The source of `fix`, until [`super::reword`] has rendered it for a managed server.
+    #[serde(skip)]
+    pub remedy: Option<Remedy>,
     /// What an error means for `run`.
     #[serde(skip)]
     pub class: Class,
@@ -67,13 +71,19 @@ impl Finding {
 
     fn new(severity: Level, subject: impl Into<String>, message: impl Into<String>) -> Self {
         let (subject, message) = (subject.into(), message.into());
-        Self { severity, subject, message, fix: None, class: Class::Fixable }
+        Self { severity, subject, message, fix: None, remedy: None, class: Class::Fixable }
     }
 
     #[must_use]
     pub fn fix(mut self, fix: impl Into<String>) -> Self {
         self.fix = Some(fix.into());
         self
+    }
+
+    /// Sets a fix that depends on who manages the server.
+    #[must_use]
+    pub fn remedy(self, remedy: Remedy) -> Self {
+        Self { fix: Some(remedy.render(None)), remedy: Some(remedy), ..self }
     }
 
     /// What the error means for `run`, where that is not [`Class::Fixable`].
@@ -100,8 +110,7 @@ pub fn command_by_line(fix: &str, indent: usize) -> String {
         text.push_str(statement);
         let is_sql = text.matches('`').count() % 2 == 1;
         let sql = text.rsplit('`').next().unwrap_or_default();
-        let is_in_literal = sql.matches(['\'', '"']).count() % 2 == 1;
-        if sql.ends_with("; ") && is_sql && !is_in_literal {
+        if sql.ends_with("; ") && is_sql && !ends_in_quotes(sql) {
             text.pop();
             text.push_str(&line);
         }
@@ -120,8 +129,8 @@ impl fmt::Display for Level {
 }
 
 impl From<Danger> for Finding {
-    fn from(Danger { subject, message, fix }: Danger) -> Self {
-        Self::warning(subject, message).fix(fix)
+    fn from(Danger { subject, message, remedy, .. }: Danger) -> Self {
+        Self::warning(subject, message).remedy(remedy)
     }
 }
 
@@ -160,6 +169,14 @@ mod tests {
         assert_eq!(fix, "`pgoutbox init -c '/my x'`, or `pgoutbox run -c '/my x' --init`");
         let fix = command_by_line("the relay's; `A; B '; '; C`, then `D`", 1);
         assert_eq!(fix, "the relay's; `A;\n B '; ';\n C`,\n then `D`");
+    }
+
+    #[test]
+    fn a_quoted_argument_is_not_split_across_lines() {
+        for id in ["a\"; b", "it's; b"] {
+            let fix = format!("`{}`", crate::shell::command(["pgoutbox", "parked", "show", id]));
+            assert_eq!(command_by_line(&fix, 1), fix);
+        }
     }
 
     #[test]

@@ -20,33 +20,34 @@ use crate::check::suitable_server;
 use crate::config::{Config, Secret};
 use crate::failure::{Class, Failure};
 use crate::postgres::{Settings, connect};
+use crate::shell;
 
 const EXAMPLES: &str = "\
-Removes the slot, the publication if `init` created it and nobody else reads it, the marker and the parked
-events; with the last relay, the schema `pgoutbox`. The outbox table stays as it is.
+Removes the replication slot, the relay state and the parked events. The publication is removed if `init` created
+it and no other slot may use it; the `pgoutbox` schema is removed with the last relay. The outbox table is kept.
 
-Refuses while the slot is in use, or events are not delivered. A second time there is nothing to do.
+Without --force, fails if the slot is in use or events are undelivered. Safe to run more than once.
 
 Examples:
   pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop --dry-run
   pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop
-  pgoutbox drop -c orders.yaml --slot old_orders    what another relay has left in the same database";
+  pgoutbox drop -c orders.yaml --slot old_orders    # remove another relay from the same database";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct DropArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Connect as this administrator: the relay's own role may not drop everything
+    /// Connect with this administrator URL; the relay's role may lack the required privileges
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
     url: Option<Secret>,
-    /// The relay with this slot in the configured database, in place of the configured one
+    /// Remove the relay with this slot from the configured database, instead of the configured relay
     #[arg(long, value_name = "NAME")]
     slot: Option<String>,
-    /// End the slot's reader, and lose what was not delivered
+    /// Terminate the connection that uses the slot and discard undelivered events
     #[arg(long)]
     force: bool,
-    /// Only show what would be done
+    /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -78,14 +79,16 @@ impl DropArgs {
         }
         if let Some(failure) = refused {
             let fix = failure.known_fix().unwrap_or_default();
-            let fix = format!("{fix} `{}`", self.typed(" --force"));
+            let fix = format!("{fix} `{}`", self.typed(&["--force"]));
             return Err(failure.fix(fix));
         }
         if self.dry_run {
             return Ok(());
         }
         let sql: String = steps.iter().filter_map(DropStep::statement).collect();
-        let done = session.batch("dropping", &format!("BEGIN; {sql}COMMIT")).await;
+        let done = session
+            .batch("dropping the relay's database objects", &format!("BEGIN; {sql}COMMIT"))
+            .await;
         done.map_err(|failure| self.explained(failure))?;
         show(&steps, DropStep::done)
     }
@@ -97,22 +100,26 @@ impl DropArgs {
         }
         failure.fix(match self.url {
             None => format!(
-                "nothing was dropped; as an administrator: `{}`",
-                self.typed(" --url ADMIN")
+                "nothing was dropped; retry as an administrator: `{}`",
+                self.typed(&["--url", "ADMIN"])
             ),
-            Some(_) => "nothing was dropped; use a superuser".to_owned(),
+            Some(_) => "nothing was dropped; connect as a superuser".to_owned(),
         })
     }
 
     /// This command with `more`.
-    fn typed(&self, more: &str) -> String {
-        let slot = self.slot.as_ref().map_or_else(String::new, |slot| format!(" --slot {slot}"));
-        let url = if self.url.is_some() { " --url ADMIN" } else { "" };
-        format!("pgoutbox drop{slot}{url}{more}")
+    fn typed(&self, more: &[&str]) -> String {
+        let mut words = vec!["pgoutbox", "drop"];
+        words.extend(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
+        if self.url.is_some() {
+            words.extend(["--url", "ADMIN"]);
+        }
+        words.extend(more);
+        shell::command(words)
     }
 }
 
 fn show(steps: &[DropStep], line: fn(&DropStep) -> String) -> Result<(), Failure> {
     let lines: String = steps.iter().map(line).collect();
-    print(if lines.is_empty() { "nothing is left\n" } else { &lines }).map_err(unwritable)
+    print(if lines.is_empty() { "nothing to drop\n" } else { &lines }).map_err(unwritable)
 }

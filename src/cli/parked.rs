@@ -6,14 +6,17 @@
 mod wanted;
 mod event;
 mod request;
+mod summary;
 
 use std::collections::HashSet;
+use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
 use self::event::{block, details};
 pub(super) use self::request::RelayLine;
+use self::summary::BlockedKeys;
 use self::wanted::{Chosen, ParkedWanted};
 use super::screen::{Screen, StatusLine, note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
@@ -24,6 +27,7 @@ use crate::parked::{self, Fate, ParkedFilter, ParkedLine, Place};
 use crate::postgres::{Settings, SqlSession, connect};
 use crate::relay::desk::{ParkedAnswer, ParkedRequest};
 use crate::replication::marker::StateFormat;
+use crate::timestamp::Timestamp;
 use crate::unit::counted;
 
 /// Rows that are read at a time where all of them count.
@@ -33,15 +37,37 @@ const PAGE: usize = 1000;
 const OPEN: [Fate; 3] = [Fate::Parked, Fate::Halted, Fate::Dead];
 
 const EXAMPLES: &str = "\
-An event that its broker does not take is parked, with the later events of its key, and sent when that is
-possible. The relay tries again by itself; `retry` only makes it do so at once.
+An event that cannot be delivered is parked, together with later events that have the same ordering key.
+The relay retries parked events automatically, with exponential backoff.
 
 Examples:
   pgoutbox parked list -c orders.yaml
   pgoutbox parked show -c orders.yaml 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
   pgoutbox parked retry -c orders.yaml --to refund
-  pgoutbox parked skip -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --reason 'test order'
   pgoutbox parked skip -c orders.yaml --cause MSG_SIZE_TOO_LARGE --dry-run";
+
+const LIST_EXAMPLES: &str = "\
+Examples:
+  pgoutbox parked list -c orders.yaml
+  pgoutbox parked list -c orders.yaml --key order/ord-17
+  pgoutbox parked list -c orders.yaml --skipped
+  pgoutbox parked list -c orders.yaml --cause MSG_SIZE_TOO_LARGE --json | jq -r .id";
+
+const SHOW_EXAMPLES: &str = "\
+Examples:
+  pgoutbox parked show -c orders.yaml 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
+  pgoutbox parked show -c orders.yaml 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --json | jq .columns";
+
+const RETRY_EXAMPLES: &str = "\
+Examples:
+  pgoutbox parked retry -c orders.yaml --all
+  pgoutbox parked retry -c orders.yaml --to refund --dry-run
+  pgoutbox parked retry -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21";
+
+const SKIP_EXAMPLES: &str = "\
+Examples:
+  pgoutbox parked skip -c orders.yaml --cause MSG_SIZE_TOO_LARGE --dry-run
+  pgoutbox parked skip -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --reason 'test order'";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -52,16 +78,25 @@ pub(super) struct ParkedArgs {
 
 #[derive(Debug, Subcommand)]
 enum ParkedCommand {
-    /// Lists parked events in commit order, each with its reason.
-    List(ListArgs),
-    /// Shows one event: its row, why it is parked, and what to type.
-    Show(ParkedShowArgs),
-    /// Has the relay try events at once, whatever is left of their pauses.
-    Retry(RetryArgs),
-    /// Gives events up for good; their keys go on without them. The rows stay, with who did it and why.
+    /// List parked events and their causes.
     ///
-    /// Choose them with --id or --cause. --key and --to also give up events that could be delivered and only wait
-    /// behind a refused one: look with --dry-run first.
+    /// On a terminal, prints a table with one row per blocked ordering key. Lists individual events, oldest first,
+    /// if the output is redirected or with --events, --id, --key, --after, --skipped or --json.
+    #[command(after_help = LIST_EXAMPLES)]
+    List(ListArgs),
+    /// Show one parked event: its row, the cause and the fix.
+    #[command(after_help = SHOW_EXAMPLES)]
+    Show(ParkedShowArgs),
+    /// Retry parked events now, ignoring backoff.
+    ///
+    /// Skipped and dead-lettered events are retried only when selected with --id.
+    #[command(after_help = RETRY_EXAMPLES)]
+    Retry(RetryArgs),
+    /// Skip parked events, so that later events with the same ordering key are delivered.
+    ///
+    /// Skipped events stay in `pgoutbox.parked` with the user and the reason. Select events with --id or --cause.
+    /// --key and --to also skip deliverable events that are waiting behind a rejected one, so use --dry-run first.
+    #[command(after_help = SKIP_EXAMPLES)]
     Skip(SkipArgs),
 }
 
@@ -69,7 +104,7 @@ enum ParkedCommand {
 struct RelayArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Where the relay answers, in place of the configuration's `http.listen`.
+    /// URL of the relay's HTTP endpoint; overrides `http.listen`.
     #[arg(long, value_name = "URL")]
     url: Option<String>,
 }
@@ -80,16 +115,19 @@ struct ListArgs {
     relay: RelayArgs,
     #[command(flatten)]
     wanted: ParkedWanted,
-    /// List events that were given up, by whom and why.
+    /// List skipped events, with the user and the reason.
     #[arg(long)]
     skipped: bool,
-    /// At most this many events.
+    /// List individual events instead of one row per ordering key.
+    #[arg(long)]
+    events: bool,
+    /// Maximum number of events or table rows to print.
     #[arg(short = 'n', long, value_name = "NUMBER", default_value_t = 50)]
     count: usize,
-    /// Begin behind this one, as the last line of the page before says.
-    #[arg(long, value_name = "PLACE")]
+    /// Continue after this position, which is printed at the end of the previous page.
+    #[arg(long, value_name = "POSITION")]
     after: Option<Place>,
-    /// Print a line of JSON for each event.
+    /// Print one line of JSON per event.
     #[arg(long)]
     json: bool,
 }
@@ -98,10 +136,10 @@ struct ListArgs {
 struct ParkedShowArgs {
     #[command(flatten)]
     relay: RelayArgs,
-    /// The event's id.
+    /// The event ID.
     #[arg(allow_hyphen_values = true)]
     id: String,
-    /// Print a line of JSON, with whole values.
+    /// Print one line of JSON, without truncating values.
     #[arg(long)]
     json: bool,
 }
@@ -112,7 +150,7 @@ struct RetryArgs {
     relay: RelayArgs,
     #[command(flatten)]
     chosen: Chosen,
-    /// Only show what would be tried.
+    /// List the selected events without retrying them.
     #[arg(long)]
     dry_run: bool,
 }
@@ -123,13 +161,13 @@ struct SkipArgs {
     relay: RelayArgs,
     #[command(flatten)]
     chosen: Chosen,
-    /// Why they are not needed; kept with the events.
+    /// Reason for skipping, stored with the events.
     #[arg(long, value_name = "TEXT", required_unless_present = "dry_run")]
     reason: Option<String>,
-    /// Who gives them up, for the record; the system's user if left out.
+    /// User name to store with the events [default: the operating system user]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// Only show what would be given up.
+    /// List the selected events without skipping them.
     #[arg(long)]
     dry_run: bool,
 }
@@ -159,22 +197,31 @@ async fn list(
     line: Result<RelayLine, Failure>,
     arguments: ListArgs,
 ) -> Result<(), Failure> {
-    let ListArgs { wanted, skipped, count, after, json, .. } = arguments;
+    let ListArgs { wanted, skipped, events, count, after, json, .. } = arguments;
     let table = Table::open(config, line).await?;
     let filter = wanted.filter();
     let is_everything = filter.all && !skipped && after.is_none();
     let fates = if skipped { &[Fate::Skipped][..] } else { &OPEN };
+    let nothing = if is_everything { "nothing is parked\n" } else { "no matching events\n" };
+    let selects_events = !filter.ids.is_empty() || filter.key.is_some() || after.is_some();
+    if stdout().is_terminal() && !(events || json || skipped || selects_events) {
+        let keys = table.blocked_keys(filter).await?;
+        let shown = match keys.lines(count, Timestamp::now(), config.file.as_deref()) {
+            Some(lines) => Screen::new(false).show(&lines),
+            None => print(nothing),
+        };
+        return shown.map_err(unwritable);
+    }
     // One more than is shown says whether there are more.
     let mut found = table.find(&filter, fates, after, count.saturating_add(1)).await?;
     if found.is_empty() && !json {
-        let nothing = if is_everything { "nothing is parked\n" } else { "no event fits\n" };
         return print(nothing).map_err(unwritable);
     }
     let is_whole = found.len() <= count;
     found.truncate(count);
     print_events(&found, json)?;
     if let Some(last) = found.last().filter(|_| !is_whole) {
-        note(&format!("there are more: --after {}", last.place()));
+        note(&format!("more events follow; continue with --after {}", last.place()));
     }
     Ok(())
 }
@@ -187,8 +234,8 @@ async fn show(
     let table = Table::open(config, line).await?;
     let rows = parked::show(&table.session, &table.slot, &id).await?;
     if rows.is_empty() {
-        return Err(Failure::definite(format!("no event `{id}` is parked"))
-            .fix("see which are: `pgoutbox parked list`"));
+        return Err(Failure::definite(format!("event `{id}` is not parked"))
+            .fix("list parked events: `pgoutbox parked list`"));
     }
     let (mut screen, file) = (Screen::new(false), config.file.as_deref());
     for row in &rows {
@@ -211,11 +258,11 @@ async fn retry(
         vec![Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped]
     };
     if dry_run {
-        return preview(config, line, &filter, &fates, "would be tried").await;
+        return preview(config, line, &filter, &fates, "would retry").await;
     }
     let answer = line?.ask(&ParkedRequest::Retry(filter)).await?;
-    done(answer, "tried now")?;
-    let look = "to see what came of it: `pgoutbox parked list`";
+    done(answer, "retrying")?;
+    let look = "to check the result: `pgoutbox parked list`";
     note(&fix_with_file(look, config.file.as_deref()));
     Ok(())
 }
@@ -227,11 +274,11 @@ async fn skip(
 ) -> Result<(), Failure> {
     let filter = chosen.filter();
     if dry_run {
-        return preview(config, line, &filter, &OPEN, "would be given up").await;
+        return preview(config, line, &filter, &OPEN, "would skip").await;
     }
     let (reason, by) = (reason.unwrap_or_default(), by.unwrap_or_else(user));
     let answer = line?.ask(&ParkedRequest::Skip { filter, reason, by }).await?;
-    done(answer, "given up")
+    done(answer, "skipped")
 }
 
 /// The table, in which the relay has written what it had only in memory.
@@ -242,19 +289,35 @@ struct Table {
 
 impl Table {
     async fn open(config: &Config, line: Result<RelayLine, Failure>) -> Result<Self, Failure> {
-        let slot = config.source.slot.clone().ok_or_else(|| {
-            Failure::configuration("nothing is parked without a `source.postgres.slot`")
-        })?;
+        let slot = config
+            .source
+            .slot
+            .clone()
+            .ok_or_else(|| Failure::configuration("parking requires `source.postgres.slot`"))?;
         let refreshed = match line {
             Ok(line) => line.ask(&ParkedRequest::Refresh).await,
             Err(failure) => Err(failure),
         };
         if let Err(failure) = refreshed {
-            note(&format!("events that wait only in the relay's memory may be missing: {failure}"));
+            note(&format!("events held only in the relay's memory may be missing: {failure}"));
         }
         let session = connect(&Settings::of(config)?, "pgoutbox parked").await?;
         StateFormat::require_current(&session, &slot).await?;
         Ok(Self { session, slot })
+    }
+
+    async fn blocked_keys(&self, mut filter: ParkedFilter) -> Result<BlockedKeys, Failure> {
+        // Events that only wait have no code, so the cause selects whole keys.
+        let (mut keys, mut after) = (BlockedKeys::with_cause(filter.cause.take()), None);
+        filter.all = true;
+        loop {
+            let found = self.find(&filter, &OPEN, after, PAGE).await?;
+            after = found.last().filter(|_| found.len() == PAGE).map(ParkedLine::place);
+            found.into_iter().for_each(|event| keys.add(event));
+            if after.is_none() {
+                return Ok(keys);
+            }
+        }
     }
 
     async fn find(
@@ -305,13 +368,12 @@ fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
 /// The last line of a command that was about some events; about none is a failure.
 fn done(ParkedAnswer { events, keys }: ParkedAnswer, what: &str) -> Result<(), Failure> {
     if events == 0 {
-        return Err(
-            Failure::definite("no event fits").fix("see what is parked: `pgoutbox parked list`")
-        );
+        return Err(Failure::definite("no matching events")
+            .fix("list parked events: `pgoutbox parked list`"));
     }
     let events = counted(events, "event");
     // The relay does not always know.
-    let keys = if keys == 0 { String::new() } else { format!(" of {}", counted(keys, "key")) };
+    let keys = if keys == 0 { String::new() } else { format!(" with {}", counted(keys, "key")) };
     let line = format!("{what}: {events}{keys}");
     Screen::new(false).show(&[StatusLine::whole(line)]).map_err(unwritable)
 }

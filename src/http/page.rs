@@ -35,6 +35,7 @@ struct PageAnswer {
     headline: Headline,
     /// What `pgoutbox status` says.
     lines: Vec<StatusLine>,
+    unsettled_events: u64,
     room: Option<WalRoom>,
     sinks: Vec<SinkStatus>,
     traffic: Vec<Traffic>,
@@ -88,9 +89,10 @@ fn check_host(headers: &HeaderMap) -> Result<(), RefusedRequest> {
     if host(headers).is_some_and(is_unmistakable) {
         return Ok(());
     }
-    let failure = "without `http.token`, the page is shown only where its address has no domain";
+    let failure =
+        "without `http.token`, the web UI is available only by IP address or unqualified host name";
     let failure = Failure::definite(failure)
-        .fix("open it by the relay's IP address, or set `http.token` in the configuration");
+        .fix("use the relay's IP address, or set `http.token` in the configuration");
     Err((StatusCode::FORBIDDEN, failure))
 }
 
@@ -111,7 +113,7 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
     // Before the lists are read: what comes meanwhile is in the next answer too, and not in none.
     let last = journal.last();
     let fixed = |fix: &str| StatusLine::whole(fix).with_file(file).text;
-    let headline = Headline::of(&answer, now);
+    let headline = Headline::of(&answer);
     let parked = &answer.relay.parked;
     let cause = |it: &ObstacleStatus| ParkedCause {
         text: it.sentence(now),
@@ -128,6 +130,7 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
             .into_iter()
             .map(|line| line.with_file(file))
             .collect(),
+        unsettled_events: answer.relay.window_events,
         room: WalRoom::of(&answer.monitor),
         traffic: journal.traffic(),
         parked: parked.obstacles.iter().take(PARKED).map(cause).collect(),

@@ -9,7 +9,7 @@ use crate::postgres::{SqlSession, is_lasting};
 use crate::replication::quote::{TableName, literal};
 use crate::replication::rows::{Rows, unique_key};
 
-const DOING: &str = "looking for an event's row";
+const DOING: &str = "looking up an event's outbox row";
 
 // Without an encoding of its own, the database may have bytes that no text of ours can hold.
 const ENCODING: &str =

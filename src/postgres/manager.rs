@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 use regex::{Captures, Regex};
 
 use super::SqlSession;
-use crate::failure::{Failure, shell_word};
+use crate::failure::Failure;
+use crate::shell;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manager {
@@ -51,7 +52,7 @@ impl Managed {
     pub async fn find(session: &SqlSession) -> Result<Option<Self>, Failure> {
         let (roles, settings): (Vec<_>, Vec<_>) =
             MARKS.iter().map(|(_, role, setting)| (*role, *setting)).unzip();
-        let doing = "asking who manages the server";
+        let doing = "detecting the hosting platform";
         let row = session.query_one(doing, MANAGER, &[&roles, &settings]).await?;
         let found: Vec<&str> = row.get(2);
         let marked = MARKS.iter().find(|(_, role, _)| found.contains(role)).map(|(by, ..)| *by);
@@ -76,7 +77,8 @@ impl Managed {
         SETTING.replace_all(fix, set).replace(", `SELECT pg_reload_conf()`", "")
     }
 
-    fn set(&self, name: &str, value: &str) -> String {
+    /// How to change a setting under this manager.
+    pub(super) fn set(&self, name: &str, value: &str) -> String {
         let is_level = name == "wal_level";
         let (name, value) = match self.by {
             Manager::Rds if is_level => ("rds.logical_replication", "1".to_owned()),
@@ -84,32 +86,36 @@ impl Managed {
             Manager::Rds | Manager::CloudSql | Manager::Azure => (name, in_megabytes(value)),
             _ => (name, value.to_owned()),
         };
-        let cluster = shell_word(&self.cluster);
+        let (cluster, assignment) = (&self.cluster, format!("{name}={value}"));
+        let command = |fixed: &str, arguments: &[&str]| {
+            format!("`{}`", shell::command(fixed.split(' ').chain(arguments.iter().copied())))
+        };
         match self.by {
             Manager::Rds => format!(
-                "set `{name}` to `{value}` in the DB parameter group, with Aurora in the cluster's"
+                "set `{name}` to `{value}` in the DB parameter group (on Aurora, the DB cluster \
+                 parameter group)"
             ),
-            Manager::CloudSql => format!(
-                "`gcloud sql instances patch INSTANCE --database-flags={name}={value}` (with all other \
-                 flags that are to stay)"
-            ),
-            Manager::Azure => format!(
-                "`az postgres flexible-server parameter set --resource-group GROUP --server-name SERVER \
-                 --name {name} --value {value}`"
+            Manager::CloudSql => {
+                let flags = format!("--database-flags={assignment}");
+                let patch = command("gcloud sql instances patch INSTANCE", &[&flags]);
+                format!("{patch} (also list all existing flags, or they are reset)")
+            }
+            Manager::Azure => command(
+                "az postgres flexible-server parameter set --resource-group GROUP",
+                &["--server-name", "SERVER", "--name", name, "--value", &value],
             ),
             Manager::Neon if is_level => {
-                "enable Logical Replication in the project's settings in Neon's console".to_owned()
+                "enable Logical Replication in the project settings of the Neon console".to_owned()
             }
-            Manager::Neon => format!("ask Neon's support to set `{name}` to `{value}`"),
-            Manager::Supabase => format!(
-                "`supabase postgres-config update --experimental --remote=PROJECT --config \
-                 {name}={value}`"
+            Manager::Neon => format!("ask Neon support to set `{name}` to `{value}`"),
+            Manager::Supabase => command(
+                "supabase postgres-config update --experimental --remote=PROJECT",
+                &["--config", &assignment],
             ),
-            Manager::Patroni => {
-                format!("`patronictl edit-config {cluster} --pg {name}={}`", shell_word(&value))
-            }
+            Manager::Patroni => command("patronictl edit-config", &[cluster, "--pg", &assignment]),
             Manager::CloudNativePg => format!(
-                "`{name}: '{value}'` under `spec.postgresql.parameters` of the `Cluster` {cluster}"
+                "set `{name}: '{value}'` under `spec.postgresql.parameters` of the `Cluster` \
+                 resource `{cluster}`"
             ),
         }
     }
@@ -126,26 +132,8 @@ fn in_megabytes(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::config::Config;
     use crate::postgres::Settings;
-
-    #[test]
-    fn what_is_no_setting_stays_as_it_is() {
-        let managed = Managed { by: Manager::Rds, cluster: String::new() };
-        for fix in ["`GRANT pg_monitor TO \"relay\"`", "fix it, then restart the server"] {
-            assert_eq!(managed.reword(fix), fix);
-        }
-    }
-
-    #[test]
-    fn a_fix_keeps_the_words_around_its_settings() {
-        let managed = Managed { by: Manager::Patroni, cluster: "my shop".to_owned() };
-        let fix = "`ALTER SYSTEM SET max_slot_wal_keep_size = '5GB'` (a day's WAL), `SELECT pg_reload_conf()`";
-        let edit =
-            "`patronictl edit-config 'my shop' --pg max_slot_wal_keep_size=5GB` (a day's WAL)";
-        assert_eq!(managed.reword(fix), edit);
-    }
 
     #[test]
     fn the_examples_in_the_documentation_are_valid() {

@@ -40,7 +40,7 @@ use self::connect::{Connector, FRAME_MAX};
 use self::driver::Driver;
 use self::message::{AmqpMessage, MessageLimits};
 use self::shared::Shared;
-use super::{DeliveryId, Lane, Mailbox, Outcome};
+use super::{DeliveryId, Lane, Mailbox, Outcome, Report};
 use crate::config::RabbitMqConfig;
 use crate::failure::{Class, Failure};
 use crate::metrics::SinkMetrics;
@@ -110,11 +110,14 @@ impl RabbitMqSink {
             };
             match found {
                 Ok(found) => missing = found,
-                Err(failure) if start.is_trial => return Err(failure),
+                Err((destination, failure)) if start.is_trial => {
+                    mailbox.put(Report::Blocked { destination, failure: failure.clone() });
+                    return Err(failure);
+                }
                 // It must not stop the others, and is tried again with its first event.
-                Err(failure) => {
+                Err((_, failure)) => {
                     let fix = failure.known_fix().unwrap_or("");
-                    tracing::warn!(sink = name, %failure, fix, "its events will have to wait");
+                    tracing::warn!(sink = name, %failure, fix, "a destination is unavailable; its events will wait");
                 }
             }
         }
@@ -172,7 +175,8 @@ impl RabbitMqSink {
             Err(unfit) => {
                 let destination = event.destination.name();
                 let id_text = String::from_utf8_lossy(&event.id);
-                let message = format!("event `{id_text}` cannot go to `{destination}`: {unfit}");
+                let message =
+                    format!("event `{id_text}` cannot be published to `{destination}`: {unfit}");
                 let failure = Failure::new(Class::Poison, message).code("limit");
                 self.shared.mailbox.outcome(id, Outcome::Rejected(failure));
             }
@@ -210,7 +214,7 @@ impl RabbitMqSink {
         let patience = grace + Duration::from_secs(2);
         match tokio::time::timeout(patience, &mut driver).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(sink = self.name, %error, "the driver failed"),
+            Ok(Err(error)) => tracing::error!(sink = self.name, %error, "the sink's task failed"),
             Err(_) => driver.abort(),
         }
     }

@@ -6,6 +6,7 @@ use super::super::{Context, Finding};
 use crate::config::SourceMode;
 use crate::failure::Failure;
 use crate::replication::marker::{self, TableState};
+use crate::shell;
 use crate::unit::show_bytes;
 
 // PostgreSQL tells since when a slot has had no reader from 17 on. A relay that stops writes its marker, so on
@@ -42,12 +43,13 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     // A relay that polls needs none. It may have been killed on its way from or to the WAL.
     let is_read = config.source.mode == SourceMode::Wal;
     let own = config.source.slot.as_ref().filter(|_| is_read);
-    let doing = "looking for slots without a reader";
+    let doing = "listing inactive slots";
     let found = session.read::<LeftBehind>(doing, LEFT_BEHIND, &[&own]).await?;
     let file = config.file.as_deref();
     let finding = |it: &LeftBehind| {
         let is_own = config.source.slot.as_ref() == Some(&it.slot);
-        let finding = it.finding(if is_own { "this relay, which polls" } else { "another relay" });
+        let finding =
+            it.finding(if is_own { "this relay (now in polling mode)" } else { "another relay" });
         let fix = finding.fix.as_ref().map(|fix| super::super::with_file(fix, file));
         Finding { fix, ..finding }
     };
@@ -58,12 +60,12 @@ impl LeftBehind {
     fn finding(&self, owner: &str) -> Finding {
         let Self { slot, kept, since, may_drop } = self;
         let message = format!(
-            "belongs to {owner}, has had no reader since {since}, and keeps {} of WAL",
+            "belongs to {owner}, has been inactive since {since}, and retains {} of WAL",
             show_bytes(*kept as f64)
         );
-        let admin = if *may_drop { "" } else { " --url ADMIN" };
-        Finding::warning(format!("slot `{slot}`"), message).fix(format!(
-            "start that relay, or, if it is not needed any more, `pgoutbox drop --slot {slot}{admin}`"
-        ))
+        let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };
+        let drop = shell::command(["pgoutbox", "drop", "--slot", slot].iter().chain(admin));
+        Finding::warning(format!("slot `{slot}`"), message)
+            .fix(format!("start that relay, or drop the slot if it is no longer needed: `{drop}`"))
     }
 }

@@ -9,6 +9,7 @@ use super::super::{Context, Finding};
 use crate::config::WalVolume;
 use crate::danger::Danger;
 use crate::failure::Failure;
+use crate::postgres::Remedy;
 use crate::replication::slot::SlotInfo;
 use crate::unit::{show_bytes, show_seconds};
 
@@ -34,7 +35,7 @@ pub(super) async fn retention(
 ) -> Result<Vec<Finding>, Failure> {
     let Some(name) = &context.config.source.slot else { return Ok(Vec::new()) };
     let mut findings: Vec<Finding> = slot.and_then(|slot| behind(name, slot)).into_iter().collect();
-    let row = context.session.query_one("reading the growth of WAL", RETENTION, &[]).await?;
+    let row = context.session.query_one("reading WAL statistics", RETENTION, &[]).await?;
     let limit: f64 = row.get(0);
     if limit >= 0.0 {
         findings.extend(beyond_the_disk(limit, context.config.monitor.wal_volume.as_ref()));
@@ -51,7 +52,7 @@ fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
     let lasts = limit / rate.max(1.0);
     if lasts >= OUTAGE {
         let message = format!(
-            "is {}; at {} of WAL an hour, a relay may be away for {}",
+            "is {}; at {} of WAL per hour, the slot survives a relay outage of {}",
             show_bytes(limit),
             show_bytes(rate * 3_600.0),
             show_seconds(lasts)
@@ -59,17 +60,16 @@ fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
         return Finding::ok(SUBJECT, message);
     }
     let message = format!(
-        "is {}, and the server wrote {} of WAL in the last {}: a relay that is away for an hour loses \
-         its slot, and with it the events of that time",
+        "is {}, but the server wrote {} of WAL in the last {}: a one-hour relay outage loses the \
+         slot and the events it has not yet streamed",
         show_bytes(limit),
         show_bytes(bytes),
         show_seconds(seconds)
     );
     let day = (rate * DAY / GIB).ceil().max(1.0);
-    Finding::warning(SUBJECT, message).fix(format!(
-        "`ALTER SYSTEM SET max_slot_wal_keep_size = '{day:.0}GB'` (a day's WAL, where the disk can \
-         spare it), `SELECT pg_reload_conf()`"
-    ))
+    let note = "one day of WAL, if disk space allows";
+    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{day:.0}GB"), note);
+    Finding::warning(SUBJECT, message).remedy(remedy)
 }
 
 /// Only where the configuration says how large the volume is.
@@ -81,15 +81,14 @@ fn beyond_the_disk(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
         return None;
     }
     let message = format!(
-        "is {}, and the volume has {} (`monitor.wal_volume_size`): the disk is full before the slot \
-         is given up, and then no client can write",
+        "is {}, but the volume size is {} (`monitor.wal_volume_size`): the disk fills up before \
+         the slot is invalidated, which stops all writes",
         show_bytes(limit),
         show_bytes(size)
     );
     let half = (size / 2.0 / 1_048_576.0).floor().max(1.0);
-    Some(Finding::warning(SUBJECT, message).fix(format!(
-        "`ALTER SYSTEM SET max_slot_wal_keep_size = '{half:.0}MB'`, `SELECT pg_reload_conf()`"
-    )))
+    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{half:.0}MB"), "");
+    Some(Finding::warning(SUBJECT, message).remedy(remedy))
 }
 
 /// A slot that is far behind already.
@@ -106,7 +105,8 @@ pub(super) async fn volume(context: &Context<'_>) -> Result<Vec<Finding>, Failur
     let asked = path.clone();
     // A file system over a network may keep its caller waiting.
     let looked = tokio::task::spawn_blocking(move || look(&asked)).await;
-    let looked = looked.map_err(|_| Failure::transient("looking at it was interrupted"))?;
+    let looked =
+        looked.map_err(|_| Failure::transient("reading file system statistics was interrupted"))?;
     Ok(looked.err().map(|error| not_seen(path, &error)).into_iter().collect())
 }
 
@@ -116,12 +116,13 @@ fn look(path: &Path) -> io::Result<()> {
 
 fn not_seen(path: &Path, error: &io::Error) -> Finding {
     let message = format!(
-        "`{}` cannot be looked at, so the relay cannot say when WAL will fill the disk: {error}",
+        "`{}` is not accessible, so the relay cannot forecast when WAL will fill the disk: \
+         {error}",
         path.display()
     );
     Finding::warning("`monitor.wal_volume_path`", message).fix(
-        "a path on the volume of the server's `pg_wal` as this machine or container sees it; where \
-         it does not see that, `monitor.wal_volume_size` in its place",
+        "set it to a local path on the volume that holds the server's `pg_wal`; if that volume is \
+         not mounted on this host or container, use `monitor.wal_volume_size` instead",
     )
 }
 

@@ -1,59 +1,92 @@
-//! The result for people: a line for each verdict, with the first examples and what to type.
+//! The result as text: a summary, then a line for each verdict with examples and a fix.
 
 use crate::cli::screen::{StatusLine, Tone};
-use crate::failure::shell_word;
+use crate::shell;
 use crate::unit::counted;
 use crate::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 
 pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
     let VerifyReport { missing, out_of_order, stale, copies, resent, unknown, .. } = report;
-    let mut lines = vec![StatusLine::new("compared", compared(report))];
+    let mut lines = vec![summary(report), StatusLine::new("compared", compared(report))];
     add(
         &mut lines,
         "missing",
         missing,
-        ("no event", Tone::Bad),
-        format!("{} published, but not in the topic", events(missing.count)),
+        ("none", Tone::Bad),
+        format!("{} published but not found in Kafka", events(missing.count)),
     );
     lines.extend(resend(missing));
     add(
         &mut lines,
         "order",
         out_of_order,
-        ("every key is in order", Tone::Bad),
-        format!("{} after a later event of the same key", counted(out_of_order.count, "event")),
+        ("no events out of order", Tone::Bad),
+        format!(
+            "{} arrived after a newer event with the same key",
+            counted(out_of_order.count, "event")
+        ),
     );
     lines.extend(resend(out_of_order));
     if stale.count > 0 {
         let text = format!(
-            "{} with a copy of an old event as the last record",
+            "{} whose last record is a duplicate of an older event",
             counted(stale.count, "key")
         );
-        add(&mut lines, "last", stale, ("", Tone::Bad), text);
+        add(&mut lines, "stale", stale, ("", Tone::Bad), text);
         lines.extend(resend(stale));
     }
     let copied = format!(
-        "{}, as after a restart: consumers drop them by id",
+        "{} (normal after a restart; consumers should deduplicate by ID)",
         counted(copies.count, "record")
     );
-    add(&mut lines, "copies", copies, ("none", Tone::Plain), copied);
+    add(&mut lines, "duplicates", copies, ("none", Tone::Plain), copied);
     if *resent > 0 {
-        let text = format!("{}, by `pgoutbox resend`", counted(*resent, "record"));
-        lines.push(StatusLine::new("sent again", text));
+        let text = format!("{} from `pgoutbox resend`", counted(*resent, "record"));
+        lines.push(StatusLine::new("resent", text));
     }
     let strange = format!(
-        "{} without a row: it was deleted, or somebody else writes to the topic",
+        "{} without an outbox row (the row was deleted, or another producer writes to the topic)",
         counted(unknown.count, "record")
     );
-    add(&mut lines, "no row", unknown, ("none", Tone::Warning), strange);
+    add(&mut lines, "unknown", unknown, ("none", Tone::Warning), strange);
     lines.extend(absent(&report.absent));
     let not_read = report.not_read.iter().map(|(sink, count)| {
         let count = counted(*count, "event");
-        StatusLine::new("not read", format!("{count} for sink `{sink}`, which cannot be read back"))
+        StatusLine::new(
+            "unverified",
+            format!("{count} for sink `{sink}` (only Kafka sinks can be verified)"),
+        )
     });
     lines.extend(not_read);
     lines.extend(report.notes.iter().map(|it| StatusLine::new("note", it).tone(Tone::Warning)));
     lines
+}
+
+/// The verdict. It is an unqualified "ok" only if events were compared and nothing had to be left unverified.
+fn summary(report: &VerifyReport) -> StatusLine {
+    let line = |text: String, tone| StatusLine::new("result", text).tone(tone);
+    if !report.is_good() {
+        let problems = [
+            (report.missing.count, "missing event"),
+            (report.out_of_order.count, "out-of-order event"),
+            (report.stale.count, "stale key"),
+        ];
+        let problems = problems.into_iter().filter(|(count, _)| *count > 0);
+        let problems: Vec<_> = problems.map(|(count, what)| counted(count, what)).collect();
+        return line(format!("failed: {}", problems.join(", ")), Tone::Bad);
+    }
+    let found = counted(report.events, "event");
+    let (text, tone) = if report.events == 0 {
+        ("no events were compared".to_owned(), Tone::Warning)
+    } else if report.notes.is_empty() && report.not_read.is_empty() {
+        (format!("ok: {found} found in Kafka, none missing or out of order"), Tone::Good)
+    } else {
+        (format!("partly verified: {found} found in Kafka, some checks skipped"), Tone::Warning)
+    };
+    match report.absent.parked {
+        0 => line(text, tone),
+        parked => line(format!("{text}; {} parked", events(parked)), Tone::Warning),
+    }
 }
 
 fn events(count: u64) -> String {
@@ -66,7 +99,7 @@ fn compared(report: &VerifyReport) -> String {
         topics => counted(topics.len() as u64, "topic"),
     };
     let (events, records) = (counted(report.events, "event"), counted(report.records, "record"));
-    format!("{events} with {records} of {topics}")
+    format!("{events} with {records} in {topics}")
 }
 
 /// `none` is what to say if there are none.
@@ -102,24 +135,54 @@ fn example(example: &VerifyExample) -> String {
 /// All that follows in their keys comes with them, so that the newest event is the last.
 fn resend(found: &Deviation) -> Option<StatusLine> {
     let ids = found.examples.iter().filter_map(|it| it.id.as_deref());
-    let ids: String = ids.map(|id| format!(" --id {}", shell_word(id))).collect();
+    let ids: Vec<&str> = ids.flat_map(|id| ["--id", id]).collect();
+    let command = shell::command(["pgoutbox", "resend"].iter().chain(&ids));
     let rest = if found.count > found.examples.len() as u64 { "; then verify again" } else { "" };
-    (!ids.is_empty()).then(|| StatusLine::new("", format!("fix: `pgoutbox resend{ids}`{rest}")))
+    (!ids.is_empty()).then(|| StatusLine::new("", format!("fix: `{command}`{rest}")))
 }
 
 fn absent(absent: &AbsentEvents) -> Option<StatusLine> {
     let AbsentEvents { waiting, parked, given_up, earlier, deleted, compacted, dropped } = absent;
     let kinds = [
-        (waiting, "on their way"),
+        (waiting, "pending or in flight"),
         (parked, "parked (`pgoutbox parked list`)"),
-        (given_up, "skipped or refused for good"),
-        (earlier, "older than the relay"),
-        (deleted, "too old for what the topic keeps"),
-        (compacted, "compacted away"),
-        (dropped, "without a route"),
+        (given_up, "skipped or permanently rejected"),
+        (earlier, "written before the relay was set up"),
+        (deleted, "removed by topic retention"),
+        (compacted, "removed by compaction"),
+        (dropped, "dropped by routing"),
     ];
     let kinds = kinds.into_iter().filter(|(count, _)| **count > 0);
     let kinds: Vec<_> = kinds.map(|(count, what)| format!("{count} {what}")).collect();
-    (!kinds.is_empty())
-        .then(|| StatusLine::new("not there", format!("nor need be: {}", kinds.join(", "))))
+    (!kinds.is_empty()).then(|| {
+        StatusLine::new("excluded", format!("not expected in Kafka: {}", kinds.join(", ")))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn first_line(report: &VerifyReport) -> String {
+        of(report).remove(0).text
+    }
+
+    #[test]
+    fn the_first_line_claims_only_what_was_verified() {
+        let mut report = VerifyReport::default();
+        assert_eq!(first_line(&report), "no events were compared");
+        report.events = 9;
+        assert_eq!(
+            first_line(&report),
+            "ok: 9 events found in Kafka, none missing or out of order"
+        );
+        report.not_read.insert("tasks".to_owned(), 1);
+        report.absent.parked = 27;
+        assert_eq!(
+            first_line(&report),
+            "partly verified: 9 events found in Kafka, some checks skipped; 27 events are parked"
+        );
+        (report.missing.count, report.stale.count) = (2, 1);
+        assert_eq!(first_line(&report), "failed: 2 missing events, 1 stale key");
+    }
 }

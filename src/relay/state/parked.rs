@@ -1,10 +1,16 @@
 //! What could not be delivered, as the relay publishes it, and the sentence that `status` and the alerts make of it.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::failure::shell_word;
+use crate::shell;
 use crate::timestamp::Timestamp;
 use crate::unit::counted;
+
+/// A summary names at most this many error codes.
+const SUMMARIZED: usize = 3;
 
 /// The events that wait since a destination does not take them, in `pgoutbox.parked` and in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -63,6 +69,30 @@ impl ParkedStatus {
         (self.max_events > 0).then_some(self)
     }
 
+    /// The total, then the most frequent causes: ``27 events are parked: 26 due to `A`, 1 due to `B` ``.
+    pub fn summary(&self) -> Option<String> {
+        self.obstacles.first()?;
+        let mut by_code = BTreeMap::<&str, u64>::new();
+        for obstacle in &self.obstacles {
+            *by_code.entry(&obstacle.code).or_default() += obstacle.events;
+        }
+        // The list of obstacles is bounded, and the totals omit events that are being retried from memory.
+        let total = by_code.values().sum::<u64>().max(self.events + self.waiting);
+        let mut codes: Vec<_> = by_code.into_iter().collect();
+        codes.sort_by_key(|(_, events)| Reverse(*events));
+        codes.truncate(SUMMARIZED);
+        let rest = total - codes.iter().map(|(_, events)| events).sum::<u64>();
+        let causes = codes.iter().map(|(code, events)| format!("{events} due to `{code}`"));
+        let causes: Vec<_> = causes.chain((rest > 0).then(|| format!("and {rest} more"))).collect();
+        let state = match self.events {
+            0 => "waiting".to_owned(),
+            parked if parked < total => format!("waiting ({parked} parked)"),
+            _ => "parked".to_owned(),
+        };
+        let are = if total == 1 { "is" } else { "are" };
+        Some(format!("{} {are} {state}: {}", counted(total, "event"), causes.join(", ")))
+    }
+
     /// What the limits count.
     pub fn stored(&self) -> u64 {
         self.events + self.settled
@@ -77,22 +107,27 @@ impl ParkedStatus {
 }
 
 impl ObstacleStatus {
-    /// `43 events of 2 keys have been parked since 10:41 UTC: writing to topic `refund` is not allowed`.
+    /// `43 events with 2 keys have been parked since 10:41 UTC, starting with event `7`: REASON`.
     pub fn sentence(&self, now: Timestamp) -> String {
         let Self { events, parked, keys, since, reason, halts, .. } = self;
         let mut text = counted(*events, "event");
         // Where each has a key of its own, there is nothing to say of them.
         if keys < events {
-            text.push_str(&format!(" of {}", counted(*keys, "key")));
+            text.push_str(&format!(" with {}", counted(*keys, "key")));
         }
         let have = if *events == 1 { "has" } else { "have" };
         let state = match *parked {
-            0 if *halts => "waited (`refused: halt`)".to_owned(),
-            0 => "waited in memory".to_owned(),
+            0 if *halts => "been waiting (`refused: halt`)".to_owned(),
+            0 => "been waiting in memory".to_owned(),
             parked if parked >= *events => "been parked".to_owned(),
-            parked => format!("waited, {parked} of them parked,"),
+            parked => format!("been waiting ({parked} parked)"),
         };
-        format!("{text} {have} {state} since {}: {reason}", since.clock(now))
+        let first = match self.event.as_str() {
+            "" => String::new(),
+            event if *events == 1 => format!(" (event `{event}`)"),
+            event => format!(", starting with event `{event}`"),
+        };
+        format!("{text} {have} {state} since {}{first}: {reason}", since.clock(now))
     }
 
     /// What to type: the cause's own fix, after which the relay goes on by itself, or the commands that decide about the
@@ -104,15 +139,30 @@ impl ObstacleStatus {
 
 /// How to look at one event, and how to give it up.
 pub fn decide(event: &str) -> String {
-    let id = shell_word(event);
-    format!(
-        "`pgoutbox parked show {id}`; to give the event up: `pgoutbox parked skip --id {id} --reason 'WHY'`"
-    )
+    let show = shell::command(["pgoutbox", "parked", "show", event]);
+    let skip = shell::command(["pgoutbox", "parked", "skip", "--id", event]);
+    format!("`{show}`; to skip the event: `{skip} --reason 'WHY'`")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_summary_adds_up_codes_and_counts_what_is_not_listed() {
+        let obstacle = |(code, events): (&str, u64)| ObstacleStatus {
+            code: code.to_owned(),
+            events,
+            ..ObstacleStatus::default()
+        };
+        let obstacles = [("a", 1), ("b", 3), ("c", 5), ("b", 4), ("d", 2)].map(obstacle).into();
+        let parked = ParkedStatus { events: 18, waiting: 2, obstacles, ..ParkedStatus::default() };
+        assert_eq!(
+            parked.summary().unwrap(),
+            "20 events are waiting (18 parked): 7 due to `b`, 5 due to `c`, 2 due to `d`, and 6 more"
+        );
+        assert_eq!(ParkedStatus::default().summary(), None);
+    }
 
     const MINUTE: i64 = 60_000_000;
 
@@ -130,21 +180,21 @@ mod tests {
 
     #[test]
     fn a_sentence_counts_the_events_and_says_where_they_are() {
-        says(&obstacle(43, 43, 2), "43 events of 2 keys have been parked since 00:00 UTC");
+        says(&obstacle(43, 43, 2), "43 events with 2 keys have been parked since 00:00 UTC");
         says(
             &obstacle(43, 40, 1),
-            "43 events of 1 key have waited, 40 of them parked, since 00:00 UTC",
+            "43 events with 1 key have been waiting (40 parked) since 00:00 UTC",
         );
-        says(&obstacle(2, 0, 2), "2 events have waited in memory since 00:00 UTC");
+        says(&obstacle(2, 0, 2), "2 events have been waiting in memory since 00:00 UTC");
         says(&obstacle(1, 1, 1), "1 event has been parked since 00:00 UTC");
         let halts = ObstacleStatus { halts: true, ..obstacle(1, 0, 1) };
-        says(&halts, "1 event has waited (`refused: halt`) since 00:00 UTC");
+        says(&halts, "1 event has been waiting (`refused: halt`) since 00:00 UTC");
     }
 
     #[test]
     fn a_cause_without_a_fix_leads_to_its_oldest_event() {
         let obstacle = ObstacleStatus { event: "it's".to_owned(), ..obstacle(2, 2, 1) };
-        insta::assert_snapshot!(obstacle.way_out(), @r"`pgoutbox parked show 'it'\''s'`; to give the event up: `pgoutbox parked skip --id 'it'\''s' --reason 'WHY'`");
+        insta::assert_snapshot!(obstacle.way_out(), @"`pgoutbox parked show 'it'\\''s'`; to skip the event: `pgoutbox parked skip --id 'it'\\''s' --reason 'WHY'`");
         let fix = "kafka-topics.sh --create".to_owned();
         let obstacle = ObstacleStatus { fix: Some(fix.clone()), ..obstacle };
         assert_eq!(obstacle.way_out(), fix);

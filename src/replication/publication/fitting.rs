@@ -43,7 +43,7 @@ pub async fn came_late(
     table: &TableName,
     root: &TableName,
 ) -> Result<bool, Failure> {
-    let (doing, name) = (format!("looking for old rows of `{table}`"), table.sql());
+    let (doing, name) = (format!("checking for existing rows in `{table}`"), table.sql());
     let sql = LATE.replace("$table$", &root.sql());
     Ok(session.query_one(&doing, &sql, &[&name, &publication, &(table == root)]).await?.get(0))
 }
@@ -56,7 +56,7 @@ pub async fn tables(
     let mut tables = source.tables.clone();
     for pattern in &source.patterns {
         let (schema, table) = pattern.expressions();
-        let doing = format!("looking for tables `{}`", pattern.name());
+        let doing = format!("listing tables that match `{}`", pattern.name());
         for TableName { schema, table } in
             session.read::<TableName>(&doing, FITTING, &[&schema, &table]).await?
         {

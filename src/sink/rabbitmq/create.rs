@@ -12,7 +12,7 @@ use lapin::{Channel, Error, ExchangeKind};
 
 use super::error::{Site, coded, reply_code};
 use super::gates::MOST;
-use super::link::{BrokerConnection, answered};
+use super::link::{BrokerConnection, FailedAt, answered};
 use super::message::Envelope;
 use crate::config::{CreateExchanges, MAX_AMQP_NAME};
 use crate::failure::{Class, Failure};
@@ -103,11 +103,13 @@ impl BrokerConnection {
         exchanges: &[String],
         queues: &[String],
         is_trial: bool,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, FailedAt> {
         let exchanges = exchanges.iter().map(|exchange| (exchange.as_str(), ""));
         let mut missing = Vec::new();
         for (exchange, queue) in exchanges.chain(queues.iter().map(|queue| ("", queue.as_str()))) {
-            missing.extend(self.create(how, exchange, queue, is_trial).await?);
+            let name = if exchange.is_empty() { queue } else { exchange };
+            let created = self.create(how, exchange, queue, is_trial).await;
+            missing.extend(created.map_err(|failure| (Some(name.to_owned()), failure))?);
         }
         missing.dedup();
         Ok(missing)
@@ -184,17 +186,17 @@ impl Creation<'_> {
 
 impl Site {
     fn uncreated(&self, part: Part<'_>, error: &Error) -> Failure {
-        let Self { vhost, username, .. } = self;
+        let Self { username, .. } = self;
         let (Part::Exchange(name) | Part::Queue(name)) = part;
         let what = if matches!(part, Part::Exchange(_)) { "exchange" } else { "queue" };
         if reply_code(error) != Some(403) {
-            let message = format!("{what} `{name}` is not created yet");
+            let message = format!("cannot create {what} `{name}` yet");
             return coded(Class::Transient, message, error);
         }
-        let message = format!("`{username}` may not create {what} `{name}`, or bind it");
+        let message = format!("`{username}` lacks permission to create or bind {what} `{name}`");
         coded(Class::Fixable, message, error).fix(format!(
-            "rabbitmqctl set_permissions -p {vhost} {username} '.*' '.*' '.*' (or only the names of these \
-             exchanges and queues)"
+            "`{}` (or use patterns that match only these exchanges and queues)",
+            self.permit(".*", ".*", ".*")
         ))
     }
 }
