@@ -11,22 +11,8 @@ pub struct Danger {
     pub subject: String,
     pub message: String,
     /// What to type.
-    pub fix: &'static str,
     pub remedy: Remedy,
 }
-
-/// For a slot that needs more WAL than it may keep.
-pub const MORE_ROOM: &str = "start the relay, or fix what holds its slot back; for more room: \
-     `ALTER SYSTEM SET max_slot_wal_keep_size = '…'`, `SELECT pg_reload_conf()`";
-
-/// For a server that treats the relay as a synchronous standby, or would.
-pub const NAME_STANDBYS: &str = "`ALTER SYSTEM SET synchronous_standby_names = '…'` with the \
-     standbys' own names, `SELECT pg_reload_conf()`";
-
-/// For a server that keeps unlimited WAL.
-pub const LIMIT: &str = "`ALTER SYSTEM SET max_slot_wal_keep_size = '100GB'` (more than the WAL of the \
-     longest outage, less than the disk has free; a slot that needs more is lost), \
-     `SELECT pg_reload_conf()`";
 
 /// The fix for a slot that needs more WAL than it may retain.
 pub fn retain_more_wal() -> Remedy {
@@ -71,7 +57,6 @@ impl Danger {
                 "is a synchronous standby (`sync_state` {sync_state}): commits wait for the \
                  relay, so a broker outage blocks all commits"
             ),
-            fix: NAME_STANDBYS,
             remedy: name_standbys(),
         })
     }
@@ -82,7 +67,6 @@ impl Danger {
             message: format!(
                 "is unlimited: while slot `{slot}` is inactive, WAL grows until the disk is full"
             ),
-            fix: LIMIT,
             remedy: limit_wal(),
         }
     }
@@ -99,8 +83,7 @@ impl Danger {
         };
         let reason = reason.map_or_else(String::new, |reason| format!(", {reason}"));
         let message = format!("{meaning} (`wal_status` {wal_status}{reason})");
-        let fix = if wal_status == "lost" { RECOVER } else { MORE_ROOM };
-        Some(Self { subject: format!("slot `{slot}`"), message, fix, remedy })
+        Some(Self { subject: format!("slot `{slot}`"), message, remedy })
     }
 
     pub fn with_fix(&self, managed: Option<&Managed>) -> String {

@@ -2,7 +2,9 @@
 
 use super::readings::Readings;
 use crate::config::AlertMetric;
+use crate::danger::release_standby;
 use crate::metrics::FailureCount;
+use crate::postgres::Managed;
 use crate::relay::state::{HoldsBack, SinkStatus, State};
 use crate::slot_monitor::{HoldingTransaction, SlotFigures, Walsender};
 
@@ -31,7 +33,9 @@ impl Readings {
     /// Why the confirmed position does not advance.
     pub(super) fn why_not_confirmed(&self) -> Vec<AlertCause> {
         let mut causes = self.why_not_streaming();
-        causes.extend(self.slot.walsender.as_ref().and_then(standby));
+        causes.extend(
+            self.slot.walsender.as_ref().and_then(|it| standby(it, self.slot.managed.as_ref())),
+        );
         causes.extend(self.relay.blocked_by.as_ref().map(|event| (blocking(event), None)));
         causes
     }
@@ -118,13 +122,15 @@ pub(super) fn holding(transaction: &HoldingTransaction) -> AlertCause {
     (format!("{name}{place}, {age} old, holds the slot back"), fix)
 }
 
-fn standby(Walsender { pid, wait_event, .. }: &Walsender) -> Option<AlertCause> {
+fn standby(
+    Walsender { pid, wait_event, .. }: &Walsender,
+    managed: Option<&Managed>,
+) -> Option<AlertCause> {
     let text = format!(
         "walsender {pid} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`"
     );
-    let fix = "restore that standby, or remove it: `ALTER SYSTEM SET synchronized_standby_slots = ''`, \
-     `SELECT pg_reload_conf()`";
-    (wait_event.as_deref() == Some(STANDBY_WAIT)).then(|| (text, Some(fix.to_owned())))
+    let fix = release_standby("").render(managed);
+    (wait_event.as_deref() == Some(STANDBY_WAIT)).then_some((text, Some(fix)))
 }
 
 /// The event that nothing is confirmed past.

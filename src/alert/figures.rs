@@ -5,7 +5,8 @@
 use super::causes::{self, AlertCause, each};
 use super::readings::Readings;
 use crate::config::{AlertMetric as M, WAL_STATUSES};
-use crate::danger::{LIMIT, MORE_ROOM};
+use crate::danger::{limit_wal, retain_more_wal};
+use crate::postgres::Remedy;
 use crate::relay::state::{PublicationGap, SinkStatus, State};
 use crate::slot_monitor::SlotFigures;
 use crate::status::confirmed_lag;
@@ -99,7 +100,7 @@ impl Readings {
         let in_numbers = || (format!("`{}` is {shown}", metric.name()), Vec::new(), None);
         let (headline, causes, fix) = self.words(metric, &shown).unwrap_or_else(in_numbers);
         // Only the most important cause is to be fixed: the others may be innocent.
-        let fix = fix.or_else(|| causes.first()?.1.clone()).map(|fix| self.slot.reword(&fix));
+        let fix = fix.or_else(|| causes.first()?.1.clone());
         let causes: Vec<String> = causes.into_iter().map(|(cause, _)| cause).collect();
         Explanation { headline, cause: causes.join("; "), fix }
     }
@@ -109,8 +110,8 @@ impl Readings {
         let Self { relay, slot: report, .. } = self;
         let slot = relay.slot.as_ref().map_or("the slot".to_owned(), |it| format!("slot `{it}`"));
         let late = |headline: String| (headline, self.why_not_confirmed(), None);
-        let kept = |headline: String, fix: Option<&str>| {
-            (headline, self.why_wal_is_kept(), fix.map(str::to_owned))
+        let kept = |headline: String, fix: Option<Remedy>| {
+            (headline, self.why_wal_is_kept(), fix.map(|fix| fix.render(report.managed.as_ref())))
         };
         Some(match metric {
             M::WindowEvents => late(format!("{shown} events have been read but not settled")),
@@ -138,18 +139,19 @@ impl Readings {
             }
             M::SlotUnlimitedWalBytes => kept(
                 format!("the server retains {shown} of WAL for {slot}, with no retention limit"),
-                Some(LIMIT),
+                Some(limit_wal()),
             ),
-            M::SlotSafeWalBytes => {
-                kept(format!("{slot} may be lost after another {shown} of WAL"), Some(MORE_ROOM))
-            }
+            M::SlotSafeWalBytes => kept(
+                format!("{slot} may be lost after another {shown} of WAL"),
+                Some(retain_more_wal()),
+            ),
             M::SlotSecondsToExhaustion => kept(
                 format!("{slot} may be lost in {shown}, when `safe_wal_size` reaches zero"),
-                Some(MORE_ROOM),
+                Some(retain_more_wal()),
             ),
             M::SlotSecondsToFullDisk => kept(
                 format!("the server's WAL volume will be full in {shown}"),
-                Some(LARGER_VOLUME),
+                Some(Remedy::Text(LARGER_VOLUME)),
             ),
             M::SlotCatalogXminAge => kept(
                 format!(
@@ -161,7 +163,7 @@ impl Readings {
                 let (danger, figures) = (report.of_wal_status()?, report.slot.as_ref()?);
                 let left = figures.safe_wal_size.map(|left| show_bytes(left as f64));
                 let left = left.map(|left| format!("; `safe_wal_size` is {left}"));
-                kept(format!("{danger}{}", left.unwrap_or_default()), Some(danger.fix))
+                kept(format!("{danger}{}", left.unwrap_or_default()), Some(danger.remedy))
             }
             _ => return self.words_of_state(metric, shown, &slot),
         })
@@ -243,7 +245,11 @@ impl Readings {
             }
             M::WalsenderSynchronous => {
                 let danger = report.synchronous()?;
-                (danger.to_string(), Vec::new(), Some(danger.fix.to_owned()))
+                (
+                    danger.to_string(),
+                    Vec::new(),
+                    Some(danger.remedy.render(report.managed.as_ref())),
+                )
             }
             M::HoldingTransactionSeconds => {
                 let (headline, fix) = causes::holding(report.holding.first()?);

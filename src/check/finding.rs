@@ -129,7 +129,7 @@ impl fmt::Display for Level {
 }
 
 impl From<Danger> for Finding {
-    fn from(Danger { subject, message, remedy, .. }: Danger) -> Self {
+    fn from(Danger { subject, message, remedy }: Danger) -> Self {
         Self::warning(subject, message).remedy(remedy)
     }
 }

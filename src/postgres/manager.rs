@@ -1,10 +1,6 @@
 //! Who manages the server: a cloud or a cluster's manager, which has a way of its own to change settings, and refuses
 //! or undoes ALTER SYSTEM.
 
-use std::sync::LazyLock;
-
-use regex::{Captures, Regex};
-
 use super::SqlSession;
 use crate::failure::Failure;
 use crate::shell;
@@ -58,23 +54,6 @@ impl Managed {
         let marked = MARKS.iter().find(|(_, role, _)| found.contains(role)).map(|(by, ..)| *by);
         let by = marked.or_else(|| row.get::<_, bool>(1).then_some(Manager::Patroni));
         Ok(by.map(|by| Self { by, cluster: row.get(0) }))
-    }
-
-    /// `fix` as it is done here.
-    pub fn reword(&self, fix: &str) -> String {
-        static SETTING: LazyLock<Regex> = LazyLock::new(|| {
-            Regex::new(r"`ALTER SYSTEM SET (\w+) = ('[^']*'|\w+)`").expect("valid")
-        });
-        static ROLE: LazyLock<Regex> =
-            LazyLock::new(|| Regex::new(r"`ALTER ROLE (\S+) REPLICATION`").expect("valid"));
-        if !SETTING.is_match(fix) {
-            return match self.by {
-                Manager::Rds => ROLE.replace(fix, "`GRANT rds_replication TO $1`").into_owned(),
-                _ => fix.to_owned(),
-            };
-        }
-        let set = |found: &Captures<'_>| self.set(&found[1], found[2].trim_matches('\''));
-        SETTING.replace_all(fix, set).replace(", `SELECT pg_reload_conf()`", "")
     }
 
     /// How to change a setting under this manager.

@@ -66,11 +66,6 @@ pub struct SlotReport {
 }
 
 impl SlotReport {
-    /// What to type, in the words of whoever manages the server.
-    pub fn reword(&self, fix: &str) -> String {
-        self.managed.as_ref().map_or_else(|| fix.to_owned(), |managed| managed.reword(fix))
-    }
-
     /// What endangers the slot or the server.
     pub(super) fn dangers(&self) -> impl Iterator<Item = Danger> {
         [self.synchronous(), self.of_wal_status(), self.unlimited()].into_iter().flatten()

@@ -57,7 +57,7 @@ async fn existing_rows_come_first_under_load(server: Server) {
         let mut history = before.run(&scene.database).await;
         let load = Workload::endless().start(&scene.database).await;
         let said = scene.init(&["--existing", "send"]);
-        assert!(said.contains("first    ") && said.contains("later    slot"), "{said}");
+        assert!(said.contains("backfill ") && said.contains("deferred slot"), "{said}");
         let mut reader = Reader::new(&scene.topics);
         kill_on_the_way(&scene.settings, &mut reader, sized(5, 12)).await;
         let _relay = Relay::streaming(&scene.settings).await;
@@ -91,7 +91,7 @@ async fn no_wal_is_kept_for_a_backlog(server: Server) {
     let settings = scene.settings.with("source.postgres.window.events", 10).halting();
     let mut relay = Relay::start(&settings);
     relay.wait_state("halted").await;
-    assert!(!relay.log().contains("making the slot"));
+    assert!(!relay.log().contains("slot creation started"));
     scene.topics.configure("order", &[]).await;
     relay.wait_for_log(&["replication started"]).await;
     scene.database.insert("order", "a", 101).await;
@@ -112,7 +112,7 @@ async fn only_what_a_poller_has_left_is_sent(server: Server) {
         scene.database.sql().run(sent).await;
         let mut arguments = vec!["--existing", "send"];
         arguments.extend(condition.iter().flat_map(|condition| ["--existing-where", condition]));
-        assert!(scene.init(&arguments).contains("first    2 rows of public.outbox"));
+        assert!(scene.init(&arguments).contains("backfill 2 rows of public.outbox"));
         let _relay = Relay::streaming(&scene.settings).await;
         scene.insert(5..=5).await;
         let mut reader = Reader::new(&scene.topics);
@@ -126,7 +126,7 @@ async fn existing_rows_are_skipped_unless_asked_for(server: Server) {
     let scene = Scene::new(server, XID).await;
     scene.insert(1..=2).await;
     let said = scene.init(&[]);
-    assert!(said.contains("skipped  2 rows of public.outbox: they count as sent"), "{said}");
+    assert!(said.contains("skipped  2 rows of public.outbox: treated as already sent"), "{said}");
     let _relay = Relay::streaming(&scene.settings).await;
     scene.insert(3..=3).await;
     let mut reader = Reader::new(&scene.topics);

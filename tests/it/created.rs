@@ -66,7 +66,7 @@ async fn a_topic_that_may_not_be_created_halts_until_it_may(server: Server) {
     let mut relay = Relay::streaming(&settings).await;
     database.insert("order", "1", 1).await;
     let create = format!("--operation Create --topic {}", topics.name("order"));
-    relay.wait_for_log(&["cannot be created: that is not allowed", &create]).await;
+    relay.wait_for_log(&["cannot be created: not authorized", &create]).await;
     relay.wait_state("halted").await;
     allow(&["--operation", "Create"]);
     Reader::new(&topics).read_count(1);
@@ -88,7 +88,9 @@ async fn missing_exchanges_and_queues_are_created_before_their_first_event(versi
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
     let fix = "rabbitmqctl set_permissions";
-    relay.wait_for_log(&["WARN", "may not create exchange `orders`", fix]).await;
+    relay
+        .wait_for_log(&["WARN", "lacks permission to create or bind exchange `orders`", fix])
+        .await;
 
     rabbit.allow_everything();
     let checked = check(&settings).await;

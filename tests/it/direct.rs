@@ -114,7 +114,7 @@ async fn an_outbox_with_columns_of_its_own_is_named_with_them(server: Server) {
     let mut command = Relay::typed(&with_password(line, &database));
     assert!(command.wait_exit().await.success());
     let text = command.whole_log();
-    assert!(text.contains("# Its columns are id, topic, body."), "{text}");
+    assert!(text.contains("# The table has the columns id, topic, body."), "{text}");
 }
 
 /// Most servers that nobody has set up for it.

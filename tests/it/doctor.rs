@@ -98,7 +98,8 @@ async fn a_healthy_relay_to_kafka_hears_nothing(server: Server) {
     let healthy = Healthy::new(server).await;
     let checked = check(&healthy.settings).await;
     assert_eq!(complaints(&checked), [""; 0]);
-    let read = format!("sink `events` topic `{}`: settings are read", healthy.topics.name("order"));
+    let read =
+        format!("sink `events` topic `{}`: configuration checked", healthy.topics.name("order"));
     assert!(checked.of("ok").iter().any(|line| line.starts_with(&read)), "{checked:?}");
 
     // Nor while it runs, from a `check` beside it.
@@ -106,7 +107,7 @@ async fn a_healthy_relay_to_kafka_hears_nothing(server: Server) {
     let checked = check(&healthy.settings).await;
     assert_eq!(complaints(&checked), [""; 0]);
     assert!(
-        checked.of("ok").iter().any(|it| it.contains("a relay of this name runs")),
+        checked.of("ok").iter().any(|it| it.contains("a relay with this name is running")),
         "{checked:?}"
     );
 }
@@ -118,7 +119,7 @@ async fn a_healthy_relay_to_rabbitmq_hears_nothing(version: RabbitVersion) {
     let settings = of_rabbit(&healthy.database, &rabbit);
     let checked = check(&settings).await;
     assert_eq!(complaints(&checked), [""; 0]);
-    let well = "sink `tasks` 1 of 1 routing keys lead to queues: order".to_owned();
+    let well = "sink `tasks` 1 of 1 routing keys are bound to queues: order".to_owned();
     assert!(checked.of("ok").contains(&well), "{checked:?}");
 }
 

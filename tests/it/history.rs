@@ -31,7 +31,7 @@ async fn a_slot_that_was_made_anew_is_refused(server: Server) {
     scene.insert(5..=5).await;
 
     let refusal = Refusal::of(&scene.settings, &[]).await;
-    let refusal = refusal.says(1, &["is not the one that this relay has read"]);
+    let refusal = refusal.says(1, &["is not the slot that this relay last read"]);
     let check = Relay::command(&scene.settings, "check", &[]);
     assert_eq!(check.status.code(), Some(1));
     scene.follow(&refusal.fix).await;
@@ -58,10 +58,10 @@ async fn a_slot_that_is_made_anew_under_a_running_relay_halts_it(server: Server)
 
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
-    assert!(status["reason"].as_str().unwrap().contains("is not the one"), "{status}");
+    assert!(status["reason"].as_str().unwrap().contains("is not the slot"), "{status}");
     // Nor does it take it after a restart.
     relay.kill();
-    let refusal = Refusal::of(&scene.settings, &[]).await.says(1, &["is not the one"]);
+    let refusal = Refusal::of(&scene.settings, &[]).await.says(1, &["is not the slot"]);
     scene.follow(&refusal.fix).await;
     let _relay = Relay::streaming(&scene.settings).await;
     scene.reads(9);
@@ -100,7 +100,7 @@ async fn a_server_that_was_put_back_is_read_from_where_it_stands(server: Server)
     sql.run("CREATE TABLE filler AS SELECT repeat('x', 1000) FROM generate_series(1, 5000)").await;
     proxy.resume();
 
-    relay.wait_for_log(&["the marker is not as this relay left it"]).await;
+    relay.wait_for_log(&["the relay state changed since this relay last wrote it"]).await;
     scene.insert(9..=9).await;
     reader.read_until("all that has happened", |all| first_texts(all).len() == 12);
     let expected = (1..=3).chain(101..=103).chain(4..=9).map(payload).collect::<Vec<_>>();

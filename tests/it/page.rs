@@ -33,7 +33,7 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
     let mut browser = Browser::start().await;
     browser.open(&address(&settings)).await;
     browser.wait_for("#state", &["streaming", "since"]).await;
-    browser.wait_for("#sentence", &["verything that was read is delivered"]).await;
+    browser.wait_for("#sentence", &["ll received events are settled"]).await;
     for (kind, key) in [("order", "<img src=x onerror=alert(1)>"), ("audit", "a-1")] {
         database.insert(kind, key, 1).await;
     }
@@ -45,7 +45,7 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
         ("#lag", &["B"]),
         ("#sinks tbody tr.sink", &["out", "connected", "/s", "none"]),
         ("#sinks tbody tr.destination", &["outbox.event.order", "/s"]),
-        ("#charts figure:nth-child(1)", &["kept", "unconfirmed", "unread", "now"]),
+        ("#charts figure:nth-child(1)", &["retained", "unconfirmed", "unread", "now"]),
         ("#charts figure:nth-child(2)", &["events", "/s"]),
         ("#charts figure:nth-child(3)", &["p50", "p99"]),
         (
@@ -114,7 +114,7 @@ async fn every_state_is_shown_with_its_cause_and_what_to_type() {
     browser.wait_for("#state", &["standby"]).await;
     browser.wait_for("#sentence", &["lot", "is held by pid"]).await;
     assert!(standby.terminate().await.success());
-    browser.wait_for("#state", &["no answer"]).await;
+    browser.wait_for("#state", &["no response"]).await;
 
     assert!(first.terminate().await.success());
     let few = settings.clone().with("parking", json!({"max_events": 1}));
@@ -128,7 +128,7 @@ async fn every_state_is_shown_with_its_cause_and_what_to_type() {
     browser.wait_for("#state", &["blocked"]).await;
     browser.wait_for("#sentence", &["he window is full"]).await;
     browser.wait_for("#held", &["event", "no route"]).await;
-    browser.wait_for("#parked li", &["events", "Try again", "Skip"]).await;
+    browser.wait_for("#parked li", &["events", "Retry", "Skip"]).await;
     blocked.kill();
 
     let mut halted = Relay::start(&settings.clone().halting());

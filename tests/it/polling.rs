@@ -19,7 +19,8 @@ use crate::support::{
 };
 
 /// What a relay says on its way from the tables to a slot.
-const WAY_TO_SLOT: [&str; 4] = ["", "making the slot", "the slot is there", "replication started"];
+const WAY_TO_SLOT: [&str; 4] =
+    ["", "slot creation started", "slot creation finished", "replication started"];
 
 /// Kills a relay so many times, each time at the same moment of its way to a slot as before or at a later one.
 pub(crate) async fn kill_on_the_way(settings: &Settings, reader: &mut Reader, kills: usize) {

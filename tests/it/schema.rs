@@ -43,7 +43,7 @@ async fn payloads_begin_with_the_id_that_their_registry_gives(server: Server) {
     proxy.cut();
     let mut relay = Relay::start(&settings);
     database.insert("order", "1", 1).await;
-    relay.wait_for_log(&["trying again", "schema registry"]).await;
+    relay.wait_for_log(&["retrying", "schema registry"]).await;
     assert_eq!(relay.state().await.as_deref(), Some("starting"));
     proxy.resume();
     relay.wait_state("streaming").await;

@@ -191,7 +191,7 @@ async fn a_marker_alone_stops_and_nothing_is_made(server: Server) {
     let position = &lsn(&marker["created_lsn"]).to_string();
     for arguments in [&[][..], &["--init"]] {
         let refusal = Refusal::of(&scene.settings, arguments).await;
-        let refusal = refusal.says(1, &[name, "is gone", position]);
+        let refusal = refusal.says(1, &[name, "no longer exists", position]);
         assert!(refusal.fix.contains("`pgoutbox recover -c "), "{refusal:?}");
     }
     assert_eq!(scene.database.confirmed().await, None);

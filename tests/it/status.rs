@@ -62,7 +62,7 @@ async fn a_relay_that_streams_is_shown_and_ready(server: Server) {
     assert_eq!(line(&shown, "held by"), "nothing");
     assert_eq!(line(&shown, "sinks"), "out: connected, delivered 1");
     assert_eq!(line(&shown, "last error"), "none");
-    let of_slot = format!("{}: read by pid ", database.name());
+    let of_slot = format!("{}: active (pid ", database.name());
     assert!(line(&shown, "slot").starts_with(&of_slot), "{shown}");
     assert!(line(&shown, "walsender").contains("async"), "{shown}");
     assert!(!shown.contains('\x1b'), "no colour in a pipe: {shown:?}");
@@ -98,7 +98,7 @@ async fn a_relay_that_an_event_halts_is_shown_with_the_way_out(server: Server) {
     assert!(line(&shown, "reason").contains(&id), "{shown}");
     let way_out = "pgoutbox parked skip";
     assert!(line(&shown, "fix").contains(way_out), "{shown}");
-    assert!(line(&shown, "unsettled").starts_with("1 event in "), "{shown}");
+    assert!(line(&shown, "unsettled").starts_with("1 event ("), "{shown}");
     assert!(line(&shown, "held by").starts_with(&format!("event `{id}`")), "{shown}");
     assert!(!shown.contains("last error"), "the reason says it: {shown}");
 }
@@ -127,7 +127,10 @@ async fn a_relay_that_does_not_run_is_one_clear_error() {
         let (code, shown, errors) = status(&settings, arguments);
         assert_eq!((code, shown.as_str()), (Some(1), ""));
         let [error, fix] = errors.lines().collect::<Vec<_>>()[..] else { panic!("{errors}") };
-        assert!(error.starts_with(&format!("error: no relay runs at `{url}`")), "{error}");
+        assert!(
+            error.starts_with(&format!("error: the relay at `{url}` is not running")),
+            "{error}"
+        );
         assert!(fix.starts_with("  fix: ") && fix.contains("`pgoutbox run`"), "{fix}");
     }
     let (code, _, errors) = status(&settings.with("http.listen", "off"), &[]);
@@ -141,7 +144,8 @@ async fn watching_goes_on_while_the_relay_is_away_and_ends_cleanly(server: Serve
     let mut watch = Watch::start(&settings);
     watch.wait_for("state       streaming").await;
     assert!(relay.terminate().await.success());
-    watch.wait_for("error: no relay runs").await;
+    let url = format!("http://127.0.0.1:{}", settings.http_port());
+    watch.wait_for(&format!("error: the relay at `{url}` is not running")).await;
     let mut relay = Relay::streaming(&settings).await;
     watch.wait_for("state       streaming").await;
     watch.process.signal("INT");

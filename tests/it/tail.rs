@@ -82,7 +82,7 @@ async fn tail_shows_new_events_and_needs_no_broker(server: Server) {
     let [event] = &events(&output)[..] else { panic!("{output:?}") };
     assert_eq!((&event["sink"], &event["payload"]), (&json!("events"), &json!("{\"n\": 2}")));
     let log = String::from_utf8(output.stderr).unwrap();
-    assert!(log.contains("the server keeps its WAL"), "{log}");
+    assert!(log.contains("retains WAL until the process exits"), "{log}");
     wait_until("the slot to go", async || (temporary().await == "0").then_some(())).await;
 }
 

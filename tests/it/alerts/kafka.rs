@@ -62,8 +62,8 @@ async fn parked_events_are_told_until_they_are_sent(server: Server) {
         database.insert("order", "a", n).await;
     }
     fires(&relay, "PgoutboxParkingFull", "of at most 10 events are parked").await;
-    let alert = fires(&relay, "PgoutboxWindowFull", "everything waits for event `").await;
-    assert!(alert["description"].as_str().unwrap().contains("nothing can be parked"), "{alert}");
+    let alert = fires(&relay, "PgoutboxWindowFull", "delivery is blocked by event `").await;
+    assert!(alert["description"].as_str().unwrap().contains("cannot park events"), "{alert}");
 
     topics.configure("order", &[("max.message.bytes", "1000000")]).await;
     wait_until("the end of all alerts", async || {

@@ -49,7 +49,7 @@ async fn backlog_lag_and_nothing_delivered_fire_and_are_over(version: RabbitVers
     }
     let stuck = relay.metric("pgoutbox_seconds_since_confirm", &[]).await;
     assert!(stuck >= Some(2.0), "{stuck:?}");
-    watched.fires("PgoutboxPublishErrors", &["of sink `tasks`: nack"]).await;
+    watched.fires("PgoutboxPublishErrors", &["in sink `tasks`: nack"]).await;
     let alert = watched.fires("PgoutboxBacklog", &["20 events"]).await;
     assert!(annotation(&alert, "description").contains("rule: window_events above 10 for 1s"));
 

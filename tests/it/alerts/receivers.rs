@@ -42,7 +42,7 @@ async fn an_alert_outlives_a_reload_and_not_its_rule() {
     let first = wait_until("the alert", async || firing().pop()).await;
 
     relay.reload(&with(json!([{"slot_active": rule}, {"halted": {"for": "1s"}}])));
-    relay.wait_for_log(&["read again and is in force"]).await;
+    relay.wait_for_log(&["configuration reloaded"]).await;
     let before = firing().len();
     wait_until("the alert again", async || (firing().len() > before).then_some(())).await;
     assert!(firing().iter().all(|alert| alert["starts_at"] == first["starts_at"]));
@@ -75,9 +75,9 @@ async fn a_receiver_that_fails_is_tried_again() {
     scene.webhook.answer(200);
     scene.watched.alertmanager.start_again().await;
     scene.watched.fires("PgoutboxPublicationGap", &["public.outbox"]).await;
-    relay.wait_for_log(&["alerts are accepted again", "webhook"]).await;
-    relay.wait_for_log(&["alerts are accepted again", "alertmanager"]).await;
-    let lines = relay.log().matches("alerts are not accepted").count();
+    relay.wait_for_log(&["alert delivery has recovered", "webhook"]).await;
+    relay.wait_for_log(&["alert delivery has recovered", "alertmanager"]).await;
+    let lines = relay.log().matches("cannot deliver alerts").count();
     assert_eq!(lines, 2, "a line for each receiver: {}", relay.log());
 }
 
@@ -100,7 +100,7 @@ async fn secrets_of_a_receiver_are_sent_and_never_shown() {
     assert!(request.head.starts_with("POST /hush-path?key=hush-key "), "{}", request.head);
     assert!(request.head.to_lowercase().contains("authorization: bearer hush-token"));
     scene.watched.fires("PgoutboxPublicationGap", &[]).await;
-    relay.wait_for_log(&["alerts are not accepted", "http://127.0.0.1:1"]).await;
+    relay.wait_for_log(&["cannot deliver alerts", "http://127.0.0.1:1"]).await;
 
     let mut seen = vec![relay.log()];
     for path in ["/status", "/alerts", "/metrics"] {
@@ -151,7 +151,7 @@ async fn an_alertmanager_with_tls_and_a_login_gets_alerts() {
     let text = test("another", trust);
     assert!(text.contains("error  alertmanager at") && text.contains("401"), "{text}");
     let text = test(PASSWORD, json!({}));
-    assert!(text.contains("no TLS with alertmanager at `localhost`"), "{text}");
+    assert!(text.contains("TLS handshake failed with alertmanager at `localhost`"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -82,7 +82,7 @@ async fn a_server_that_cannot_be_reached_raises_an_alert(server: Server) {
     watched.is_over("PgoutboxMonitorDown").await;
 
     proxy.cut();
-    watched.fires("PgoutboxMonitorDown", &["cannot be watched"]).await;
+    watched.fires("PgoutboxMonitorDown", &["cannot be monitored"]).await;
     watched.fires("PgoutboxNoRelayActive", &["the relay is starting: "]).await;
     assert_eq!(relay.get("/livez").await.unwrap().0, 200);
     proxy.resume();

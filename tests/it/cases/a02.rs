@@ -41,7 +41,8 @@ async fn recovers(server: Server, columns: &str) {
     sql.run("CHECKPOINT").await;
 
     let refusal = Refusal::of(&settings, &[]).await;
-    let refusal = refusal.says(1, &[database.name(), "is lost", "wal_status lost", "confirmed to"]);
+    let refusal =
+        refusal.says(1, &[database.name(), "is lost", "wal_status lost", "confirmed up to"]);
     let [recover] = &typed(&refusal.fix)[..] else { panic!("{refusal:?}") };
     Relay::follow(&settings, recover);
     kill_on_the_way(&settings, &mut reader, sized(5, 12)).await;

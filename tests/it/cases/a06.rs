@@ -76,8 +76,8 @@ async fn a06_slot_active_held_by_a_relay_that_says_nothing_is_no_standby(server:
     second.wait_state("blocked").await;
     let (ready, reason) = second.get("/readyz").await.unwrap();
     assert_eq!(ready, 503);
-    assert!(reason.contains("has reported nothing since"), "{reason}");
-    assert!(reason.contains("the server ends it 10m after that"), "{reason}");
+    assert!(reason.contains("has sent no status update since"), "{reason}");
+    assert!(reason.contains("the server will disconnect it after 10m of silence"), "{reason}");
     let end = format!("SELECT pg_terminate_backend({holder})");
     assert!(reason.contains(&end), "{reason}");
     scene.database.sql().run(&end).await;

@@ -43,10 +43,17 @@ async fn a08_failover_without_the_slot_halts_until_it_is_recovered(server: Serve
     let url = database.relay_url_at(standby.cluster().port());
     let settings = settings.with("source.postgres.url", url);
     let old = old.unwrap();
-    let words = [database.name(), "is gone", &old, "timeline 1 of", "timeline 2 now", &marked];
+    let words = [
+        database.name(),
+        "no longer exists",
+        &old,
+        "timeline 1 of",
+        "current timeline is 2",
+        &marked,
+    ];
     let refusal = Refusal::of(&settings, &[]).await.says(1, &words);
     // Not even `--init` begins anew.
-    Refusal::of(&settings, &["--init"]).await.says(1, &["is gone"]);
+    Refusal::of(&settings, &["--init"]).await.says(1, &["no longer exists"]);
     let slots = "SELECT count(*) FROM pg_replication_slots";
     assert_eq!(replayed.value(slots).await.as_deref(), Some("0"));
 

@@ -27,7 +27,7 @@ async fn a12_publication_after_slot_halts_and_confirms_nothing(server: Server) {
     let status = relay.status().await.unwrap();
     let reason = status["reason"].as_str().unwrap();
     let position = before.unwrap().to_string();
-    for part in [scene.database.name(), "was made after the position of slot", &position] {
+    for part in [scene.database.name(), "was created after the position of slot", &position] {
         assert!(reason.contains(part), "{part} in {reason}");
     }
     // It tries again, not hotly, and does not look well while it does.
@@ -111,7 +111,7 @@ async fn a12_publication_dropped_while_the_relay_runs_halts_until_it_is_recovere
     relay.wait_state("halted").await;
 
     Relay::init(&scene.settings, &scene.database.admin_url());
-    relay.wait_for_log(&["ERROR", "halted", "was made after the position"]).await;
+    relay.wait_for_log(&["ERROR", "halted", "was created after the position"]).await;
     assert!(scene.database.confirmed().await.unwrap() < hole);
     Relay::follow(&scene.settings, &scene.choices(&relay).await[0]);
     relay.wait_state("streaming").await;

@@ -74,7 +74,10 @@ async fn a13_an_update_halts_where_the_table_says_so(server: Server) {
     let policy = json!([{"table": "public.outbox", "on_update": "halt", "on_delete": "warn"}]);
     let settings = plain.with("source.postgres.tables", policy);
     let refusal = Refusal::of(&settings, &[]).await;
-    refusal.says(1, &["does not publish what `on_update` of table `public.outbox` waits for"]);
+    refusal.says(
+        1,
+        &["does not publish the operation required by `on_update` of table `public.outbox`"],
+    );
 
     sql.run("ALTER TABLE outbox DROP CONSTRAINT outbox_pkey").await;
     let init = Relay::command(&settings, "init", &["--url", &database.admin_url()]);
@@ -96,10 +99,10 @@ async fn a13_an_update_halts_where_the_table_says_so(server: Server) {
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
     assert!(
-        status["reason"].as_str().unwrap().contains("update of table `public.outbox`"),
+        status["reason"].as_str().unwrap().contains("update on table `public.outbox`"),
         "{status}"
     );
-    assert!(!relay.log().contains("was created again"), "{}", relay.log());
+    assert!(!relay.log().contains("was recreated"), "{}", relay.log());
 
     let policy = json!([{"table": "public.outbox", "on_update": "warn"}]);
     relay.reload(&settings.with("source.postgres.tables", policy));

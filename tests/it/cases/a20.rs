@@ -44,7 +44,7 @@ async fn a20_ddl_midstream_is_read_by_the_relation_in_force(server: Server) {
         assert!(status["reason"].as_str().unwrap().contains(part), "{status}");
     }
     assert!(status["fix"].as_str().unwrap().contains("`columns: {payload: …}`"), "{status}");
-    let told = relay.log().matches("halted: what comes next").count();
+    let told = relay.log().matches("halted: cannot read the next change").count();
     assert_eq!(told, 1, "{}", relay.log());
     // The connection is kept, and nothing past the fifth is confirmed over it.
     database.wait_confirmed(readable).await;

@@ -119,7 +119,7 @@ async fn a21_generated_columns_are_sent_too(server: Server) {
     let refusal = Refusal::of(&wal, &[]).await.says(1, &["generated", "`stored`"]);
     if server == Server::Newest {
         let computed = Refusal::of(&settings("wal", "${computed}"), &[]).await;
-        let computed = computed.says(1, &["`computed`", "computed when it is read"]);
+        let computed = computed.says(1, &["`computed`", "virtual generated column"]);
         assert!(computed.fix.contains("STORED"), "{computed:?}");
         sql.run(&typed(&refusal.fix)[0]).await;
         let mut relay = Relay::streaming(&wal).await;

@@ -59,12 +59,13 @@ async fn a27_replication_through_a_pooler_is_refused(server: Server) {
     let settings = settings.with("source.postgres.url", &*url);
 
     let place = format!("127.0.0.1:{}/{}", pooler.port(), database.name());
-    let why = format!("replication needs a direct connection, and `{place}` is a pooler");
+    let why =
+        format!("replication requires a direct connection, but `{place}` is a connection pooler");
     let checked = check(&settings).await;
     let errors = checked.of("error");
     assert!(errors[0].contains(&why), "{errors:?}");
     let fix = checked.fix("error", &[&why]);
-    assert!(fix.contains("the server's own host and port"), "{fix}");
+    assert!(fix.contains("the PostgreSQL host and port"), "{fix}");
     assert_eq!(errors.iter().filter(|it| it.contains(&place)).count(), 1, "{errors:?}");
 
     let ended = tokio::task::spawn_blocking(move || Relay::command(&settings, "run", &[]));

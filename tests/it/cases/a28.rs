@@ -17,7 +17,7 @@ async fn a28_run_names_the_transactions_that_its_slot_waits_for(server: Server) 
     // Without a slot of its own, the relay makes one that ends with it.
     let settings = Settings::bare(&database).with("source.postgres.publication", database.name());
     let mut relay = Relay::start(&settings);
-    let waits = "creating the slot waits for transaction";
+    let waits = "slot creation is waiting for transaction";
     relay.wait_for_log(&[waits, "gid `orphan`", "database `postgres`"]).await;
     // What is open by then is waited for next.
     let writer = database.connect().await;

@@ -73,5 +73,5 @@ async fn a30_json_that_is_looked_into_is_whole(server: Server) {
     // What no text can hold is not left out, nor changed.
     let lone = r#"{"aggregate_type": "a", "payload": "\ud800"}"#;
     sql.run(&format!("SELECT pg_logical_emit_message(true, 'outbox', $t${lone}$t$)")).await;
-    relay.wait_for_log(&["no JSON object with a payload"]).await;
+    relay.wait_for_log(&["not a JSON object with a payload"]).await;
 }

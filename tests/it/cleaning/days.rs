@@ -45,7 +45,7 @@ async fn a33_a_day_goes_once_it_is_published_and_no_writer_waits_for_that(server
         let mut relay = Relay::streaming(&settings).await;
         kafka.signal(0, "STOP");
         insert_old_day(&database, 100).await;
-        relay.wait_for_log(&["old rows stay"]).await;
+        relay.wait_for_log(&["keeping expired rows"]).await;
         let report = clean(&settings, &[]);
         assert_eq!((&report["partitions"], &report["overdue"]), (&json!([]), &json!(100)));
         assert!(has_old(&database).await);
@@ -94,7 +94,7 @@ async fn the_relay_makes_partitions_ahead_and_says_if_it_cannot(server: Server) 
     sql.run(drop_next).await;
     check(&settings).await.fix("warning", &["partitions of `public.outbox`", "tomorrow"]);
     let mut relay = Relay::streaming(&settings).await;
-    relay.wait_for_log(&["made a partition"]).await;
+    relay.wait_for_log(&["created a partition"]).await;
     assert_eq!(sql.value(days).await.as_deref(), Some("9"));
 
     insert_old(&database, 10).await;
@@ -105,7 +105,7 @@ async fn the_relay_makes_partitions_ahead_and_says_if_it_cannot(server: Server) 
     sql.run(&format!("REVOKE EXECUTE ON {function} FROM {role}")).await;
     sql.run(drop_next).await;
     relay.wait_for_log(&["PgoutboxPartitionMissing", "alert firing"]).await;
-    assert!(relay.log().contains("partitions are not made"), "{}", relay.log());
+    assert!(relay.log().contains("cannot create partitions"), "{}", relay.log());
     init(&database, &settings, &[]).await;
     relay.wait_for_log(&["PgoutboxPartitionMissing", "alert resolved"]).await;
 }
@@ -126,7 +126,7 @@ async fn a_table_of_pg_partman_is_left_to_it(server: Server) {
     let topics = Topics::new(&kafka_brokers(), "partman");
     let settings = with_retention(Settings::new(&database, &topics));
     init(&database, &settings, &[]).await;
-    check(&settings).await.fix("warning", &["public.outbox", "is left to pg_partman"]);
+    check(&settings).await.fix("warning", &["public.outbox", "is managed by pg_partman"]);
     let _relay = Relay::streaming(&settings).await;
     insert_old(&database, 10).await;
     Reader::new(&topics).read_count(10);
@@ -138,7 +138,7 @@ async fn a_table_that_was_there_is_not_partitioned(server: Server) {
     let database = outbox(server, "whole").await;
     let settings = Settings::new(&database, &Topics::new(&kafka_brokers(), "whole"));
     let said = init(&database, &settings, &["--create-table", "--partitioned"]).await;
-    assert!(said.contains("has no partitions"), "{said}");
+    assert!(said.contains("is not partitioned"), "{said}");
 }
 
 async fn a_dropped_relay_takes_its_functions_along_and_the_next_one_has_its_own(server: Server) {

@@ -35,7 +35,7 @@ async fn a33_what_the_broker_has_not_got_stays(server: Server) {
         let mut relay = Relay::streaming(&settings).await;
         kafka.signal(0, "STOP");
         insert_old(&database, 100).await;
-        relay.wait_for_log(&["old rows stay", "pgoutbox status"]).await;
+        relay.wait_for_log(&["keeping expired rows", "pgoutbox status"]).await;
         assert_eq!(clean(&settings, &[])["rows"], 0);
         // One more look, which is no news.
         insert_old(&database, 1).await;
@@ -44,7 +44,7 @@ async fn a33_what_the_broker_has_not_got_stays(server: Server) {
         })
         .await;
         assert_eq!(count(&database).await, 101);
-        assert_eq!(relay.log().matches("old rows stay").count(), 1, "{mode}");
+        assert_eq!(relay.log().matches("keeping expired rows").count(), 1, "{mode}");
 
         kafka.signal(0, "CONT");
         insert_new(&database).await;
@@ -67,7 +67,7 @@ async fn rows_go_once_what_ran_beside_them_has_ended(server: Server) {
     let other = database.connect().await;
     other.run("BEGIN; SELECT pg_current_xact_id()").await;
     insert_old(&database, 5).await;
-    relay.wait_for_log(&["old rows stay"]).await;
+    relay.wait_for_log(&["keeping expired rows"]).await;
     let noted = "SELECT 1 FROM pgoutbox.relay WHERE published_at < now() - interval '6 seconds'";
     wait_until("nothing more to be noted", async || database.sql().value(noted).await).await;
     other.run("COMMIT").await;
@@ -87,7 +87,7 @@ async fn another_relay_that_lags_holds_rows_back_until_it_is_dropped(server: Ser
     insert_old(&database, 10).await;
     let mut relay = Relay::streaming(&settings).await;
     Reader::new(&topics).read_count(10);
-    relay.wait_for_log(&["old rows stay", &other]).await;
+    relay.wait_for_log(&["keeping expired rows", &other]).await;
     let held = wait_until("the first relay to have published them", async || {
         let held = clean(&settings, &["--dry-run"])["held_back"].as_array().unwrap().clone();
         (held.len() == 1).then_some(held)
@@ -172,7 +172,8 @@ async fn check_names_what_keeps_rows_from_being_deleted(server: Server) {
     let said = Relay::command(&settings, "clean", &["--dry-run"]);
     let note = String::from_utf8_lossy(&said.stderr).into_owned();
     assert!(said.status.success() && note.contains("GRANT DELETE"), "{said:?}");
-    let fix = check(&settings).await.fix("error", &["public.outbox", "may not delete"]);
+    let fix =
+        check(&settings).await.fix("error", &["public.outbox", "lacks the privilege to delete"]);
     sql.run(&typed(&fix)[0]).await;
     sql.run("ALTER TABLE outbox DROP COLUMN created_at").await;
     let fix = check(&settings).await.fix("error", &["public.outbox", "no column `created_at`"]);

@@ -115,7 +115,7 @@ async fn a_relay_goes_on_at_the_new_primary_and_tells_what_that_lacks() {
 
     primary.kill();
     standby.promote().await;
-    relay.wait_for_log(&["has lost transactions whose events may have been sent"]).await;
+    relay.wait_for_log(&["lost transactions whose events may have been published"]).await;
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                   VALUES ('order', 'a', 'happened', '{\"new\": 2}')";
     standby.cluster().connect(name).await.run(insert).await;

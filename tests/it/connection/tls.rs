@@ -53,7 +53,10 @@ async fn certificates_are_verified_on_both_connections(server: Server) {
     for failure in refusals(&url).await {
         assert_eq!(failure.class(), Class::Fixable, "{failure}");
         assert!(failure.to_string().contains("127.0.0.1"), "{failure}");
-        assert!(failure.known_fix().unwrap().contains("a name in the certificate"), "{failure:?}");
+        assert!(
+            failure.known_fix().unwrap().contains("a host name that matches the certificate"),
+            "{failure:?}"
+        );
     }
 
     // One that nobody has heard of, and one with the name of the right one.

@@ -7,11 +7,11 @@ use crate::support::{KafkaListener, KafkaOptions, PrivateKafka};
 async fn topics_that_refuse_or_lose_events_are_found() {
     let healthy = Healthy::new(Server::Newest).await;
     for (setting, value, words) in [
-        ("max.message.bytes", "100000", "can never be delivered"),
-        ("retention.ms", "60000", "deleted before anybody has read it"),
-        ("message.timestamp.before.max.ms", "3600000", "whose commit is older is refused"),
-        ("cleanup.policy", "compact", "only the last event stays"),
-        ("unclean.leader.election.enable", "true", "acknowledged events are gone"),
+        ("max.message.bytes", "100000", "is undeliverable"),
+        ("retention.ms", "60000", "deleted before they are consumed"),
+        ("message.timestamp.before.max.ms", "3600000", "with an older commit time"),
+        ("cleanup.policy", "compact", "only the latest event per key"),
+        ("unclean.leader.election.enable", "true", "loses acknowledged events"),
     ] {
         healthy.topics.configure("order", &[(setting, value)]).await;
         let topic = healthy.topics.name("order");
@@ -66,9 +66,9 @@ async fn copies_that_are_too_few_are_found_and_what_may_not_be_read_is_named() {
         .with("sinks.events.kafka.brokers", json!(brokers))
         .with("routes", json!(routes));
     for (word, words) in [
-        ("one", "has one copy"),
-        ("few", "an event may be acknowledged with one copy"),
-        ("all", "while one broker is away, nothing is taken"),
+        ("one", "has replication factor 1"),
+        ("few", "an event may be acknowledged by a single replica"),
+        ("all", "writes fail while any replica is unavailable"),
     ] {
         let fix = finds(&settings, &[&topics.name(word), words]).await;
         assert!(fix.contains("kafka-reassign-partitions.sh"), "{fix}");
@@ -91,10 +91,11 @@ async fn copies_that_are_too_few_are_found_and_what_may_not_be_read_is_named() {
     }
     let checked = check(&settings).await;
     assert_eq!(complaints(&checked), [""; 0]);
-    let fix = checked.fix("ok", &["are not checked", "may not read the settings"]);
+    let fix =
+        checked.fix("ok", &["are not checked", "not authorized to read the topic configuration"]);
     assert!(fix.contains("--operation DescribeConfigs"), "{fix}");
     may("DescribeConfigs");
-    finds(&settings, &["an event may be acknowledged with one copy"]).await;
+    finds(&settings, &["an event may be acknowledged by a single replica"]).await;
 }
 
 /// Who creates topics by asking for one would leave what a mistyped name gave: one partition, one copy.
@@ -112,7 +113,7 @@ async fn a_missing_topic_is_named_and_not_created_though_the_brokers_would() {
         .with("sinks.events.kafka.brokers", json!([kafka.brokers()]))
         .with("routes", json!([{"topic": missing}]));
     let create = format!("--create --topic {missing}");
-    let fix = check(&settings).await.fix("warning", &[&missing, "the brokers would create it"]);
+    let fix = check(&settings).await.fix("warning", &[&missing, "the brokers will auto-create it"]);
     assert!(fix.contains(&create), "{fix}");
     assert!(!topics.exists("order"), "created by a look");
 

@@ -21,7 +21,7 @@ const CLOUDS: [(&str, &str, &str); 5] = [
         "--name wal_level --value logical`",
         "--name max_slot_wal_keep_size --value 102400`",
     ),
-    ("neon_superuser", "enable Logical Replication", "ask Neon's support"),
+    ("neon_superuser", "enable Logical Replication", "ask Neon support"),
     ("supabase_admin", "--config wal_level=logical`", "--config max_slot_wal_keep_size=100GB`"),
 ];
 

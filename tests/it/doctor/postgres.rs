@@ -28,9 +28,9 @@ async fn what_the_role_lacks_is_found(server: Server) {
     let soon = "to_char(now() + interval '3 days 1 hour', 'YYYY-MM-DD HH24:MI:SSOF')";
     let soon = healthy.database.sql().value(&format!("SELECT {soon}")).await.unwrap();
     let ends = format!("ALTER ROLE {name} VALID UNTIL '{soon}'");
-    healthy.plant_and_mend(&ends, &[&role, "its password ends in 3d"]).await;
+    healthy.plant_and_mend(&ends, &[&role, "password expires in 3d"]).await;
     let hide = "ALTER TABLE outbox ENABLE ROW LEVEL SECURITY";
-    healthy.plant_and_mend(hide, &["table `public.outbox`", "row security", &role]).await;
+    healthy.plant_and_mend(hide, &["table `public.outbox`", "row-level security", &role]).await;
 }
 
 async fn timeouts_that_cost_the_connection_are_found(server: Server) {
@@ -39,7 +39,7 @@ async fn timeouts_that_cost_the_connection_are_found(server: Server) {
     let patient = format!("ALTER ROLE {name} SET tcp_user_timeout = '30s'");
     healthy.plant_and_mend(&patient, &["`tcp_user_timeout`", "is 30s"]).await;
     // The relay asks for what its own session shall have.
-    for (value, words) in [("0", "does not notice"), ("2s", "sent again"), ("1h", "takes over")] {
+    for (value, words) in [("0", "does not detect"), ("2s", "redelivered"), ("1h", "takes over")] {
         let plant = format!("ALTER ROLE {name} SET wal_sender_timeout = '{value}'");
         let fix = healthy.plant(&plant, &["`wal_sender_timeout`", words]).await;
         let (key, value) =
@@ -64,7 +64,7 @@ async fn a_server_that_keeps_too_much_or_too_little_wal_is_found(server: Server)
     }
 
     let volume = healthy.settings.clone().with("monitor", json!({"wal_volume_size": "20GiB"}));
-    let fix = finds(&volume, &[setting, "the disk is full before"]).await;
+    let fix = finds(&volume, &[setting, "the disk fills up before"]).await;
     for statement in typed(&fix) {
         sql.run(&statement).await;
     }
@@ -83,13 +83,13 @@ async fn a_server_that_keeps_too_much_or_too_little_wal_is_found(server: Server)
     // The rows that it passed over are another matter.
     sql.run("UPDATE pgoutbox.relay SET published_to = pg_current_snapshot()").await;
     sql.set("max_slot_wal_keep_size", "64MB").await;
-    healthy.plant_and_mend("SELECT", &[setting, "is 64MiB", "away for an hour loses"]).await;
+    healthy.plant_and_mend("SELECT", &[setting, "is 64MiB", "one-hour relay outage loses"]).await;
 
     // Nothing confirms, and WAL goes beyond what the server would keep for itself.
     sql.set("max_wal_size", "32MB").await;
     let busy = "INSERT INTO busy SELECT repeat('x', 500) FROM generate_series(1, 200000)";
     let slot = format!("slot `{name}`");
-    let fix = healthy.plant(busy, &[&slot, "keeps more WAL than `max_wal_size`"]).await;
+    let fix = healthy.plant(busy, &[&slot, "retains more WAL than `max_wal_size`"]).await;
     assert!(fix.contains("start the relay"), "{fix}");
 }
 
@@ -109,7 +109,7 @@ async fn an_index_that_was_never_finished_is_found(server: Server) {
 async fn rows_that_do_not_tell_their_order_are_found(server: Server) {
     let healthy = Healthy::new(server).await;
     let sql = healthy.database.sql();
-    let words = ["table `public.outbox`", "counts up with each insert"];
+    let words = ["table `public.outbox`", "no identity or serial column"];
     healthy.plant_and_mend("ALTER TABLE outbox DROP COLUMN seq", &words).await;
 
     let partitioned = "

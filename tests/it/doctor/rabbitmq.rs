@@ -17,7 +17,7 @@ async fn a_broker_that_takes_less_than_the_largest_event_is_found(version: Rabbi
         RabbitVersion::Newest => ("16777216", "17MiB"),
     };
     let large = settings.clone().with("source.postgres.max_event_size", more);
-    let fix = finds(&large, &["sink `tasks`", "at most", limit, "can never be delivered"]).await;
+    let fix = finds(&large, &["sink `tasks`", "at most", limit, "is undeliverable"]).await;
     assert_eq!(typed(&fix)[0], format!("max_event_size: {limit}"));
     is_silent(&settings.with("source.postgres.max_event_size", limit)).await;
     // Whoever has raised the broker's limit says so.

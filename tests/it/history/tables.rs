@@ -110,7 +110,7 @@ async fn commits_wait_while_the_publication_leaves_a_table_out(server: Server) {
     sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE other")).await;
     scene.database.wait_confirmed(scene.database.wal_end().await).await;
     // Though nothing has ever been sent from that table.
-    relay.wait_for_log(&["WARN", "was created again", "not known to be published"]).await;
+    relay.wait_for_log(&["WARN", "was recreated", "not known to be published"]).await;
     relay.wait_state("streaming").await;
 
     // Nor does a relay that stops meanwhile say that all is confirmed.
@@ -139,7 +139,7 @@ async fn rows_written_while_a_table_was_made_anew_are_counted(server: Server) {
         "ALTER PUBLICATION {name} ADD TABLE outbox; GRANT SELECT ON outbox TO {name}"
     ))
     .await;
-    let words = ["WARN", "was created again", "3 rows are not known to be published"];
+    let words = ["WARN", "was recreated", "3 rows are not known to be published"];
     let line = relay.wait_for_log(&words).await;
     assert!(line.contains("`pgoutbox recover -c "), "{line}");
     let line: Value = serde_json::from_str(&line).unwrap();
@@ -157,7 +157,7 @@ async fn rows_written_while_a_table_was_made_anew_are_counted(server: Server) {
     let lost = "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('order', 'a', 'x')";
     sql.run(lost).await;
     sql.run(&format!("{alter} ADD TABLE outbox")).await;
-    relay.wait_for_log(&["WARN", "was created again", "1 row is not known to be published"]).await;
+    relay.wait_for_log(&["WARN", "was recreated", "1 row is not known to be published"]).await;
     let init = ["--url", &scene.database.admin_url()];
     let init = Relay::command(&scene.settings, "init", &init);
     assert!(String::from_utf8_lossy(&init.stdout).contains("1 row is not known"), "{init:?}");

@@ -55,7 +55,7 @@ async fn a_server_that_is_down_at_boot_and_a_topic_that_comes_late_are_waited_fo
         assert!(scene.server.stop("fast").done);
         let begin = Instant::now();
         scene.machine.systemctl("start pgoutbox");
-        scene.machine.wait_for_log("cannot stream at present").await;
+        scene.machine.wait_for_log("cannot stream; retrying").await;
         let outage = sized(Duration::from_secs(3), Duration::from_secs(300));
         wait_while_moving("the end of the outage", async || {
             let passed = begin.elapsed();

@@ -61,8 +61,8 @@ async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
 
     for (config, expected) in [
         (command("echo hush; exit 3"), "`token_command` failed with exit code 3"),
-        (client("hush"), "gives client `relay` no token: invalid_client"),
-        (command(&format!("echo {}", server.token("others"))), "refuse our token"),
+        (client("hush"), "did not issue a token to client `relay`: invalid_client"),
+        (command(&format!("echo {}", server.token("others"))), "rejected the token"),
     ] {
         let failure = refusal(&config).await;
         assert_eq!(failure.class(), Class::Fixable, "{failure}");
@@ -95,7 +95,7 @@ async fn a_url_signed_with_aws_credentials_lets_the_relay_in() {
         Program::start_with(&settings, &[], &environment)
     };
     let mut refused = start("wrong");
-    refused.wait_for_log(&["refuse our token"]).await;
+    refused.wait_for_log(&["rejected the token"]).await;
     refused.kill();
     let mut relay = start("hush");
     relay.wait_state("streaming").await;

@@ -58,13 +58,13 @@ async fn a_wrong_configuration_changes_nothing_and_says_why(server: Server) {
         (settings().with("source.postgres.publication", "nothing"), "`nothing`"),
         (
             settings().with("http.listen", taken.as_str()),
-            &format!("`http.listen` cannot have `{taken}`"),
+            &format!("cannot listen on `{taken}` (`http.listen`)"),
         ),
     ];
     for (round, (settings, named)) in (1_u32..).zip(&wrong) {
         relay.reload(settings);
         wait_metric(&relay, "pgoutbox_reloads_total", REFUSED, f64::from(round)).await;
-        relay.wait_for_log(&["nothing changes", named]).await;
+        relay.wait_for_log(&["keeping the current one", named]).await;
         scene.write(round..=round).await;
         scene.confirmed().await;
         assert_state(&relay, "streaming", 200).await;

@@ -26,7 +26,7 @@ async fn a_server_that_is_away_is_told_and_looked_at_again(server: Server) {
         })
         .await;
     }
-    scene.relay.wait_for_log(&["\"level\":\"WARN\"", "cannot be watched"]).await;
+    scene.relay.wait_for_log(&["\"level\":\"WARN\"", "slot monitoring failed"]).await;
 
     scene.postgres.start_again().await;
     let again = wait_report(&scene.relay, "a look at the server that is back", |report| {
@@ -35,6 +35,6 @@ async fn a_server_that_is_away_is_told_and_looked_at_again(server: Server) {
     .await;
     assert!(again["looked_at"].as_str() > away["looked_at"].as_str());
     assert_eq!(scene.relay.metric("pgoutbox_monitor_up", &[]).await, Some(1.0));
-    let told = scene.relay.log().matches("cannot be watched").count();
+    let told = scene.relay.log().matches("slot monitoring").count();
     assert_eq!(told, 1, "once for one outage");
 }

@@ -70,7 +70,7 @@ async fn with_a_token_the_page_shows_nothing_without_it() {
 
     let mut browser = Browser::start().await;
     browser.open(&address(&settings)).await;
-    browser.wait_for("#question", &["The relay wants its token"]).await;
+    browser.wait_for("#question", &["Token required"]).await;
     browser.write("open-barley").await;
     browser.click("#question [type=submit]").await;
     browser.wait_for("#question .error", &["http.token"]).await;
@@ -80,10 +80,10 @@ async fn with_a_token_the_page_shows_nothing_without_it() {
     browser.wait_for("#parked li", &["1 event has been parked"]).await;
 
     browser.click("#parked [data-key^=skip]").await;
-    browser.wait_for("#question", &["for good"]).await;
+    browser.wait_for("#question", &["Skip this event?"]).await;
     browser.write("<b>not needed</b>").await;
     browser.click("#question [type=submit]").await;
     browser.wait_for("#parked", &["Nothing is parked"]).await;
-    browser.wait_for("#happened", &["gave 1 event up: <b>not needed</b>"]).await;
+    browser.wait_for("#happened", &["skipped 1 event: <b>not needed</b>"]).await;
     assert_eq!(database.parked("skipped").await, [1]);
 }

@@ -14,8 +14,8 @@ async fn parked_events_are_tried_again_and_skipped_by_a_click() {
     browser.wait_for("#parked", &["Nothing is parked"]).await;
     scene.write_big("order", "a", 1).await;
     scene.write("order", "a", 2..=2).await;
-    browser.wait_for("#parked li", &["2 events of 1 key"]).await;
-    browser.wait_for("#events ol", &["refused", "waits for its key"]).await;
+    browser.wait_for("#parked li", &["2 events with 1 key"]).await;
+    browser.wait_for("#events ol", &["rejected", "waiting"]).await;
 
     browser.click("#parked [data-key^=skip]").await;
     browser.wait_for("#question", &[&scene.database.id(1).await, "will not be sent"]).await;
@@ -23,7 +23,7 @@ async fn parked_events_are_tried_again_and_skipped_by_a_click() {
     browser.click("#question [type=submit]").await;
     scene.reads("order", [2]);
     browser.wait_for("#parked", &["Nothing is parked"]).await;
-    browser.wait_for("#happened", &["gave 1 event up: sent by hand"]).await;
+    browser.wait_for("#happened", &["skipped 1 event: sent by hand"]).await;
 
     scene.write_big("order", "b", 3).await;
     browser.wait_for("#parked li", &["1 event has"]).await;
@@ -31,5 +31,5 @@ async fn parked_events_are_tried_again_and_skipped_by_a_click() {
     browser.click("#parked [data-key^=retry]").await;
     browser.click("#question [type=submit]").await;
     scene.reads("order", [2, 3]);
-    browser.wait_for("#happened", &["tried again"]).await;
+    browser.wait_for("#happened", &["retried"]).await;
 }

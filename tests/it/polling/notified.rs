@@ -114,7 +114,7 @@ async fn a_pooler_keeps_nothing_but_the_wakeup(server: Server) {
     let url = outbox.database.relay_url_at(pooler.port());
     let settings = outbox.settings.clone().with("source.postgres.url", url);
     let mut relay = Relay::streaming(&settings).await;
-    relay.wait_for_log(&["through a pooler"]).await;
+    relay.wait_for_log(&["through a connection pooler"]).await;
     let mut reader = Reader::new(&outbox.topics);
     for n in 1..=3 {
         outbox.database.insert("order", "a", n).await;
@@ -124,7 +124,7 @@ async fn a_pooler_keeps_nothing_but_the_wakeup(server: Server) {
     assert_eq!(outbox.database.sql().value(listening).await.as_deref(), Some("0"));
     let checked = Relay::command(&settings, "check", &[]);
     let checked = String::from_utf8_lossy(&checked.stdout).into_owned();
-    assert!(checked.contains("a pooler keeps NOTIFY from the relay"), "{checked}");
+    assert!(checked.contains("pooler does not forward NOTIFY"), "{checked}");
     let checked = Relay::command(&outbox.settings, "check", &[]);
     let checked = String::from_utf8_lossy(&checked.stdout).into_owned();
     assert!(checked.contains("wakes the relay for new rows"), "{checked}");

@@ -81,7 +81,7 @@ async fn init_asks_on_a_terminal_what_becomes_of_rows_that_are_there(server: Ser
         let ended = terminal.wait_with_output().unwrap();
         let said = String::from_utf8_lossy(&ended.stdout).into_owned();
         assert!(ended.status.success(), "{said}");
-        assert!(said.contains("2 rows of public.outbox, from before this relay"), "{said}");
+        assert!(said.contains("2 rows of public.outbox, written before this relay"), "{said}");
         let _relay = Relay::streaming(&settings).await;
         database.insert("order", "a", 3).await;
         let mut reader = Reader::new(&topics);

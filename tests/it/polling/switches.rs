@@ -125,13 +125,13 @@ async fn an_open_transaction_holds_up_only_the_switch(server: Server) {
     let open = database.connect().await;
     open.run(&format!("BEGIN; {INSERT} ('order', 'z', 't', '{{\"n\": 0}}')")).await;
     let mut relay = scene.start(true);
-    relay.wait_for_log(&["making the slot"]).await;
+    relay.wait_for_log(&["slot creation started"]).await;
     let mut reader = Reader::new(&scene.outbox.topics);
     for n in 1..=5 {
         database.insert("order", "a", n).await;
     }
     reader.read_count(5);
-    relay.wait_for_log(&["creating the slot waits for transaction"]).await;
+    relay.wait_for_log(&["slot creation is waiting for transaction"]).await;
     // The slot's snapshot then ends with a transaction that is none.
     database.sql().run("BEGIN; SELECT pg_current_xact_id(); ROLLBACK").await;
     open.run("COMMIT").await;
@@ -182,7 +182,9 @@ async fn a_slot_that_was_left_on_the_way_is_named(server: Server) {
     Relay::init(&other, &scene.outbox.database.admin_url());
     let create = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
     scene.outbox.database.sql().value(&create).await;
-    for (settings, owner) in [(polls, "this relay, which polls"), (&other, "another relay")] {
+    for (settings, owner) in
+        [(polls, "this relay (now in polling mode)"), (&other, "another relay")]
+    {
         let said = Relay::command(settings, "check", &[]);
         let said = String::from_utf8_lossy(&said.stdout).into_owned();
         for part in [&*format!("belongs to {owner}"), " --slot "] {
@@ -224,7 +226,7 @@ async fn a_parked_event_outlives_every_switch(server: Server) {
     let open = database.connect().await;
     open.run(&format!("BEGIN; {INSERT} ('order', 'a', 't', '{{\"n\": 1}}')")).await;
     let mut relay = scene.start(true);
-    relay.wait_for_log(&["making the slot"]).await;
+    relay.wait_for_log(&["slot creation started"]).await;
     open.run("COMMIT").await;
     relay.wait_for_log(&["replication started"]).await;
     relay.kill();

@@ -55,7 +55,7 @@ async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) 
         }
         reader.read_count(1 + 2 * n);
     }
-    let line = relay.wait_for_log(&["tenant_b.outbox", "is left out", "GRANT SELECT"]).await;
+    let line = relay.wait_for_log(&["tenant_b.outbox", "is suspended", "GRANT SELECT"]).await;
     assert!(relay.terminate().await.success());
     let mut relay = Relay::streaming(&outbox.settings).await;
     sql.run(&insert("a", 6)).await;

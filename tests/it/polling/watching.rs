@@ -90,5 +90,5 @@ async fn what_is_unsent_is_counted(server: Server) {
     assert!(!alerts.contains("PgoutboxSlotInactive\",\n      \"state\": \"firing"), "{alerts}");
     let page = Relay::command(&outbox.settings, "status", &[]);
     let page = String::from_utf8_lossy(&page.stdout).into_owned();
-    assert!(page.contains("no row is to be sent"), "{page}");
+    assert!(page.contains("no unpublished rows"), "{page}");
 }

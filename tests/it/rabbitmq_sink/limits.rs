@@ -58,7 +58,7 @@ async fn what_no_broker_takes_is_poison_and_takes_nobody_along(version: RabbitVe
         "exchange",
         "its id has 256",
         "name of a header",
-        "headers make",
+        "headers need",
         "payload",
     ]) {
         assert_eq!(failure.class(), Class::Poison);

@@ -93,7 +93,7 @@ async fn what_is_asked_for_without_a_relay_is_done_when_one_starts(server: Serve
     reader.read_count(3);
     assert!(relay.terminate().await.success());
     let said = resend(&scene.settings, &["--key", "order/a", "--no-wait"]);
-    assert!(said.contains("waits until a relay is started"), "{said}");
+    assert!(said.contains("pending until a relay is started"), "{said}");
     let said = try_resend(&scene.settings, &["--all"]).unwrap_err();
     assert!(said.contains("already"), "{said}");
     let said = try_resend(&scene.settings, &[]).unwrap_err();
@@ -157,7 +157,7 @@ async fn a_key_with_parked_events_is_left_out(server: Server) {
     })
     .await;
     let said = resend(&scene.settings, &["--all"]);
-    assert!(said.contains("left out") && said.contains("1 key"), "{said}");
+    assert!(said.contains("skipped") && said.contains("1 key"), "{said}");
     assert_eq!(again(&mut reader, &scene.topics.name("order")), [3, 4]);
 }
 

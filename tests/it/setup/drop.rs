@@ -57,15 +57,15 @@ async fn drop_removes_what_init_made_and_a_second_one_finds_nothing(server: Serv
     assert_eq!(
         said,
         format!(
-            "dropped  publication {name}\ndropped  marker of slot {name}\n\
-             dropped  schema pgoutbox: no relay is left\ndropped  slot {name}\n"
+            "dropped  publication {name}\ndropped  relay state for slot {name}\n\
+             dropped  schema pgoutbox: no relays remain\ndropped  slot {name}\n"
         )
     );
     assert_eq!(planned, said.replace("dropped ", "drop    "));
     assert_eq!(there(&database).await, [""; 0]);
     assert_eq!(database.sql().value("SELECT count(*) FROM outbox").await.as_deref(), Some("1"));
 
-    assert_eq!(dropped(&database, &settings, &[]).await, "nothing is left\n");
+    assert_eq!(dropped(&database, &settings, &[]).await, "nothing to drop\n");
     init(&database, &settings, &[]).await;
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
 }
@@ -99,7 +99,7 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     // What it says to type also ends a reader.
     let _relay = Relay::streaming(&settings).await;
     let said = dropped(&database, &settings, &["--force"]).await;
-    assert!(said.contains("ended    pid ") && said.contains("2 parked events"), "{said}");
+    assert!(said.contains("stopped  pid ") && said.contains("2 parked events"), "{said}");
     assert_eq!(there(&database).await, [""; 0]);
 }
 
@@ -147,22 +147,22 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     for part in [
         &format!("kept     publication {name}: slot "),
         &format!("kept     slot {name}: another client created it"),
-        &format!("dropped  marker of slot {name}\n"),
+        &format!("dropped  relay state for slot {name}\n"),
     ] {
         assert!(said.contains(part), "{part} in {said}");
     }
     let ended = drop(&database, &second, &["--slot", name]).await;
-    assert!(!ended.success && ended.stderr.contains("has no marker"), "{ended:?}");
+    assert!(!ended.success && ended.stderr.contains("has no relay state"), "{ended:?}");
     sql.value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
 
     let said = dropped(&database, &second, &[]).await;
-    let shared = format!("kept     publication shared: slot {name}_3 may be read with it\n");
+    let shared = format!("kept     publication shared: slot {name}_3 may use it\n");
     assert!(said.contains(&shared) && !said.contains("schema"), "{said}");
     assert_eq!(check(&third).await.of("error"), [""; 0]);
     let said = dropped(&database, &third, &[]).await;
     assert_eq!(there(&database).await, [format!("publication {name}")], "{said}");
     let said = dropped(&database, &first, &[]).await;
-    assert!(said.contains("nothing says that `init` created it"), "{said}");
+    assert!(said.contains("not marked as created by `init`"), "{said}");
 }
 
 /// A slot without a reader fills the disk, and its own relay's configuration may be gone.
@@ -177,7 +177,7 @@ async fn a_slot_that_was_left_behind_is_named_and_dropped_as_printed(server: Ser
         .with("source.postgres.publication", &*old);
     init(&database, &second, &[]).await;
 
-    let fix = check(&first).await.fix("warning", &[&old, "no reader since", "of WAL"]);
+    let fix = check(&first).await.fix("warning", &[&old, "inactive since", "of WAL"]);
     let [command] = typed(&fix)[..] else { panic!("{fix}") };
     assert!(command.starts_with("pgoutbox drop -c "), "{command}");
     assert!(command.ends_with(&format!(" --slot {old} --url ADMIN")), "{command}");

@@ -165,7 +165,7 @@ async fn a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: 
     let url = database.admin_url();
     let ended = command(&settings, "init", &["--url", &url, "--timeout", "7s"]).await;
     assert!(!ended.success);
-    let (waiting, gave_up) = ended.stderr.split_once("gave up").expect(&ended.stderr);
+    let (waiting, gave_up) = ended.stderr.split_once("timed out").expect(&ended.stderr);
     for said in [waiting, gave_up] {
         for part in [&format!("xid {xid}"), &format!("pid {pid}"), database.name()] {
             assert!(said.contains(part), "{part} in {said}");

@@ -66,7 +66,7 @@ async fn a19_a_publication_without_the_root_option_is_refused(server: Server) {
     let ended = command(&settings, "init", &["--url", &url]).await;
     assert!(!ended.success && ended.stderr.contains("publish_via_partition_root"), "{ended:?}");
     let checked = check(&settings).await;
-    let fix = checked.fix("error", &["`public.outbox`", "under its partitions' names"]);
+    let fix = checked.fix("error", &["`public.outbox`", "under the partition names"]);
     database.sql().run(typed(&fix)[0]).await;
     init(&database, &settings, &[]).await;
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
@@ -87,7 +87,7 @@ async fn a_publication_is_shared_only_where_somebody_says_so(server: Server) {
     let url = database.admin_url();
     let ended = command(&second, "init", &["--url", &url]).await;
     let is_named =
-        ended.stderr.contains(&format!("that of the relay with slot `{}`", database.name()));
+        ended.stderr.contains(&format!("used by the relay with slot `{}`", database.name()));
     assert!(!ended.success && is_named, "{ended:?}");
     init(&database, &second, &["--share-publication"]).await;
     // It is settled, for both.

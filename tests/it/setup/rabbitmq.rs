@@ -25,8 +25,8 @@ async fn check_finds_what_is_not_bound_and_what_would_lose_events(version: Rabbi
     rabbit.bind(EXCHANGE, "kept", "*.stored");
     let checked = check(&scene.settings).await;
     let lost = format!(
-        "sink `tasks` nothing is bound to exchange `{EXCHANGE}` for the routing key `payment.lost`: \
-         the broker would return its events"
+        "sink `tasks` no queue is bound to exchange `{EXCHANGE}` for the routing key `payment.lost`: \
+         the broker would return these events as unroutable"
     );
     assert_eq!(checked.of("error"), [lost]);
     assert_eq!(
@@ -34,11 +34,11 @@ async fn check_finds_what_is_not_bound_and_what_would_lose_events(version: Rabbi
         [
             "sink `tasks` queue `small` drops its oldest message when it is full (`x-overflow` is \
              `drop-head`, the default)",
-            "sink `tasks` queue `work` drops messages after a while (`x-message-ttl`), and has no \
+            "sink `tasks` queue `work` drops expired messages (`x-message-ttl`) and has no \
              dead letter exchange",
         ]
     );
-    let well = "sink `tasks` 3 of 4 routing keys lead to queues: kept, small, work";
+    let well = "sink `tasks` 3 of 4 routing keys are bound to queues: kept, small, work";
     assert!(checked.of("ok").contains(&well.to_owned()), "{checked:?}");
 
     rabbit.bind(EXCHANGE, "kept", "payment.#");
@@ -56,7 +56,7 @@ async fn check_says_what_it_cannot_know(version: RabbitVersion) {
     scene.rabbit.create_exchange(EXCHANGE, "topic", json!({}));
     let checked = check(&scene.without_management).await;
     assert_eq!(checked.of("error"), [] as [&str; 0]);
-    let said = "sink `tasks` bindings and queues are not checked, since that takes RabbitMQ's \
+    let said = "sink `tasks` bindings and queues are not checked: this requires the RabbitMQ \
                 management API (`management: {url: …}`)";
     assert!(checked.of("ok").contains(&said.to_owned()), "{checked:?}");
 
@@ -64,7 +64,7 @@ async fn check_says_what_it_cannot_know(version: RabbitVersion) {
     let api = json!({"url": scene.rabbit.node().management.url()});
     let own = scene.without_management.with("sinks.tasks.rabbitmq.management", api);
     let checked = check(&own).await;
-    let fix = checked.fix("warning", &["may not read the management API"]);
+    let fix = checked.fix("warning", &["is not authorized to read the management API"]);
     assert!(fix.contains("rabbitmqctl set_user_tags"), "{fix}");
 }
 

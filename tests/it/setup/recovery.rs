@@ -41,11 +41,12 @@ async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
         sql.value(&format!("SELECT pg_drop_replication_slot('{}')", database.name())).await;
 
         let refusal = Refusal::of(&settings, &[]).await;
-        let refusal = refusal.says(1, &["is gone", "5 rows are not known to be published"]);
+        let refusal =
+            refusal.says(1, &["no longer exists", "5 rows are not known to be published"]);
         let [recover] = &support::typed(&refusal.fix)[..] else { panic!("{refusal:?}") };
         let answer = Relay::follow(&settings, &format!("{recover} --dry-run"));
         assert!(answer.contains("5 rows are not known to be published"), "{answer}");
-        Refusal::of(&settings, &[]).await.says(1, &["is gone"]);
+        Refusal::of(&settings, &[]).await.says(1, &["no longer exists"]);
         Relay::follow(&settings, recover);
         assert_eq!(sql.rows(rows).await, before);
         let mut relay = Relay::streaming(&settings).await;
@@ -106,7 +107,7 @@ async fn a_marker_of_another_system_stops(server: Server) {
     TABLES[0].insert(database.sql(), 1..=2).await;
     database.sql().run("UPDATE outbox SET xid = '1000000'").await;
     let fix =
-        check(&settings).await.fix("error", &["was made in system 42", "2 rows are not known"]);
+        check(&settings).await.fix("error", &["was created on system 42", "2 rows are not known"]);
     let ended = command(&settings, "init", &[]).await;
     assert!(!ended.success && ended.stderr.contains("system 42"), "{ended:?}");
 
@@ -140,7 +141,7 @@ async fn rows_that_are_deleted_at_once_are_warned_of(server: Server) {
     let database = Database::create(server, "deleted").await;
     let settings = settings(&database).with("monitor.interval", "100ms");
     init(&database, &settings, &["--create-table"]).await;
-    let words = "rows that are deleted at once cannot be sent again";
+    let words = "rows that are deleted immediately cannot be backfilled";
     let is_warned =
         async || check(&settings).await.of("warning").iter().any(|it| it.contains(words));
     let mut relay = Relay::streaming(&settings).await;

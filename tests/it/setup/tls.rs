@@ -102,7 +102,7 @@ async fn sslmode_encrypts_and_verifies_as_in_libpq(server: Server) {
     let plain = check(&with(&database, "127.0.0.1", "sslmode=disable")).await;
     refuses(&plain, &["28000"], "pg_hba.conf");
     let name = check(&with(&database, "localhost", &format!("sslmode=verify-full&{root}"))).await;
-    refuses(&name, &["localhost"], "by a name in the certificate");
+    refuses(&name, &["localhost"], "host name that matches the certificate");
     let unknown = check(&with(&database, "127.0.0.1", "sslmode=verify-full")).await;
     refuses(&unknown, &["UnknownIssuer"], "sslrootcert");
 }

@@ -66,7 +66,7 @@ async fn a21_rows_of_quoted_partitions_are_marked_whatever_is_killed(server: Ser
     })
     .await;
     assert!(relay.terminate().await.success());
-    assert!(!relay.whole_log().contains("their mark"), "{}", relay.log());
+    assert!(!relay.whole_log().contains("cannot update the status column"), "{}", relay.log());
 }
 
 async fn without_the_privilege_events_go_on_and_the_log_says_what_to_type(server: Server) {

@@ -40,7 +40,7 @@ async fn logical_messages_and_rows_come_in_commit_order(server: Server) {
     assert_eq!(of("id")[0], "m-1");
     let made: uuid::Uuid = of("id")[2].as_str().unwrap().parse().unwrap();
     assert_eq!(made.get_version_num(), 7);
-    relay.wait_for_log(&["WARN", "not transactional"]).await;
+    relay.wait_for_log(&["WARN", "non-transactional"]).await;
     database.wait_confirmed(database.wal_end().await).await;
 }
 
@@ -73,8 +73,8 @@ async fn logical_messages_need_no_table(server: Server) {
     emit(&database, true, "outbox", &large).await;
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap().to_string();
-    assert!(status.contains("no JSON object with a payload"), "{status}");
-    relay.wait_for_log(&["(content)", "too many for `max_event_size`"]).await;
+    assert!(status.contains("not a JSON object with a payload"), "{status}");
+    relay.wait_for_log(&["(content)", "puts the event over `max_event_size`"]).await;
     emit(&database, true, "outbox", &event(2)).await;
     wait_until("the next to be read", async || {
         let received = relay.metric("pgoutbox_events_received_total", &[]).await?;

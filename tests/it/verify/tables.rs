@@ -149,5 +149,8 @@ async fn a_queue_cannot_be_read_back(server: Server) {
     let database = Database::create(server, "queue").await;
     let output = Relay::command(&Settings::stdout(&database), "verify", &[]);
     let errors = String::from_utf8(output.stderr).unwrap();
-    assert!(errors.contains("cannot be read back") && output.status.code() == Some(2), "{errors}");
+    assert!(
+        errors.contains("requires a Kafka sink") && output.status.code() == Some(2),
+        "{errors}"
+    );
 }

@@ -44,7 +44,7 @@ async fn a25_connection_strings_of_amqp(version: RabbitVersion) {
     let printed = [output.stdout, output.stderr].concat();
     let printed = String::from_utf8_lossy(&printed);
     assert!(!output.status.success());
-    assert!(printed.contains(&format!("refuses the login of `{USER}`")), "{printed}");
+    assert!(printed.contains(&format!("rejected the credentials of `{USER}`")), "{printed}");
     assert!(!printed.contains("s3cr3t"), "{printed}");
     scene.rabbit.node().management.delete(&["users", USER]);
 }
