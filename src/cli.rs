@@ -32,10 +32,10 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-use crate::check::{command_by_line, with_file as fix_with_file};
+use crate::admin::check::{command_by_line, with_file as fix_with_file};
 use crate::config::Config;
-use crate::failure::{Class, Failure};
-use crate::unit::parse_duration;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::unit::parse_duration;
 
 const EXAMPLES: &str = "\
 Quick start, without a configuration file or a broker:

@@ -12,46 +12,19 @@
 //!
 //! A module uses only modules above it in the list below; `tests/it/layering.rs` holds that.
 
-pub mod lsn;
-mod timestamp;
-mod unit;
-mod terminal;
-mod shell;
-mod failure;
-mod backoff;
-mod log_limit;
-mod window;
+mod primitives;
 mod config;
-mod metrics;
-mod tls;
-mod http_client;
-mod command;
-mod password;
-mod registry;
-mod sabotage;
-mod postgres;
-mod danger;
-mod pgoutput;
+mod net;
 mod outbox;
-mod replication;
-mod parked;
-mod source;
 mod routing;
-mod resend;
-mod cleaning;
 mod sink;
-mod check;
-mod verify;
-mod order;
-mod ack;
-mod journal;
 mod relay;
-mod slot_monitor;
-mod status;
-mod alert;
-mod http;
-mod import;
+mod postgres;
+mod admin;
+mod service;
 pub mod cli;
+
+pub use primitives::lsn;
 
 /// What the project's own tests and benchmarks look at from outside. A release has nothing of it.
 #[cfg(feature = "internals")]
@@ -65,19 +38,19 @@ pub mod internals {
     }
     /// What must hold for any input, whoever sends or writes it.
     pub mod fuzz {
+        pub use crate::admin::import::fuzz::debezium;
         pub use crate::config::fuzz::configuration;
-        pub use crate::import::fuzz::debezium;
-        pub use crate::postgres::fuzz::{connection_string, libpq_files};
-        pub use crate::replication::fuzz::{NONCE, login, replication};
+        pub use crate::postgres::client::fuzz::{connection_string, libpq_files};
+        pub use crate::postgres::replication::fuzz::{NONCE, login, replication};
         pub use crate::routing::fuzz::{pgoutput, template};
     }
     pub mod failure {
-        pub use crate::failure::{Class, Failure};
+        pub use crate::primitives::failure::{Class, Failure};
     }
     pub mod metrics {
-        pub use crate::metrics::families::{Family, families};
-        pub use crate::metrics::{Metrics, SinkMetrics};
-        pub use crate::status::metrics_at_start;
+        pub use crate::primitives::metrics::families::{Family, families};
+        pub use crate::primitives::metrics::{Metrics, SinkMetrics};
+        pub use crate::service::status::metrics_at_start;
     }
     pub mod outbox {
         pub use crate::outbox::{
@@ -85,21 +58,21 @@ pub mod internals {
         };
     }
     pub mod parked {
-        pub use crate::parked::{
+        pub use crate::postgres::parked::{
             Fate, OTHER_HOLDER, ParkedEvent, ParkedFilter, ParkedTotals, ParkingHolder, Place,
             Refusal, find, kept_since, load, park, refuse, remove, revive, show, skip, totals,
             units,
         };
     }
     pub mod pgoutput {
-        pub use crate::pgoutput::Message;
+        pub use crate::postgres::pgoutput::Message;
     }
     pub mod postgres {
-        pub use crate::postgres::{Settings, SqlSession, connect};
+        pub use crate::postgres::client::{Settings, SqlSession, connect};
     }
     pub mod replication {
-        pub use crate::replication::{Connection, Frame, Stream};
-        pub use crate::window::Window;
+        pub use crate::postgres::replication::{Connection, Frame, Stream};
+        pub use crate::primitives::window::Window;
     }
     pub mod routing {
         pub use crate::routing::{
@@ -107,7 +80,7 @@ pub mod internals {
         };
     }
     pub mod timestamp {
-        pub use crate::timestamp::Timestamp;
+        pub use crate::primitives::timestamp::Timestamp;
     }
     pub mod sink {
         pub use crate::sink::{DeliveryId, Lane, Mailbox, Outcome, Pace, Report};

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use crate::pgoutput::{Column, Transaction};
+pub use crate::postgres::pgoutput::{Column, Transaction};
 pub use created::micros as time_micros;
 pub use logical::{LogicalMessages, fixed_shape};
 pub use tuple::{Tuple, Value};

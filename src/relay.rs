@@ -11,6 +11,9 @@
 //!
 //! Only here are a source and a sink seen together.
 
+mod order;
+mod ack;
+pub mod journal;
 pub mod desk;
 pub mod liveness;
 pub mod state;
@@ -48,17 +51,17 @@ use self::rate::Rate;
 use self::sessions::checked;
 use self::standby::Standby;
 use self::state::{BlockedDestination, RelayStatus, SinkStatus, State};
-use crate::backoff::Pauses;
-use crate::check::{Finding, with_file};
+use crate::admin::check::{Finding, with_file};
 use crate::config::{Config, OnHalt, RouteConfig, SourceMode};
-use crate::failure::{Class, Failure};
-use crate::journal::Journal;
-use crate::metrics::Metrics;
-use crate::postgres::Settings;
-use crate::registry;
+use crate::net::registry;
+use crate::postgres::client::Settings;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::metrics::Metrics;
+use crate::primitives::window::Window;
+use crate::relay::journal::Journal;
 use crate::routing::{Router, SinkIndex};
 use crate::sink::{Mailbox, start};
-use crate::window::Window;
 
 /// Pauses where the fault goes away by itself, or another relay lets go of the slot. Short, since a promoted
 /// standby is waited for in them.

@@ -3,7 +3,7 @@
 //! A sink is handed events in order ([`Sink::enqueue`]) and reports through a [`Mailbox`], in batches and
 //! in any order. `enqueue` never waits: it takes as many events as there is room for. A sink never sends
 //! an event again by itself after it has reported it: what to send, and when, is decided by the relay
-//! with [`crate::order`].
+//! with [`crate::relay::order`].
 //!
 //! ```text
 //!  relay ── enqueue ──▶ sink ──▶ broker client ──▶ broker
@@ -23,7 +23,7 @@ pub mod start;
 
 use std::time::Duration;
 
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 use crate::routing::RoutedEvent;
 pub use mailbox::Mailbox;
 

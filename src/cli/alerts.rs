@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::{ConfigArgs, reached, runtime, unwritable};
-use crate::alert;
 use crate::config::{Config, TlsFiles};
-use crate::failure::Failure;
-use crate::http_client::Peer;
-use crate::status::{AlertStatus, AlertsAnswer};
+use crate::net::http_client::Peer;
+use crate::primitives::failure::Failure;
+use crate::service::alert;
+use crate::service::status::{AlertStatus, AlertsAnswer};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::{ConfigArgs, runtime, unwritable};
-use crate::check::{Finding, Level, everything};
-use crate::failure::Failure;
+use crate::admin::check::{Finding, Level, everything};
+use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Exit code: 0 if no check reports an error, 1 if any does, 2 if the configuration is invalid.

@@ -9,14 +9,16 @@ use tokio::time::{Instant, sleep};
 
 use super::screen::{Screen, StatusLine, Tone, note, print};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
-use crate::cleaning::{CleanedTable, Cleaning, CleaningReport, CleaningStep, CleaningWay};
 use crate::config::{Config, RetentionConfig, TableConfig};
-use crate::failure::{Failure, with_file as fix_with_file};
-use crate::postgres::{Settings, SqlSession, connect};
-use crate::replication::marker::StateFormat;
-use crate::replication::publication;
-use crate::replication::quote::TableName;
-use crate::unit::counted;
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::replication::marker::StateFormat;
+use crate::postgres::replication::publication;
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::retention::{
+    CleanedTable, Cleaning, CleaningReport, CleaningStep, CleaningWay,
+};
+use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::primitives::unit::counted;
 
 const EXAMPLES: &str = "\
 A row is deleted only if every relay that reads its table has published it and no parked event needs it.

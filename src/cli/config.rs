@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::{ConfigArgs, unwritable};
-use crate::failure::Failure;
-use crate::postgres::Settings;
+use crate::postgres::client::Settings;
+use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -18,13 +18,13 @@ use tokio::time::sleep;
 
 use self::found::{FoundOutbox, FoundServer};
 use self::url::BareUrl;
-use crate::check::{Level, suitable_server};
+use crate::admin::check::{Level, suitable_server};
 use crate::config::{Config, Secret, SourceMode};
-use crate::failure::Failure;
-use crate::postgres::{self, Settings, SqlSession};
+use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
 use crate::relay::state::{RelayStatus, State};
-use crate::replication::quote::TableName;
-use crate::unit::counted;
 
 /// However many events are sent, their number is told at this pace.
 const BETWEEN_COUNTS: Duration = Duration::from_secs(1);
@@ -96,7 +96,7 @@ impl Direct {
         let password = database.password.clone();
         let settings = Settings { password, may_be_pooled: options.poll, ..settings };
         let rabbitmq = options.rabbitmq.as_ref().map(BareUrl::of_rabbitmq).transpose()?;
-        let session = &postgres::connect(&settings, "pgoutbox").await?;
+        let session = &client::connect(&settings, "pgoutbox").await?;
         let polled = suitable_server(session, &settings, SourceMode::Table).await?;
         if polled.severity == Level::Error {
             return Err(polled.failure());

@@ -16,11 +16,11 @@ use self::steps::DropStep;
 use super::init::administrator;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::check::suitable_server;
+use crate::admin::check::suitable_server;
 use crate::config::{Config, Secret};
-use crate::failure::{Class, Failure};
-use crate::postgres::{Settings, connect};
-use crate::shell;
+use crate::postgres::client::{Settings, connect};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::shell;
 
 const EXAMPLES: &str = "\
 Removes the replication slot, the relay state and the parked events. The publication is removed if `init` created

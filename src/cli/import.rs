@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::unwritable;
-use crate::failure::Failure;
-use crate::import;
+use crate::admin::import;
+use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Examples:

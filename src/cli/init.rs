@@ -17,9 +17,9 @@ use clap::{Args, ValueEnum};
 use super::direct::{Direct, DirectArgs};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
 use crate::config::{Config, Secret, SourceMode};
-use crate::failure::Failure;
-use crate::postgres::Settings;
-use crate::shell;
+use crate::postgres::client::Settings;
+use crate::primitives::failure::Failure;
+use crate::primitives::shell;
 
 const EXAMPLES: &str = "\
 Examples:

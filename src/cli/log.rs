@@ -12,7 +12,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::hint::WithHint;
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 /// What is logged: `info,pgoutbox::relay=debug`. A mistake in it is an error.
 const VARIABLE: &str = "PGOUTBOX_LOG";

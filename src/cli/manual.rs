@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap_complete::{Shell, generate_to};
 
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 const WORD: &str = "write-manual";
 

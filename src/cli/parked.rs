@@ -20,15 +20,15 @@ use self::summary::BlockedKeys;
 use self::wanted::{Chosen, ParkedWanted};
 use super::screen::{Screen, StatusLine, note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::check::with_file as fix_with_file;
+use crate::admin::check::with_file as fix_with_file;
 use crate::config::Config;
-use crate::failure::Failure;
-use crate::parked::{self, Fate, ParkedFilter, ParkedLine, Place};
-use crate::postgres::{Settings, SqlSession, connect};
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::parked::{self, Fate, ParkedFilter, ParkedLine, Place};
+use crate::postgres::replication::marker::StateFormat;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::counted;
 use crate::relay::desk::{ParkedAnswer, ParkedRequest};
-use crate::replication::marker::StateFormat;
-use crate::timestamp::Timestamp;
-use crate::unit::counted;
 
 /// Rows that are read at a time where all of them count.
 const PAGE: usize = 1000;

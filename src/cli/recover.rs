@@ -11,15 +11,17 @@ use clap::Args;
 use super::init::administrator;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::check::{suitable_server, with_file as fix_with_file, wrong_kind};
+use crate::admin::check::{suitable_server, with_file as fix_with_file, wrong_kind};
 use crate::config::{Config, Secret, SourceMode};
-use crate::failure::{Class, Failure};
-use crate::postgres::{Settings, SqlSession, connect};
-use crate::replication::marker::{self, Marker, Published, StateFormat, TableState, Unsent};
-use crate::replication::publication;
-use crate::replication::rows::Rows;
-use crate::replication::slot::{self, Holder};
-use crate::source::table::Recovery;
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::replication::marker::{
+    self, Marker, Published, StateFormat, TableState, Unsent,
+};
+use crate::postgres::replication::publication;
+use crate::postgres::replication::rows::Rows;
+use crate::postgres::replication::slot::{self, Holder};
+use crate::postgres::source::table::Recovery;
+use crate::primitives::failure::{Class, Failure};
 
 const EXAMPLES: &str = "\
 Use this when the slot was invalidated, dropped, replaced or lost in a failover. The command records a recovery

@@ -14,18 +14,19 @@ use self::progress::follow;
 use super::parked::RelayLine;
 use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::check::{compacted, destinations_of, with_file as fix_with_file};
+use crate::admin::check::{compacted, destinations_of, with_file as fix_with_file};
 use crate::config::{Config, SinkConfig, TargetConfig, is_topic};
-use crate::failure::Failure;
-use crate::lsn::Lsn;
-use crate::postgres::{Settings, SqlSession, connect};
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::replication::marker::{StateFormat, wal_end};
+use crate::postgres::resend::{
+    self, ResendFilter, ResendJob, ResendProgress, ResendTable, ResendTotals,
+};
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::{counted, parse_duration};
 use crate::relay::desk::ParkedRequest;
-use crate::replication::marker::StateFormat;
-use crate::replication::marker::wal_end;
-use crate::resend::{self, ResendFilter, ResendJob, ResendProgress, ResendTable, ResendTotals};
 use crate::routing::{Destination, ResendTarget, Router};
-use crate::timestamp::Timestamp;
-use crate::unit::{counted, parse_duration};
 
 const EXAMPLES: &str = "\
 For each ordering key, the first selected event and all later events are resent, so that the key's last record

@@ -1,8 +1,5 @@
 //! `pgoutbox run`.
 
-mod service;
-mod signals;
-
 use std::io;
 use std::pin::pin;
 use std::process::ExitCode;
@@ -12,14 +9,14 @@ use clap::{ArgGroup, Args};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use self::service::Service;
-use self::signals::SignalAsk;
 use super::direct::{self, Direct, DirectArgs};
 use super::init::{self, InitPlan};
 use super::{ConfigArgs, runtime, with_file};
 use crate::config::{Config, Secret};
-use crate::failure::{Class, Failure};
+use crate::primitives::failure::{Class, Failure};
 use crate::relay::{Options, Relay};
+use crate::service::process::Service;
+use crate::service::signals::SignalAsk;
 
 /// How long a new slot may wait for open transactions.
 const INIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,8 +4,8 @@
 use std::env;
 use std::io::{self, IsTerminal, Write};
 
-pub(super) use crate::status::{StatusLine, Tone};
-use crate::terminal::{cut, terminal_size};
+use crate::primitives::terminal::{cut, terminal_size};
+pub(super) use crate::service::status::{StatusLine, Tone};
 
 /// To the upper left corner.
 const HOME: &str = "\x1b[H";

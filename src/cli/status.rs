@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use super::screen::{Screen, StatusLine, print};
 use super::{ConfigArgs, reached, report, runtime, unwritable};
 use crate::config::{Config, TlsFiles};
-use crate::failure::Failure;
-use crate::http_client::{HttpError, Peer};
-use crate::status::{StatusAnswer, lines};
+use crate::net::http_client::{HttpError, Peer};
+use crate::primitives::failure::Failure;
+use crate::service::status::{StatusAnswer, lines};
 
 /// Where a relay answers whose configuration says nothing else.
 const USUAL: &str = "http://127.0.0.1:7432";

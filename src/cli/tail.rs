@@ -17,17 +17,17 @@ use tracing::info;
 use self::event::{Seen, Wanted};
 use super::screen::{Screen, print};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
-use crate::check::{Reading, preflight};
+use crate::admin::check::{Reading, preflight};
 use crate::config::{Config, SourceMode};
-use crate::failure::Failure;
-use crate::metrics::Metrics;
 use crate::outbox::Transaction;
-use crate::postgres::Settings;
-use crate::replication::marker::StateFormat;
+use crate::postgres::client::Settings;
+use crate::postgres::replication::marker::StateFormat;
+use crate::postgres::source::wal::{Subscription, Wal};
+use crate::postgres::source::{Batch, Change, Source};
+use crate::primitives::failure::Failure;
+use crate::primitives::metrics::Metrics;
+use crate::primitives::window::Window;
 use crate::routing::Router;
-use crate::source::wal::{Subscription, Wal};
-use crate::source::{Batch, Change, Source};
-use crate::window::Window;
 
 const EXAMPLES: &str = "\
 Reads through a temporary slot, which retains WAL until the command exits. It does not affect the relay, its

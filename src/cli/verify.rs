@@ -12,11 +12,11 @@ use tokio::time::Instant;
 use super::resend::moment;
 use super::screen::{Screen, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
+use crate::admin::verify::{VerifyReport, VerifyWish, verify};
 use crate::config::Config;
-use crate::failure::Failure;
-use crate::postgres::{Settings, connect};
-use crate::replication::marker::StateFormat;
-use crate::verify::{VerifyReport, VerifyWish, verify};
+use crate::postgres::client::{Settings, connect};
+use crate::postgres::replication::marker::StateFormat;
+use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Kafka only. The command is read-only and safe to use while the relay runs. Tables are scanned in short queries,

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::Location;
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 /// So many names are not too many for one message.
 const FEW: usize = 4;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::expand::Expander;
 use super::{ConfigError, Location, Secret, TemplatePart, TemplateText, nearest, yaml};
-use crate::unit::{parse_bytes, parse_duration, show_bytes};
+use crate::primitives::unit::{parse_bytes, parse_duration, show_bytes};
 
 /// Keys of future releases, wherever they will stand: not to be taken for misspelled ones.
 const LATER: [&str; 2] = ["delivery", "messages"];

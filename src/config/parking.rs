@@ -3,7 +3,7 @@
 use super::field::{Field, Fields};
 use super::target::dead_letter;
 use super::{ConfigError, TargetConfig};
-use crate::failure::{Class, Failure};
+use crate::primitives::failure::{Class, Failure};
 
 /// What a route has for events that their destination does not take.
 #[derive(Clone, Debug, Default)]

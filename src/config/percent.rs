@@ -1,6 +1,6 @@
 //! Percent-encoding in URLs (RFC 3986, section 2.1).
 
-use crate::unit::parse_hex;
+use crate::primitives::unit::parse_hex;
 
 /// What is wrong with an encoded text, without any part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -15,7 +15,7 @@ pub struct SchemaConfig {
     pub version: Option<u32>,
     /// Protobuf: where the payload's message stands in its file, from outer to inner; `None` for the first.
     pub message_index: Option<Vec<u32>>,
-    /// What goes in front of a payload: empty until the [registry](crate::registry) has been asked.
+    /// What goes in front of a payload: empty until the [registry](crate::net::registry) has been asked.
     pub prefix: Bytes,
 }
 

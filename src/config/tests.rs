@@ -440,7 +440,10 @@ fn no_error_shows_a_secret() {
 fn an_unreadable_file_is_named() {
     let error = Config::load(Path::new("/nonexistent/pgoutbox.yaml")).unwrap_err();
     insta::assert_snapshot!(error, @"/nonexistent/pgoutbox.yaml: cannot be read: No such file or directory (os error 2)");
-    assert_eq!(crate::failure::Failure::from(error).class(), crate::failure::Class::Configuration);
+    assert_eq!(
+        crate::primitives::failure::Failure::from(error).class(),
+        crate::primitives::failure::Class::Configuration
+    );
 }
 
 #[test]

@@ -13,8 +13,8 @@ use serde_json::value::RawValue;
 
 use super::{Column, OutboxEvent, Role, Shape, Transaction, Tuple, Value, types};
 use crate::config::{ColumnConfig, LogicalConfig, LogicalContent};
-use crate::lsn::Lsn;
-use crate::pgoutput::LogicalMessage;
+use crate::postgres::pgoutput::LogicalMessage;
+use crate::primitives::lsn::Lsn;
 
 /// Shapes that are kept for each prefix: an application writes its members in few different orders.
 const MAX_SHAPES: usize = 32;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Column, Role, RoleSource, Shape};
 use crate::config::{ColumnConfig, TableConfig, did_you_mean, nearest};
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 impl Shape {
     /// The form of the configured table `config` whose rows have these `columns`, in this order.
@@ -68,7 +68,7 @@ fn missing(config: &TableConfig, role: Role, columns: &[Column]) -> Failure {
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::failure::Class;
+    use crate::primitives::failure::Class;
 
     fn table(columns: &[(&str, ColumnConfig)]) -> TableConfig {
         TableConfig {

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::state::{BlockedDestination, State};
-use crate::failure::{Class, Failure};
-use crate::log_limit::LogLimit;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::log_limit::LogLimit;
 
 /// More blocked destinations than these are not listed in the status.
 const LISTED: usize = 100;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::journal::{Happening, Journal, SeenOutcome, Tone, Traffic};
 use super::outgoing::Unsettled;
-use crate::failure::Failure;
-use crate::journal::{Happening, Journal, SeenOutcome, Tone, Traffic};
-use crate::metrics::Delays;
+use crate::primitives::failure::Failure;
+use crate::primitives::metrics::Delays;
+use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, RoutedEvent};
-use crate::timestamp::Timestamp;
 
 /// Destinations with a row of their own; the others are only in the sum.
 const LISTED: usize = 20;

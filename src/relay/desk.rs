@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::failure::Failure;
-use crate::parked::ParkedFilter;
+use crate::postgres::parked::ParkedFilter;
+use crate::primitives::failure::Failure;
 
 /// From a request to its answer. Shorter than a connection to the HTTP endpoint may last.
 const PATIENCE: Duration = Duration::from_secs(8);

@@ -11,18 +11,18 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::desk::ParkedRequest;
-use crate::backoff::Pauses;
 use crate::config::SourceConfig;
-use crate::failure::Failure;
-use crate::lsn::Lsn;
-use crate::parked::{
+use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::parked::{
     self, ParkedEvent, ParkedPage, ParkedTotals, ParkedUnit, ParkedWrite, ParkingHolder, Place,
     Refusal,
 };
-use crate::postgres::{self, Settings, SqlSession};
-use crate::replication::marker;
-use crate::sabotage::{self, Fault};
-use crate::source::wal::renew_after;
+use crate::postgres::replication::marker;
+use crate::postgres::source::wal::renew_after;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::sabotage::{self, Fault};
 
 /// How long the connection stays without a job.
 const IDLE: Duration = Duration::from_secs(5);
@@ -284,7 +284,7 @@ impl Work {
         let young = self.session.take().filter(|(_, since)| since.elapsed() < longest);
         let session = match young {
             Some(session) => session,
-            None => (postgres::connect(&self.settings, &self.name).await?, Instant::now()),
+            None => (client::connect(&self.settings, &self.name).await?, Instant::now()),
         };
         Ok(&self.session.insert(session).0)
     }

@@ -2,15 +2,15 @@
 
 use tracing::{debug, info};
 
-use crate::check::Preflight;
+use crate::admin::check::Preflight;
 use crate::config::SourceConfig;
-use crate::failure::Failure;
-use crate::postgres::{self, Settings};
-use crate::replication::marker::{self, Marker, Mismatch};
-use crate::replication::slot::SlotInfo;
-use crate::replication::{Connection, Identity};
-use crate::source::Position;
-use crate::source::wal::Remains;
+use crate::postgres::client::{self, Settings};
+use crate::postgres::replication::marker::{self, Marker, Mismatch};
+use crate::postgres::replication::slot::SlotInfo;
+use crate::postgres::replication::{Connection, Identity};
+use crate::postgres::source::Position;
+use crate::postgres::source::wal::Remains;
+use crate::primitives::failure::Failure;
 
 #[derive(Clone, Debug)]
 pub(super) struct Lost {
@@ -28,7 +28,7 @@ impl Lost {
             return;
         }
         let raised = async {
-            let session = postgres::connect(settings, "pgoutbox check").await?;
+            let session = client::connect(settings, "pgoutbox check").await?;
             marker::raise_limit(&session, slot, self.position.lsn()).await
         };
         if let Err(failure) = raised.await {
@@ -42,7 +42,7 @@ impl Lost {
         &self,
         source: &SourceConfig,
         report: &Preflight,
-        session: &postgres::SqlSession,
+        session: &client::SqlSession,
     ) -> Result<Option<(Identity, Position)>, Failure> {
         let Self { position, left, .. } = self;
         if let (Some(name), Some(slot)) = (&source.slot, &report.slot) {
@@ -98,8 +98,8 @@ impl Lost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lsn::Lsn;
-    use crate::source::wal::Written;
+    use crate::postgres::source::wal::Written;
+    use crate::primitives::lsn::Lsn;
 
     #[test]
     fn a_row_that_cannot_be_sent_is_waited_for_until_the_slot_is_past_it() {

@@ -7,21 +7,21 @@ use tracing::{Level, enabled, info, trace, warn};
 
 use super::blocked::Blocked;
 use super::board::Board;
+use super::journal::Traffic;
+use super::order::{Delivery, Order};
 use super::parking::{QueueId, Tried};
 use super::rate::Rate;
 use super::returned;
 use super::state::{HoldsBack, SinkStatus, State};
-use crate::failure::{Class, Failure};
-use crate::journal::Traffic;
-use crate::log_limit::LogLimit;
-use crate::metrics::SinkMetrics;
-use crate::order::{Delivery, Order};
-use crate::parked::{Place, Refusal};
+use crate::postgres::parked::{Place, Refusal};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::log_limit::LogLimit;
+use crate::primitives::metrics::SinkMetrics;
+use crate::primitives::sabotage::{self, Fault};
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::window::Share;
 use crate::routing::{Destination, RoutedEvent, SinkIndex};
-use crate::sabotage::{self, Fault};
 use crate::sink::{DeliveryId, Lane, Mailbox, Outcome, Pace, Report, Sink};
-use crate::timestamp::Timestamp;
-use crate::window::Share;
 
 /// A queue that stays full may refuse a thousand aggregates at once.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);

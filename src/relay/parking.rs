@@ -29,10 +29,10 @@ pub(super) use self::obstacle::{Cause, behind};
 use self::queue::{Awake, ParkingQueue};
 pub(super) use self::queue::{HeldEvent, QueueId, Tried};
 pub(super) use self::writes::Ripe;
-use crate::failure::Failure;
-use crate::parked::{Fate, ParkedTotals, Place};
+use crate::postgres::parked::{Fate, ParkedTotals, Place};
+use crate::postgres::source::Position;
+use crate::primitives::failure::Failure;
 use crate::routing::Destination;
-use crate::source::Position;
 
 #[derive(Debug, Default)]
 pub(super) struct Parking {

@@ -5,17 +5,17 @@ use tracing::{error, info};
 use super::Relay;
 use super::session::Started;
 use super::state::State;
-use crate::check::{self, Context, Preflight};
+use crate::admin::check::{self, Context, Preflight};
 use crate::config::SourceMode;
-use crate::failure::Failure;
-use crate::parked::ParkingHolder;
-use crate::postgres::{self, Settings, SqlSession};
-use crate::replication::Connection;
-use crate::replication::slot::{self, PLUGIN, SlotInfo};
-use crate::source::Source;
-use crate::source::table::{
+use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::parked::ParkingHolder;
+use crate::postgres::replication::Connection;
+use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
+use crate::postgres::source::Source;
+use crate::postgres::source::table::{
     Incarnation, PolledTable, Polling, Progress, TableSource, Takeover, take_lease,
 };
+use crate::primitives::failure::Failure;
 
 impl Relay {
     /// The same as for a slot: `None` if another process reads slot or tables, which the state then names.
@@ -26,7 +26,7 @@ impl Relay {
         let (config, settings) = (&self.config, &self.settings);
         let name = config.source.slot.as_deref().unwrap_or_default();
         let application_name = format!("pgoutbox:{}", config.name);
-        let session = postgres::connect(settings, &application_name).await?;
+        let session = client::connect(settings, &application_name).await?;
         if config.source.mode == SourceMode::Wal {
             // Before the tables are polled on the way to a slot that this role may not make.
             may_replicate(settings.clone()).await?;

@@ -3,9 +3,9 @@
 use tokio::sync::watch;
 use tracing::info;
 
+use super::journal::{Journal, Tone};
 use super::state::{LastError, RelayStatus, SinkStatus, State};
-use crate::journal::{Journal, Tone};
-use crate::timestamp::Timestamp;
+use crate::primitives::timestamp::Timestamp;
 
 /// The only writer of a relay's status.
 #[derive(Debug)]

@@ -24,16 +24,16 @@ use tracing::{info, warn};
 
 use self::progress::Progressing;
 use super::resending::{NotedEvent, NotedKey, ResendOrder, ResendPage, ResentEvent, WatchedKeys};
-use crate::backoff::Pauses;
 use crate::config::Config;
-use crate::failure::Failure;
 use crate::outbox::Transaction;
-use crate::parked::{OTHER_HOLDER, ParkingHolder};
-use crate::postgres::{self, Settings, SqlSession};
-use crate::resend::{self, ResendCursor, ResendJob, ResendKey, ResendRow, ResendTable};
+use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::parked::{OTHER_HOLDER, ParkingHolder};
+use crate::postgres::resend::{self, ResendCursor, ResendJob, ResendKey, ResendRow, ResendTable};
+use crate::postgres::source::table::{ChosenRow, read_chosen, until_seen};
+use crate::postgres::source::wal::renew_after;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
 use crate::routing::Router;
-use crate::source::table::{ChosenRow, read_chosen, until_seen};
-use crate::source::wal::renew_after;
 
 /// After a failure, and while parked events are waited for.
 const RETRY: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
@@ -339,7 +339,7 @@ impl ResendWork {
             Some(session) => session,
             None => {
                 let name = format!("pgoutbox:{} resend", self.config.name);
-                (Arc::new(postgres::connect(&self.settings, &name).await?), Instant::now())
+                (Arc::new(client::connect(&self.settings, &name).await?), Instant::now())
             }
         };
         Ok(Arc::clone(&self.session.insert(session).0))

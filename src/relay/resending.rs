@@ -9,10 +9,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::outgoing::Unsettled;
-use crate::failure::Failure;
 use crate::outbox::{OutboxEvent, Transaction};
+use crate::primitives::failure::Failure;
+use crate::primitives::sabotage::{self, Fault};
 use crate::routing::{ResendTarget, RoutedEvent};
-use crate::sabotage::{self, Fault};
 
 /// Transactions that are remembered, since queries may not see them yet. Only as many as there are connections can be in that
 /// state, and rarely for longer than a moment.

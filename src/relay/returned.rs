@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::backoff::Pauses;
-use crate::failure::{Class, Failure};
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::{Class, Failure};
 
 /// The return that is worth a line in the log: some tenths of a second after the first. A queue that is full
 /// for a moment is none of an operator's business.

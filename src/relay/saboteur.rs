@@ -1,9 +1,9 @@
-//! Commits the faults of [`crate::sabotage`] that concern what is delivered.
+//! Commits the faults of [`crate::primitives::sabotage`] that concern what is delivered.
 
 use bytes::Bytes;
 
+use crate::primitives::sabotage::{self, Fault};
 use crate::routing::RoutedEvent;
-use crate::sabotage::{self, Fault};
 
 #[derive(Debug, Default)]
 pub(super) struct Saboteur {

@@ -15,6 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tracing::{info, warn};
 
 use self::asks::Asking;
+use super::ack::Marks;
 use super::keeper::{Keeper, KeeperAnswer};
 use super::lost::Lost;
 use super::outgoing::{Outcomes, Outgoing};
@@ -24,13 +25,12 @@ use super::resending::Resending;
 use super::saboteur::Saboteur;
 use super::state::State;
 use super::{Relay, Stop};
-use crate::ack::Marks;
 use crate::config::OnHalt;
-use crate::failure::Failure;
-use crate::log_limit::LogLimit;
 use crate::outbox::Transaction;
-use crate::parked::{ParkedWrite, Place, Refusal};
-use crate::source::{Batch, Change, Position, Source};
+use crate::postgres::parked::{ParkedWrite, Place, Refusal};
+use crate::postgres::source::{Batch, Change, Position, Source};
+use crate::primitives::failure::Failure;
+use crate::primitives::log_limit::LogLimit;
 
 /// How often the status is published while nothing happens.
 const TICK: Duration = Duration::from_millis(250);

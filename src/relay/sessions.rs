@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::journal::Tone;
 use super::keeper::{Keeper, TableContent};
 use super::lost::Lost;
 use super::outgoing::Outgoing;
@@ -18,23 +19,20 @@ use super::resender::Resender;
 use super::session::{End, Session, Started};
 use super::standby::{SLOT_ACTIVE, Standby};
 use super::{RETRY, Relay, Stop};
-use crate::check::{Preflight, Reading, preflight};
+use crate::admin::check::{Preflight, Reading, preflight};
 use crate::config::{Config, ParkingConfig, SourceMode};
-use crate::failure::{Class, Failure};
-use crate::journal::Tone;
-use crate::lsn::Lsn;
-use crate::parked::{ParkedTotals, ParkedUnit, ParkingHolder};
-use crate::postgres::{self, Settings};
-use crate::replication::Identity;
-use crate::replication::marker::{self, Decision, Mismatch, StateFormat, Unsent};
-use crate::replication::publication;
-use crate::replication::slot;
-use crate::resend;
+use crate::postgres::client::{self, Settings};
+use crate::postgres::parked::{ParkedTotals, ParkedUnit, ParkingHolder};
+use crate::postgres::replication::marker::{self, Decision, Mismatch, StateFormat, Unsent};
+use crate::postgres::replication::{Identity, publication, slot};
+use crate::postgres::resend;
+use crate::postgres::source::table::RowMarker;
+use crate::postgres::source::wal::{Subscription, Wal};
+use crate::postgres::source::{Position, Source};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
 use crate::routing::{SinkIndex, ordering_hash};
-use crate::source::table::RowMarker;
-use crate::source::wal::{Subscription, Wal};
-use crate::source::{Position, Source};
-use crate::timestamp::Timestamp;
 
 /// A session of this length did not fail at once: the pauses begin with the shortest again.
 const STABLE: Duration = Duration::from_secs(10);
@@ -47,7 +45,7 @@ pub(super) async fn checked(config: &Config, settings: &Settings) -> Result<Pref
         && report.marker.as_ref().is_some_and(|marker| marker.limit != Some(Lsn::ZERO))
     {
         let closed = async {
-            let session = postgres::connect(settings, "pgoutbox check").await?;
+            let session = client::connect(settings, "pgoutbox check").await?;
             marker::close(&session, slot).await
         };
         if let Err(failure) = closed.await {
@@ -120,7 +118,7 @@ impl Relay {
             return Err(setback.failure.clone());
         }
         let name = format!("pgoutbox:{}", config.name);
-        let session = postgres::connect(&self.settings, &format!("{name} guard")).await?;
+        let session = client::connect(&self.settings, &format!("{name} guard")).await?;
         let format = match &config.source.slot {
             Some(slot) => StateFormat::read(&session, slot).await?,
             None => StateFormat::default(),
@@ -213,7 +211,7 @@ impl Relay {
     /// What a session needs of the table of parked events, which is `holder`'s now. `position` is where the source begins.
     pub(super) async fn open_table(
         &self,
-        session: &postgres::SqlSession,
+        session: &client::SqlSession,
         holder: ParkingHolder,
         position: Lsn,
     ) -> Result<(Parking, Option<Keeper>, Option<Resender>), Failure> {
@@ -254,7 +252,7 @@ impl Relay {
     async fn keep_marker(
         &self,
         report: &Preflight,
-        session: &postgres::SqlSession,
+        session: &client::SqlSession,
     ) -> Result<(), Failure> {
         let (Some(name), Some(slot), Some(decision)) =
             (&self.config.source.slot, &report.slot, &report.decision)
@@ -310,7 +308,7 @@ impl Relay {
             return found;
         }
         let explained = async {
-            let session = postgres::connect(&self.settings, "pgoutbox check").await?;
+            let session = client::connect(&self.settings, "pgoutbox check").await?;
             let marker = marker::read(&session, slot).await?;
             let unsent = Unsent::count(&session, source, marker.as_ref()).await?;
             if is_row {

@@ -17,13 +17,13 @@ use super::Relay;
 use super::outgoing::Outgoing;
 use super::state::State;
 use crate::config::Config;
-use crate::failure::Failure;
-use crate::postgres;
-use crate::replication::slot::{self, Holder};
+use crate::postgres::client;
+use crate::postgres::replication::slot::{self, Holder};
+use crate::postgres::source::wal::renew_after;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::show_duration;
 use crate::sink::start;
-use crate::source::wal::renew_after;
-use crate::timestamp::Timestamp;
-use crate::unit::show_duration;
 
 /// Between two looks at the slot: nothing flows from its holder's end to the next one.
 const LOOK: Duration = Duration::from_millis(500);
@@ -54,7 +54,7 @@ impl Relay {
     pub(super) async fn stand_by(&mut self, slot: &str) -> Result<(), Failure> {
         let Self { config, settings, publisher, standby, outgoing, has_streamed, .. } = self;
         let session =
-            postgres::connect(settings, &format!("pgoutbox:{} standby", config.name)).await?;
+            client::connect(settings, &format!("pgoutbox:{} standby", config.name)).await?;
         let timeout = session.query_one("reading `wal_sender_timeout`", TIMEOUT, &[]).await?;
         let timeout = Duration::from_millis(timeout.get::<_, i64>(0).unsigned_abs());
         standby.timeout = Some(config.source.wal_sender_timeout.unwrap_or(timeout));

@@ -8,10 +8,10 @@ mod parked;
 
 use serde::{Deserialize, Serialize};
 
-use crate::failure::Failure;
-use crate::journal::Tone;
-use crate::lsn::Lsn;
-use crate::timestamp::Timestamp;
+use super::journal::Tone;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
 
 pub use parked::{ObstacleStatus, ParkedStatus, decide};
 

@@ -11,7 +11,7 @@ use super::route::Template;
 use super::row::{Row, ValueSource};
 use crate::config::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
 use crate::outbox::Shape;
-use crate::timestamp::Timestamp;
+use crate::primitives::timestamp::Timestamp;
 
 /// The JSON format's own.
 const STRUCTURED: &[u8] = b"application/cloudevents+json; charset=UTF-8";

@@ -8,7 +8,7 @@ use super::event::{Headers, RouteIndex, RoutedEvent};
 use super::row::Row;
 use super::target::{Names, Target};
 use crate::config::TargetConfig;
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 /// The header that says where a dead letter should have gone.
 pub const TARGET: &str = "pgoutbox-target";

@@ -14,7 +14,7 @@ use crate::config::{Config, TableConfig, is_topic};
 use crate::outbox::{
     Column, LogicalMessages, OutboxEvent, Shape, Transaction, Tuple, Value, types,
 };
-use crate::pgoutput::Message;
+use crate::postgres::pgoutput::Message;
 
 /// Of CopyData and XLogData, before pgoutput's message.
 const HEADER: usize = 30;

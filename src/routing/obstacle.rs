@@ -1,8 +1,8 @@
 //! Why an event cannot be routed, and what an operator reads about it.
 
 use super::row::{subject, table_name};
-use crate::failure::{Class, Failure};
 use crate::outbox::Shape;
+use crate::primitives::failure::{Class, Failure};
 
 #[derive(Debug)]
 pub(super) enum Obstacle {

@@ -6,12 +6,11 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::cloudevents::CloudEvents;
-use super::members;
 use super::message::MessageParts;
 use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource, table_name};
 use super::target::Target;
-use super::{Content, Headers, RouteIndex, SinkIndex};
+use super::{Content, Headers, RouteIndex, SinkIndex, members};
 use crate::config::{Filter, MatchConfig, RouteConfig, TemplateText};
 use crate::outbox::Shape;
 

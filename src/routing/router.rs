@@ -23,8 +23,8 @@ use crate::config::{
     ColumnConfig, Config, ConfigError, Location, OnUnmatched, Refused, RouteConfig, SourceConfig,
     TableConfig, TimestampConfig, did_you_mean, nearest,
 };
-use crate::failure::Failure;
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
+use crate::primitives::failure::Failure;
 
 /// Shapes whose plan is kept: a table has a new one only when it is altered, or after a reconnect.
 const MAX_PLANS: usize = 64;

@@ -9,8 +9,8 @@ use super::filter;
 use super::obstacle::Obstacle;
 use crate::config::{Filter, TemplatePart};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Value, types};
-use crate::timestamp::Timestamp;
-use crate::unit::parse_hex;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::parse_hex;
 
 /// Where a value comes from in rows of one shape.
 #[derive(Clone, Debug)]

@@ -11,9 +11,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::config::{Config, ConfigError, TableConfig};
-use crate::failure::Class;
-use crate::lsn::Lsn;
 use crate::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
+use crate::primitives::failure::Class;
+use crate::primitives::lsn::Lsn;
 
 const TEXT: u32 = 25;
 const BYTEA: u32 = 17;

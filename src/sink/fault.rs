@@ -2,7 +2,7 @@
 
 use super::{Mailbox, Report};
 use crate::config::SinkConfig;
-use crate::failure::{Class, Failure};
+use crate::primitives::failure::{Class, Failure};
 
 /// A failed trial start of one sink.
 #[derive(Debug)]

@@ -58,9 +58,9 @@ use self::size::Fit;
 pub use self::start::Start;
 use self::topic::{Topic, Topics};
 use super::{DeliveryId, Lane, Outcome, Report};
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, RoutedEvent};
-use crate::timestamp::Timestamp;
 
 /// How long a changed number of partitions is news.
 const CHANGE: Duration = Duration::from_secs(600);

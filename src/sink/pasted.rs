@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 /// Names that mean something to a shell or in a regular expression.
 pub(super) const AWKWARD_NAMES: [&str; 8] = [

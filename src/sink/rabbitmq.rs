@@ -42,8 +42,8 @@ use self::message::{AmqpMessage, MessageLimits};
 use self::shared::Shared;
 use super::{DeliveryId, Lane, Mailbox, Outcome, Report};
 use crate::config::RabbitMqConfig;
-use crate::failure::{Class, Failure};
-use crate::metrics::SinkMetrics;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::metrics::SinkMetrics;
 use crate::routing::RoutedEvent;
 
 /// How many events change hands at once.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::config::{Config, SinkConfig, TargetConfig};
-use crate::failure::Failure;
-use crate::metrics::{Metrics, SinkMetrics};
+use crate::primitives::failure::Failure;
+use crate::primitives::metrics::{Metrics, SinkMetrics};
 use crate::sink::fault::SinkFault;
 use crate::sink::kafka::{self, KafkaSink};
 use crate::sink::null::NullSink;

@@ -19,9 +19,9 @@ use tokio::sync::oneshot;
 use self::glance::glance;
 pub use self::line::Line;
 use super::{DeliveryId, Mailbox, Outcome, Report};
-use crate::failure::{Class, Failure};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::terminal::terminal_size;
 use crate::routing::RoutedEvent;
-use crate::terminal::terminal_size;
 
 /// Bytes of lines that may wait for the writer; the last event may exceed it.
 const MAX_WAITING: usize = 1 << 20;

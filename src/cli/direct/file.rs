@@ -3,10 +3,10 @@
 use std::net::{SocketAddr, TcpListener};
 
 use super::Direct;
+use crate::admin::import::yaml::{Mapping, Node, comment, render};
 use crate::config::{Config, SourceMode};
-use crate::failure::Failure;
-use crate::import::yaml::{Mapping, Node, comment, render};
-use crate::shell;
+use crate::primitives::failure::Failure;
+use crate::primitives::shell;
 
 /// Where Kafka is, until somebody says it.
 const KAFKA: &str = "localhost:9092";

@@ -2,10 +2,10 @@
 
 use serde::Deserialize;
 
-use crate::failure::Failure;
 use crate::outbox::Role;
-use crate::postgres::SqlSession;
-use crate::replication::quote::TableName;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
 
 const SERVER: &str = "\
 SELECT current_setting('server_version'), current_setting('wal_level'),

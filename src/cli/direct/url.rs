@@ -3,7 +3,7 @@
 use std::env;
 
 use crate::config::{AmqpUrl, Secret};
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 #[derive(Debug)]
 pub(super) struct BareUrl {

@@ -3,11 +3,11 @@
 use serde::Deserialize;
 
 use crate::config::{Origin, SourceConfig, TableConfig};
-use crate::failure::Failure;
-use crate::postgres::SqlSession;
-use crate::replication::marker::{self, StateFormat, TableState};
-use crate::replication::quote::literal;
-use crate::replication::slot::{self, PLUGIN, SlotInfo};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::marker::{self, StateFormat, TableState};
+use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
+use crate::primitives::failure::Failure;
 
 /// What another relay read. A place is `pg_class.oid`, then the publication's, then more.
 const READ_BY: &str = "\

@@ -4,11 +4,11 @@ use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
 use super::leaving::Leaving;
-use crate::failure::Failure;
-use crate::postgres::SqlSession;
-use crate::replication::quote::{TableName, literal};
-use crate::source::table::WakeupTrigger;
-use crate::unit::counted;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::source::table::WakeupTrigger;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
 
 /// Who else may read the publication. The marker of a relay says what it reads; of another client's slot nobody
 /// knows.

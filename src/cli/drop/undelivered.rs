@@ -5,11 +5,11 @@ use tokio_postgres::types::ToSql;
 
 use super::leaving::Leaving;
 use crate::config::{LogicalConfig, Origin, SourceConfig};
-use crate::failure::Failure;
-use crate::postgres::SqlSession;
-use crate::replication::marker::{self, Unsent};
-use crate::replication::publication;
-use crate::unit::counted;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::marker::{self, Unsent};
+use crate::postgres::replication::publication;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
 
 /// The slot itself knows best: the marker may lack the rows of the last seconds. A logical message has its prefix,
 /// ended by a zero, after ten bytes.

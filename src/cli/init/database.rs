@@ -11,15 +11,15 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::script::{grants, table_sql};
 use super::{InitPlan, write};
-use crate::check::{self, Context, Finding, Level};
+use crate::admin::check::{self, Context, Finding, Level};
 use crate::config::{Config, SourceMode};
-use crate::failure::Failure;
-use crate::postgres::{self, Settings};
-use crate::replication::marker::{self, Decision, StateFormat, Unsent};
-use crate::replication::publication::{self, Places};
-use crate::replication::quote::TableName;
-use crate::replication::rows::Rows;
-use crate::replication::slot;
+use crate::postgres::client::{self, Settings};
+use crate::postgres::replication::marker::{self, Decision, StateFormat, Unsent};
+use crate::postgres::replication::publication::{self, Places};
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::rows::Rows;
+use crate::postgres::replication::slot;
+use crate::primitives::failure::Failure;
 
 pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
 
@@ -38,7 +38,7 @@ pub(super) async fn prepare(
     plan: &InitPlan,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let session = &postgres::connect(admin, APPLICATION_NAME).await?;
+    let session = &client::connect(admin, APPLICATION_NAME).await?;
     let server = check::suitable_server(session, admin, config.source.mode).await?;
     if server.severity == Level::Error {
         return Err(server.failure());
@@ -286,7 +286,7 @@ impl Init<'_> {
     async fn create_slot(&mut self, name: &str, places: &Places) -> Result<(), Failure> {
         let session = self.context.session;
         let server = marker::server(session).await?;
-        let creator = postgres::connect(self.admin, APPLICATION_NAME).await?;
+        let creator = client::connect(self.admin, APPLICATION_NAME).await?;
         let created = slot::create(creator, session, name, self.plan.timeout).await?;
         let failover = if created.failover { ", failover" } else { "" };
         self.say("created", &format!("slot {name} at {}{failover}", created.position))?;

@@ -6,11 +6,11 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::database::{APPLICATION_NAME, alone};
 use super::write;
-use crate::check::{Level, suitable_server};
+use crate::admin::check::{Level, suitable_server};
 use crate::config::SourceMode;
-use crate::failure::Failure;
-use crate::postgres::{self, Settings};
-use crate::shell;
+use crate::postgres::client::{self, Settings};
+use crate::primitives::failure::Failure;
+use crate::primitives::shell;
 
 const INBOX: &str = include_str!("../../../migrations/0008_inbox.sql");
 
@@ -28,7 +28,7 @@ pub(super) async fn create(
     role: Option<&str>,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let session = postgres::connect(settings, APPLICATION_NAME).await?;
+    let session = client::connect(settings, APPLICATION_NAME).await?;
     let server = suitable_server(&session, settings, SourceMode::Table).await?;
     if server.severity == Level::Error {
         return Err(server.failure());

@@ -3,13 +3,12 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::InitPlan;
-use crate::cleaning::{AHEAD, drop_function};
 use crate::config::{Config, SourceMode, TableConfig};
-use crate::postgres::Settings;
-use crate::replication::marker;
-use crate::replication::publication;
-use crate::replication::quote::{TableName, literal, qualified};
-use crate::source::table::WakeupTrigger;
+use crate::postgres::client::Settings;
+use crate::postgres::replication::quote::{TableName, literal, qualified};
+use crate::postgres::replication::{marker, publication};
+use crate::postgres::retention::{AHEAD, drop_function};
+use crate::postgres::source::table::WakeupTrigger;
 
 const OUTBOX: &str = include_str!("../../../migrations/0001_outbox.sql");
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use crate::cli::screen::{StatusLine, Tone};
-use crate::parked::{Fate, ParkedColumn, ParkedLine, ParkedRow};
-use crate::shell;
-use crate::terminal::cut;
-use crate::unit::{counted, show_bytes};
+use crate::postgres::parked::{Fate, ParkedColumn, ParkedLine, ParkedRow};
+use crate::primitives::shell;
+use crate::primitives::terminal::cut;
+use crate::primitives::unit::{counted, show_bytes};
 
 /// Characters of a value that are shown.
 const BEGINNING: usize = 300;
@@ -136,7 +136,7 @@ fn ways_out(event: &ParkedLine, file: Option<&Path>) -> Vec<(&'static str, Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timestamp::Timestamp;
+    use crate::primitives::timestamp::Timestamp;
 
     fn event() -> ParkedLine {
         let at = |seconds: i64| Timestamp::from_micros((1_767_323_045 + seconds) * 1_000_000);

@@ -2,8 +2,8 @@
 
 use crate::cli::status::{checked, configured, unanswered};
 use crate::config::{Config, Credentials, TlsFiles};
-use crate::failure::Failure;
-use crate::http_client::Peer;
+use crate::net::http_client::Peer;
+use crate::primitives::failure::Failure;
 use crate::relay::desk::{ParkedAnswer, ParkedError, ParkedRequest};
 
 /// Where the relay answers, and what lets us in.

@@ -4,12 +4,12 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use super::unit;
-use crate::check::with_file;
+use crate::admin::check::with_file;
 use crate::cli::screen::{StatusLine, Tone};
-use crate::parked::{Fate, ParkedLine};
-use crate::terminal::cut;
-use crate::timestamp::Timestamp;
-use crate::unit::{counted, show_seconds};
+use crate::postgres::parked::{Fate, ParkedLine};
+use crate::primitives::terminal::cut;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::{counted, show_seconds};
 
 const HEADER: [&str; 5] = ["KEY", "CAUSE", "EVENTS", "AGE", "FIRST EVENT"];
 /// Longest key or id in the table, in characters.

@@ -9,11 +9,11 @@ use super::nothing;
 use crate::cli::screen::{Screen, StatusLine, Tone};
 use crate::cli::unwritable;
 use crate::config::Config;
-use crate::failure::Failure;
-use crate::postgres::SqlSession;
-use crate::resend::{self, ResendJob, ResendProgress};
-use crate::timestamp::Timestamp;
-use crate::unit::{counted, show_duration};
+use crate::postgres::client::SqlSession;
+use crate::postgres::resend::{self, ResendJob, ResendProgress};
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::{counted, show_duration};
 
 /// Between two looks, and between two lines where those stay.
 const LOOK: Duration = Duration::from_secs(1);

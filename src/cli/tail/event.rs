@@ -7,13 +7,13 @@ use serde::Serialize;
 
 use crate::cli::screen::{StatusLine, Tone};
 use crate::config::{Config, Refused};
-use crate::failure::{Class, Failure};
 use crate::outbox::{OutboxEvent, Role, Transaction};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::terminal::cut;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::show_bytes;
 use crate::routing::{Destination, Headers, Routed, RoutedEvent, Router, Undeliverable};
 use crate::sink::stdout::Line;
-use crate::terminal::cut;
-use crate::timestamp::Timestamp;
-use crate::unit::show_bytes;
 
 /// Characters of a payload that are shown to people.
 const BEGINNING: usize = 300;

@@ -1,9 +1,9 @@
 //! The result as text: a summary, then a line for each verdict with examples and a fix.
 
+use crate::admin::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 use crate::cli::screen::{StatusLine, Tone};
-use crate::shell;
-use crate::unit::counted;
-use crate::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
+use crate::primitives::shell;
+use crate::primitives::unit::counted;
 
 pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
     let VerifyReport { missing, out_of_order, stale, copies, resent, unknown, .. } = report;

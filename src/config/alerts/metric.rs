@@ -1,6 +1,6 @@
 //! What a rule can check.
 
-use crate::unit::{show_bytes, show_seconds};
+use crate::primitives::unit::{show_bytes, show_seconds};
 
 /// A figure that alert rules compare with a threshold. If Prometheus has the same figure, it is named
 /// like this with `pgoutbox_` before it.

@@ -7,10 +7,10 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::queue::QueueId;
-use crate::backoff::Pauses;
-use crate::failure::Failure;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, SinkIndex};
-use crate::timestamp::Timestamp;
 
 /// What may go away by itself, or once an operator has acted.
 const SOON: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };

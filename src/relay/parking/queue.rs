@@ -6,11 +6,11 @@ use std::hash::BuildHasher;
 use foldhash::quality::FixedState;
 use tokio::time::Instant;
 
-use crate::lsn::Lsn;
 use crate::outbox::{OutboxEvent, Transaction};
-use crate::parked::{Fate, Place, Refusal};
+use crate::postgres::parked::{Fate, Place, Refusal};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::window::Share;
 use crate::routing::SinkIndex;
-use crate::window::Share;
 
 /// The events of one ordering key on their way to one sink. Without a sink: those on their way to any, since an
 /// earlier one of the key has no route.

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use super::obstacle::code;
 use super::{Cause, HeldEvent, Parking};
-use crate::failure::{Class, Failure};
-use crate::parked::Fate;
+use crate::postgres::parked::Fate;
+use crate::primitives::failure::{Class, Failure};
 use crate::relay::state::{
     BlockedDestination, HaltedEvent, ObstacleStatus, ParkedStatus, State, decide,
 };
@@ -198,7 +198,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::parked::ParkedTotals;
+    use crate::postgres::parked::ParkedTotals;
 
     #[test]
     fn dead_events_fill_the_table_though_nothing_waits() {

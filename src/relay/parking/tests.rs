@@ -9,14 +9,14 @@ use proptest::prelude::*;
 
 use super::tries::Tries;
 use super::*;
-use crate::ack::Marks;
-use crate::failure::Failure;
-use crate::lsn::Lsn;
 use crate::outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple};
-use crate::parked::{Fate, ParkedEvent, ParkedPage};
+use crate::postgres::parked::{Fate, ParkedEvent, ParkedPage};
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::window::Share;
+use crate::relay::ack::Marks;
 use crate::routing::SinkIndex;
-use crate::timestamp::Timestamp;
-use crate::window::Share;
 
 const KEYS: usize = 2;
 

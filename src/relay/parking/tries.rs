@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::queue::{Awake, NOWHERE, ParkingQueue, ParkingStage};
 use super::{Cause, HeldEvent, Parking, QueueId, Tried};
-use crate::parked::{ParkedEvent, ParkedPage, ParkedTotals, Place};
+use crate::postgres::parked::{ParkedEvent, ParkedPage, ParkedTotals, Place};
 use crate::routing::{Destination, SinkIndex};
 
 /// Most events from the table that are on their way at once.

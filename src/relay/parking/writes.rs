@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use super::queue::{Awake, ParkingStage};
 use super::{HeldEvent, Parking, QueueId};
-use crate::failure::Failure;
-use crate::parked::{Fate, ParkedTotals, Place};
+use crate::postgres::parked::{Fate, ParkedTotals, Place};
+use crate::primitives::failure::Failure;
 
 /// An event waits in memory for this long before it is written: most refusals are over by then.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -7,12 +7,12 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::{EVENTS, over};
-use crate::failure::Failure;
-use crate::parked::{OTHER_HOLDER, ParkingHolder};
-use crate::postgres::SqlSession;
+use crate::postgres::client::SqlSession;
+use crate::postgres::parked::{OTHER_HOLDER, ParkingHolder};
+use crate::postgres::resend::{self, KEYS, ResendCursor, ResendJob};
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 use crate::relay::resending::{PageDone, PageOutcome};
-use crate::resend::{self, KEYS, ResendCursor, ResendJob};
-use crate::timestamp::Timestamp;
 
 /// How often it is written down.
 const NOTE: Duration = Duration::from_secs(1);

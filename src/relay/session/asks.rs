@@ -10,15 +10,15 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::Session;
-use crate::failure::Failure;
-use crate::journal::Tone;
-use crate::parked::Place;
+use crate::postgres::parked::Place;
+use crate::postgres::replication::marker::StateFormat;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
 use crate::relay::desk::{Ask, ParkedAnswer, ParkedRequest};
+use crate::relay::journal::Tone;
 use crate::relay::keeper::{KeeperJob, TableContent};
 use crate::relay::parking::Ripe;
 use crate::relay::resender::Resender;
-use crate::replication::marker::StateFormat;
-use crate::unit::counted;
 
 /// Writing what waits in memory may take this long; then the request finds what is there.
 const WRITING: Duration = Duration::from_secs(3);

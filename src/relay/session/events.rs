@@ -4,14 +4,14 @@ use tokio::time::Instant;
 use tracing::error;
 
 use super::{Phase, Session};
-use crate::journal::SeenOutcome;
 use crate::outbox::OutboxEvent;
-use crate::parked::Place;
+use crate::postgres::parked::Place;
+use crate::postgres::source::{Batch, Change, Position};
+use crate::primitives::sabotage::{self, Fault};
+use crate::primitives::window::Share;
+use crate::relay::journal::SeenOutcome;
 use crate::relay::outgoing::{Outgoing, Unsettled};
 use crate::routing::{Routed, RoutedEvent, SinkIndex};
-use crate::sabotage::{self, Fault};
-use crate::source::{Batch, Change, Position};
-use crate::window::Share;
 
 /// Batches taken in one turn of the loop.
 const BATCHES_A_TURN: usize = 8;

@@ -5,17 +5,17 @@ use tracing::{error, warn};
 
 use super::Session;
 use crate::config::Refused;
-use crate::failure::{Class, Failure};
-use crate::journal::SeenOutcome;
 use crate::outbox::{OutboxEvent, Transaction, Value};
-use crate::parked::{Fate, Place, Refusal};
+use crate::postgres::parked::{Fate, Place, Refusal};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::sabotage::{self, Fault};
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::window::Share;
+use crate::relay::journal::SeenOutcome;
 use crate::relay::keeper::KeeperJob;
 use crate::relay::outgoing::{Outcomes, Outgoing, Unsettled};
 use crate::relay::parking::{Cause, HeldEvent, QueueId, Tried, Waits, behind};
 use crate::routing::{RouteIndex, RoutedEvent, Undeliverable, ordering_hash};
-use crate::sabotage::{self, Fault};
-use crate::timestamp::Timestamp;
-use crate::window::Share;
 
 impl Session<'_> {
     /// Acts on what the sinks have reported.

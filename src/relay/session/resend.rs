@@ -4,14 +4,14 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::{Phase, Session};
-use crate::failure::Failure;
 use crate::outbox::Role;
-use crate::parked::Place;
+use crate::postgres::parked::Place;
+use crate::primitives::failure::Failure;
+use crate::primitives::window::Share;
 use crate::relay::outgoing::Unsettled;
 use crate::relay::parking::behind;
 use crate::relay::resending::{ResendOrder, ResendPage, ResentEvent, WatchedKeys};
 use crate::routing::Routed;
-use crate::window::Share;
 
 impl Session<'_> {
     pub(super) fn take_resend_order(&mut self, order: ResendOrder) {

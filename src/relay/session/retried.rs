@@ -6,13 +6,13 @@ use tracing::warn;
 use super::held::{cause, refusal_of};
 use super::{Phase, Session};
 use crate::config::Refused;
-use crate::failure::Failure;
-use crate::parked::{Fate, ParkedEvent};
+use crate::postgres::parked::{Fate, ParkedEvent};
+use crate::primitives::failure::Failure;
+use crate::primitives::window::Share;
 use crate::relay::keeper::KeeperJob;
 use crate::relay::outgoing::Unsettled;
 use crate::relay::parking::{HeldEvent, QueueId, Ripe, Tried, behind};
 use crate::routing::Routed;
-use crate::window::Share;
 
 impl Session<'_> {
     /// Sends what is due for another try, and reads more of it from the table.

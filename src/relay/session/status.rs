@@ -4,10 +4,10 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::{Phase, Session};
+use crate::primitives::timestamp::Timestamp;
 use crate::relay::outgoing::Outgoing;
 use crate::relay::state::{HoldsBack, PublicationGap, SinkStatus, State, combine};
 use crate::routing::SinkIndex;
-use crate::timestamp::Timestamp;
 
 impl Session<'_> {
     /// One state for everything that decides it.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::shell;
-use crate::timestamp::Timestamp;
-use crate::unit::counted;
+use crate::primitives::shell;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::counted;
 
 /// A summary names at most this many error codes.
 const SUMMARIZED: usize = 3;

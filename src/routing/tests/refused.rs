@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::config::Refused;
-use crate::failure::Failure;
 use crate::outbox::LogicalMessages;
-use crate::pgoutput::LogicalMessage;
+use crate::postgres::pgoutput::LogicalMessage;
+use crate::primitives::failure::Failure;
 
 const ROUTES: &str = "
 routes:

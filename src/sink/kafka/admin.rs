@@ -22,7 +22,7 @@ use super::producer::Producer;
 use super::shared::Shared;
 use super::topic::Topic;
 use super::watch::Gate;
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 /// How long one question may take.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);

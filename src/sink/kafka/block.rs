@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 use crate::sink::{Mailbox, Report};
 
 /// When a destination counts as free again.

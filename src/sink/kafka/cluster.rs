@@ -22,11 +22,10 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
 use super::admin::{Admin, Lookup, TopicSettings};
-use super::error;
-use super::properties;
 use super::token::{self, Token};
+use super::{error, properties};
 use crate::config::{CreateTopics, KafkaConfig};
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 pub use super::admin::number;
 pub use super::error::{Site, with_overhead};

@@ -10,7 +10,7 @@ use super::admin::{Admin, Lookup, PATIENCE};
 use super::error::{self, Site};
 use super::shared::Shared;
 use crate::config::CreateTopics;
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 /// Leaves a number to the brokers.
 const THEIRS: i32 = -1;

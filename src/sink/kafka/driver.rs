@@ -25,8 +25,8 @@ use super::shared::{InForce, NEVER, Shared};
 use super::time::TimeLimit;
 use super::topic::Topic;
 use super::watch::Gate;
-use crate::backoff::Pauses;
-use crate::failure::Class;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Class;
 use crate::sink::{Outcome, Pace, Report};
 
 /// How long brokers' answers gather, so that the driver and the relay wake once for many; and where an event

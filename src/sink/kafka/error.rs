@@ -6,8 +6,8 @@ use rdkafka::config::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use super::failures::is_size;
-use crate::failure::{Class, Failure};
-use crate::shell;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::shell;
 
 pub(super) fn code(error: &KafkaError) -> Code {
     error.rdkafka_error_code().unwrap_or(Code::Unknown)

@@ -12,13 +12,12 @@ use tokio::time::Instant;
 
 use super::admin::{Inspected, Lookup, Replicas, TopicSettings, inspect, number};
 use super::block::{Blocks, Until};
-use super::error;
 use super::producer::Producer;
 use super::shared::Shared;
 use super::topic::{Topic, TopicState};
 use super::watch::Gate;
-use super::{partition, properties};
-use crate::failure::{Class, Failure};
+use super::{error, partition, properties};
+use crate::primitives::failure::{Class, Failure};
 use crate::sink::Report;
 
 /// A new topic spreads through a cluster within this time: only then is a missing one worth an alert.

@@ -19,7 +19,7 @@ use super::admin::Quiet;
 use super::cluster::{Site, blocking};
 use super::{error, partition, properties};
 use crate::config::KafkaConfig;
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 /// How long one question may take.
 const PATIENCE: Duration = Duration::from_secs(10);

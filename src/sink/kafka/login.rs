@@ -15,10 +15,10 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::token::{self, Token};
-use crate::backoff::Pauses;
 use crate::config::{KafkaConfig, PasswordSource, Secret};
-use crate::failure::Failure;
-use crate::password;
+use crate::net::password;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
 
 /// The part of a token's life after which it is renewed.
 const RENEW_AT: f64 = 0.75;

@@ -20,9 +20,9 @@ use super::failures::Failed;
 use super::login::Newest;
 use super::shared::Shared;
 use super::{error, failures, partition, properties, size};
-use crate::failure::Failure;
-use crate::log_limit::LogLimit;
-use crate::sabotage::{self, Fault};
+use crate::primitives::failure::Failure;
+use crate::primitives::log_limit::LogLimit;
+use crate::primitives::sabotage::{self, Fault};
 use crate::sink::{DeliveryId, Outcome, Pace, Report};
 
 /// librdkafka repeats itself without end: one line of a kind in this time is enough.

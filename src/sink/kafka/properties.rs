@@ -122,7 +122,7 @@ pub(super) fn number<T: FromStr>(config: &ClientConfig, name: &str) -> Option<T>
 mod tests {
     use super::*;
     use crate::config::{Config, Secret};
-    use crate::failure::Class;
+    use crate::primitives::failure::Class;
     use crate::sink::kafka::error;
 
     fn config(properties: &[(&str, &str)]) -> KafkaConfig {

@@ -18,8 +18,8 @@ use super::login::Renewal;
 use super::producer::Producer;
 use super::topic::{Topic, Topics};
 use crate::config::CreateTopics;
-use crate::failure::{Class, Failure};
-use crate::metrics::SinkMetrics;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::metrics::SinkMetrics;
 use crate::sink::Mailbox;
 
 /// How long what the client noticed explains why something does not move.

@@ -20,8 +20,8 @@ use super::producer::{self, Producer};
 use super::shared::Shared;
 use super::{KafkaSink, properties};
 use crate::config::{CreateTopics, KafkaConfig};
-use crate::failure::{Class, Failure};
-use crate::metrics::SinkMetrics;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::metrics::SinkMetrics;
 use crate::sink::{Mailbox, Pace, Report};
 
 /// How long brokers may take to answer for the first time.

@@ -17,12 +17,12 @@ use rdkafka::client::Client;
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
-use crate::command;
 use crate::config::{
     Credentials, KafkaConfig, KafkaTokens, OidcClient, Secret, SecretCommand, TokenSource,
 };
-use crate::failure::Failure;
-use crate::http_client::{Peer, path_segment};
+use crate::net::command;
+use crate::net::http_client::{Peer, path_segment};
+use crate::primitives::failure::Failure;
 
 /// The key that names the command.
 const COMMAND: &str = "token_command";

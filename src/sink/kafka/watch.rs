@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::error;
 use super::topic::Flow;
-use crate::backoff::Pauses;
+use crate::primitives::backoff::Pauses;
 
 /// Between two looks at a topic that is not open.
 const RETRY: Pauses = Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };

@@ -22,8 +22,8 @@ use super::message::MessageLimits;
 use super::runtime::{self, BrokerRuntime, BrokerStream};
 use super::tap::Tap;
 use crate::config::{AmqpUrl, RabbitMqConfig, Sasl, Secret};
-use crate::failure::{Class, Failure};
-use crate::{password, tls};
+use crate::net::{password, tls};
+use crate::primitives::failure::{Class, Failure};
 
 /// How long one host may take to be connected to.
 const CONNECT: Duration = Duration::from_secs(10);

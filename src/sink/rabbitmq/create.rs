@@ -15,7 +15,7 @@ use super::gates::MOST;
 use super::link::{BrokerConnection, FailedAt, answered};
 use super::message::Envelope;
 use crate::config::{CreateExchanges, MAX_AMQP_NAME};
-use crate::failure::{Class, Failure};
+use crate::primitives::failure::{Class, Failure};
 
 /// Exchanges, and queues behind the default one, that are known to be there.
 #[derive(Debug, Default)]

@@ -184,7 +184,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::failure::Failure;
+    use crate::primitives::failure::Failure;
 
     fn to(routing_key: &str) -> Envelope {
         let (exchange, routing_key) = (Arc::from("x"), Arc::from(routing_key));

@@ -16,10 +16,10 @@ use super::message::AmqpMessage;
 use super::probe::Probe;
 use super::publish::Unconfirmed;
 use super::shared::Shared;
-use crate::backoff::Pauses;
 use crate::config::{CreateExchanges, RabbitMqConfig};
-use crate::failure::{Class, Failure};
-use crate::metrics::SinkMetrics;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::metrics::SinkMetrics;
 use crate::sink::Report;
 
 /// An attempt to connect again may take this long before the lost connection is reported; one that fails is

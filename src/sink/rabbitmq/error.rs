@@ -4,8 +4,9 @@ use lapin::protocol::basic;
 use lapin::{Error, ErrorKind};
 
 use super::message::Envelope;
-use crate::failure::{Class, Failure};
-use crate::{shell, tls};
+use crate::net::tls;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::shell;
 
 const IS_AMQP: &str = "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::backoff::Pauses;
-use crate::failure::Failure;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
 
 /// Pause before the first try, and the longest one. The relay tries events that came back after pauses of its own,
 /// which are twice as long: its try should never be spent on an answer that is known already.

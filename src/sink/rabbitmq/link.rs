@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::error::Site;
 use super::message::MessageLimits;
 use super::tap::Tap;
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 
 /// How long the server may take to answer one question.
 pub(super) const ANSWER: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use super::link::{ANSWER, BrokerConnection};
 use super::message::{AmqpMessage, Envelope};
 use super::publish::publish;
 use crate::config::CreateExchanges;
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 use crate::sink::{DeliveryId, Outcome};
 
 /// A probe under way.

@@ -17,7 +17,7 @@ use super::link::{ANSWER, Link};
 use super::message::AmqpMessage;
 use super::probe::probe;
 use super::publish::PublishChannel;
-use crate::failure::Failure;
+use crate::primitives::failure::Failure;
 use crate::sink::{Outcome, Pace, Report};
 
 /// How often to look for what no event reports.

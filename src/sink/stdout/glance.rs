@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use crate::outbox::Role;
+use crate::primitives::terminal::cut;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::show_bytes;
 use crate::routing::{Content, RoutedEvent};
-use crate::terminal::cut;
-use crate::timestamp::Timestamp;
-use crate::unit::show_bytes;
 
 /// Type and key have so many columns, where they are not longer.
 const COLUMN: usize = 18;

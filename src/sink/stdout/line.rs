@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use crate::outbox::Role;
+use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Content, Destination, Headers, RoutedEvent};
-use crate::timestamp::Timestamp;
 
 /// The line of one event, without its end.
 ///

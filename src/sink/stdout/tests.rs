@@ -4,8 +4,8 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::*;
-use crate::lsn::Lsn;
 use crate::outbox::{Column, OutboxEvent, RoleSource, Shape, Transaction, Tuple, Value};
+use crate::primitives::lsn::Lsn;
 use crate::routing::{Content, Destination, Headers, RouteIndex, SinkIndex};
 
 const JSONB: u32 = 3802;

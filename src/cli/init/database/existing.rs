@@ -6,10 +6,10 @@ use std::io::{self, BufRead, IsTerminal};
 use super::Init;
 use crate::cli::init::Existing;
 use crate::config::SourceMode;
-use crate::failure::{Class, Failure};
-use crate::replication::marker;
-use crate::source::table::{PolledTable, PollingWay, Recovery};
-use crate::unit::counted;
+use crate::postgres::replication::marker;
+use crate::postgres::source::table::{PolledTable, PollingWay, Recovery};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::unit::counted;
 
 /// From so many rows on, a table gets an index for them.
 const MANY: i64 = 50_000;

@@ -2,10 +2,10 @@
 
 use super::super::script::{partition_grants, partitions_sql};
 use super::Init;
-use crate::cleaning::Days;
-use crate::failure::Failure;
-use crate::replication::publication;
-use crate::replication::quote::TableName;
+use crate::postgres::replication::publication;
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::retention::Days;
+use crate::primitives::failure::Failure;
 
 /// What a partition's name has more than its table's: `_20260131`.
 const SUFFIX: usize = 9;

@@ -4,13 +4,12 @@ use tokio_postgres::types::ToSql;
 
 use super::super::script::NOTIFY;
 use super::Init;
-use crate::check::missing_index;
+use crate::admin::check::missing_index;
 use crate::config::SourceMode;
-use crate::failure::Failure;
-use crate::replication::marker;
-use crate::replication::publication;
-use crate::replication::quote::TableName;
-use crate::source::table::{PolledTable, PollingWay, WakeupTrigger, marked_tables};
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::{marker, publication};
+use crate::postgres::source::table::{PolledTable, PollingWay, WakeupTrigger, marked_tables};
+use crate::primitives::failure::Failure;
 
 const MAY_MARK: &str =
     "SELECT has_column_privilege($1::text::name, $2::text::regclass, $3, 'UPDATE')";

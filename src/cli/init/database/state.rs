@@ -4,8 +4,8 @@ use tokio_postgres::error::SqlState;
 
 use super::{Init, alone};
 use crate::config::SourceMode;
-use crate::failure::{Failure, with_file};
-use crate::replication::marker::{self, StateFormat, TableState};
+use crate::postgres::replication::marker::{self, StateFormat, TableState};
+use crate::primitives::failure::{Failure, with_file};
 
 impl Init<'_> {
     pub(super) async fn own_tables(&mut self) -> Result<(), Failure> {

@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 
 use super::credentials::AwsCredentials;
 use crate::config::Secret;
-use crate::http_client::path_segment;
+use crate::net::http_client::path_segment;
 
 /// How long brokers take a token.
 pub(super) const LIFETIME: Duration = Duration::from_secs(900);

@@ -10,8 +10,8 @@ use hyper::header::{AUTHORIZATION, HeaderName};
 use serde::Deserialize;
 
 use crate::config::{Secret, TlsFiles};
-use crate::failure::Failure;
-use crate::http_client::{Peer, path_segment};
+use crate::net::http_client::{Peer, path_segment};
+use crate::primitives::failure::Failure;
 
 /// Where a task of ECS asks.
 const CONTAINER: &str = "http://169.254.170.2";

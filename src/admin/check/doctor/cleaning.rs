@@ -1,0 +1,77 @@
+//! Whether old rows will go, and whether tomorrow's will have a partition.
+
+use super::super::{Context, Finding};
+use crate::config::{RetentionConfig, TableConfig};
+use crate::postgres::replication::publication;
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::retention::{AHEAD, CleanedTable, CleaningWay, Days};
+use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::unit::{counted, show_duration};
+
+pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+    let mut findings = Vec::new();
+    // Nothing is cleaned without a marker.
+    if context.config.source.slot.is_none() {
+        return Ok(findings);
+    }
+    for table in &publication::tables(context.session, &context.config.source).await? {
+        if let Some(retention) = &table.retention {
+            findings.extend(cleaning(context, table, retention).await?);
+        }
+        findings.extend(next_partitions(context, &TableName::from(table)).await?);
+    }
+    Ok(findings)
+}
+
+async fn cleaning(
+    context: &Context<'_>,
+    table: &TableConfig,
+    retention: &RetentionConfig,
+) -> Result<Option<Finding>, Failure> {
+    let Context { config, settings, session } = context;
+    let subject = format!("table `{}`", TableName::from(table));
+    let described = CleanedTable::describe(session, &config.source, table, retention).await;
+    let cleaned = match described {
+        Ok(Some(cleaned)) => cleaned,
+        // The coverage reports that.
+        Ok(None) => return Ok(None),
+        Err(failure) => return Ok(Some(Finding::from_failure(subject, &failure))),
+    };
+    if let Err(failure) = cleaned.denied(settings) {
+        return Ok(Some(Finding::from_failure(subject, &failure)));
+    }
+    let keep = show_duration(cleaned.keep);
+    Ok(Some(match cleaned.way {
+        CleaningWay::Delete => {
+            Finding::ok(subject, format!("published rows are deleted once they are {keep} old"))
+        }
+        CleaningWay::Days => Finding::ok(
+            subject,
+            format!("daily partitions are dropped once they are {keep} old and fully published"),
+        ),
+        CleaningWay::Partman => {
+            let message = "is managed by pg_partman, which applies its own `retention` even to \
+                           unpublished rows";
+            Finding::warning(subject, message)
+                .fix("remove this table's `retention` from the pgoutbox configuration")
+        }
+    }))
+}
+
+/// Inserts still work without them, since there is a default partition, but its rows have to be deleted one by one.
+async fn next_partitions(
+    context: &Context<'_>,
+    table: &TableName,
+) -> Result<Option<Finding>, Failure> {
+    let Some(lacking) = Days::lacking(context.session, table).await? else { return Ok(None) };
+    let subject = format!("partitions of `{table}`");
+    if !lacking.tomorrow {
+        let ahead = i64::from(AHEAD) + 1 - lacking.days;
+        let message = format!("exist for {}", counted(ahead.unsigned_abs(), "day"));
+        return Ok(Some(Finding::ok(subject, message)));
+    }
+    let fix = with_file("`pgoutbox init`", context.config.file.as_deref());
+    let message =
+        "tomorrow's partition is missing; a running relay creates partitions automatically";
+    Ok(Some(Finding::warning(subject, message).fix(fix)))
+}

@@ -1,0 +1,175 @@
+//! What the relay's role gets: what the monitor may see, what would keep the relay from logging in, and the
+//! timeouts that apply to its replication connection.
+
+use std::time::Duration;
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::super::{Context, Finding};
+use crate::postgres::client::Settings;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::{show_duration, show_seconds};
+
+// The timeouts are in milliseconds.
+const ROLE: &str = "\
+SELECT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'),
+       role.rolconnlimit,
+       database.datconnlimit,
+       CASE WHEN isfinite(role.rolvaliduntil)
+            THEN extract(epoch FROM role.rolvaliduntil - clock_timestamp())::float8
+       END,
+       (SELECT setting::bigint FROM pg_settings WHERE name = 'wal_sender_timeout'),
+       (SELECT setting::bigint FROM pg_settings WHERE name = 'tcp_user_timeout')
+FROM pg_roles AS role, pg_database AS database
+WHERE role.rolname = current_user AND database.datname = current_database()";
+
+/// Replication, guard and monitor, and one that is not yet gone or a `check` beside them.
+const CONNECTIONS: i32 = 4;
+
+/// Seconds before its end at which a password should be thought of: 30 days.
+const EXPIRY: f64 = 30.0 * 86_400.0;
+
+pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+    let Context { config, settings, session } = context;
+    let row = session.query_one("reading role attributes", ROLE, &[]).await?;
+    let limits = [row.get(1), row.get(2)];
+    let mut findings = of_role(settings, row.get(0), limits, row.get(3));
+    if findings.is_empty() {
+        let subject = format!("role `{}`", settings.user);
+        findings.push(Finding::ok(subject, "has the privileges required for slot monitoring"));
+    }
+    let timeout = |column| Duration::from_millis(row.get::<_, i64>(column).unsigned_abs());
+    // The relay's session may have one of its own.
+    let wal_sender = config.source.wal_sender_timeout.unwrap_or_else(|| timeout(4));
+    findings.extend(of_walsender(wal_sender));
+    findings.extend(of_tcp(timeout(5), settings));
+    Ok(findings)
+}
+
+/// `limits` are the connections of the role and of the database, where -1 is no limit; the password ends in
+/// `expires_in` seconds.
+fn of_role(
+    Settings { user, dbname, .. }: &Settings,
+    may_monitor: bool,
+    limits: [i32; 2],
+    expires_in: Option<f64>,
+) -> Vec<Finding> {
+    let (role, database) = (escape_identifier(user), escape_identifier(dbname));
+    let (mut findings, subject) = (Vec::new(), format!("role `{user}`"));
+    if !may_monitor {
+        let message = "lacks `pg_monitor`: the slot monitor cannot see other sessions, so it \
+                       cannot report walsender wait events or transactions that hold the slot \
+                       back";
+        let fix = format!("`GRANT pg_monitor TO {role}`");
+        findings.push(Finding::warning(&subject, message).fix(fix));
+    }
+    let owners = [
+        (subject.clone(), format!("ROLE {role}")),
+        (format!("database `{dbname}`"), format!("DATABASE {database}")),
+    ];
+    for ((subject, owner), limit) in owners.into_iter().zip(limits) {
+        if (0..CONNECTIONS).contains(&limit) {
+            let message = format!(
+                "is limited to {limit} connections; a relay uses 3, and more during a handover"
+            );
+            let fix = format!("`ALTER {owner} CONNECTION LIMIT -1`");
+            findings.push(Finding::warning(subject, message).fix(fix));
+        }
+    }
+    if let Some(left) = expires_in.filter(|left| *left < EXPIRY) {
+        let message = if left > 0.0 {
+            format!("password expires in {}, after which new connections fail", show_seconds(left))
+        } else {
+            "password has expired; other authentication methods may still work".to_owned()
+        };
+        let fix = format!(
+            "`ALTER ROLE {role} VALID UNTIL 'infinity'`, or rotate the password and \
+                           extend its validity"
+        );
+        findings.push(Finding::warning(subject, message).fix(fix));
+    }
+    findings
+}
+
+/// Zero is "never".
+fn of_walsender(timeout: Duration) -> Option<Finding> {
+    let consequence = match timeout.as_millis() {
+        0 => {
+            "the server does not detect a crashed or unreachable relay, so the slot stays active \
+             until TCP times out"
+        }
+        // The relay reports four times in this.
+        1..5_000 => {
+            "a host or network stall of that length ends the session, and all in-flight events \
+             are redelivered"
+        }
+        5_000..=600_000 => return None,
+        _ => "a relay that takes over after a crash waits that long for the slot",
+    };
+    let fix = "set `wal_sender_timeout: 60s` under `source.postgres`; it applies only to the \
+               relay's session";
+    let message = format!("is {}: {consequence}", show_duration(timeout));
+    Some(Finding::warning("`wal_sender_timeout`", message).fix(fix))
+}
+
+/// The kernel counts a reader that takes nothing as one that does not answer.
+fn of_tcp(timeout: Duration, settings: &Settings) -> Option<Finding> {
+    let message = format!(
+        "is {}: the relay stops reading under broker backpressure, and the server closes the \
+         connection after this timeout",
+        show_duration(timeout)
+    );
+    let (role, database) = (escape_identifier(&settings.user), escape_identifier(&settings.dbname));
+    let fix = format!("`ALTER ROLE {role} IN DATABASE {database} SET tcp_user_timeout = 0`");
+    let finding = Finding::warning("`tcp_user_timeout`", message).fix(fix);
+    (!timeout.is_zero()).then_some(finding)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(may_monitor: bool, limits: [i32; 2], expires_in: Option<f64>, fixes: &[&str]) {
+        let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
+        let found = of_role(&settings, may_monitor, limits, expires_in);
+        let found: Vec<_> = found.into_iter().filter_map(|finding| finding.fix).collect();
+        assert_eq!(found, fixes);
+    }
+
+    #[test]
+    fn each_limit_has_its_own_fix() {
+        check(true, [-1, -1], None, &[]);
+        check(true, [4, -1], Some(1e9), &[]);
+        check(false, [-1, -1], None, &["`GRANT pg_monitor TO \"relay\"`"]);
+        check(true, [3, -1], None, &["`ALTER ROLE \"relay\" CONNECTION LIMIT -1`"]);
+        check(true, [-1, 0], None, &["`ALTER DATABASE \"shop\" CONNECTION LIMIT -1`"]);
+    }
+
+    #[test]
+    fn a_password_that_ends_is_reported_in_time() {
+        let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
+        let message = |left| {
+            let found = of_role(&settings, true, [-1, -1], Some(left)).pop();
+            found.map(|finding| finding.message)
+        };
+        assert!(message(86_400.0 * 3.0).unwrap().contains("in 3d"));
+        assert!(message(-1.0).unwrap().contains("has expired"));
+        assert_eq!(message(86_400.0 * 40.0), None);
+    }
+
+    #[test]
+    fn a_usual_timeout_is_silent() {
+        for seconds in [5, 60, 600] {
+            assert_eq!(of_walsender(Duration::from_secs(seconds)), None);
+        }
+    }
+
+    #[test]
+    fn each_extreme_says_what_comes_of_it() {
+        let message = |timeout| of_walsender(timeout).unwrap().message;
+        assert!(message(Duration::ZERO).contains("stays active"));
+        assert!(message(Duration::from_secs(1)).contains("redelivered"));
+        assert!(message(Duration::from_secs(3_600)).contains("takes over"));
+    }
+}

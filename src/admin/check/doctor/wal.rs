@@ -1,0 +1,182 @@
+//! How long the server keeps WAL for a relay that is stopped, against what it writes and what its disk has.
+//!
+//! That nothing limits it, and that a slot is lost, `run` says too: see `server` and `slot`.
+
+use std::io;
+use std::path::Path;
+
+use super::super::{Context, Finding};
+use crate::config::WalVolume;
+use crate::postgres::client::Remedy;
+use crate::postgres::danger::Danger;
+use crate::postgres::replication::slot::SlotInfo;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::{show_bytes, show_seconds};
+
+const RETENTION: &str = "\
+SELECT (SELECT setting::float8 * 1048576
+        FROM pg_settings WHERE name = 'max_slot_wal_keep_size'),
+       wal_bytes::float8,
+       extract(epoch FROM clock_timestamp() - stats_reset)::float8
+FROM pg_stat_wal";
+
+const SUBJECT: &str = "`max_slot_wal_keep_size`";
+
+/// An outage of so many seconds should be survived.
+const OUTAGE: f64 = 3_600.0;
+
+const DAY: f64 = 86_400.0;
+
+const GIB: f64 = 1_073_741_824.0;
+
+pub(super) async fn retention(
+    context: &Context<'_>,
+    slot: Option<&SlotInfo>,
+) -> Result<Vec<Finding>, Failure> {
+    let Some(name) = &context.config.source.slot else { return Ok(Vec::new()) };
+    let mut findings: Vec<Finding> = slot.and_then(|slot| behind(name, slot)).into_iter().collect();
+    let row = context.session.query_one("reading WAL statistics", RETENTION, &[]).await?;
+    let limit: f64 = row.get(0);
+    if limit >= 0.0 {
+        findings.extend(beyond_the_disk(limit, context.config.monitor.wal_volume.as_ref()));
+        findings.push(against_growth(limit, row.get(1), row.get(2)));
+    }
+    Ok(findings)
+}
+
+/// The server has written `bytes` of WAL in `seconds`.
+fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
+    // What was written in less than an outage's length counts as all that would be: a young server's start
+    // says nothing about its usual days.
+    let rate = bytes / seconds.max(OUTAGE);
+    let lasts = limit / rate.max(1.0);
+    if lasts >= OUTAGE {
+        let message = format!(
+            "is {}; at {} of WAL per hour, the slot survives a relay outage of {}",
+            show_bytes(limit),
+            show_bytes(rate * 3_600.0),
+            show_seconds(lasts)
+        );
+        return Finding::ok(SUBJECT, message);
+    }
+    let message = format!(
+        "is {}, but the server wrote {} of WAL in the last {}: a one-hour relay outage loses the \
+         slot and the events it has not yet streamed",
+        show_bytes(limit),
+        show_bytes(bytes),
+        show_seconds(seconds)
+    );
+    let day = (rate * DAY / GIB).ceil().max(1.0);
+    let note = "one day of WAL, if disk space allows";
+    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{day:.0}GB"), note);
+    Finding::warning(SUBJECT, message).remedy(remedy)
+}
+
+/// Only where the configuration says how large the volume is.
+fn beyond_the_disk(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
+    let Some(WalVolume::Size(size)) = volume else { return None };
+    #[expect(clippy::cast_precision_loss, reason = "no disk is that large")]
+    let size = *size as f64;
+    if limit < size {
+        return None;
+    }
+    let message = format!(
+        "is {}, but the volume size is {} (`monitor.wal_volume_size`): the disk fills up before \
+         the slot is invalidated, which stops all writes",
+        show_bytes(limit),
+        show_bytes(size)
+    );
+    let half = (size / 2.0 / 1_048_576.0).floor().max(1.0);
+    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{half:.0}MB"), "");
+    Some(Finding::warning(SUBJECT, message).remedy(remedy))
+}
+
+/// A slot that is far behind already.
+fn behind(name: &str, slot: &SlotInfo) -> Option<Finding> {
+    let status = slot.wal_status.as_deref().filter(|_| !slot.is_lost())?;
+    Danger::of_wal_status(name, status, None).map(Finding::from)
+}
+
+/// Whether the monitor can ask for the room that is left on the volume, where it is to.
+pub(super) async fn volume(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+    let Some(WalVolume::Path(path)) = &context.config.monitor.wal_volume else {
+        return Ok(Vec::new());
+    };
+    let asked = path.clone();
+    // A file system over a network may keep its caller waiting.
+    let looked = tokio::task::spawn_blocking(move || look(&asked)).await;
+    let looked =
+        looked.map_err(|_| Failure::transient("reading file system statistics was interrupted"))?;
+    Ok(looked.err().map(|error| not_seen(path, &error)).into_iter().collect())
+}
+
+fn look(path: &Path) -> io::Result<()> {
+    rustix::fs::statvfs(path).map(drop).map_err(io::Error::from)
+}
+
+fn not_seen(path: &Path, error: &io::Error) -> Finding {
+    let message = format!(
+        "`{}` is not accessible, so the relay cannot forecast when WAL will fill the disk: \
+         {error}",
+        path.display()
+    );
+    Finding::warning("`monitor.wal_volume_path`", message).fix(
+        "set it to a local path on the volume that holds the server's `pg_wal`; if that volume is \
+         not mounted on this host or container, use `monitor.wal_volume_size` instead",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::check::Level;
+
+    #[track_caller]
+    fn check(limit: f64, bytes: f64, seconds: f64, severity: Level) -> Finding {
+        let finding = against_growth(limit, bytes, seconds);
+        assert_eq!(finding.severity, severity, "{finding}");
+        finding
+    }
+
+    #[test]
+    fn an_hours_outage_should_be_survived() {
+        check(GIB, GIB * 23.0, DAY, Level::Ok);
+        let finding = check(GIB, GIB * 25.0, DAY, Level::Warning);
+        assert!(finding.fix.unwrap().contains("'25GB'"));
+    }
+
+    #[test]
+    fn a_young_server_is_judged_by_what_it_wrote() {
+        check(GIB, GIB * 0.9, 60.0, Level::Ok);
+        check(GIB, GIB * 1.1, 60.0, Level::Warning);
+        check(GIB, 0.0, 0.0, Level::Ok);
+    }
+
+    #[test]
+    fn a_limit_beyond_the_volume_is_none() {
+        let volume = WalVolume::Size(1 << 30);
+        assert!(beyond_the_disk(GIB, Some(&volume)).is_some());
+        assert!(beyond_the_disk(GIB - 1.0, Some(&volume)).is_none());
+        assert!(beyond_the_disk(GIB, None).is_none());
+    }
+
+    #[test]
+    fn a_slot_that_is_behind_is_told() {
+        let of = |status: &str| {
+            let slot = SlotInfo { wal_status: Some(status.to_owned()), ..SlotInfo::default() };
+            behind("s", &slot).map(|finding| finding.message)
+        };
+        assert_eq!(of("reserved"), None);
+        assert!(of("extended").unwrap().contains("max_wal_size"));
+        assert!(of("unreserved").unwrap().contains("about to be lost"));
+    }
+
+    #[test]
+    fn a_path_that_is_not_there_is_named_with_the_known_fix() {
+        assert!(look(&std::env::temp_dir()).is_ok());
+        let path = Path::new("/no/such/volume");
+        let finding = not_seen(path, &look(path).unwrap_err());
+        assert!(finding.message.contains("`/no/such/volume`"), "{finding}");
+        assert!(finding.fix.unwrap().contains("`monitor.wal_volume_size`"));
+    }
+}

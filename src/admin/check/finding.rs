@@ -1,0 +1,197 @@
+//! What was found about one thing, and what to type where something is wrong.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::postgres::client::Remedy;
+use crate::postgres::danger::Danger;
+use crate::primitives::failure::{Class, Failure, ends_in_quotes};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    Ok,
+    /// `run` starts, but it is worth a look.
+    Warning,
+    /// `run` does not start, or an event would halt it.
+    Error,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    pub severity: Level,
+    /// What it is about: "slot `orders`".
+    pub subject: String,
+    pub message: String,
+    pub fix: Option<String>,
+    /// The source of `fix`, until [`super::reword`] has rendered it for a managed server.
+    #[serde(skip)]
+    pub remedy: Option<Remedy>,
+    /// What an error means for `run`.
+    #[serde(skip)]
+    pub class: Class,
+}
+
+impl Finding {
+    pub fn ok(subject: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new(Level::Ok, subject, message)
+    }
+
+    pub fn warning(subject: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new(Level::Warning, subject, message)
+    }
+
+    /// An error that an operator can fix.
+    pub fn error(subject: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new(Level::Error, subject, message)
+    }
+
+    /// An error. A message that begins with the subject does not repeat it.
+    pub fn from_failure(subject: impl Into<String>, failure: &Failure) -> Self {
+        let (subject, message) = (subject.into(), failure.to_string());
+        let rest = message.strip_prefix(&*subject).map(|rest| rest.trim_start_matches([' ', ':']));
+        let message = rest.unwrap_or(&message).to_owned();
+        let fix = failure.known_fix().map(str::to_owned);
+        Self { fix, class: failure.class(), ..Self::error(subject, message) }
+    }
+
+    /// An error whose message begins with what it is about: "slot `orders` is gone".
+    pub fn of(failure: &Failure) -> Self {
+        let subject = failure.to_string().split('`').take(2).collect::<Vec<_>>().join("`") + "`";
+        Self::from_failure(subject, failure)
+    }
+
+    /// A question without an answer: `run` does without it. `what` is a subject with its verb.
+    pub fn not_checked(subject: impl Into<String>, what: &str, failure: &Failure) -> Self {
+        let message = format!("{what} not checked: {failure}");
+        let severity = Level::Warning;
+        Self { severity, message, ..Self::from_failure(subject, failure) }
+    }
+
+    fn new(severity: Level, subject: impl Into<String>, message: impl Into<String>) -> Self {
+        let (subject, message) = (subject.into(), message.into());
+        Self { severity, subject, message, fix: None, remedy: None, class: Class::Fixable }
+    }
+
+    #[must_use]
+    pub fn fix(mut self, fix: impl Into<String>) -> Self {
+        self.fix = Some(fix.into());
+        self
+    }
+
+    /// Sets a fix that depends on who manages the server.
+    #[must_use]
+    pub fn remedy(self, remedy: Remedy) -> Self {
+        Self { fix: Some(remedy.render(None)), remedy: Some(remedy), ..self }
+    }
+
+    /// What the error means for `run`, where that is not [`Class::Fixable`].
+    #[must_use]
+    pub fn class(mut self, class: Class) -> Self {
+        self.class = class;
+        self
+    }
+
+    pub fn failure(&self) -> Failure {
+        let failure = Failure::new(self.class, format!("{}: {}", self.subject, self.message));
+        match &self.fix {
+            Some(fix) => failure.fix(fix.clone()),
+            None => failure,
+        }
+    }
+}
+
+/// `fix` for a terminal: each command and each SQL statement has a line of its own, indented by `indent`
+/// columns.
+pub fn command_by_line(fix: &str, indent: usize) -> String {
+    let (line, mut text) = (format!("\n{:indent$}", ""), String::new());
+    for statement in fix.split_inclusive("; ") {
+        text.push_str(statement);
+        let is_sql = text.matches('`').count() % 2 == 1;
+        let sql = text.rsplit('`').next().unwrap_or_default();
+        if sql.ends_with("; ") && is_sql && !ends_in_quotes(sql) {
+            text.pop();
+            text.push_str(&line);
+        }
+    }
+    text.replace("`, ", &format!("`,{line}"))
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Ok => "ok",
+            Self::Warning => "warning",
+            Self::Error => "error",
+        })
+    }
+}
+
+impl From<Danger> for Finding {
+    fn from(Danger { subject, message, remedy }: Danger) -> Self {
+        Self::warning(subject, message).remedy(remedy)
+    }
+}
+
+/// `ok       slot `orders`: …`, and the fix on lines of its own.
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:8} {}: {}", self.severity, self.subject, self.message)?;
+        match &self.fix {
+            Some(fix) => write!(f, "\n{:8} fix: {}", "", command_by_line(fix, 14)),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::primitives::failure::with_file;
+
+    #[test]
+    fn a_failure_that_names_the_subject_does_not_name_it_twice() {
+        let failure = Failure::definite("slot `orders` is gone").fix("begin afresh");
+        let finding = Finding::from_failure("slot `orders`", &failure);
+        assert_eq!(finding.message, "is gone");
+        assert_eq!(finding.failure().to_string(), "slot `orders`: is gone");
+        assert_eq!(finding.failure().class(), Class::Definite);
+    }
+
+    #[test]
+    fn commands_of_ours_name_the_configuration_and_stand_on_lines_of_their_own() {
+        let file = Some(Path::new("/my x"));
+        let fix = with_file("`pgoutbox init`, or `pgoutbox run --init`", file);
+        assert_eq!(with_file(&fix, file), fix);
+        assert_eq!(fix, "`pgoutbox init -c '/my x'`, or `pgoutbox run -c '/my x' --init`");
+        let fix = command_by_line("the relay's; `A; B '; '; C`, then `D`", 1);
+        assert_eq!(fix, "the relay's; `A;\n B '; ';\n C`,\n then `D`");
+    }
+
+    #[test]
+    fn a_quoted_argument_is_not_split_across_lines() {
+        for id in ["a\"; b", "it's; b"] {
+            let fix = format!(
+                "`{}`",
+                crate::primitives::shell::command(["pgoutbox", "parked", "show", id])
+            );
+            assert_eq!(command_by_line(&fix, 1), fix);
+        }
+    }
+
+    #[test]
+    fn a_line_begins_with_how_bad_it_is() {
+        let finding = Finding::error("slot `orders`", "is of plugin `wal2json`").fix("drop it");
+        assert_eq!(
+            finding.to_string(),
+            "error    slot `orders`: is of plugin `wal2json`\n         fix: drop it"
+        );
+        assert_eq!(
+            Finding::ok("server", "PostgreSQL 18.6").to_string(),
+            "ok       server: PostgreSQL 18.6"
+        );
+    }
+}

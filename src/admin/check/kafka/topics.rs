@@ -1,0 +1,104 @@
+//! What `check` says about topics: one line for each fault, however many topics have it.
+
+use super::faults::{self, Fix, TopicFault};
+use crate::admin::check::Finding;
+use crate::config::CreateTopics;
+use crate::sink::kafka::cluster::{Cluster, FoundTopic};
+
+/// Topics that are named, of those with one fault.
+const NAMED: usize = 10;
+
+/// One line for each fault, and one that says what was read.
+pub(super) fn judge(subject: &str, cluster: &Cluster, max_event_size: usize) -> Vec<Finding> {
+    let mut faults: Vec<(TopicFault, Vec<&FoundTopic>)> = Vec::new();
+    for topic in &cluster.topics {
+        for fault in faults::of(topic, cluster.size, max_event_size) {
+            match faults.iter_mut().find(|(known, _)| *known == fault) {
+                Some((_, topics)) => topics.push(topic),
+                None => faults.push((fault, vec![topic])),
+            }
+        }
+    }
+    let missing = cluster.missing.iter().map(|name| absent(subject, name, cluster));
+    let found = faults.into_iter().map(|(fault, topics)| finding(subject, fault, &topics, cluster));
+    missing.chain(found).chain(summary(subject, cluster)).collect()
+}
+
+fn finding(subject: &str, fault: TopicFault, topics: &[&FoundTopic], cluster: &Cluster) -> Finding {
+    let message = format!("{}: {}", names(topics), fault.message);
+    let finding = Finding { severity: fault.severity, ..Finding::warning(subject, message) };
+    let others = if topics.len() > 1 { ", and repeat for the other topics" } else { "" };
+    match (fault.fix, topics) {
+        (Fix::Setting(setting), [topic, ..]) => {
+            finding.fix(format!("`{}`{others}", cluster.site.configure(&topic.name, &setting)))
+        }
+        (Fix::Setting(fix), []) => finding.fix(fix),
+        (Fix::Other(fix), _) => finding.fix(fix),
+    }
+}
+
+/// Not an error: it may be created with its first event.
+fn absent(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
+    if let Some(how) = &cluster.create_topics {
+        let message =
+            format!("topic `{topic}` does not exist yet: `run` creates it with {}", words(how));
+        return Finding::ok(subject, message);
+    }
+    let consequence = if cluster.creates_topics {
+        "the brokers will auto-create it with default settings on first use"
+    } else {
+        "its events are parked unless the brokers auto-create topics"
+    };
+    let message = format!("topic `{topic}` does not exist (or is hidden by ACLs): {consequence}");
+    Finding::warning(subject, message).fix(format!("`{}`", cluster.site.create(topic)))
+}
+
+/// What a topic is created with.
+fn words(how: &CreateTopics) -> String {
+    let count = |count: Option<i32>, one: &str, many: &str| {
+        count.map(|count| format!("{count} {}", if count == 1 { one } else { many }))
+    };
+    let partitions = count(how.partitions, "partition", "partitions");
+    let copies = count(how.replication_factor, "replica", "replicas");
+    let settings = how.config.iter().map(|(name, value)| format!("`{name}={value}`"));
+    let words: Vec<String> = partitions.into_iter().chain(copies).chain(settings).collect();
+    if words.is_empty() { "the broker defaults".to_owned() } else { words.join(", ") }
+}
+
+/// Which topics' settings could be read, and which not: `run` does without them.
+fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
+    let (unread, read): (Vec<&FoundTopic>, Vec<&FoundTopic>) =
+        cluster.topics.iter().partition(|topic| topic.settings.is_empty());
+    let mut findings = Vec::new();
+    if let Some(topic) = unread.first() {
+        let message = format!(
+            "{}: size limits, replication and retention are not checked because the relay is not \
+             authorized to read the topic configuration",
+            names(&unread)
+        );
+        let fix = format!("`{}`", cluster.site.allow_on(&topic.name, &["DescribeConfigs"]));
+        findings.push(Finding::ok(subject, message).fix(fix));
+    }
+    if !read.is_empty() {
+        let message = match cluster.size {
+            1 => "configuration checked; the cluster has one broker, so events are not replicated",
+            _ => "configuration checked",
+        };
+        findings.push(Finding::ok(subject, format!("{}: {message}", names(&read))));
+    }
+    findings
+}
+
+/// `topic `a``, or `topics `a`, `b` and 3 more`.
+fn names(topics: &[&FoundTopic]) -> String {
+    let quoted: Vec<String> =
+        topics.iter().take(NAMED).map(|topic| format!("`{}`", topic.name)).collect();
+    let word = if topics.len() == 1 { "topic" } else { "topics" };
+    match topics.len().saturating_sub(NAMED) {
+        0 => format!("{word} {}", quoted.join(", ")),
+        more => format!("{word} {} and {more} more", quoted.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

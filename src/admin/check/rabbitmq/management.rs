@@ -1,0 +1,110 @@
+//! Reads a virtual host's exchanges, queues and bindings from RabbitMQ's management API.
+//!
+//! Only `check` asks it: what a relay needs to run it learns from the broker itself.
+
+use hyper::StatusCode;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::queue::Queue;
+use super::topology::Topology;
+use crate::config::{Credentials, ManagementConfig, TlsFiles};
+use crate::net::http_client::{HttpError, Peer, path_segment};
+use crate::net::password;
+use crate::primitives::failure::Failure;
+use crate::primitives::shell;
+
+/// What is asked of a queue: without this, the broker would count its messages.
+const QUEUE_COLUMNS: &str = "?columns=name,vhost,type,durable,auto_delete,exclusive,arguments,\
+                             effective_policy_definition,operator_policy";
+
+#[derive(Deserialize)]
+struct Overview {
+    rabbitmq_version: String,
+}
+
+/// Everything of the virtual host `vhost`.
+///
+/// # Errors
+///
+/// Fixable where the API refuses us or does not understand; transient where nobody answers.
+pub(super) async fn topology(
+    config: &ManagementConfig,
+    files: &TlsFiles,
+    vhost: &str,
+) -> Result<Topology, Failure> {
+    let username = config.username.clone();
+    let password = password::wait_for(&config.password, "management").await?;
+    let api = Api { config, files, credentials: Credentials::Password { username, password } };
+    let vhost = path_segment(vhost);
+    let exchanges = api.get(&format!("/api/exchanges/{vhost}")).await?;
+    let broker: Overview = api.get("/api/overview?columns=rabbitmq_version").await?;
+    let mut queues: Vec<Queue> = api.get(&format!("/api/queues/{vhost}{QUEUE_COLUMNS}")).await?;
+    queues.iter_mut().for_each(|queue| queue.set_defaults(&broker.rabbitmq_version));
+    let bindings = api.get(&format!("/api/bindings/{vhost}")).await?;
+    // A user with the tag `management` alone may not see policies; they only add alternate exchanges.
+    let policies = match api.get(&format!("/api/policies/{vhost}")).await {
+        Ok(policies) => policies,
+        Err(failure) if matches!(failure.peer_code(), Some("401" | "403")) => Vec::new(),
+        Err(failure) => return Err(failure),
+    };
+    Ok(Topology::new(exchanges, queues, bindings, policies))
+}
+
+struct Api<'a> {
+    config: &'a ManagementConfig,
+    files: &'a TlsFiles,
+    credentials: Credentials,
+}
+
+impl Api<'_> {
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        let Self { config, files: tls, credentials } = self;
+        let credentials = Some(credentials);
+        let peer = Peer { url: &config.url, name: "RabbitMQ", credentials, tls };
+        let answer = peer.get(path).await.map_err(|error| self.no_answer(error))?;
+        self.judge(answer.status())?;
+        serde_json::from_slice(answer.body()).map_err(|error| {
+            let said = "did not return a RabbitMQ management API response";
+            Failure::fixable(format!("`{}{path}` {said}", self.config.url)).cause(error)
+        })
+    }
+
+    fn no_answer(&self, error: HttpError) -> Failure {
+        let url = &self.config.url;
+        match error {
+            HttpError::Tls(failure) => failure,
+            HttpError::Url => Failure::fixable(format!("`{url}` is not a valid URL")),
+            error => Failure::transient(format!("management API at `{url}`")).cause(error),
+        }
+    }
+
+    fn judge(&self, status: StatusCode) -> Result<(), Failure> {
+        let ManagementConfig { url, username, .. } = self.config;
+        let code = status.as_str();
+        match status {
+            StatusCode::OK => Ok(()),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                let message = format!(
+                    "user `{username}` is not authorized to read the management API at \
+                             `{url}`"
+                );
+                let tag = shell::command(["rabbitmqctl", "set_user_tags", username, "management"]);
+                let fix = format!(
+                    "configure a user with access (`management: {{username: …, password: …}}`), or \
+                     grant access to this user: `{tag}`"
+                );
+                Err(Failure::fixable(message).code(code).fix(fix))
+            }
+            StatusCode::NOT_FOUND => {
+                let message =
+                    format!("the management API at `{url}` did not find the virtual host");
+                Err(Failure::fixable(message).code(code))
+            }
+            _ => {
+                let message = format!("management API at `{url}`: request failed");
+                Err(Failure::transient(message).code(code))
+            }
+        }
+    }
+}

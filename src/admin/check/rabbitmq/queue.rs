@@ -1,0 +1,252 @@
+//! A queue, and how it may lose what it was given.
+
+use std::borrow::Cow;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::primitives::shell;
+
+/// How often a message may come back from the consumers of a quorum queue that says nothing of it, from
+/// RabbitMQ 4.0 on. Before that, as often as it likes.
+const DELIVERY_LIMIT: i64 = 20;
+
+/// A queue as the management API shows it.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(super) struct Queue {
+    pub(super) name: String,
+    #[serde(default)]
+    vhost: String,
+    durable: bool,
+    #[serde(default)]
+    auto_delete: bool,
+    #[serde(default)]
+    exclusive: bool,
+    /// `classic`, `quorum`, `stream`.
+    #[serde(default, rename = "type")]
+    kind: String,
+    #[serde(default)]
+    arguments: Value,
+    /// What policies add to the arguments; an empty list where there are none.
+    #[serde(default)]
+    effective_policy_definition: Value,
+    #[serde(default)]
+    operator_policy: Option<String>,
+    /// Of the broker: not a queue's to say.
+    #[serde(skip)]
+    default_delivery_limit: Option<i64>,
+}
+
+/// A way in which a queue loses messages that it has confirmed, and what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Loss {
+    pub(super) message: Cow<'static, str>,
+    pub(super) fix: Cow<'static, str>,
+}
+
+const fn loss(message: &'static str, fix: &'static str) -> Loss {
+    Loss { message: Cow::Borrowed(message), fix: Cow::Borrowed(fix) }
+}
+
+const DURABLE: &str = "declare the queue as durable, non-exclusive and without auto-delete";
+
+const NOT_DURABLE: Loss = loss("is not durable: a broker restart deletes it", DURABLE);
+const LEAVES: Loss = loss("is deleted when its last consumer or its connection closes", DURABLE);
+const EXPIRES: Loss = loss(
+    "is deleted after a period of inactivity (`x-expires`)",
+    "declare the queue without `x-expires`, and clear any policy that sets `expires`",
+);
+const DROPS_HEAD: Loss = loss(
+    "drops its oldest message when it is full (`x-overflow` is `drop-head`, the default)",
+    "declare the queue with `x-overflow: reject-publish`, or set `overflow` in a policy",
+);
+const MESSAGES_END: Loss = loss(
+    "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
+    "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
+);
+
+const DEAD_LETTERS: &str = "declare the queue with an `x-dead-letter-exchange`, or set `dead-letter-exchange` in a \
+     policy";
+
+impl Queue {
+    /// One that is still to be created.
+    pub(super) fn durable(name: &str, kind: &str) -> Self {
+        let (name, kind) = (name.to_owned(), kind.to_owned());
+        Self { name, kind, durable: true, ..Self::default() }
+    }
+
+    /// What the queue leaves to a broker of this version.
+    pub(super) fn set_defaults(&mut self, version: &str) {
+        let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+        self.default_delivery_limit = major.filter(|major| *major >= 4).map(|_| DELIVERY_LIMIT);
+    }
+
+    /// How it may lose what it has confirmed. A stream's retention is what it is for, and left out.
+    pub(super) fn losses(&self) -> Vec<Loss> {
+        let has_dead_letters = self.has("dead-letter-exchange");
+        let is_bounded = self.has("max-length") || self.has("max-length-bytes");
+        // Without a word about it, a full queue drops its head.
+        let overflow = self.setting("overflow").and_then(Value::as_str).unwrap_or("drop-head");
+        let is_stream = self.kind == "stream";
+        let losses = [
+            (!self.durable, NOT_DURABLE),
+            (self.auto_delete || self.exclusive, LEAVES),
+            (self.has("expires"), EXPIRES),
+            (!is_stream && is_bounded && overflow == "drop-head", DROPS_HEAD),
+            (!is_stream && self.has("message-ttl") && !has_dead_letters, MESSAGES_END),
+        ];
+        let limit = self.delivery_limit().filter(|_| self.kind == "quorum" && !has_dead_letters);
+        let found = losses.into_iter().filter(|(is_so, _)| *is_so).map(|(_, loss)| loss);
+        found.chain(limit.map(|limit| self.gives_up(limit))).collect()
+    }
+
+    /// How often a message may come back from consumers; `None` where that does not matter.
+    fn delivery_limit(&self) -> Option<i64> {
+        match (self.default_delivery_limit, self.delivery_limits().min()) {
+            (default, None) => default,
+            // Before there was a default, -1 was just a small number.
+            (None, Some(limit)) => Some(limit.max(0)),
+            (Some(_), Some(_)) => self.delivery_limits().filter(|limit| *limit >= 0).min(),
+        }
+    }
+
+    /// What the queue's argument and its policies say, of which the lowest counts.
+    fn delivery_limits(&self) -> impl Iterator<Item = i64> {
+        let argument = self.arguments.get("x-delivery-limit");
+        let by_policy = self.effective_policy_definition.get("delivery-limit");
+        argument.into_iter().chain(by_policy).filter_map(Value::as_i64)
+    }
+
+    /// A message ends when it has come back from consumers more often than this, and goes nowhere.
+    fn gives_up(&self, limit: i64) -> Loss {
+        let message = format!(
+            "drops a message that is redelivered more than {limit} times (its delivery limit) and \
+             has no dead letter exchange"
+        );
+        let fix = match self.delivery_limits().next() {
+            None => self.lift_delivery_limit().into(),
+            Some(_) => Cow::Borrowed(DEAD_LETTERS),
+        };
+        Loss { message: message.into(), fix }
+    }
+
+    /// An operator's policy, since that adds to a user's, where a second one of a user's would replace it.
+    fn lift_delivery_limit(&self) -> String {
+        let Self { name, vhost, operator_policy, .. } = self;
+        if let Some(policy) = operator_policy {
+            return format!("add `\"delivery-limit\": -1` to the operator policy `{policy}`");
+        }
+        let (policy, pattern) =
+            (format!("{name}-delivery-limit"), format!("^{}$", regex::escape(name)));
+        let set = shell::command([
+            "rabbitmqctl",
+            "set_operator_policy",
+            "-p",
+            vhost,
+            "--apply-to",
+            "queues",
+            &policy,
+            &pattern,
+            r#"{"delivery-limit": -1}"#,
+        ]);
+        format!("`{set}`, or declare the queue with an `x-dead-letter-exchange`")
+    }
+
+    fn has(&self, key: &str) -> bool {
+        self.setting(key).is_some()
+    }
+
+    /// The queue's argument `x-key`, or a policy's `key`. Where both are there, the smaller number
+    /// counts; for us, that there is one.
+    fn setting(&self, key: &str) -> Option<&Value> {
+        let argument = self.arguments.get(format!("x-{key}"));
+        argument.or_else(|| self.effective_policy_definition.get(key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn losses(queue: Value) -> Vec<Loss> {
+        serde_json::from_value::<Queue>(queue).unwrap().losses()
+    }
+
+    fn with(arguments: &Value, policy: &Value) -> Vec<Loss> {
+        losses(json!({
+            "name": "q", "durable": true, "auto_delete": false, "exclusive": false,
+            "type": "classic", "arguments": arguments, "effective_policy_definition": policy,
+        }))
+    }
+
+    #[test]
+    fn a_plain_durable_queue_loses_nothing() {
+        assert_eq!(with(&json!({}), &json!({})), []);
+        assert_eq!(with(&json!([]), &json!([])), [], "as older brokers write an empty map");
+        assert_eq!(losses(json!({"name": "q", "durable": true})), []);
+    }
+
+    #[test]
+    fn a_bound_without_a_word_about_overflow_drops() {
+        let drops = [DROPS_HEAD];
+        assert_eq!(with(&json!({"x-max-length": 5}), &json!({})), drops);
+        assert_eq!(with(&json!({}), &json!({"max-length-bytes": 5})), drops);
+        let rejects = json!({"x-max-length": 5, "x-overflow": "reject-publish"});
+        assert_eq!(with(&rejects, &json!({})), []);
+        let by_policy = json!({"overflow": "reject-publish-dlx"});
+        assert_eq!(with(&json!({"x-max-length": 5}), &by_policy), []);
+        assert_eq!(with(&json!({"x-overflow": "drop-head"}), &json!({})), [], "never full");
+    }
+
+    #[test]
+    fn messages_that_end_must_go_somewhere() {
+        assert_eq!(with(&json!({"x-message-ttl": 5}), &json!({})), [MESSAGES_END]);
+        let dead_letter = json!({"dead-letter-exchange": "dlx"});
+        assert_eq!(with(&json!({"x-message-ttl": 5}), &dead_letter), []);
+    }
+
+    #[test]
+    fn a_message_that_comes_back_too_often_must_go_somewhere() {
+        let limit = |version, argument: Value, policy: Value| {
+            let mut queue: Queue = serde_json::from_value(json!({
+                "name": "q", "durable": true, "type": "quorum",
+                "arguments": argument, "effective_policy_definition": policy,
+            }))
+            .unwrap();
+            queue.set_defaults(version);
+            let losses = queue.losses();
+            assert!(losses.len() < 2, "{losses:?}");
+            let loss = losses.into_iter().next()?;
+            loss.message.split_whitespace().find_map(|word| word.parse::<i64>().ok())
+        };
+        let of = |limit: i64| json!({"delivery-limit": limit, "x-delivery-limit": limit});
+        let none = || json!({});
+        assert_eq!(limit("4.0.5", none(), none()), Some(20));
+        assert_eq!(limit("4.0.5", of(-1), none()), None);
+        assert_eq!(limit("4.0.5", none(), of(-1)), None);
+        assert_eq!(limit("4.0.5", of(-1), of(5)), Some(5));
+        assert_eq!(limit("4.0.5", of(30), of(40)), Some(30));
+        assert_eq!(limit("4.0.5", none(), json!({"dead-letter-exchange": "dlx"})), None);
+        assert_eq!(limit("3.10.8", none(), none()), None);
+        assert_eq!(limit("3.10.8", of(5), none()), Some(5));
+        assert_eq!(limit("3.10.8", of(-1), none()), Some(0), "at the first return");
+    }
+
+    #[test]
+    fn a_queue_that_leaves_takes_its_messages_along() {
+        let queue = json!({
+            "name": "q", "durable": false, "exclusive": true, "arguments": {"x-expires": 1},
+        });
+        assert_eq!(losses(queue), [NOT_DURABLE, LEAVES, EXPIRES]);
+    }
+
+    #[test]
+    fn a_streams_retention_is_no_loss() {
+        let stream = json!({
+            "name": "q", "durable": true, "type": "stream", "arguments": {"x-max-length-bytes": 5},
+        });
+        assert_eq!(losses(stream), []);
+    }
+}

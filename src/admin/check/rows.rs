@@ -1,0 +1,74 @@
+//! Where the rows that the outbox tables hold now would go.
+
+use std::sync::Arc;
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::table::columns;
+use crate::config::Config;
+use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::publication;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+use crate::routing::{Destination, Routed, Router};
+
+/// Rows of each table that are looked at, in whatever order they lie.
+const MAX_ROWS: usize = 10_000;
+
+/// Different rows of each table that are routed.
+const MAX_DIFFERENT: usize = 1_000;
+
+/// The destinations, each with the index of its sink.
+pub(super) async fn destinations(
+    config: &Config,
+    session: &SqlSession,
+) -> Result<Vec<(usize, Destination)>, Failure> {
+    let mut router = Router::new(config);
+    let mut destinations = Vec::new();
+    for table in &publication::tables(session, &config.source).await? {
+        let columns = columns(session, table).await?;
+        let shape = Arc::new(Shape::resolve(table, columns)?);
+        let rest = format!("LIMIT {MAX_ROWS}");
+        let name = TableName::from(table);
+        destinations.extend(destinations_of(session, &mut router, &shape, &name, &rest).await?);
+    }
+    Ok(destinations)
+}
+
+/// The same for some rows of one table; `rest` follows its name in SQL.
+pub async fn destinations_of(
+    session: &SqlSession,
+    router: &mut Router,
+    shape: &Arc<Shape>,
+    table: &TableName,
+    rest: &str,
+) -> Result<Vec<(usize, Destination)>, Failure> {
+    let sql = different(shape, &router.deciding_columns(shape), table, rest);
+    let mut destinations = Vec::new();
+    for row in session.query(&format!("reading rows of `{table}`"), &sql, &[]).await? {
+        let text = |index| row.get::<_, Option<&str>>(index).map(str::as_bytes);
+        let values = (0..row.len()).map(|index| text(index).map_or(Value::Null, Value::Text));
+        let event = OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) };
+        if let Routed::Deliver(event) = router.route(event, &Transaction::default()) {
+            destinations.push((usize::from(event.sink.0), event.destination));
+        }
+    }
+    Ok(destinations)
+}
+
+/// The query for rows that differ in the columns that decide, all others being NULL.
+fn different(shape: &Shape, deciding: &[String], table: &TableName, rest: &str) -> String {
+    let text = |(index, column): (usize, &Column)| match &column.name {
+        name if deciding.contains(name) => format!("{}::text", escape_identifier(name)),
+        // A row without an id is no event.
+        _ if shape.role(Role::Id) == &RoleSource::Column(index) => "'check'".to_owned(),
+        _ => "NULL".to_owned(),
+    };
+    let texts: Vec<String> = shape.columns.iter().enumerate().map(text).collect();
+    format!(
+        "SELECT DISTINCT {} FROM (SELECT * FROM {} {rest}) AS seen LIMIT {MAX_DIFFERENT}",
+        texts.join(", "),
+        table.sql()
+    )
+}

@@ -1,0 +1,104 @@
+//! What `run` finds out only by its events, and `check` beforehand: whether RabbitMQ has anything
+//! bound where events go, and would keep them; whether Kafka's brokers can be reached, and its topics
+//! take every event, and keep it; whether registries have the schemas; whether routes part what belongs together.
+//!
+//! Where events go is known from the routes as far as they say it literally, and else from the rows that
+//! the outbox tables hold now.
+
+use std::time::Duration;
+
+use super::{Finding, kafka, rabbitmq, rows, scatter, within};
+use crate::config::{Config, SchemaConfig, SinkConfig};
+use crate::net::registry;
+use crate::postgres::client::SqlSession;
+use crate::primitives::failure::{Class, Failure};
+use crate::routing::Destination;
+use crate::sink::start::{FixedDestinations, Trial, try_sinks};
+
+/// How long reading rows may take.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// A broker sink, and where the rows of the outbox tables would go in it.
+pub(super) struct Surveyed<'a> {
+    pub(super) config: &'a Config,
+    pub(super) index: usize,
+    pub(super) subject: String,
+    pub(super) of_rows: Vec<Destination>,
+}
+
+/// Starts every sink and stops it again, and looks at the routes and at every broker. Rows are read over
+/// `session`, if there is one. Fails only where the configuration cannot be compiled.
+pub(super) async fn ask(
+    config: &Config,
+    session: Option<&SqlSession>,
+) -> Result<Vec<Finding>, Failure> {
+    let trials = try_sinks(config).await?;
+    let mut findings = scatter::scatters(config);
+    for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
+        findings.push(of_schema(schema).await);
+    }
+    let mut rows = Vec::new();
+    let depends_on_events = config.routes.iter().any(|route| route.target.depends_on_events());
+    if let Some(session) = session.filter(|_| depends_on_events) {
+        match within(PATIENCE, rows::destinations(config, session)).await {
+            Ok(found) => rows = found,
+            // A table or a grant that is missing has its own line.
+            Err(failure) if failure.class() == Class::Fixable => {}
+            Err(failure) => {
+                findings.push(Finding::not_checked(
+                    "routes",
+                    "destinations of existing rows are",
+                    &failure,
+                ));
+            }
+        }
+    }
+    for (index, (name, sink)) in config.sinks.iter().enumerate() {
+        let known = trials.iter().find(|trial| trial.sink == *name);
+        let known = known.and_then(|trial| trial.outcome.as_ref().ok());
+        let of_rows = rows.iter().filter(|(sink, _)| *sink == index).map(|(_, it)| it.clone());
+        let (subject, of_rows) = (format!("sink `{name}`"), of_rows.collect());
+        let surveyed = Surveyed { config, index, subject, of_rows };
+        match sink {
+            SinkConfig::RabbitMq(broker) => {
+                findings.extend(rabbitmq::ask(&surveyed, broker, known).await);
+            }
+            SinkConfig::Kafka(broker) => {
+                findings.extend(kafka::ask(&surveyed, broker, known.is_some()).await?);
+            }
+            SinkConfig::Stdout | SinkConfig::Null => {}
+        }
+    }
+    Ok(trials.into_iter().map(of_trial).chain(findings).collect())
+}
+
+/// Whether a registry has a route's schema, and which one.
+async fn of_schema(config: &SchemaConfig) -> Finding {
+    let subject = format!("schema registry `{}`", config.registry.address);
+    let schema = match registry::find(config).await {
+        Ok(schema) => schema,
+        Err(failure) => return Finding::from_failure(subject, &failure),
+    };
+    let message = format!(
+        "version {} of subject `{}` has schema ID {}",
+        schema.version, config.subject, schema.id
+    );
+    if config.version.is_some() {
+        return Finding::ok(subject, message);
+    }
+    let message = format!("{message}; the version is not pinned, so each start uses the latest");
+    Finding::ok(subject, message).fix(format!("to pin it: `version: {}`", schema.version))
+}
+
+fn of_trial(Trial { sink, outcome }: Trial) -> Finding {
+    let subject = format!("sink `{sink}`");
+    match outcome {
+        Ok(FixedDestinations { kind, names, .. }) if names.is_empty() => {
+            Finding::ok(subject, format!("connected; {kind} depend on the events"))
+        }
+        Ok(FixedDestinations { kind, names, .. }) => {
+            Finding::ok(subject, format!("connected; {kind}: {}", names.join(", ")))
+        }
+        Err(failure) => Finding::from_failure(subject, &failure),
+    }
+}

@@ -1,0 +1,301 @@
+//! The rows of the outbox tables, with what the relay says of them.
+//!
+//! A table is read as it lies on the disk, some blocks at a time: that takes no index, keeps no snapshot that would hold VACUUM
+//! back, and leaves large payloads alone.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use postgres_protocol::escape::escape_identifier;
+use serde::Deserialize;
+use tokio::time::Instant;
+use tokio_postgres::SimpleQueryRow;
+
+use super::compared::Doing;
+use crate::admin::check::missing_index;
+use crate::config::{Config, SourceMode};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
+use crate::postgres::client::SqlSession;
+use crate::postgres::parked;
+use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::rows::{Rows, block_count};
+use crate::postgres::source::table::{PolledTable, PollingWay, READING};
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::routing::Router;
+
+/// Blocks of the first statement, and most of one. Further ones have as many as are read in this time.
+const BLOCKS: u64 = 64;
+const MOST_BLOCKS: u64 = 1 << 16;
+const STATEMENT: Duration = Duration::from_millis(200);
+
+const PUBLISHED: &str = "\
+SELECT published_from::text AS earlier, published_to::text AS published, polled::json->'held' AS held
+FROM pgoutbox.relay
+WHERE slot = $1 AND published_to IS NOT NULL";
+
+/// What `pgoutbox.relay` and `pgoutbox.parked` say.
+#[derive(Debug)]
+pub(super) struct RelayNotes {
+    marks: PublishedMarks,
+    /// By schema, table and id.
+    kept: HashMap<(String, String, String), Doing>,
+}
+
+#[derive(Debug, Deserialize)]
+struct PublishedMarks {
+    earlier: Option<String>,
+    published: String,
+    /// Tables of which less is published.
+    held: Option<BTreeMap<String, String>>,
+}
+
+/// A table, and how its rows are asked for. All texts are SQL.
+#[derive(Debug)]
+pub(super) struct ComparedTable {
+    table: PolledTable,
+    /// Whether it is known in which order the rows were inserted.
+    pub(super) has_order: bool,
+    /// Whether it is known when they were.
+    pub(super) has_time: bool,
+    /// The columns that are read, by their indexes.
+    columns: Vec<usize>,
+    values: String,
+    condition: String,
+    /// Whether rows are found by their ids without reading all.
+    has_id_index: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct ComparedRow {
+    pub(super) event: OutboxEvent,
+    pub(super) doing: Doing,
+    pub(super) place: i64,
+    /// In microseconds.
+    pub(super) written: Option<i64>,
+    pub(super) is_blank: bool,
+}
+
+impl RelayNotes {
+    pub(super) async fn read(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
+        let marks = session.read("reading `pgoutbox.relay`", PUBLISHED, &[&slot]).await?.pop();
+        let marks = marks.ok_or_else(|| {
+            let message = format!(
+                "`pgoutbox.relay` has no published position for the relay with slot `{slot}`"
+            );
+            Failure::fixable(message).fix(
+                "start the relay with `pgoutbox run`; it records the position as it delivers \
+                 events",
+            )
+        })?;
+        let doing = |is_given_up| if is_given_up { Doing::GivenUp } else { Doing::Parked };
+        let kept = parked::kept(session, slot).await?.into_iter();
+        let kept = kept.map(|it| ((it.table_schema, it.table_name, it.id), doing(it.is_given_up)));
+        Ok(Self { marks, kept: kept.collect() })
+    }
+}
+
+impl ComparedTable {
+    /// All outbox tables; of their rows, those that were written in this time.
+    pub(super) async fn all(
+        session: &SqlSession,
+        config: &Config,
+        router: &Router,
+        notes: &RelayNotes,
+        (since, until): (Option<Timestamp>, Option<Timestamp>),
+    ) -> Result<Vec<Self>, Failure> {
+        let mut tables = Vec::new();
+        for table in PolledTable::unpolled(session, &config.source).await? {
+            let name = &table.name;
+            let Some(kind) = config.source.table(&name.schema, &name.table) else { continue };
+            let rows = Rows::describe(session, &config.source, &kind).await?;
+            let is_marked =
+                config.source.mode == SourceMode::Table && matches!(table.way, PollingWay::Mark(_));
+            let unsent = table.is_unsent.clone().filter(|_| is_marked);
+            let held = notes.marks.held.as_ref().and_then(|held| held.get(&name.sql()));
+            let published = held.unwrap_or(&notes.marks.published);
+            let earlier = notes.marks.earlier.as_deref();
+            let earlier = earlier.map_or("false".to_owned(), |it| rows.may_be_seen_by(it));
+            let doing = match unsent {
+                Some(waits) => format!("CASE WHEN {waits} THEN 'w' WHEN {earlier} THEN 'e' END"),
+                None => {
+                    let waits = rows.unseen_by(Some(published));
+                    format!("CASE WHEN {earlier} THEN 'e' WHEN {waits} THEN 'w' END")
+                }
+            };
+            let wanted = id_column(&table).map(|(id, _)| (id, String::new()));
+            let has_id_index =
+                wanted.is_some() && missing_index(session, &table, wanted).await?.is_none();
+            tables.push(Self::new(table, rows.order, router, &doing, has_id_index, [since, until]));
+        }
+        Ok(tables)
+    }
+
+    fn new(
+        table: PolledTable,
+        order: Option<String>,
+        router: &Router,
+        doing: &str,
+        has_id_index: bool,
+        [since, until]: [Option<Timestamp>; 2],
+    ) -> Self {
+        let shape = &table.shape;
+        let name = |index: usize| {
+            escape_identifier(shape.columns.get(index).map_or("", |column| &column.name))
+        };
+        let needed = router.placing_columns(shape);
+        let is_needed = |index: &usize| {
+            let column = shape.columns.get(*index);
+            shape.created_at == Some(*index)
+                || column.is_some_and(|column| needed.contains(&column.name))
+        };
+        let columns: Vec<usize> = (0..shape.columns.len()).filter(is_needed).collect();
+        let order_sql =
+            order.as_deref().map(|order| format!("{}::bigint", escape_identifier(order)));
+        let is_blank = match shape.role(Role::Payload) {
+            RoleSource::Column(payload) => format!("{} IS NULL", name(*payload)),
+            _ => "false".to_owned(),
+        };
+        let others = [doing.to_owned(), order_sql.unwrap_or("NULL".to_owned()), is_blank];
+        let values: Vec<_> = others.into_iter().chain(columns.iter().map(|it| name(*it))).collect();
+        let time = shape.created_at.map(name);
+        let bound = |moment: Option<Timestamp>, comparison: &str| {
+            let (time, moment) = (time.as_ref()?, moment?);
+            Some(format!(" AND {time} {comparison} {}", literal(&moment.to_string())))
+        };
+        let bounds = [bound(since, ">="), bound(until, "<")];
+        Self {
+            has_order: order.is_some() || time.is_some(),
+            has_time: time.is_some(),
+            columns,
+            values: values.join(", "),
+            condition: format!(
+                " AND {}{}",
+                table.are_events,
+                bounds.into_iter().flatten().collect::<String>()
+            ),
+            has_id_index,
+            table,
+        }
+    }
+
+    pub(super) fn name(&self) -> String {
+        self.table.name.to_string()
+    }
+
+    /// Gives all rows that were there when it began, in any order, until `take` has enough. `tell` hears which part of the
+    /// table is read.
+    pub(super) async fn each(
+        &self,
+        session: &SqlSession,
+        notes: &RelayNotes,
+        tell: &mut dyn FnMut(f64),
+        mut take: impl FnMut(ComparedRow) -> Result<bool, Failure>,
+    ) -> Result<(), Failure> {
+        let (doing, name) = (format!("reading `{}`", self.table.name), self.table.name.sql());
+        let end =
+            session.query_one(&doing, &block_count(&self.table.name), &[]).await?.get::<_, i64>(0);
+        let end = u64::try_from(end).unwrap_or_default();
+        let (mut block, mut step, mut goes_on) = (0, BLOCKS, true);
+        while block < end && goes_on {
+            let (Self { values, condition, .. }, began) = (self, Instant::now());
+            let next = block + step;
+            let sql = format!(
+                "{READING}SET LOCAL transaction_read_only = on;
+                 SELECT {values} FROM {name} WHERE ctid >= '({block},0)' AND ctid < '({next},0)'{condition}"
+            );
+            let row = |row: &SimpleQueryRow| {
+                if goes_on {
+                    goes_on = take(self.row(row, notes))?;
+                }
+                Ok(())
+            };
+            session.each_text(&doing, &sql, row).await?;
+            block = next;
+            step = if began.elapsed() < STATEMENT { step * 2 } else { step / 2 };
+            step = step.clamp(1, MOST_BLOCKS);
+            #[expect(clippy::cast_precision_loss, reason = "only shown")]
+            tell((block as f64 / end as f64).min(1.0));
+        }
+        Ok(())
+    }
+
+    fn row(&self, row: &SimpleQueryRow, notes: &RelayNotes) -> ComparedRow {
+        let shape = &self.table.shape;
+        let mut values = vec![Value::Null; shape.columns.len()];
+        for (at, column) in self.columns.iter().enumerate() {
+            if let (Some(text), Some(value)) = (row.get(at + 3), values.get_mut(*column)) {
+                *value = Value::Text(text.as_bytes());
+            }
+        }
+        let event = OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) };
+        let written = event.created_at_micros();
+        let id = || String::from_utf8_lossy(event.text(Role::Id).unwrap_or_default()).into_owned();
+        let kept = || notes.kept.get(&(shape.schema.clone(), shape.table.clone(), id()));
+        let kept = if notes.kept.is_empty() { None } else { kept().copied() };
+        let doing = match (kept, row.get(0)) {
+            (Some(doing), _) => doing,
+            (_, Some("w")) => Doing::Waiting,
+            (_, Some(_)) => Doing::Earlier,
+            (_, None) => Doing::Published,
+        };
+        let place = row.get(1).and_then(|place| place.parse().ok()).or(written);
+        ComparedRow {
+            doing,
+            place: place.unwrap_or_default(),
+            written,
+            is_blank: row.get(2) == Some("t"),
+            event,
+        }
+    }
+
+    /// The rows with these ids, whenever they were written; none where that would mean to read the whole table.
+    pub(super) async fn with_ids(
+        &self,
+        session: &SqlSession,
+        notes: &RelayNotes,
+        ids: &HashSet<String>,
+    ) -> Result<Vec<ComparedRow>, Failure> {
+        let Some((id, kind)) = id_column(&self.table).filter(|_| self.has_id_index) else {
+            return Ok(Vec::new());
+        };
+        let ids: Vec<_> = ids.iter().filter(|id| is_of(kind, id)).map(|id| literal(id)).collect();
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (name, values, ids) = (&self.table.name, &self.values, ids.join(", "));
+        let id = escape_identifier(&id);
+        let sql = format!("{READING}SELECT {values} FROM {} WHERE {id} IN ({ids})", name.sql());
+        let found = session.texts(&format!("looking up event IDs in `{name}`"), &sql).await?;
+        Ok(found.iter().map(|row| self.row(row, notes)).collect())
+    }
+}
+
+/// The column with the id, and its type.
+fn id_column(table: &PolledTable) -> Option<(String, u32)> {
+    match table.shape.role(Role::Id) {
+        RoleSource::Column(index) => {
+            table.shape.columns.get(*index).map(|column| (column.name.clone(), column.type_oid))
+        }
+        RoleSource::Literal(_) | RoleSource::Missing => None,
+    }
+}
+
+/// Whether a text from a topic can be a value of this type, so that the server does not refuse the question.
+fn is_of(type_oid: u32, text: &str) -> bool {
+    let is_uuid = || {
+        let is_right = |(at, byte): (usize, u8)| match at {
+            8 | 13 | 18 | 23 => byte == b'-',
+            _ => byte.is_ascii_hexdigit(),
+        };
+        text.len() == 36 && text.bytes().enumerate().all(is_right)
+    };
+    match type_oid {
+        types::UUID => is_uuid(),
+        types::INT8 => text.parse::<i64>().is_ok(),
+        types::INT4 => text.parse::<i32>().is_ok(),
+        types::TEXT | types::VARCHAR | types::BPCHAR => !text.contains('\0'),
+        _ => false,
+    }
+}

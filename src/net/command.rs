@@ -1,0 +1,112 @@
+//! Runs commands that print a secret. What they print is never shown, not even as the reason of a failure.
+
+use std::io::{self, Read as _};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::config::{Secret, SecretCommand};
+use crate::primitives::failure::Failure;
+
+/// How long one may run.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Longest secret, in bytes.
+const MAX_SECRET: u64 = 64 << 10;
+
+/// What `command` prints, without the newline at its end. It blocks; `key` is where the command is configured.
+pub fn run(command: &SecretCommand, key: &str) -> Result<Secret, Failure> {
+    let SecretCommand { program, arguments } = command;
+    let failed = |what: String| {
+        Failure::fixable(format!("`{key}` {what}"))
+            .fix("run the command manually as the relay's user to see its output")
+    };
+    let child = Command::new(program)
+        .args(arguments.iter().map(Secret::expose))
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        // What it starts must end with it.
+        .process_group(0)
+        .spawn()
+        .map_err(|error| failed(format!("cannot run `{program}`: {error}")))?;
+    let group = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
+    let (sender, ended) = mpsc::sync_channel(1);
+    // Nobody listens once the command is late.
+    thread::spawn(move || sender.send(finish(child)).ok());
+    let Ok(ended) = ended.recv_timeout(PATIENCE) else {
+        group.map(|group| kill_process_group(group, Signal::KILL).ok());
+        return Err(failed(format!("timed out after {} s", PATIENCE.as_secs())));
+    };
+    let (status, printed) = ended.map_err(|error| failed(format!("failed: {error}")))?;
+    match (status.code(), status.signal()) {
+        (Some(0), _) => {}
+        (Some(code), _) => return Err(failed(format!("failed with exit code {code}"))),
+        (None, signal) => {
+            return Err(failed(format!("was terminated by signal {}", signal.unwrap_or_default())));
+        }
+    }
+    match String::from_utf8(printed).as_deref().map(str::trim_end) {
+        Ok("") => Err(failed("produced no output".to_owned())),
+        Ok(secret) => Ok(Secret::new(secret)),
+        Err(_) => Err(failed("produced output that is not valid UTF-8".to_owned())),
+    }
+}
+
+fn finish(mut child: Child) -> io::Result<(ExitStatus, Vec<u8>)> {
+    let mut printed = Vec::new();
+    if let Some(output) = child.stdout.take() {
+        output.take(MAX_SECRET).read_to_end(&mut printed)?;
+    }
+    Ok((child.wait()?, printed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shell(line: &str) -> Result<Secret, Failure> {
+        let arguments = vec![Secret::new("-c"), Secret::new(line)];
+        run(&SecretCommand { program: "sh".to_owned(), arguments }, "password_command")
+    }
+
+    #[test]
+    fn a_secret_is_what_is_printed_without_its_newline() {
+        assert_eq!(shell("echo ' two words'").unwrap().expose(), " two words");
+    }
+
+    #[test]
+    fn a_failure_says_what_happened_and_nothing_that_was_printed() {
+        for (line, expected) in [
+            ("echo hush; echo hush >&2; exit 3", "`password_command` failed with exit code 3"),
+            ("true", "`password_command` produced no output"),
+            ("echo hush; kill -9 $$", "`password_command` was terminated by signal 9"),
+            ("exec yes hush", "`password_command` was terminated by signal 13"),
+        ] {
+            assert_eq!(shell(line).unwrap_err().to_string(), expected, "{line}");
+        }
+        let missing = SecretCommand { program: "/no/such".to_owned(), arguments: vec![] };
+        let failure = run(&missing, "token_command").unwrap_err().to_string();
+        assert!(failure.starts_with("`token_command` cannot run `/no/such`: No such"), "{failure}");
+    }
+
+    #[test]
+    fn one_that_hangs_is_ended_with_all_that_it_started() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("pid");
+        let failure = shell(&format!("sleep 600 & echo $! > {}; wait", file.display()));
+        assert!(failure.unwrap_err().to_string().contains("timed out after 10 s"));
+        let pid: i32 = std::fs::read_to_string(file).unwrap().trim().parse().unwrap();
+        // It ends soon after the signal, and may stay as a zombie that nobody has asked for yet.
+        let is_gone = || {
+            let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+            state.is_empty() || state.contains(") Z ")
+        };
+        let mut looks = (0..1000).map(|_| thread::park_timeout(Duration::from_millis(10)));
+        assert!(looks.any(|()| is_gone()), "it still runs");
+    }
+}

@@ -1,0 +1,33 @@
+//! How PostgreSQL is reached: connection settings, TLS, ordinary SQL sessions, its errors by class.
+//!
+//! The replication connection speaks its own protocol but takes the same [`Settings`], the same
+//! [`tls::client_config`] and the same classes of SQLSTATE, so that the two kinds of connection can
+//! never disagree about where they go or what an answer means.
+
+mod conninfo;
+mod defaults;
+mod target;
+mod settings;
+mod passfile;
+mod servers;
+mod password;
+mod dial;
+pub mod pooler;
+pub mod tls;
+mod error;
+mod session;
+mod listener;
+mod manager;
+mod remedy;
+#[cfg(feature = "internals")]
+pub mod fuzz;
+
+pub use dial::dial;
+pub use error::{INTERNAL, failure, from_fields, is_lasting};
+pub use listener::listen;
+pub use manager::{Managed, Manager};
+pub use remedy::Remedy;
+pub use servers::Servers;
+pub use session::{SqlSession, connect};
+pub use settings::{Host, Settings, SslMode};
+pub use target::ROLE;

@@ -1,0 +1,68 @@
+//! From an address to a connected socket, for both kinds of connection.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use socket2::{Domain, SockAddr, Socket, Type};
+use tokio::time::Instant;
+
+use super::settings::{Host, Settings};
+use crate::primitives::failure::Failure;
+
+/// Connects to the first address of the host that answers. `prepare` gets each TCP socket before it connects.
+///
+/// It blocks until `deadline` at most, or for as long as the system takes to look up a name.
+pub fn dial(
+    settings: &Settings,
+    deadline: Instant,
+    prepare: impl Fn(&Socket, IpAddr) -> io::Result<()>,
+) -> Result<Socket, Failure> {
+    let port = settings.port;
+    let host = match &settings.host {
+        Host::Tcp(host) => host,
+        Host::Unix(directory) => {
+            let path = format!("{}/.s.PGSQL.{port}", directory.display());
+            return dial_unix(&path, deadline).map_err(|error| {
+                Failure::transient(format!("cannot connect to `{path}`")).cause(error)
+            });
+        }
+    };
+    let failed =
+        |error| Failure::transient(format!("cannot connect to `{host}` port {port}")).cause(error);
+    let dial_tcp = |address: SocketAddr, left: Duration| {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        prepare(&socket, address.ip())?;
+        settings.keepalive.set_on(&socket)?;
+        socket.connect_timeout(&address.into(), left)?;
+        socket.set_tcp_nodelay(true)?;
+        Ok(socket)
+    };
+    let mut last =
+        io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
+    for address in (host.as_str(), port).to_socket_addrs().map_err(failed)? {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            break;
+        }
+        match dial_tcp(address, left) {
+            Ok(socket) => return Ok(socket),
+            Err(error) => last = error,
+        }
+    }
+    Err(failed(last))
+}
+
+/// A path that begins with `@` is a name in Linux's abstract namespace, as in libpq.
+fn dial_unix(path: &str, deadline: Instant) -> io::Result<Socket> {
+    let address = match path.strip_prefix('@') {
+        Some(name) => SockAddr::unix(format!("\0{name}"))?,
+        None => SockAddr::unix(path)?,
+    };
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    // A server that accepts nobody would keep us for ever.
+    let left = deadline.saturating_duration_since(Instant::now());
+    socket.set_write_timeout(Some(left.max(Duration::from_micros(1))))?;
+    socket.connect(&address)?;
+    Ok(socket)
+}

@@ -1,0 +1,374 @@
+//! Where a PostgreSQL server is and how to log in to it.
+
+mod keepalive;
+mod ssl;
+mod written;
+
+use std::collections::HashMap;
+use std::env;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::target::SessionTarget;
+use super::{conninfo, defaults};
+use crate::config::{Config, PasswordSource, Secret, SourceMode, nearest};
+use crate::primitives::failure::Failure;
+pub use keepalive::Keepalive;
+pub use ssl::{ClientIdentity, Encryption, SslMode};
+
+const DEFAULT_PORT: u16 = 5432;
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a connection string may say.
+const KEYS: [&str; 25] = [
+    "host",
+    "port",
+    "user",
+    "password",
+    "dbname",
+    "connect_timeout",
+    "application_name",
+    "options",
+    "sslmode",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+    "sslpassword",
+    "ssl_min_protocol_version",
+    "sslnegotiation",
+    "channel_binding",
+    "target_session_attrs",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_count",
+    "tcp_user_timeout",
+    "passfile",
+    "service",
+    "servicefile",
+];
+
+/// libpq's other keys: known by name, so that the answer is not "unknown".
+const OTHER_LIBPQ_KEYS: &str = "\
+    client_encoding fallback_application_name gssdelegation \
+    gssencmode gsslib hostaddr \
+    krbsrvname load_balance_hosts max_protocol_version min_protocol_version oauth_ca_file \
+    oauth_client_id oauth_client_secret oauth_issuer oauth_scope replication require_auth \
+    requirepeer scram_client_key scram_server_key sslcertmode \
+    sslcompression sslcrl sslcrldir sslkeylogfile sslsni \
+    ssl_max_protocol_version";
+
+/// Everything both kinds of connection need, checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    pub host: Host,
+    /// TCP port, or the number in the socket file's name.
+    pub port: u16,
+    /// The servers to try after that one, in this order.
+    pub others: Vec<(Host, u16)>,
+    /// What a server must be; one that is not is passed over.
+    pub target: SessionTarget,
+    pub user: String,
+    pub password: Option<Secret>,
+    /// Where the password is looked up if there is none; `None` for libpq's usual file.
+    pub passfile: Option<PathBuf>,
+    /// Where each connection looks up the password instead, as [`Settings::renewed`] does.
+    pub password_source: Option<PasswordSource>,
+    pub dbname: String,
+    /// Bound of the whole start of a connection: name, TCP, TLS and login.
+    pub connect_timeout: Duration,
+    /// The name of ordinary connections, instead of the relay's own.
+    pub application_name: Option<String>,
+    /// Settings of the server for each session, as `-c name=value`.
+    pub options: Option<String>,
+    pub encryption: Encryption,
+    pub keepalive: Keepalive,
+    /// A pooler may be in between, which gives each transaction whichever of its own sessions is free.
+    pub may_be_pooled: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Host {
+    /// A host name or IP address.
+    Tcp(String),
+    /// The directory of a unix socket; with an `@` in front, a name in Linux's abstract namespace.
+    Unix(PathBuf),
+}
+
+impl Settings {
+    /// The relay's own.
+    pub fn of(config: &Config) -> Result<Self, Failure> {
+        let settings = Self::parse(config.source.url.expose(), None)?;
+        let password_source = config.source.password.clone();
+        // Replication needs a session of its own.
+        let may_be_pooled = config.source.mode == SourceMode::Table;
+        Ok(Self { may_be_pooled, password_source, ..settings })
+    }
+
+    /// Reads a URL or a key=value string; `password`, if given, replaces the string's own.
+    ///
+    /// A failure is of class `Configuration`, and names the key at fault but never any part of the string
+    /// that may be secret.
+    pub fn parse(text: &str, password: Option<&Secret>) -> Result<Self, Failure> {
+        Self::complete(text, password, &|name| env::var(name).ok())
+    }
+
+    /// The same where `environment` has libpq's variables.
+    pub(super) fn complete(
+        text: &str,
+        password: Option<&Secret>,
+        environment: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, Failure> {
+        let own = conninfo::pairs(text)
+            .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
+        let pairs = defaults::complete(own, environment)?;
+        if let Some((key, _)) = pairs.iter().find(|(key, _)| !KEYS.contains(&key.as_str())) {
+            return Err(refused(key));
+        }
+        let values: HashMap<String, String> = pairs.into_iter().collect();
+        // As in libpq, an empty value is none.
+        let value = |key: &str| values.get(key).map(String::as_str).filter(|it| !it.is_empty());
+        let required = |key: &str| {
+            value(key).ok_or_else(|| {
+                Failure::configuration(format!("the connection string has no `{key}`"))
+            })
+        };
+        let connect_timeout =
+            value("connect_timeout").map_or(Ok(DEFAULT_CONNECT_TIMEOUT), seconds)?;
+        let host = required("host")?;
+        let mut servers = servers(host, value("port").unwrap_or_default())?.into_iter();
+        let (host, port) = servers.next().unwrap_or((Host::Tcp(String::new()), DEFAULT_PORT));
+        let others: Vec<_> = servers.collect();
+        let user = required("user")?;
+        let target = value("target_session_attrs").map(SessionTarget::parse).transpose()?;
+        let usual = SessionTarget::usual(!others.is_empty());
+        Ok(Self {
+            host,
+            port,
+            others,
+            target: target.unwrap_or(usual),
+            user: user.to_owned(),
+            password: password.cloned().or_else(|| value("password").map(Secret::new)),
+            passfile: value("passfile").map(PathBuf::from),
+            password_source: None,
+            dbname: value("dbname").unwrap_or(user).to_owned(),
+            connect_timeout,
+            application_name: value("application_name").map(str::to_owned),
+            options: value("options").map(str::to_owned),
+            encryption: Encryption::parse(value)?,
+            keepalive: Keepalive::parse(value)?,
+            may_be_pooled: false,
+        })
+    }
+}
+
+/// `host` and `port` may be lists: then each host has a port of its own, or all have the same.
+fn servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
+    let ports = ports.split(',').map(port).collect::<Result<Vec<_>, _>>()?;
+    let hosts: Vec<_> = host.split(',').collect();
+    if ports.len() != 1 && ports.len() != hosts.len() {
+        let message =
+            format!("cannot match {} `port` values to {} `host` values", ports.len(), hosts.len());
+        return Err(
+            Failure::configuration(message).fix("specify a single port, or one port per host")
+        );
+    }
+    let server = |(host, port): (&str, u16)| match host {
+        "" => Err(Failure::configuration("`host` contains an empty entry")),
+        host if host.starts_with(['/', '@']) => Ok((Host::Unix(host.into()), port)),
+        host => Ok((Host::Tcp(host.to_owned()), port)),
+    };
+    hosts.into_iter().zip(ports.into_iter().cycle()).map(server).collect()
+}
+
+// The value is not quoted: after a password with an unescaped `/`, it is a part of the password.
+fn port(value: &str) -> Result<u16, Failure> {
+    if value.is_empty() {
+        return Ok(DEFAULT_PORT);
+    }
+    value
+        .parse()
+        .ok()
+        .filter(|port| *port != 0)
+        .ok_or_else(|| Failure::configuration("`port` must be a number from 1 to 65535"))
+}
+
+fn seconds(value: &str) -> Result<Duration, Failure> {
+    // libpq's are no longer, and the clock must be able to tell the end.
+    let seconds = value.parse::<u32>().ok().filter(|seconds| *seconds > 0);
+    seconds.map(|seconds| Duration::from_secs(seconds.into())).ok_or_else(|| {
+        Failure::configuration("`connect_timeout` must be a positive number of seconds")
+    })
+}
+
+fn refused(key: &str) -> Failure {
+    if OTHER_LIBPQ_KEYS.split_whitespace().any(|other| other == key) {
+        let message = format!("`{key}` in the connection string is not supported");
+        return Failure::configuration(message);
+    }
+    match nearest(key, KEYS) {
+        Some(known) => {
+            let message = format!("unknown key `{key}` in the connection string");
+            Failure::configuration(message).fix(format!("did you mean `{known}`?"))
+        }
+        // It may be a stray part of a password, and is not repeated.
+        None => Failure::configuration("the connection string has an unknown key").fix(format!(
+            "supported keys: {}; enclose values that contain spaces in single quotes",
+            KEYS.join(", ")
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::servers::Servers;
+    use super::*;
+    use crate::primitives::failure::Class;
+
+    fn parse(text: &str) -> Settings {
+        Settings::complete(text, None, &|_| None).unwrap()
+    }
+
+    #[track_caller]
+    fn is_refused(text: &str, expected: &str) {
+        let failure = Settings::complete(text, None, &|_| None).unwrap_err();
+        assert_eq!(failure.class(), Class::Configuration);
+        let message = format!("{failure} {}", failure.known_fix().unwrap_or_default());
+        assert!(message.contains(expected), "{message}");
+        assert!(!format!("{failure:?} {message}").contains("hush"), "{message}");
+    }
+
+    #[test]
+    fn what_is_not_said_has_a_default() {
+        let settings = parse("postgres://relay@db");
+        assert_eq!(settings.host, Host::Tcp("db".to_owned()));
+        assert_eq!((settings.port, &*settings.dbname), (5432, "relay"));
+        assert_eq!(settings.connect_timeout, Duration::from_secs(10));
+        assert_eq!(settings.encryption.mode, SslMode::Prefer);
+        assert_eq!(settings.to_string(), "db:5432/relay");
+        let nothing = "host=db user=relay port='' sslcert=/c.pem sslcert='' passfile='' sslmode=''";
+        assert_eq!(parse(nothing), settings);
+    }
+
+    #[test]
+    fn both_forms_mean_the_same() {
+        assert_eq!(
+            parse("postgres://relay:a%20b@[::1]:5433/shop?sslmode=verify-full&connect_timeout=3"),
+            parse(
+                "host=::1 port=5433 user=relay password='a b' dbname=shop sslmode=verify-full connect_timeout=3"
+            ),
+        );
+    }
+
+    #[test]
+    fn a_url_says_all_but_the_password() {
+        for text in [
+            "postgres://relay@db",
+            "postgres://re%40lay:hush%24@[::1]:5433/my%20shop?sslmode=disable&connect_timeout=3",
+            "host=db user=u password=hush sslmode=require sslrootcert='/a b/ca.pem'",
+            "postgres://u:hush@/shop?host=/run/pg&port=5433&sslmode=require",
+            "postgres://u:hush@a:1,[::1]:2/shop?target_session_attrs=any",
+            "host=h user=u sslcert=/c.pem sslkey='/k 1.pem' ssl_min_protocol_version=TLSv1.3 \
+             sslmode=require sslnegotiation=direct channel_binding=require",
+            "host=@a user=u application_name='a b' options='-c geqo=off' channel_binding=disable",
+            "host=h user=u keepalives=0 keepalives_count=9 tcp_user_timeout=5000",
+            "host=fe80::1%eth0 user=u",
+            "host=a,/run/pg user=u passfile='/a b/pass' target_session_attrs=read-write",
+        ] {
+            let settings = parse(text);
+            let url = settings.url();
+            assert!(!url.contains("hush"), "{url}");
+            assert_eq!(parse(&url), Settings { password: None, ..settings }, "{url}");
+        }
+        assert_eq!(parse("postgres://relay@db").url(), "postgres://relay@db:5432/relay");
+    }
+
+    #[test]
+    fn a_unix_socket_has_no_tls() {
+        let settings = parse("postgres:///shop?host=/run/pg&user=relay&port=5433&sslmode=require");
+        let settings = Servers::of(&settings).try_next().unwrap();
+        assert_eq!(settings.encryption.mode, SslMode::Disable);
+        assert_eq!((settings.host, settings.port), (Host::Unix("/run/pg".into()), 5433));
+    }
+
+    #[test]
+    fn each_host_has_its_port_or_all_have_the_same() {
+        let shown = |text: &str| parse(text).to_string();
+        assert_eq!(shown("postgres://u@a:1,b:2/d"), "a:1,b:2/d");
+        assert_eq!(shown("postgres://u@a,[::1]:2/d"), "a:5432,[::1]:2/d");
+        assert_eq!(shown("host=a,b port=7 user=u"), "a:7,b:7/u");
+        is_refused("host=a,b,c port=1,2 user=u", "2 `port` values to 3 `host` values");
+        is_refused("host=a,,c user=u", "`host` contains an empty entry");
+    }
+
+    /// A row of the table for each key of libpq, and what it says is so.
+    #[test]
+    fn the_documentation_says_which_keys_are_supported() {
+        let page = include_str!("../../../docs/connection-strings.md");
+        let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
+        let says = |answer: &str| {
+            let rows = rows.clone().filter(|(_, rest)| rest.starts_with(answer));
+            let mut keys: Vec<_> = rows.flat_map(|(keys, _)| keys.split("`, `")).collect();
+            keys.sort_unstable();
+            keys
+        };
+        let sorted = |mut keys: Vec<&'static str>| {
+            keys.sort_unstable();
+            keys
+        };
+        assert_eq!(says("yes"), sorted(KEYS.to_vec()));
+        assert_eq!(says("not supported"), sorted(OTHER_LIBPQ_KEYS.split_whitespace().collect()));
+        for key in says("not supported") {
+            is_refused(&format!("host=h user=u {key}=hush"), "is not supported");
+        }
+    }
+
+    #[test]
+    fn the_separate_password_wins() {
+        let password = Secret::new("other");
+        let settings = Settings::parse("postgres://u:own@h/d", Some(&password)).unwrap();
+        assert_eq!(settings.password, Some(password));
+    }
+
+    #[test]
+    fn a_root_file_makes_require_verify_as_in_libpq() {
+        let mode = |rest: &str| parse(&format!("host=h user=u {rest}")).encryption.mode;
+        assert_eq!(mode("sslmode=require sslrootcert=/ca.pem"), SslMode::VerifyCa);
+        assert_eq!(mode("sslmode=require"), SslMode::Require);
+        assert_eq!(mode("sslrootcert=system"), SslMode::VerifyFull);
+        is_refused(
+            "host=h user=u sslmode=require sslrootcert=system",
+            "requires `sslmode=verify-full`",
+        );
+    }
+
+    #[test]
+    fn wrong_strings_name_the_key_and_never_the_password() {
+        is_refused("postgres://u:hush@h/d?ssl_mode=require", "did you mean `sslmode`?");
+        is_refused(
+            "postgres://u:hush@h/d?target_session_attrs=hush",
+            "`target_session_attrs` must be one of any, read-write",
+        );
+        is_refused("postgres://u:hush@h/d?sslnegotiation=direct", "requires `sslmode=require`");
+        is_refused(
+            "postgres://u:hush@h/d?keepalives_idle=-1",
+            "`keepalives_idle` must be a non-negative integer",
+        );
+        is_refused("postgres://u:hush@h/d?sslcert=/a", "must be set together");
+        is_refused(
+            "postgres://u:hush@h/d?channel_binding=hush",
+            "`channel_binding` must be one of",
+        );
+        let endless = format!("postgres://u:hush@h/d?connect_timeout={}", u64::MAX);
+        is_refused(&endless, "`connect_timeout` must be a positive number");
+        is_refused("postgres://u:hush@h/d?sslmode=maybe", "`sslmode` must be one of");
+        is_refused("postgres://u:hush@h:70000/d", "`port` must be a number");
+        is_refused("postgres://u:hu/sh@h/d", "`@`");
+        is_refused("postgres://u:hush/d", "`port` must be a number");
+        is_refused("postgres://u:12?HUSH=1", "unknown key");
+        is_refused("postgres://:hush@h/d", "no `user`");
+        is_refused("user=u password=hush", "no `host`");
+        is_refused("user=u password=my hush", "missing `=`");
+        is_refused("user=u password=my hush=1", "unknown key");
+    }
+}

@@ -1,0 +1,56 @@
+//! How TCP finds out that the other side is gone.
+
+use std::io;
+use std::time::Duration;
+
+use socket2::{Socket, TcpKeepalive};
+
+use crate::primitives::failure::Failure;
+
+/// Keys and usual values. A dead peer is noticed after about half a minute, instead of after hours.
+const USUAL: [(&str, u32); 5] = [
+    ("keepalives", 1),
+    ("keepalives_idle", 15),
+    ("keepalives_interval", 3),
+    ("keepalives_count", 5),
+    ("tcp_user_timeout", 30_000),
+];
+
+/// The values of these keys: a switch, two numbers of seconds, a count, and milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Keepalive([u32; 5]);
+
+impl Keepalive {
+    /// From the values of a connection string. As in libpq, 0 stands for the usual value.
+    pub(super) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Failure> {
+        let mut numbers = USUAL.map(|(_, usual)| usual);
+        for (number, (key, usual)) in numbers.iter_mut().zip(USUAL) {
+            let Some(text) = value(key) else { continue };
+            let given = text.parse().map_err(|_| {
+                Failure::configuration(format!("`{key}` must be a non-negative integer"))
+            })?;
+            *number = if given == 0 && key != "keepalives" { usual } else { given };
+        }
+        Ok(Self(numbers))
+    }
+
+    /// Keys and values that are not the usual ones.
+    pub(super) fn unusual(self) -> impl Iterator<Item = (&'static str, String)> {
+        let pairs = self.0.into_iter().zip(USUAL);
+        pairs
+            .filter(|(number, (_, usual))| number != usual)
+            .map(|(it, (key, _))| (key, it.to_string()))
+    }
+
+    pub fn set_on(self, socket: &Socket) -> io::Result<()> {
+        let [is_on, idle, interval, count, user_timeout] = self.0;
+        if is_on != 0 {
+            let keepalive = TcpKeepalive::new()
+                .with_time(Duration::from_secs(idle.into()))
+                .with_interval(Duration::from_secs(interval.into()))
+                .with_retries(count);
+            socket.set_tcp_keepalive(&keepalive)?;
+        }
+        socket.set_tcp_user_timeout(Some(Duration::from_millis(user_timeout.into())))
+    }
+}

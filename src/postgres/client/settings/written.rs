@@ -1,0 +1,124 @@
+//! The settings as text again: a URL, and the short form for messages.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::Path;
+use std::{fmt, iter};
+
+use tokio_postgres::config::ChannelBinding;
+
+use super::{DEFAULT_CONNECT_TIMEOUT, Encryption, Host, Settings, SslMode};
+use crate::net::http_client::path_segment;
+use crate::postgres::client::target::SessionTarget;
+
+impl Settings {
+    /// In the order in which they are tried.
+    pub fn servers(&self) -> impl Iterator<Item = (&Host, u16)> {
+        let others = self.others.iter().map(|(host, port)| (host, *port));
+        iter::once((&self.host, self.port)).chain(others)
+    }
+
+    fn ports(&self) -> String {
+        self.servers().map(|(_, port)| port.to_string()).collect::<Vec<_>>().join(",")
+    }
+
+    /// All of it as a URL, but for the password.
+    pub fn url(&self) -> String {
+        let has_socket = self.servers().any(|(host, _)| matches!(host, Host::Unix(_)));
+        let (place, mut parameters) = if has_socket {
+            let hosts = self.servers().map(|(host, _)| path_segment(&host.to_string()));
+            let (hosts, ports) = (hosts.collect::<Vec<_>>().join(","), self.ports());
+            (String::new(), vec![("host", hosts), ("port", ports)])
+        } else {
+            let place = |(host, port): (&Host, u16)| match host.to_string() {
+                host if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
+                host => format!("{}:{port}", path_segment(&host)),
+            };
+            (self.servers().map(place).collect::<Vec<_>>().join(","), vec![])
+        };
+        if self.target != SessionTarget::usual(!self.others.is_empty()) {
+            parameters.push(("target_session_attrs", self.target.name().to_owned()));
+        }
+        let text = |key, text: &Option<String>| text.as_deref().map(|it| (key, path_segment(it)));
+        parameters.extend(text("application_name", &self.application_name));
+        parameters.extend(text("options", &self.options));
+        parameters.extend(self.encryption.unusual());
+        parameters.extend(self.keepalive.unusual());
+        parameters.extend(self.passfile.as_deref().map(|file| ("passfile", path(file))));
+        if self.connect_timeout != DEFAULT_CONNECT_TIMEOUT {
+            parameters.push(("connect_timeout", self.connect_timeout.as_secs().to_string()));
+        }
+        let parameters: Vec<_> =
+            parameters.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let (user, database) = (path_segment(&self.user), path_segment(&self.dbname));
+        let mark = if parameters.is_empty() { "" } else { "?" };
+        format!("postgres://{user}@{place}/{database}{mark}{}", parameters.join("&"))
+    }
+}
+
+fn path(path: &Path) -> String {
+    path_segment(&path.to_string_lossy())
+}
+
+impl Encryption {
+    /// Keys and values that are not the usual ones, but for the key's password.
+    fn unusual(&self) -> Vec<(&'static str, String)> {
+        let mut parameters = Vec::new();
+        if self.mode != SslMode::Prefer {
+            parameters.push(("sslmode", self.mode.name().to_owned()));
+        }
+        parameters.extend(self.root_cert.as_deref().map(|root| ("sslrootcert", path(root))));
+        if let Some(identity) = &self.identity {
+            let (certificate, key) = (path(&identity.certificate), path(&identity.key));
+            parameters.extend([("sslcert", certificate), ("sslkey", key)]);
+        }
+        if self.only_tls13 {
+            parameters.push(("ssl_min_protocol_version", "TLSv1.3".to_owned()));
+        }
+        if self.is_direct {
+            parameters.push(("sslnegotiation", "direct".to_owned()));
+        }
+        let binding = match self.channel_binding {
+            ChannelBinding::Disable => Some("disable"),
+            ChannelBinding::Require => Some("require"),
+            _ => None,
+        };
+        parameters.extend(binding.map(|it| ("channel_binding", it.to_owned())));
+        parameters
+    }
+}
+
+/// `host:port/dbname`, for messages.
+impl fmt::Display for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, (host, port)) in self.servers().enumerate() {
+            let comma = if index == 0 { "" } else { "," };
+            match host {
+                Host::Tcp(host) if host.contains(':') => write!(f, "{comma}[{host}]:{port}")?,
+                host => write!(f, "{comma}{host}:{port}")?,
+            }
+        }
+        write!(f, "/{}", self.dbname)
+    }
+}
+
+impl Host {
+    /// Whether nobody can be in between.
+    pub fn is_local(&self) -> bool {
+        match self {
+            Self::Tcp(host) => {
+                host == "localhost"
+                    || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+            }
+            Self::Unix(_) => true,
+        }
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(host) => f.write_str(host),
+            Self::Unix(directory) => directory.display().fmt(f),
+        }
+    }
+}

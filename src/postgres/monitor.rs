@@ -1,0 +1,296 @@
+//! Watches the relay's slot on an ordinary connection of its own, and reports how much time is left.
+//!
+//! ```text
+//!  look (one statement) ─▶ watcher ─▶ report ─▶ watch (status, metrics, alerts), warnings in the log
+//!                          ├── age: since when the WAL has been past a position
+//!                          └── forecast: how fast the slot's room is used up
+//! ```
+//!
+//! Where the tables are polled there is no slot: then it counts what is not sent yet.
+//!
+//! It lives as long as the process, whatever the relay does, and needs only the slot's name from it: so it
+//! also reports on a relay that stands by, is halted or cannot start.
+
+mod report;
+mod look;
+mod age;
+mod forecast;
+mod watcher;
+
+use std::time::Duration;
+
+use tokio::sync::watch::{self, Receiver, Sender};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tracing::{debug, error, warn};
+
+pub use report::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
+
+use super::client::{Settings, connect};
+use super::danger::Danger;
+use super::source::table::{Backlog, PolledTable};
+use super::source::wal::renew_after;
+use crate::config::{Config, SourceMode, WalVolume};
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
+use crate::primitives::log_limit::LogLimit;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::Relay;
+use crate::relay::state::RelayStatus;
+use look::{Looker, free_bytes, inbox_duplicates};
+use watcher::{Disk, Watcher};
+
+/// Between a look and the next one, if a change of the relay's state causes that.
+const SETTLED: Duration = Duration::from_millis(300);
+
+/// A look that takes longer has lost its connection.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// A danger that comes and goes is logged no more often than this.
+const LOGGED_AGAIN: Duration = Duration::from_secs(600);
+
+/// Before the next connection.
+const RECONNECT: Pauses =
+    Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+
+/// The monitor of one relay; it ends when this is dropped.
+#[derive(Debug)]
+pub struct SlotMonitor {
+    /// What it finds: the default before the first look.
+    pub reports: Receiver<SlotReport>,
+    jobs: Sender<Job>,
+}
+
+/// What is watched.
+#[derive(Clone, Debug)]
+struct Job {
+    config: Config,
+    settings: Settings,
+    relay: Receiver<RelayStatus>,
+}
+
+impl SlotMonitor {
+    /// Begins to watch the slot of `relay`. Must be called in a runtime.
+    pub fn start(relay: &Relay) -> Self {
+        let (jobs, job) = watch::channel(Job::of(relay));
+        let (sender, reports) = watch::channel(SlotReport::default());
+        tokio::spawn(Monitor::new(sender, &job.borrow()).run(job.clone()));
+        Self { reports, jobs }
+    }
+
+    /// Watches for the relay that takes over in this process, with another configuration of the same name.
+    /// What was seen so far is remembered, so lag and forecast go on, and so do the reports.
+    pub fn turn_to(&self, relay: &Relay) {
+        self.jobs.send_replace(Job::of(relay));
+    }
+}
+
+impl Job {
+    fn of(relay: &Relay) -> Self {
+        let Relay { config, settings, .. } = relay;
+        Self { config: config.clone(), settings: settings.clone(), relay: relay.status() }
+    }
+
+    /// Whether positions and looks of the job `before` can be compared with this one's.
+    fn continues(&self, before: &Self) -> bool {
+        let watched = |job: &Self| {
+            (job.settings.host.clone(), job.settings.port, job.config.source.slot.clone())
+        };
+        watched(self) == watched(before)
+            && self.config.monitor.interval == before.config.monitor.interval
+    }
+}
+
+/// Waits for another state of the relay than `state`, at least a moment after the last look: what was seen in
+/// the old one, such as a slot without a reader, would contradict it until the next look.
+async fn changed(relay: &mut Receiver<RelayStatus>, state: &str) {
+    sleep(SETTLED).await;
+    if relay.wait_for(|status| status.state.name() != state).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// What the task owns.
+struct Monitor {
+    reports: Sender<SlotReport>,
+    watcher: Watcher,
+    /// The watcher's time counts from here.
+    began: Instant,
+    synchronous: LogLimit,
+    wal_status: LogLimit,
+}
+
+impl Monitor {
+    fn new(reports: Sender<SlotReport>, job: &Job) -> Self {
+        Self {
+            reports,
+            watcher: Watcher::new(job.config.monitor.clone(), job.settings.user.clone()),
+            began: Instant::now(),
+            synchronous: LogLimit::new(LOGGED_AGAIN),
+            wal_status: LogLimit::new(LOGGED_AGAIN),
+        }
+    }
+
+    /// Works until its [`SlotMonitor`] is dropped.
+    async fn run(mut self, mut jobs: Receiver<Job>) {
+        let mut job = jobs.borrow_and_update().clone();
+        loop {
+            tokio::select! {
+                () = self.work(&job) => {}
+                changed = jobs.changed() => if changed.is_err() {
+                    return;
+                }
+            }
+            let next = jobs.borrow_and_update().clone();
+            let (config, role) = (next.config.monitor.clone(), next.settings.user.clone());
+            if next.continues(&job) {
+                (self.watcher.config, self.watcher.role) = (config, role);
+            } else {
+                self.watcher = Watcher::new(config, role);
+            }
+            job = next;
+        }
+    }
+
+    /// Connects, looks, and connects again, for ever.
+    async fn work(&mut self, job: &Job) {
+        let mut failures = 0;
+        loop {
+            // Its connection is closed by now: a server in smart shutdown waits for it.
+            let looked = match job.config.source.mode {
+                SourceMode::Wal => self.look_on(job, &mut failures).await,
+                SourceMode::Table => self.count_on(job, &mut failures).await,
+            };
+            let Err(failure) = looked else { continue };
+            if failures == 0 {
+                warn!(%failure, "slot monitoring failed");
+            } else {
+                debug!(%failure, "slot monitoring is still failing");
+            }
+            // The figures stay; their time says how old they are.
+            self.reports.send_modify(|report| report.failure = Some(failure.to_string()));
+            sleep(RECONNECT.after(failures)).await;
+            failures = failures.saturating_add(1);
+        }
+    }
+
+    /// Looks every interval, until the connection is old; a look that succeeds ends the row of `failures`.
+    async fn look_on(&mut self, job: &Job, failures: &mut u32) -> Result<(), Failure> {
+        // Not the replication connection's name, by which a relay recognizes another one of its name.
+        let name = format!("pgoutbox:{} monitor", job.config.name);
+        let looker = Looker::connect(&job.settings, &name).await?;
+        let renew_at = Instant::now() + renew_after(job.config.source.wal_sender_timeout);
+        let mut relay = job.relay.clone();
+        let mut ticks = interval(job.config.monitor.interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut state = relay.borrow().state.name();
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                () = changed(&mut relay, state) => ticks.reset(),
+                () = sleep_until(renew_at) => return Ok(()),
+            }
+            // It may change while the server answers.
+            state = relay.borrow().state.name();
+            let report = timeout(PATIENCE, self.look(job, &looker)).await;
+            let silent = |_| Failure::transient("querying slot status: timed out");
+            self.publish(report.map_err(silent)??);
+            *failures = 0;
+        }
+    }
+
+    /// The same for tables that are polled; their columns are looked up once for each connection.
+    async fn count_on(&mut self, job: &Job, failures: &mut u32) -> Result<(), Failure> {
+        let (config, source) = (&job.config, &job.config.source);
+        let session = connect(&job.settings, &format!("pgoutbox:{} monitor", config.name)).await?;
+        let (tables, _) = PolledTable::survey(&session, source, None).await?;
+        let renew_at = Instant::now() + renew_after(source.wal_sender_timeout);
+        let mut ticks = interval(config.monitor.interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while Instant::now() < renew_at {
+            ticks.tick().await;
+            let name = source.slot.as_deref().unwrap_or_default();
+            let counted = timeout(PATIENCE, Backlog::count(&session, name, &tables)).await;
+            let silent = |_| Failure::transient("counting unpublished rows: timed out");
+            let Backlog { rows, oldest_seconds } = counted.map_err(silent)??;
+            self.reports.send_replace(SlotReport {
+                looked_at: Some(Timestamp::now()),
+                unsent_events: Some(rows),
+                lag_seconds: oldest_seconds,
+                inbox_duplicates: inbox_duplicates(&session).await?,
+                ..SlotReport::default()
+            });
+            *failures = 0;
+        }
+        Ok(())
+    }
+
+    async fn look(&mut self, job: &Job, looker: &Looker) -> Result<SlotReport, Failure> {
+        let relay = job.relay.borrow().clone();
+        let look = looker.look(relay.slot.as_deref(), job.config.monitor.all_slots).await?;
+        let now = self.began.elapsed();
+        let mut disk = Disk::default();
+        if let Some(position) = self.watcher.remember(now, &look) {
+            disk.files = Some(looker.wal_files(position).await?);
+        }
+        if let Some(WalVolume::Path(path)) = &job.config.monitor.wal_volume {
+            disk.free = Some(free_bytes(path.clone()).await);
+        }
+        Ok(self.watcher.report(now, look, &disk, &relay))
+    }
+
+    fn publish(&mut self, report: SlotReport) {
+        debug!(
+            wal_position = %report.wal_position,
+            lag_seconds = report.lag_seconds,
+            seconds_to_exhaustion = report.seconds_to_exhaustion,
+            "sampled slot status"
+        );
+        // That nothing limits the WAL is in the log already, with all that `check` finds at a start.
+        let (synchronous, wal_status) = (report.synchronous(), report.of_wal_status());
+        let before = self.reports.send_replace(report);
+        if let Some(danger) = news(before.synchronous(), synchronous, &mut self.synchronous) {
+            error!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
+        }
+        if let Some(danger) = news(before.of_wal_status(), wal_status, &mut self.wal_status) {
+            warn!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
+        }
+    }
+}
+
+/// The danger that is there now, if it must be logged: it was not there before, or it was another one. That is
+/// news at any time, because `wal_status` goes from bad to worse.
+fn news(before: Option<Danger>, now: Option<Danger>, limit: &mut LogLimit) -> Option<Danger> {
+    let danger = now.filter(|now| before.as_ref() != Some(now))?;
+    let is_in_time = limit.admit(Instant::now()).is_some();
+    (is_in_time || before.is_some()).then_some(danger)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many of these `wal_status` are logged, with five seconds between two.
+    async fn logged<'a>(statuses: impl IntoIterator<Item = &'a str>) -> usize {
+        let (mut limit, mut before, mut logged) = (LogLimit::new(LOGGED_AGAIN), None, 0);
+        for wal_status in statuses {
+            let danger = Danger::of_wal_status("orders", wal_status, None);
+            logged += usize::from(news(before, danger.clone(), &mut limit).is_some());
+            before = danger;
+            tokio::time::advance(Duration::from_secs(5)).await;
+        }
+        logged
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_danger_is_logged_when_it_begins_and_when_it_grows() {
+        assert_eq!(logged(["reserved"]).await, 0);
+        assert_eq!(logged(["reserved", "extended", "extended"]).await, 1);
+        assert_eq!(logged(["reserved", "extended", "unreserved", "reserved"]).await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_danger_that_comes_and_goes_is_logged_once_in_a_while() {
+        let twenty_minutes = ["extended", "reserved"].into_iter().cycle().take(240);
+        assert_eq!(logged(twenty_minutes).await, 2);
+    }
+}

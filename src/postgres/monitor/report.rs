@@ -1,0 +1,168 @@
+//! What the monitor found at its last look.
+//!
+//! A figure that is not available is `None`, never a guess; `missing` says why.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::postgres::client::Managed;
+use crate::postgres::danger::Danger;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+
+/// The relay's slot, and the server it is on.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct SlotReport {
+    /// When a look last succeeded; `None` before the first one.
+    pub looked_at: Option<Timestamp>,
+    /// Why the last look failed; everything else is then as of `looked_at`.
+    pub failure: Option<String>,
+    /// The server's WAL position (`pg_current_wal_lsn()`).
+    pub wal_position: Lsn,
+    /// How fast the WAL grows, in bytes a second, smoothed; `None` before the second look.
+    pub wal_bytes_per_second: Option<f64>,
+    /// In bytes; `None`: nothing limits what slots keep.
+    pub max_slot_wal_keep_size: Option<u64>,
+    /// The relay's own; `None` if it does not exist, or the relay has none yet.
+    pub slot: Option<SlotFigures>,
+    /// The server's other replication slots, if `monitor.all_slots` asks for them.
+    pub other_slots: Vec<SlotFigures>,
+    /// The walsender that serves the relay's slot.
+    pub walsender: Option<Walsender>,
+    /// Transactions that hold the slot back, the oldest first; a bounded number of them.
+    pub holding: Vec<HoldingTransaction>,
+    /// The relay's role may see what others do (`pg_read_all_stats`, part of `pg_monitor`); if not, nothing
+    /// is known of their transactions.
+    #[serde(skip_serializing)]
+    pub sees_others: bool,
+    /// WAL bytes past the confirmed position that the relay has not read yet.
+    pub unread_wal_bytes: Option<u64>,
+    /// Age in seconds of the oldest WAL that is not confirmed, events not read yet included; 0 if
+    /// everything is confirmed. Where tables are polled, that of the oldest row that is not sent.
+    pub lag_seconds: Option<f64>,
+    /// Rows that are not sent yet, where tables are polled; there is no slot then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unsent_events: Option<u64>,
+    /// Copies that the consumers' inbox in this database has known; `None` if there is no inbox.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inbox_duplicates: Option<u64>,
+    /// Seconds until `safe_wal_size` is used up, and the slot may be lost. `None`: unknown, or it
+    /// does not shrink.
+    pub seconds_to_exhaustion: Option<f64>,
+    /// Bytes that still fit on the WAL's volume, if `monitor.wal_volume_*` tells.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub free_bytes: Option<u64>,
+    /// Seconds until the WAL has filled its volume. `None`: unknown, or it does not grow.
+    pub seconds_to_full_disk: Option<f64>,
+    /// Figures that are not available, and what it takes to get them, a line each.
+    pub missing: Vec<String>,
+    /// What endangers the slot or the server, a line each, with what to type.
+    pub warnings: Vec<String>,
+    /// Who manages the server, if not its users.
+    #[serde(skip)]
+    pub managed: Option<Managed>,
+}
+
+impl SlotReport {
+    /// What endangers the slot or the server.
+    pub(super) fn dangers(&self) -> impl Iterator<Item = Danger> {
+        [self.synchronous(), self.of_wal_status(), self.unlimited()].into_iter().flatten()
+    }
+
+    /// Commits wait for the relay.
+    pub fn synchronous(&self) -> Option<Danger> {
+        let walsender = self.walsender.as_ref()?;
+        Danger::synchronous(walsender.pid, walsender.sync_state.as_deref()?)
+    }
+
+    /// The slot may lose WAL that it needs, or has lost it.
+    pub fn of_wal_status(&self) -> Option<Danger> {
+        let SlotFigures { name, wal_status, invalidation_reason, .. } = self.slot.as_ref()?;
+        Danger::of_wal_status(name, wal_status.as_deref()?, invalidation_reason.as_deref())
+    }
+
+    /// A relay that stays away fills the disk.
+    fn unlimited(&self) -> Option<Danger> {
+        let slot = self.slot.as_ref().filter(|_| self.max_slot_wal_keep_size.is_none())?;
+        Some(Danger::unlimited(&slot.name))
+    }
+}
+
+/// One replication slot (`pg_replication_slots`, `pg_stat_replication_slots`).
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct SlotFigures {
+    pub name: String,
+    #[serde(skip_serializing)]
+    pub restart_lsn: Option<Lsn>,
+    #[serde(skip_serializing)]
+    pub confirmed_flush_lsn: Option<Lsn>,
+    /// WAL bytes from `restart_lsn` to the server's position: what the server keeps for it.
+    pub retained_wal_bytes: Option<u64>,
+    /// WAL bytes from `confirmed_flush_lsn` to the server's position.
+    pub confirmed_lag_bytes: Option<u64>,
+    /// It is being read.
+    pub active: bool,
+    pub active_pid: Option<i32>,
+    /// `reserved`, `extended`, `unreserved` or `lost`; `None` while nothing is reserved.
+    pub wal_status: Option<String>,
+    /// Bytes that can still be written before the slot may be lost; may be negative. `None` if
+    /// nothing limits that, or it is lost.
+    pub safe_wal_size: Option<i64>,
+    /// Transactions since the oldest one whose catalogue rows the server keeps for it: vacuum removes
+    /// nothing of the catalogues that is younger. `None` if it is lost, because it holds nothing back then.
+    pub catalog_xmin_age: Option<i32>,
+    /// Since when it has not been read (17 on).
+    pub inactive_since: Option<Timestamp>,
+    /// How long it has not been read, in seconds: since `inactive_since`, or before 17 since the monitor
+    /// first saw it so; 0 while it is read.
+    pub inactive_seconds: f64,
+    /// Why it cannot be used any more (17 on).
+    pub invalidation_reason: Option<String>,
+    /// It conflicted with recovery (16 on).
+    pub conflicting: Option<bool>,
+    /// It is copied to standbys (17 on).
+    pub failover: Option<bool>,
+    /// It is such a copy (17 on).
+    pub synced: Option<bool>,
+    /// The cost of decoding since the server's counters were last reset (`pg_stat_replication_slots`), by
+    /// counter; `None` before anything was decoded.
+    pub decoding: Option<BTreeMap<String, u64>>,
+}
+
+impl SlotFigures {
+    /// WAL that it needs is gone.
+    pub fn is_lost(&self) -> bool {
+        self.wal_status.as_deref() == Some("lost")
+    }
+}
+
+/// A walsender (`pg_stat_replication`, `pg_stat_activity`).
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Walsender {
+    pub pid: i32,
+    /// WAL bytes that it has not sent yet.
+    pub sent_lag_bytes: Option<u64>,
+    /// WAL bytes past what the relay has reported as written.
+    pub write_lag_bytes: Option<u64>,
+    /// WAL bytes past what the relay has reported as flushed: confirmed.
+    pub flush_lag_bytes: Option<u64>,
+    /// Anything but `async` makes commits wait for the relay.
+    pub sync_state: Option<String>,
+    pub wait_event: Option<String>,
+}
+
+/// A transaction that keeps a slot from moving on.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub struct HoldingTransaction {
+    /// `None` for a prepared one.
+    pub pid: Option<i32>,
+    /// The name of a prepared one.
+    pub gid: Option<String>,
+    pub database: Option<String>,
+    pub application_name: Option<String>,
+    pub age_seconds: f64,
+}

@@ -1,0 +1,207 @@
+//! Makes a report of a look and of what was seen before. Pure but for the report's time.
+
+use std::time::Duration;
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::age::{Age, Ages};
+use super::forecast::Growth;
+use super::look::{Look, WalFiles};
+use super::report::{SlotFigures, SlotReport};
+use crate::config::{MonitorConfig, WalVolume};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::state::RelayStatus;
+
+/// Before there are samples, the WAL's files show an age; they are not looked at more often for that.
+const FILES_AGAIN: Duration = Duration::from_secs(30);
+
+/// What is remembered from look to look.
+#[derive(Debug)]
+pub(super) struct Watcher {
+    pub(super) config: MonitorConfig,
+    /// The relay's own, for what it must be granted.
+    pub(super) role: String,
+    ages: Ages,
+    slot_growth: Growth,
+    /// Of all WAL that the server keeps, for whichever slot.
+    server_growth: Growth,
+    file_age: Option<FileAge>,
+    /// Since when the slot has been seen without a reader.
+    inactive_since: Option<Duration>,
+}
+
+/// How old the WAL's files say that a position is.
+#[derive(Clone, Copy, Debug)]
+struct FileAge {
+    position: Lsn,
+    asked_at: Duration,
+    age: Duration,
+}
+
+/// What was read besides the server's views.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Disk {
+    pub(super) files: Option<WalFiles>,
+    /// Free bytes at `monitor.wal_volume_path`, or why they are not known.
+    pub(super) free: Option<Result<u64, String>>,
+}
+
+impl Watcher {
+    pub(super) fn new(config: MonitorConfig, role: String) -> Self {
+        let growth = || Growth::new(config.interval);
+        Self {
+            role,
+            ages: Ages::default(),
+            slot_growth: growth(),
+            server_growth: growth(),
+            file_age: None,
+            inactive_since: None,
+            config,
+        }
+    }
+
+    /// Remembers the look's positions. Gives one if the WAL's files must be looked at too, for the age of
+    /// that position.
+    pub(super) fn remember(&mut self, now: Duration, look: &Look) -> Option<Lsn> {
+        let (position, slot) = (look.report.wal_position, look.report.slot.as_ref());
+        let restart = slot.and_then(|slot| slot.restart_lsn);
+        let confirmed = slot.and_then(|slot| slot.confirmed_flush_lsn);
+        self.ages.look(now, position);
+        self.slot_growth.look(now, position, restart, confirmed);
+        self.server_growth.look(now, position, look.oldest_restart_lsn, None);
+        let is_for_size = matches!(self.config.wal_volume, Some(WalVolume::Size(_)));
+        let is_for_age = confirmed.is_some_and(|confirmed| {
+            matches!(self.ages.of(now, confirmed), Age::AtLeast(_))
+                && self.file_age.is_none_or(|known| {
+                    known.position != confirmed && now >= known.asked_at + FILES_AGAIN
+                })
+        });
+        (look.lists_wal && (is_for_size || is_for_age)).then(|| confirmed.unwrap_or_default())
+    }
+
+    /// The report of a look whose positions are remembered.
+    pub(super) fn report(
+        &mut self,
+        now: Duration,
+        look: Look,
+        disk: &Disk,
+        relay: &RelayStatus,
+    ) -> SlotReport {
+        let missing = self.missing(&look, disk, relay);
+        let room_left = self.room_left(&look, disk);
+        let mut report = look.report;
+        report.looked_at = Some(Timestamp::now());
+        report.wal_bytes_per_second = self.server_growth.bytes_per_second();
+        report.free_bytes = room_left.and_then(|left| left.try_into().ok());
+        report.seconds_to_full_disk =
+            room_left.and_then(|left| self.server_growth.seconds_until_full(left));
+        if let Some(slot) = &mut report.slot {
+            self.note_reader(now, slot);
+            // WAL that is not read yet: all that is not confirmed, if the relay has read nothing.
+            let unheard = report.wal_position.bytes_since(relay.received);
+            report.unread_wal_bytes = slot.confirmed_lag_bytes.map(|lag| lag.min(unheard));
+            report.lag_seconds = self.lag(now, slot, disk, relay);
+            report.seconds_to_exhaustion = match slot.safe_wal_size {
+                _ if slot.is_lost() => Some(0.0),
+                Some(left) => self.slot_growth.seconds_until_full(left),
+                None => None,
+            };
+        }
+        report.missing = missing;
+        report.warnings =
+            report.dangers().map(|danger| danger.with_fix(report.managed.as_ref())).collect();
+        report
+    }
+
+    /// Servers before 17 do not say since when a slot has not been read.
+    fn note_reader(&mut self, now: Duration, slot: &mut SlotFigures) {
+        if slot.active {
+            self.inactive_since = None;
+        } else if slot.inactive_since.is_none() {
+            let since = *self.inactive_since.get_or_insert(now);
+            slot.inactive_seconds = now.saturating_sub(since).as_secs_f64();
+        }
+    }
+
+    /// Age of the oldest WAL that is not confirmed.
+    fn lag(
+        &mut self,
+        now: Duration,
+        slot: &SlotFigures,
+        disk: &Disk,
+        relay: &RelayStatus,
+    ) -> Option<f64> {
+        let confirmed = slot.confirmed_flush_lsn?;
+        if let Some(age) = disk.files.and_then(|files| files.segment_age_seconds) {
+            let age = Duration::try_from_secs_f64(age).unwrap_or_default();
+            self.file_age = Some(FileAge { position: confirmed, asked_at: now, age });
+        }
+        let least = match self.ages.of(now, confirmed) {
+            Age::Known(age) => return Some(age.as_secs_f64()),
+            Age::AtLeast(age) => age,
+        };
+        let of_file = self
+            .file_age
+            .map_or(Duration::ZERO, |known| known.age + now.saturating_sub(known.asked_at));
+        // An event that was read has the time of its commit.
+        let of_event = relay
+            .oldest_unacknowledged
+            .map_or(0.0, |commit| Timestamp::now().seconds_since(commit));
+        Some(least.max(of_file).as_secs_f64().max(of_event))
+    }
+
+    /// Bytes that still fit on the WAL's volume.
+    fn room_left(&self, look: &Look, disk: &Disk) -> Option<i64> {
+        let left = match (&self.config.wal_volume, &disk.free) {
+            (Some(WalVolume::Size(size)), _) => {
+                let kept = || Some(look.report.wal_position.bytes_since(look.oldest_restart_lsn?));
+                let used = disk.files.and_then(|files| files.used_bytes).or_else(kept)?;
+                size.saturating_sub(used)
+            }
+            (Some(WalVolume::Path(_)), Some(Ok(free))) => *free,
+            _ => return None,
+        };
+        Some(i64::try_from(left).unwrap_or(i64::MAX))
+    }
+
+    /// A line for the figures that are not available for one reason, with what to do about it.
+    fn missing(&self, look: &Look, disk: &Disk, relay: &RelayStatus) -> Vec<String> {
+        let mut lines = Vec::new();
+        let grant = format!("GRANT pg_monitor TO {}", escape_identifier(&self.role));
+        if !look.report.sees_others {
+            lines.push(format!(
+                "the walsender's positions and `sync_state`, and the open transactions of other \
+                 roles: `{grant}`"
+            ));
+        }
+        if !look.lists_wal {
+            lines.push(format!("the size and age of WAL files (`pg_ls_waldir`): `{grant}`"));
+        }
+        if look.version < 170_000 {
+            let newer = "`inactive_since`, `invalidation_reason`, `failover` and `synced`";
+            lines.push(format!("{newer}: only PostgreSQL 17 and later report them"));
+        }
+        lines.extend(match &relay.slot {
+            Some(_) if look.report.slot.is_some() => None,
+            Some(name) => Some(format!("slot metrics: slot `{name}` does not exist")),
+            None => Some(
+                "slot metrics: the temporary slot does not exist until the relay starts \
+                      streaming"
+                    .to_owned(),
+            ),
+        });
+        let until_full = "the time until the disk is full";
+        if let Some(Err(why)) = &disk.free {
+            lines.push(format!("{until_full}: `monitor.wal_volume_path` {why}"));
+        } else if self.config.wal_volume.is_none() && look.report.max_slot_wal_keep_size.is_none() {
+            lines.push(format!(
+                "{until_full}: set `monitor.wal_volume_size` or `monitor.wal_volume_path`"
+            ));
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,152 @@
+//! Start-up and authentication (PostgreSQL manual, "Message Flow: Start-up").
+
+use std::time::Duration;
+
+use fallible_iterator::FallibleIterator;
+use postgres_protocol::authentication::md5_hash;
+use postgres_protocol::authentication::sasl::{
+    ChannelBinding, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256,
+};
+use postgres_protocol::message::backend::{AuthenticationSaslBody, Message};
+use postgres_protocol::message::frontend;
+use tokio::time::Instant;
+use tokio_postgres::config::ChannelBinding as Binding;
+
+use super::{Connection, lost, unexpected};
+use crate::postgres::client::pooler::MARK;
+use crate::postgres::client::{self, Host, Settings};
+use crate::primitives::failure::Failure;
+
+const DOING: &str = "log in for replication";
+
+/// Settings that change the text pgoutput sends, or hide its warnings: they override
+/// those of the role and the database.
+const PINNED: [(&str, &str); 9] = [
+    ("datestyle", "ISO"),
+    ("intervalstyle", "postgres"),
+    ("extra_float_digits", "1"),
+    ("bytea_output", "hex"),
+    ("timezone", "UTC"),
+    ("search_path", ""),
+    ("client_min_messages", "warning"),
+    ("statement_timeout", "0"),
+    ("idle_session_timeout", "0"),
+];
+
+impl Connection {
+    pub(super) fn log_in(
+        &mut self,
+        settings: &Settings,
+        (application_name, wal_sender_timeout): (&str, Option<Duration>),
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        // Neon passes on no other parameters of a login than these. The last one of a name holds.
+        let mut options = settings.options.clone().unwrap_or_default();
+        options.push_str(&format!(" {MARK}"));
+        for (name, value) in PINNED {
+            options.push_str(&format!(" -c {name}={value}"));
+        }
+        if let Some(timeout) = wal_sender_timeout {
+            options.push_str(&format!(" -c wal_sender_timeout={}ms", timeout.as_millis()));
+        }
+        let parameters = [
+            ("user", settings.user.as_str()),
+            ("database", settings.dbname.as_str()),
+            ("replication", "database"),
+            ("application_name", application_name),
+            ("client_encoding", "UTF8"),
+            ("options", &options),
+        ];
+        self.send(DOING, |out| frontend::startup_message(parameters, out))?;
+        // Others on the way cannot read along.
+        let is_private = self.transport.tls.is_some() || matches!(settings.host, Host::Unix(_));
+        let must_bind = settings.encryption.channel_binding == Binding::Require;
+        let mut is_bound = false;
+        loop {
+            match self.answer(DOING, deadline)? {
+                Message::AuthenticationSasl(body) => {
+                    is_bound = self.scram(&body, settings, deadline)?;
+                }
+                _ if must_bind && !is_bound => return Err(unbound()),
+                Message::AuthenticationOk => break,
+                Message::AuthenticationMd5Password(body) => {
+                    let password = password(settings)?;
+                    let hash = md5_hash(settings.user.as_bytes(), password, body.salt());
+                    self.send_password(hash.as_bytes())?;
+                }
+                Message::AuthenticationCleartextPassword if is_private => {
+                    self.send_password(password(settings)?)?;
+                }
+                Message::AuthenticationCleartextPassword => {
+                    return Err(Failure::fixable("the server requests the password in clear text")
+                        .fix("use `sslmode=require` or stricter, or SCRAM in pg_hba.conf"));
+                }
+                _ => {
+                    return Err(Failure::fixable(
+                        "the server requests an unsupported authentication method",
+                    )
+                    .fix("use `scram-sha-256` for this role in pg_hba.conf"));
+                }
+            }
+        }
+        self.until_ready(DOING, deadline).map(drop)
+    }
+
+    /// Gives whether the login is bound to the server's certificate.
+    fn scram(
+        &mut self,
+        body: &AuthenticationSaslBody,
+        settings: &Settings,
+        deadline: Instant,
+    ) -> Result<bool, Failure> {
+        let offered: Vec<&str> = body.mechanisms().collect().map_err(broken)?;
+        let certificates = self.transport.tls.as_ref().and_then(|tls| tls.peer_certificates());
+        let wanted = settings.encryption.channel_binding;
+        let end_point = certificates
+            .and_then(|chain| client::tls::end_point(chain.first()?))
+            .filter(|_| wanted != Binding::Disable);
+        let (mechanism, binding) = match end_point {
+            Some(hash) if offered.contains(&SCRAM_SHA_256_PLUS) => {
+                (SCRAM_SHA_256_PLUS, ChannelBinding::tls_server_end_point(hash))
+            }
+            _ if wanted == Binding::Require => return Err(unbound()),
+            _ if !offered.contains(&SCRAM_SHA_256) => {
+                return Err(Failure::fixable("the server does not offer SCRAM-SHA-256"));
+            }
+            // So that the server notices if somebody on the way has taken the better offer out.
+            Some(_) => (SCRAM_SHA_256, ChannelBinding::unrequested()),
+            None => (SCRAM_SHA_256, ChannelBinding::unsupported()),
+        };
+        let mut scram = ScramSha256::new(password(settings)?, binding);
+        self.send(DOING, |out| frontend::sasl_initial_response(mechanism, scram.message(), out))?;
+        let Message::AuthenticationSaslContinue(body) = self.answer(DOING, deadline)? else {
+            return Err(unexpected(DOING));
+        };
+        scram.update(body.data()).map_err(broken)?;
+        self.send(DOING, |out| frontend::sasl_response(scram.message(), out))?;
+        let Message::AuthenticationSaslFinal(body) = self.answer(DOING, deadline)? else {
+            return Err(unexpected(DOING));
+        };
+        // The server's own proof that it knows the password.
+        scram.finish(body.data()).map_err(broken)?;
+        Ok(mechanism == SCRAM_SHA_256_PLUS)
+    }
+
+    fn send_password(&mut self, password: &[u8]) -> Result<(), Failure> {
+        self.send(DOING, |out| frontend::password_message(password, out))
+    }
+}
+
+fn password(settings: &Settings) -> Result<&[u8], Failure> {
+    let password = settings.password.as_ref().map(|password| password.expose().as_bytes());
+    password.ok_or_else(|| settings.lacks_password())
+}
+
+fn unbound() -> Failure {
+    let message = "the server does not offer channel binding, but `channel_binding` is `require`";
+    Failure::fixable(message).fix("use TLS, and `scram-sha-256` for this role in pg_hba.conf")
+}
+
+fn broken(error: std::io::Error) -> Failure {
+    lost(DOING, error)
+}

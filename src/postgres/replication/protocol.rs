@@ -1,0 +1,144 @@
+//! The messages of a replication stream, in both directions.
+//!
+//! Source: PostgreSQL manual, "Streaming Replication Protocol".
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use postgres_protocol::message::backend::{COPY_DATA_TAG, Message};
+
+use super::connection::{lost, server_failure};
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+
+pub(super) const DOING: &str = "read the replication stream";
+
+/// Seconds from 1970-01-01 to 2000-01-01, where PostgreSQL's clock begins.
+const POSTGRES_EPOCH: Duration = Duration::from_secs(946_684_800);
+
+/// Tag and length.
+pub(super) const FRAME_HEADER: usize = 5;
+/// Bytes of XLogData before its data: kind, start, end, clock.
+pub(super) const XLOG_DATA_HEADER: usize = 25;
+
+#[derive(Debug)]
+pub enum Frame {
+    /// XLogData: one message of the output plugin. Its two LSNs can be 0 and are not monotonic, so they
+    /// are left out: positions come from commits and keepalives.
+    Data(Bytes),
+    /// The server is alive and has sent everything up to `wal_end`. It may want a status update at once.
+    Keepalive { wal_end: Lsn, reply_requested: bool },
+    /// A warning, as a failure of the class that its SQLSTATE has.
+    Notice(Failure),
+    /// The server has ended the stream.
+    End,
+    /// Nothing that the relay acts on.
+    Other,
+}
+
+impl Frame {
+    /// Reads one whole message. The server's own error is a failure, classified by SQLSTATE.
+    pub(super) fn read(tag: u8, mut message: Bytes) -> Result<Self, Failure> {
+        if tag == COPY_DATA_TAG {
+            message.advance(FRAME_HEADER);
+            return Self::copy_data(message);
+        }
+        let message = Message::parse(&mut BytesMut::from(&*message));
+        match message.map_err(|error| lost(DOING, error))? {
+            Some(Message::ErrorResponse(error)) => Err(server_failure(DOING, error.fields())),
+            Some(Message::NoticeResponse(notice)) => {
+                Ok(Self::Notice(server_failure(DOING, notice.fields())))
+            }
+            // CopyDone is followed by CommandComplete and ReadyForQuery.
+            Some(Message::ReadyForQuery(_)) => Ok(Self::End),
+            Some(Message::CopyDone | Message::CommandComplete(_) | Message::ParameterStatus(_)) => {
+                Ok(Self::Other)
+            }
+            _ => Err(broken(&format!("unexpected message tag {:?}", char::from(tag)))),
+        }
+    }
+
+    fn copy_data(mut bytes: Bytes) -> Result<Self, Failure> {
+        let length = bytes.len();
+        match bytes.first() {
+            Some(b'w') if length >= XLOG_DATA_HEADER => {
+                bytes.advance(XLOG_DATA_HEADER);
+                Ok(Self::Data(bytes))
+            }
+            Some(b'k') if length >= 18 => {
+                bytes.advance(1);
+                let wal_end = Lsn::new(bytes.get_u64());
+                bytes.advance(8);
+                Ok(Self::Keepalive { wal_end, reply_requested: bytes.get_u8() != 0 })
+            }
+            kind => {
+                let kind = kind.copied().map(char::from);
+                Err(broken(&format!(
+                    "unexpected replication message of kind {kind:?} and {length} bytes"
+                )))
+            }
+        }
+    }
+}
+
+/// The stream is not what the protocol says.
+pub(super) fn broken(what: &dyn std::fmt::Display) -> Failure {
+    Failure::transient(format!("protocol error in the replication stream: {what}"))
+}
+
+/// Appends a standby status update, as a whole CopyData message, that reports `confirmed` as
+/// written, flushed and applied: a server sends keepalives of its own only while write and flush
+/// are both behind, so reporting them apart would gain nothing and confuse monitoring.
+pub(super) fn put_status_update(
+    out: &mut BytesMut,
+    confirmed: Lsn,
+    now: SystemTime,
+    want_reply: bool,
+) {
+    let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let micros = since_1970.saturating_sub(POSTGRES_EPOCH).as_micros();
+    out.put_u8(b'd');
+    out.put_i32(4 + 1 + 8 * 4 + 1);
+    out.put_u8(b'r');
+    for _ in ["written", "flushed", "applied"] {
+        out.put_u64(confirmed.as_u64());
+    }
+    out.put_i64(i64::try_from(micros).unwrap_or(i64::MAX));
+    out.put_u8(u8::from(want_reply));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_keepalive_gives_the_end_and_the_wish_for_a_reply() {
+        let bytes = Bytes::from_static(b"k\0\0\0\x16\xB3\x74\xD8\x48\0\0\0\0\0\0\0\0\x01");
+        let Ok(Frame::Keepalive { wal_end, reply_requested: true }) = Frame::copy_data(bytes)
+        else {
+            panic!("not a keepalive that wants a reply");
+        };
+        assert_eq!(wal_end, Lsn::new(0x16_B374_D848));
+    }
+
+    #[test]
+    fn xlog_data_is_what_follows_its_header() {
+        let mut bytes = vec![0; XLOG_DATA_HEADER];
+        bytes[0] = b'w';
+        bytes.extend(b"B...");
+        let Ok(Frame::Data(data)) = Frame::copy_data(bytes.into()) else { panic!("no data") };
+        assert_eq!(data, &b"B..."[..]);
+    }
+
+    #[test]
+    fn a_status_update_has_the_length_it_says() {
+        let mut out = BytesMut::new();
+        let now = UNIX_EPOCH + POSTGRES_EPOCH + Duration::from_micros(7);
+        put_status_update(&mut out, Lsn::new(0x0102), now, true);
+        assert_eq!(out.len(), 1 + 38);
+        assert_eq!(out[1..5], 38i32.to_be_bytes());
+        assert_eq!(out[6..14], 0x0102u64.to_be_bytes());
+        assert_eq!(out[30..38], 7i64.to_be_bytes());
+        assert_eq!(out[38], 1);
+    }
+}

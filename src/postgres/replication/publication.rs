@@ -1,0 +1,173 @@
+//! Whether a publication gives the relay every event.
+//!
+//! A publication that misses a table, some rows or a column is silent about it: nothing arrives, and
+//! idle keepalives invite the relay to confirm past what was left out. So nothing is confirmed before
+//! the catalogue has been asked (docs/guarantees.md, 2).
+
+mod coverage;
+mod fitting;
+
+pub use coverage::{Coverage, Places, coverage, no_table};
+pub use fitting::{came_late, children, tables};
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::marker::Unsent;
+use super::quote::{TableName, literal, qualified};
+use crate::config::{OnOperation, Operation, SourceConfig, TableConfig};
+use crate::postgres::client::SqlSession;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+
+/// Whether a stream ended because the server did not find the publication at the slot's position.
+pub fn is_missing(failure: &Failure) -> bool {
+    failure.peer_code().is_some_and(|code| [UNKNOWN, SKIPPED].contains(&code))
+}
+
+/// SQLSTATE of the error with which a stream ends if the server, up to 17, cannot find the publication in
+/// the catalogue of that time (undefined_object).
+const UNKNOWN: &str = "42704";
+
+/// SQLSTATE of the warning that PostgreSQL gives instead from 18 on, when it skips the events
+/// (object_not_in_prerequisite_state).
+pub const SKIPPED: &str = "55000";
+
+const TEMPLATE: &str = include_str!("../../../migrations/0003_publication.sql");
+
+const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1::text::name)";
+
+const ANCESTORS: &str = "\
+WITH RECURSIVE ancestor (relid) AS (
+    SELECT $1::oid WHERE EXISTS (SELECT FROM pg_inherits WHERE inhrelid = $1::oid)
+    UNION SELECT inhparent FROM pg_inherits JOIN ancestor ON inhrelid = relid)
+SELECT schema.nspname AS schema, class.relname AS table
+FROM ancestor
+JOIN pg_class AS class ON class.oid = ancestor.relid
+JOIN pg_namespace AS schema ON schema.oid = class.relnamespace";
+
+const PUBLISHED: &str = "\
+SELECT EXISTS (SELECT FROM pg_publication_tables
+               WHERE pubname = $1::text::name AND schemaname = $2::text::name
+                 AND tablename = $3::text::name)";
+
+// A place begins with `pg_class.oid`, which a table keeps when it is renamed. Format 0 lacks the column.
+const OURS: &str = "\
+SELECT EXISTS (SELECT FROM pgoutbox.relay
+               CROSS JOIN LATERAL json_each_text((to_json(relay) ->> 'published_of')::json) AS place
+               WHERE slot = $1 AND split_part(place.value, '/', 1) = $2::oid::text)";
+
+/// The statement that makes the publication, for `tables`.
+pub fn create_sql(source: &SourceConfig, tables: &[TableConfig]) -> String {
+    let publication = &source.publication;
+    let names: Vec<String> = tables.iter().map(qualified).collect();
+    // Logical messages need a publication too, though it lists nothing.
+    let template = match names.is_empty() {
+        true => TEMPLATE.replace(" FOR TABLE public.outbox", ""),
+        false => TEMPLATE.to_owned(),
+    };
+    template
+        .replace("PUBLICATION pgoutbox", &format!("PUBLICATION {}", escape_identifier(publication)))
+        .replace("public.outbox", &names.join(", "))
+        .replace("'insert'", &literal(&operations(source).join(", ")))
+}
+
+/// The tables whose policy waits for a change that is no insert, each with that.
+fn waiting(source: &SourceConfig) -> impl Iterator<Item = (&TableConfig, Operation)> {
+    let of = |table| Operation::ALL.into_iter().map(move |operation| (table, operation));
+    let waits =
+        |(table, operation): &(&TableConfig, _)| table.on(*operation) != OnOperation::Ignore;
+    source.kinds().flat_map(of).filter(waits)
+}
+
+/// What the publication has to publish of its tables.
+pub fn operations(source: &SourceConfig) -> Vec<&'static str> {
+    let waits = |operation: &Operation| waiting(source).any(|(_, other)| other == *operation);
+    let others = Operation::ALL.into_iter().filter(waits).map(Operation::name);
+    std::iter::once("insert").chain(others).collect()
+}
+
+pub fn add_table_sql(publication: &str, table: &TableName) -> String {
+    format!("ALTER PUBLICATION {} ADD TABLE {}", escape_identifier(publication), table.sql())
+}
+
+pub fn publish_sql(publication: &str, operations: &str) -> String {
+    let publication = escape_identifier(publication);
+    format!("ALTER PUBLICATION {publication} SET (publish = {})", literal(operations))
+}
+
+pub async fn exists(session: &SqlSession, publication: &str) -> Result<bool, Failure> {
+    let doing = format!("checking for publication `{publication}`");
+    Ok(session.query_one(&doing, EXISTS, &[&publication]).await?.get(0))
+}
+
+/// The failure to report if a stream ends with [`UNKNOWN`] or [`SKIPPED`] though the catalogue has the
+/// publication: it was made after the slot's position.
+pub fn made_after_slot(publication: &str, slot: &str, position: Lsn, unsent: &Unsent) -> Failure {
+    Failure::definite(format!(
+        "publication `{publication}` was created after the position of slot `{slot}` \
+         ({position}), so the server cannot decode from there; nothing was confirmed, and \
+         {unsent}"
+    ))
+    .fix(format!("{}; `pgoutbox recover --skip` skips all existing rows", unsent.fix()))
+}
+
+/// What a table is whose rows come through the publication, though the configuration does not name it.
+#[derive(Clone, Debug)]
+pub enum Stranger {
+    /// A partition or inheritance child, newer than the stream, of this configured table.
+    Partition(TableName),
+    /// The publication lists it for another reader.
+    Published,
+    /// A configured one that has another name now, or one that today's catalogue no longer has.
+    Gone(Failure),
+}
+
+/// Asks the catalogue about the table `name`, whose `pg_class.oid` the stream gives.
+pub async fn stranger(
+    session: &SqlSession,
+    source: &SourceConfig,
+    oid: u32,
+    name: &TableName,
+) -> Result<Stranger, Failure> {
+    let publication = &source.publication;
+    let doing = format!("identifying table `{name}`");
+    let ancestors: Vec<TableName> = session.read(&doing, ANCESTORS, &[&oid]).await?;
+    let is_root = |it: &TableName| source.table(&it.schema, &it.table).is_some();
+    if let Some(root) = ancestors.into_iter().find(is_root) {
+        return Ok(Stranger::Partition(root));
+    }
+    let TableName { schema, table } = name;
+    let is_published =
+        session.query_one(&doing, PUBLISHED, &[publication, schema, table]).await?.get(0);
+    let is_ours = match &source.slot {
+        Some(slot) => session.query_one(&doing, OURS, &[slot, &oid]).await?.get(0),
+        None => false,
+    };
+    if is_published && is_ours {
+        return Ok(Stranger::Gone(
+            Failure::fixable(format!(
+                "table `{name}` is an outbox table that was renamed, and this name is not \
+                 configured"
+            ))
+            .fix(format!(
+                "to publish its rows, add `{name}` to `source.postgres.tables`; to skip them, run \
+                 `pgoutbox init`; then restart the relay"
+            )),
+        ));
+    }
+    if is_published {
+        return Ok(Stranger::Published);
+    }
+    let add = add_table_sql(publication, name);
+    Ok(Stranger::Gone(
+        Failure::fixable(format!(
+            "publication `{publication}` streams rows of table `{name}`, which has outbox columns \
+             but is neither configured nor currently published: it was detached, renamed or \
+             dropped after the rows were written"
+        ))
+        .fix(format!(
+            "to publish the rows, add `{name}` to `source.postgres.tables`; to skip them, leave \
+             it unlisted; in both cases, run `{add}` and restart the relay"
+        )),
+    ))
+}

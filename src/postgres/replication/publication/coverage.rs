@@ -1,0 +1,217 @@
+//! Asks the catalogue what a publication publishes of the configured tables.
+
+mod found;
+
+use std::collections::{BTreeMap, HashMap};
+
+use postgres_protocol::escape::escape_identifier;
+use serde::{Deserialize, Serialize};
+
+use self::found::Found;
+use super::{children, operations, waiting};
+use crate::config::{SourceConfig, TableConfig};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::marker;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+
+const PUBLICATION: &str = "\
+SELECT array_remove(ARRAY[CASE WHEN pubinsert THEN 'insert' END, CASE WHEN pubupdate THEN 'update' END,
+                          CASE WHEN pubdelete THEN 'delete' END, CASE WHEN pubtruncate THEN 'truncate' END],
+                    NULL)
+FROM pg_publication
+WHERE pubname = $1::text::name";
+
+/// What a publication gives and what it does not.
+#[derive(Clone, Debug, Default)]
+pub struct Coverage {
+    /// What is left out. Without any, every insert into every table arrives with all it needs. Each begins with
+    /// the table or publication that has to change. A publication that is gone does not come back by itself; all
+    /// else may be fixed while the relay waits.
+    pub gaps: Vec<Failure>,
+    /// Tables that are only not listed in the publication; each is among the gaps.
+    pub unlisted: Vec<TableName>,
+    /// Every partition and inheritance child, at any depth, of a configured table, and that table: WAL from before
+    /// `publish_via_partition_root` was set still comes under these names.
+    pub partitions: HashMap<TableName, TableName>,
+    /// The operations that it must publish, if it lacks one that a table's policy waits for.
+    pub publish: Option<String>,
+    /// Tables whose updates or deletes fail for the application, because the publication publishes them and the
+    /// table has no replica identity; and which of its partitions lack one, or itself.
+    pub endangered: Vec<(TableName, Vec<TableName>)>,
+    /// What a row filter or a column list leaves out of a table, in words. Somebody wants that: it is no gap.
+    pub restricted: Vec<(TableName, String)>,
+    /// Where each table stands in the publication.
+    pub places: Places,
+}
+
+/// For each table, by its name, what changes when the table, the publication, or the table's entry in it is
+/// created again or altered: what was written meanwhile may not have been published.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Places(BTreeMap<String, String>);
+
+impl Places {
+    /// Whether every table of `earlier` that is still here has kept its place.
+    pub fn continue_from(&self, earlier: &Self) -> bool {
+        let has_moved = |(name, place)| self.0.get(name).is_some_and(|now| now != place);
+        !earlier.0.iter().any(has_moved)
+    }
+
+    pub fn has(&self, table: &TableName) -> bool {
+        self.0.contains_key(&table.to_string())
+    }
+
+    /// Notes that rows of `table` may be missing: it then continues from no place.
+    pub fn doubt(&mut self, table: &TableName) {
+        if let Some(place) = self.0.get_mut(&table.to_string()) {
+            place.push_str("/?");
+        }
+    }
+
+    /// Whether `others` has every table of these.
+    pub fn are_all_in(&self, others: &Self) -> bool {
+        self.0.keys().all(|name| others.0.contains_key(name))
+    }
+}
+
+/// Compares the publication with what is wanted: of each of the `tables`, the columns in `needed`.
+pub async fn coverage(
+    session: &SqlSession,
+    source: &SourceConfig,
+    tables: &[TableConfig],
+    needed: &[Vec<String>],
+) -> Result<Coverage, Failure> {
+    let publication = &source.publication;
+    let doing = format!("reading publication `{publication}`");
+    let mut coverage = Coverage::default();
+    let row = session.query_opt(&doing, PUBLICATION, &[publication]).await?;
+    let exists = row.is_some();
+    let published: Vec<String> = row.map(|row| row.get(0)).unwrap_or_default();
+    let publishes = |operation: &str| published.iter().any(|published| published == operation);
+    if !exists {
+        let message = format!("publication `{publication}` does not exist");
+        coverage.gaps.push(Failure::definite(message).fix("`pgoutbox init`"));
+    } else if !publishes("insert") {
+        let message = format!("publication `{publication}` does not publish inserts");
+        let set = format!("SET (publish = '{}')", operations(source).join(", "));
+        coverage.gaps.push(Failure::fixable(message).fix(alter(publication, &set)));
+    } else if let Some((table, operation)) =
+        waiting(source).find(|(_, operation)| !publishes(operation.name()))
+    {
+        let (table, operation) = (TableName::from(table), operation.name());
+        let message = format!(
+            "publication `{publication}` does not publish the operation required by \
+             `on_{operation}` of table `{table}`"
+        );
+        coverage.gaps.push(Failure::fixable(message).fix("`pgoutbox init`"));
+        let more = operations(source).into_iter().filter(|it| !publishes(it));
+        let all: Vec<&str> = published.iter().map(String::as_str).chain(more).collect();
+        coverage.publish = Some(all.join(", "));
+    }
+    let names: Vec<_> = tables.iter().map(TableName::from).collect();
+    let mut known: HashMap<usize, Found> =
+        Found::read(session, &names, publication).await?.into_iter().map(by_index).collect();
+    for (index, (config, columns)) in tables.iter().zip(needed).enumerate() {
+        let name = TableName::from(config);
+        let Some(found) = known.remove(&index) else {
+            // One that only fitted a pattern was dropped just now.
+            if !source.tables.contains(config) {
+                continue;
+            }
+            coverage.gaps.push(no_table(&name, marker::renamed(session, &name).await?));
+            continue;
+        };
+        if exists && let Some((what, fix)) = found.gap(&name, publication, columns) {
+            coverage.gaps.push(Failure::fixable(format!("table `{name}` {what}")).fix(fix));
+            if found.is_unlisted() {
+                coverage.unlisted.push(name.clone());
+            }
+        }
+        coverage.restricted.extend(found.restriction().map(|what| (name.clone(), what)));
+        let is_identified = publishes("update") || publishes("delete");
+        if is_identified && found.is_published && !found.keyless.is_empty() {
+            coverage.endangered.push((name.clone(), found.keyless));
+        }
+        coverage.places.0.extend(found.place.map(|place| (name.to_string(), place)));
+        let partitions = found.partitions.into_iter().map(|partition| (partition, name.clone()));
+        coverage.partitions.extend(partitions);
+    }
+    if exists {
+        coverage.add_children(session, source, tables, needed).await?;
+    }
+    Ok(coverage)
+}
+
+impl Coverage {
+    /// An inheritance child is part of its table, so one that the publication leaves out is a gap.
+    async fn add_children(
+        &mut self,
+        session: &SqlSession,
+        source: &SourceConfig,
+        tables: &[TableConfig],
+        needed: &[Vec<String>],
+    ) -> Result<(), Failure> {
+        let (publication, children) =
+            (&source.publication, children(session, source, tables).await?);
+        if children.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<_> = children.iter().map(|child| child.name.clone()).collect();
+        for found in Found::read(session, &names, publication).await? {
+            let Some(child) = children.get(found.index) else { continue };
+            let Some((root, columns)) = tables.get(child.root).zip(needed.get(child.root)) else {
+                continue;
+            };
+            let (name, root) = (&child.name, TableName::from(root));
+            if let Some((what, fix)) = found.gap(name, publication, columns) {
+                let message = format!("table `{name}` inherits from `{root}` but {what}");
+                let fix = format!("{fix}; if it already has rows, then run `pgoutbox recover`");
+                self.gaps.push(Failure::fixable(message).fix(fix));
+            }
+            self.places.0.extend(found.place.map(|place| (name.to_string(), place)));
+            self.partitions.insert(name.clone(), root);
+        }
+        Ok(())
+    }
+}
+
+/// The failure of a configured table that does not exist; `now` is the name that it has today, if it was
+/// renamed.
+pub fn no_table(table: &TableName, now: Option<TableName>) -> Failure {
+    match now {
+        Some(now) => {
+            Failure::fixable(format!("table `{table}` does not exist: it was renamed to `{now}`"))
+                .fix(format!("list `{now}` in `source.postgres.tables` and restart the relay"))
+        }
+        None => Failure::fixable(format!("table `{table}` does not exist"))
+            .fix("`pgoutbox init --create-table`, or correct the name in `tables`"),
+    }
+}
+
+fn by_index(found: Found) -> (usize, Found) {
+    (found.index, found)
+}
+
+fn alter(publication: &str, what: &str) -> String {
+    format!("`ALTER PUBLICATION {} {what}`", escape_identifier(publication))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_that_came_or_went_is_no_gap_and_one_that_was_made_again_is() {
+        let places = |pairs: &[(&str, &str)]| {
+            Places(pairs.iter().map(|(name, place)| ((*name).into(), (*place).into())).collect())
+        };
+        let earlier = places(&[("public.a", "1/7"), ("public.b", "2/7")]);
+        assert!(earlier.continue_from(&earlier));
+        assert!(places(&[("public.a", "1/7"), ("public.c", "3/7")]).continue_from(&earlier));
+        assert!(!places(&[("public.a", "1/8")]).continue_from(&earlier));
+        assert!(earlier.continue_from(&Places::default()));
+        assert!(places(&[("public.a", "1/7")]).are_all_in(&earlier));
+        assert!(!earlier.are_all_in(&places(&[("public.a", "1/7")])));
+    }
+}

@@ -1,0 +1,227 @@
+//! One table as the catalogue has it, and what a publication leaves out of it.
+
+use postgres_protocol::escape::escape_identifier;
+use serde::Deserialize;
+
+use super::alter;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+
+// `pg_publication_tables` has the names under which rows arrive: a partitioned table's own only with
+// `publish_via_partition_root`. Its columns `attnames` and `rowfilter` came with PostgreSQL 15, so
+// they are asked for by way of JSON. Generated columns are never replicated up to
+// PostgreSQL 17, whatever `attnames` says; from 18 on it is right. From 19 on a publication of all tables
+// may have exceptions; the last column is what keeps the others.
+const TABLES: &str = "\
+WITH names AS MATERIALIZED (
+    SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = $3::text::name),
+published AS MATERIALIZED (
+    SELECT schemaname, tablename, to_jsonb(entry) AS row
+    FROM pg_publication_tables AS entry
+    WHERE pubname = $3::text::name AND schemaname = ANY ($1::text[]) AND tablename = ANY ($2::text[]))
+SELECT wanted.index - 1 AS index,
+       class.relkind AS kind,
+       class.relpersistence AS persistence,
+       published.row IS NOT NULL AS is_published,
+       published.row ->> 'rowfilter' AS row_filter,
+       ARRAY(SELECT jsonb_array_elements_text(CASE jsonb_typeof(published.row -> 'attnames')
+                 WHEN 'array' THEN published.row -> 'attnames' END)) AS published_columns,
+       ARRAY(SELECT attname::text FROM pg_attribute
+             WHERE attrelid = class.oid AND attnum > 0 AND attgenerated <> '' AND NOT attisdropped
+               AND (current_setting('server_version_num')::integer < 180000
+                    OR NOT coalesce(published.row -> 'attnames' ? attname::text, false)))
+           AS generated_columns,
+       ARRAY(SELECT attname::text FROM pg_attribute
+             WHERE attrelid = class.oid AND attgenerated = 'v' AND NOT attisdropped) AS virtual_columns,
+       ARRAY(SELECT attname::text FROM pg_attribute
+             WHERE attrelid = class.oid AND attnum > 0 AND attgenerated = '' AND NOT attisdropped
+               AND NOT coalesce(published.row -> 'attnames' ? attname::text, true)
+             ORDER BY attnum)
+           AS unpublished_columns,
+       EXISTS (
+           SELECT FROM pg_partition_tree(class.oid) AS leaf
+           JOIN pg_class AS leaf_class ON leaf_class.oid = leaf.relid
+           JOIN pg_namespace AS leaf_schema ON leaf_schema.oid = leaf_class.relnamespace
+           JOIN names ON names.schemaname = leaf_schema.nspname
+                     AND names.tablename = leaf_class.relname
+           WHERE leaf.isleaf AND leaf.relid <> class.oid) AS publishes_partitions,
+       ARRAY(
+           SELECT json_build_object('schema', member_schema.nspname, 'table', member.relname)
+           FROM (SELECT class.oid AS relid
+                 UNION SELECT relid FROM pg_partition_tree(class.oid)) AS tree
+           JOIN pg_class AS member ON member.oid = tree.relid
+           JOIN pg_namespace AS member_schema ON member_schema.oid = member.relnamespace
+           WHERE member.relkind = 'r'
+             AND CASE member.relreplident
+                     WHEN 'f' THEN false
+                     WHEN 'n' THEN true
+                     WHEN 'd' THEN NOT EXISTS (SELECT FROM pg_index
+                                               WHERE indrelid = member.oid AND indisprimary)
+                     ELSE NOT EXISTS (SELECT FROM pg_index
+                                      WHERE indrelid = member.oid AND indisreplident)
+                 END) AS keyless,
+       ARRAY(SELECT json_build_object('schema', part_schema.nspname, 'table', part.relname)
+             FROM pg_partition_tree(class.oid) AS tree
+             JOIN pg_class AS part ON part.oid = tree.relid
+             JOIN pg_namespace AS part_schema ON part_schema.oid = part.relnamespace
+             WHERE tree.relid <> class.oid) AS partitions,
+       (SELECT concat_ws('/', class.oid, publication.oid, publication.xmin,
+                         (SELECT string_agg(entry.oid::text, '/' ORDER BY entry.oid)
+                          FROM pg_publication_rel AS entry
+                          WHERE entry.prpubid = publication.oid
+                            AND entry.prrelid = ANY (ARRAY(
+                                SELECT class.oid
+                                UNION SELECT relid FROM pg_partition_ancestors(class.oid)))))
+        FROM pg_publication AS publication
+        WHERE publication.pubname = $3::text::name) AS place,
+       (SELECT 'SET ALL TABLES' || coalesce(' EXCEPT (TABLE ' || string_agg(
+                   entry.prrelid::regclass::text, ', ' ORDER BY entry.oid) || ')', '')
+        FROM pg_publication AS publication
+        LEFT JOIN pg_publication_rel AS entry
+          ON entry.prpubid = publication.oid
+         AND entry.prrelid <> class.oid
+         AND entry.prrelid NOT IN (SELECT relid FROM pg_partition_ancestors(class.oid))
+        WHERE publication.pubname = $3::text::name AND publication.puballtables
+        GROUP BY publication.oid) AS include
+FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS wanted (schema, name, index)
+JOIN pg_namespace AS schema ON schema.nspname = wanted.schema::name
+JOIN pg_class AS class ON class.relnamespace = schema.oid AND class.relname = wanted.name::name
+LEFT JOIN published ON published.schemaname = schema.nspname AND published.tablename = class.relname";
+
+/// What the catalogue has of one table.
+#[derive(Deserialize)]
+pub(super) struct Found {
+    /// Which of the tables it is.
+    pub(super) index: usize,
+    kind: String,
+    persistence: String,
+    pub(super) is_published: bool,
+    /// The condition for rows that are published, in SQL.
+    row_filter: Option<String>,
+    /// Empty if the server does not say (PostgreSQL 14, which has no column lists).
+    published_columns: Vec<String>,
+    /// Generated ones that are not published.
+    generated_columns: Vec<String>,
+    /// Those that are in no row.
+    virtual_columns: Vec<String>,
+    /// Others that a column list leaves out.
+    unpublished_columns: Vec<String>,
+    publishes_partitions: bool,
+    /// The table or partitions of it that have no replica identity.
+    pub(super) keyless: Vec<TableName>,
+    pub(super) partitions: Vec<TableName>,
+    pub(super) place: Option<String>,
+    /// For a publication of all tables: the change that includes this one too, and still leaves out the
+    /// others.
+    include: Option<String>,
+}
+
+impl Found {
+    /// Reads them all with one statement; a table that does not exist is left out.
+    pub(super) async fn read(
+        session: &SqlSession,
+        tables: &[TableName],
+        publication: &str,
+    ) -> Result<Vec<Self>, Failure> {
+        let doing = format!("reading publication `{publication}`");
+        let schemas: Vec<&str> = tables.iter().map(|table| &*table.schema).collect();
+        let names: Vec<&str> = tables.iter().map(|table| &*table.table).collect();
+        session.read(&doing, TABLES, &[&schemas, &names, &publication]).await
+    }
+
+    /// The first thing that is missing, if anything is, and how to fix it.
+    pub(super) fn gap(
+        &self,
+        table: &TableName,
+        publication: &str,
+        columns: &[String],
+    ) -> Option<(String, String)> {
+        let table = table.sql();
+        let (generated, plain): (Vec<&String>, Vec<&String>) =
+            columns.iter().partition(|column| self.generated_columns.contains(column));
+        let mut left_out = plain;
+        left_out.retain(|column| !self.published_columns.contains(column));
+        Some(if let Some(kind) = self.why_unpublishable() {
+            let what = format!("is {kind}, which PostgreSQL does not replicate");
+            (what, "use an ordinary table instead".to_owned())
+        } else if self.is_unlisted() {
+            let what = format!("is not in publication `{publication}`");
+            (what, alter(publication, &format!("ADD TABLE {table}")))
+        } else if !self.is_published && self.publishes_partitions {
+            // Once a partition is dropped, its name no longer leads back to the table.
+            let what = format!(
+                "is partitioned and publication `{publication}` has `publish_via_partition_root` \
+                 off, so its rows would be published under the partition names"
+            );
+            (what, alter(publication, "SET (publish_via_partition_root = true)"))
+        } else if !self.is_published {
+            let include = self.include.as_deref().unwrap_or_default();
+            (format!("is excluded from publication `{publication}`"), alter(publication, include))
+        } else if !self.published_columns.is_empty() && !left_out.is_empty() {
+            let what = format!("is published by `{publication}` without {}", backticked(&left_out));
+            (what, self.publish_too(&left_out, &table, publication))
+        } else if let Some(column) = generated.iter().find(|it| self.virtual_columns.contains(it)) {
+            let what =
+                format!("has the virtual generated column `{column}`, which is not replicated");
+            (what, "make it a `STORED` generated column or an ordinary column".to_owned())
+        } else if !generated.is_empty() {
+            let what = format!(
+                "has generated columns, which are not replicated: {}",
+                backticked(&generated)
+            );
+            let publish = alter(publication, "SET (publish_generated_columns = stored)");
+            (
+                what,
+                format!("make them ordinary columns, or on PostgreSQL 18 or newer run {publish}"),
+            )
+        } else {
+            return None;
+        })
+    }
+
+    /// The statement that adds columns to the table's list, and leaves its row filter as it is.
+    fn publish_too(&self, columns: &[&String], table: &str, publication: &str) -> String {
+        let publication = escape_identifier(publication);
+        let columns = self.published_columns.iter().chain(columns.iter().copied());
+        let columns: Vec<_> = columns.map(|column| escape_identifier(column)).collect();
+        let filter = self.row_filter.as_ref().map(|filter| format!(" WHERE ({filter})"));
+        format!(
+            "`BEGIN; ALTER PUBLICATION {publication} DROP TABLE {table}; \
+             ALTER PUBLICATION {publication} ADD TABLE {table} ({}){}; COMMIT`",
+            columns.join(", "),
+            filter.unwrap_or_default()
+        )
+    }
+
+    /// What the publication leaves out of the table on purpose: in words, after "every insert into" it.
+    pub(super) fn restriction(&self) -> Option<String> {
+        let columns: Vec<_> = self.unpublished_columns.iter().collect();
+        let columns = (!columns.is_empty()).then(|| format!("without {}", backticked(&columns)));
+        let rows = self.row_filter.as_ref().map(|filter| format!("only where {filter}"));
+        let all: Vec<_> = rows.into_iter().chain(columns).collect();
+        (!all.is_empty()).then(|| all.join(", "))
+    }
+
+    /// Whether the publication would have the table if it were added.
+    pub(super) fn is_unlisted(&self) -> bool {
+        let is_left_out = !self.is_published && !self.publishes_partitions;
+        is_left_out && self.include.is_none() && self.why_unpublishable().is_none()
+    }
+
+    fn why_unpublishable(&self) -> Option<&'static str> {
+        match (&*self.kind, &*self.persistence) {
+            ("r" | "p", "p") => None,
+            ("r" | "p", "u") => Some("an unlogged table"),
+            ("r" | "p", _) => Some("a temporary table"),
+            ("v" | "m", _) => Some("a view"),
+            ("f", _) => Some("a foreign table"),
+            _ => Some("a non-table relation"),
+        }
+    }
+}
+
+fn backticked(columns: &[&String]) -> String {
+    let quoted: Vec<String> = columns.iter().map(|column| format!("`{column}`")).collect();
+    quoted.join(", ")
+}

@@ -1,0 +1,268 @@
+//! Slots as the catalogue shows them, and how one is made, which waits for every transaction that is open
+//! at that moment.
+
+mod waited_for;
+
+use std::pin::pin;
+use std::time::Duration;
+
+use postgres_protocol::escape::escape_identifier;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, interval_at};
+
+use self::waited_for::{WaitedFor, gave_up, look_for_waited};
+use super::Connection;
+use super::quote::literal;
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+
+/// The only output plugin that the relay reads.
+pub const PLUGIN: &str = "pgoutput";
+
+const DESCRIBE: &str = "\
+SELECT slot.*,
+       CASE WHEN slot.active_pid IS NOT NULL THEN json_build_object(
+           'pid', slot.active_pid,
+           'application_name', nullif(activity.application_name, ''),
+           'reported', CASE WHEN sender.state IS NOT NULL
+                            THEN coalesce(sender.reply_time::text, 'never') END
+       ) END AS holder
+FROM pg_replication_slots AS slot
+LEFT JOIN pg_stat_activity AS activity ON activity.pid = slot.active_pid
+LEFT JOIN pg_stat_replication AS sender ON sender.pid = slot.active_pid
+WHERE slot.slot_name = $1::text::name";
+
+/// What is waited for is logged each time after this long.
+const NAME_EVERY: Duration = Duration::from_secs(5);
+
+/// The most that the setting takes is a little more.
+const MAX_TIMEOUT_MILLIS: u128 = 2_000_000_000;
+
+/// How long a relay that makes a slot by itself waits for one transaction before it tries again.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+const QUERY_CANCELED: &str = "57014";
+
+/// First server version with FAILOVER slots.
+const FAILOVER_VERSION: i32 = 170_000;
+
+const BEFOREHAND: &str = "\
+SELECT pg_backend_pid(),
+       current_setting('server_version_num')::integer,
+       now()::text,
+       pg_current_snapshot()::text";
+
+/// One slot: columns of `pg_replication_slots`, of which an older server may lack some.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct SlotInfo {
+    /// `None` for a physical slot, as is `database`.
+    pub plugin: Option<String>,
+    pub database: Option<String>,
+    pub holder: Option<Holder>,
+    /// `reserved`, `extended`, `unreserved` or `lost`; `None` while nothing is reserved.
+    pub wal_status: Option<String>,
+    /// Why it can no longer be used (17 on).
+    pub invalidation_reason: Option<String>,
+    /// Everything before this has been confirmed.
+    pub confirmed_flush_lsn: Option<Lsn>,
+    /// The WAL from here on is kept.
+    pub restart_lsn: Option<Lsn>,
+    /// Transactions before this one had ended where the slot began, or when it was last confirmed past
+    /// a record of those that ran.
+    pub catalog_xmin: Option<String>,
+    /// It ends with its session.
+    pub temporary: bool,
+    /// Decodes prepared transactions at PREPARE.
+    pub two_phase: bool,
+    /// Is copied to standbys (17 on).
+    pub failover: bool,
+}
+
+/// The backend that holds a slot.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Holder {
+    pub pid: i32,
+    pub application_name: Option<String>,
+    /// When its client reported last, by the client's own clock, or `never`; unknown without
+    /// `pg_monitor`.
+    pub reported: Option<String>,
+}
+
+impl SlotInfo {
+    /// Whether the WAL it needs is gone, or it was invalidated for another reason.
+    pub fn is_lost(&self) -> bool {
+        self.wal_status.as_deref() == Some("lost") || self.invalidation_reason.is_some()
+    }
+}
+
+/// The slot of this name in the whole cluster, or none.
+pub async fn describe(session: &SqlSession, name: &str) -> Result<Option<SlotInfo>, Failure> {
+    Ok(session.read(&format!("reading slot `{name}`"), DESCRIBE, &[&name]).await?.pop())
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Created {
+    pub position: Lsn,
+    /// When the server began to make it, before it waited for anything.
+    pub began_at: String,
+    /// What was committed then, as a `pg_snapshot`.
+    pub snapshot_before: String,
+    pub failover: bool,
+}
+
+/// The statement that makes the slot on a server of this version (`server_version_num`).
+pub fn create_sql(name: &str, server_version: i32) -> String {
+    let failover = if server_version >= FAILOVER_VERSION { ", failover => true" } else { "" };
+    format!(
+        "SELECT lsn::text FROM pg_create_logical_replication_slot({}, '{PLUGIN}'{failover})",
+        literal(name)
+    )
+}
+
+/// Creates the slot `name` on `session`, with FAILOVER if the server knows it.
+///
+/// The server waits for open transactions, in any database; while it does, they are looked up on
+/// `watcher`, a second session, and named in the log. After `timeout` the server itself gives up, and
+/// then there is no slot; the failure names what it waited for. `session` ends here, because its timeouts
+/// are no longer the ordinary ones.
+pub async fn create(
+    session: SqlSession,
+    watcher: &SqlSession,
+    name: &str,
+    timeout: Duration,
+) -> Result<Created, Failure> {
+    let doing = format!("creating slot `{name}`");
+    let row_before = session.query_one(&doing, BEFOREHAND, &[]).await?;
+    let (pid, version): (i32, i32) = (row_before.get(0), row_before.get(1));
+    // The server's own clock: a slot that is half made must not outlive a relay that has gone.
+    let millis = timeout.as_millis().clamp(1, MAX_TIMEOUT_MILLIS);
+    let timeouts = format!("SET statement_timeout = {millis}; SET lock_timeout = 0");
+    session.batch(&doing, &timeouts).await?;
+    let sql = create_sql(name, version);
+    let mut creating = pin!(session.query_one(&doing, &sql, &[]));
+    let mut looks = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);
+    let mut waited_for: Vec<WaitedFor> = Vec::new();
+    let outcome = loop {
+        tokio::select! {
+            outcome = &mut creating => break outcome,
+            _ = looks.tick() => {
+                // A look that fails is no reason to leave: the server would go on, and make a slot without a marker.
+                if let Some(found) = look_for_waited(watcher, name, pid).await {
+                    waited_for = found;
+                }
+            }
+        }
+    };
+    match outcome {
+        Ok(row) => Ok(Created {
+            position: row.get::<_, String>(0).parse().unwrap_or(Lsn::ZERO),
+            began_at: row_before.get(2),
+            snapshot_before: row_before.get(3),
+            failover: version >= FAILOVER_VERSION,
+        }),
+        Err(failure) if failure.peer_code() == Some(QUERY_CANCELED) => {
+            // It answers once the cancelled statement's slot has been cleaned away.
+            session.batch(&doing, "SELECT 1").await?;
+            Err(gave_up(name, timeout, waited_for.first()))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Makes the slot `name` with `sql` on a replication connection, and gives the answer's row. Blocks until the server has made it,
+/// or gives up because one transaction is waited for too long: it does so by itself, since a process that waits does not notice
+/// that its client is gone, and would keep the half-made slot. What is waited for is named on a connection of its own.
+pub fn create_on(
+    connection: &mut Connection,
+    name: &str,
+    sql: &str,
+    (settings, application_name, runtime): (&Settings, &str, &Handle),
+) -> Result<Vec<Option<String>>, Failure> {
+    let doing = format!("create slot `{name}`");
+    let pid = connection.query(&doing, "SELECT pg_catalog.pg_backend_pid()")?.concat();
+    let pid = pid.into_iter().flatten().next().and_then(|pid| pid.parse().ok()).unwrap_or_default();
+    connection.query(&doing, &format!("SET lock_timeout = {}", PATIENCE.as_millis()))?;
+    let (settings, watcher_name) = (settings.clone(), application_name.to_owned());
+    let slot = name.to_owned();
+    let watching = runtime.spawn(async move {
+        let mut looks = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);
+        loop {
+            looks.tick().await;
+            let Ok(watcher) = connect(&settings, &watcher_name).await else { continue };
+            while look_for_waited(&watcher, &slot, pid).await.is_some() {
+                looks.tick().await;
+            }
+        }
+    });
+    let made = connection.query_within(&doing, sql, PATIENCE * 10);
+    watching.abort();
+    Ok(made?.pop().unwrap_or_default())
+}
+
+/// Where a slot begins: it brings exactly what `snapshot` does not see.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct SlotStart {
+    pub position: Lsn,
+    /// A `pg_snapshot`.
+    pub snapshot: String,
+    /// A moment before it, as PostgreSQL prints it in UTC.
+    pub taken_at: String,
+}
+
+/// The snapshot with which a slot begins may have its `xmax` before its `xmin`, before which it sees everything. As a text the
+/// server itself would refuse that.
+const SEEN: &str = "\
+SELECT concat_ws(':', pg_snapshot_xmin(seen), greatest(pg_snapshot_xmin(seen), pg_snapshot_xmax(seen)),
+                 split_part(seen::text, ':', 3))
+FROM pg_current_snapshot() AS seen";
+
+/// Creates the slot `name` on a connection of its own, with the snapshot at which it begins. The server gives up if one
+/// transaction is waited for too long; one slot that a relay has left half made is replaced.
+pub async fn create_exported(
+    settings: &Settings,
+    application_name: &str,
+    name: &str,
+) -> Result<SlotStart, Failure> {
+    let doing = format!("creating slot `{name}`");
+    let session = connect(settings, application_name).await?;
+    if describe(&session, name).await?.is_some_and(|slot| slot.holder.is_none()) {
+        drop_slot(&session, name).await?;
+    }
+    let row = session.query_one(&doing, BEFOREHAND, &[]).await?;
+    let (version, taken_at): (i32, String) = (row.get(1), row.get(2));
+    let failover = if version >= FAILOVER_VERSION { ", FAILOVER" } else { "" };
+    let sql = format!(
+        "CREATE_REPLICATION_SLOT {} LOGICAL {PLUGIN} (SNAPSHOT 'export'{failover})",
+        escape_identifier(name)
+    );
+    let (settings, application) = (settings.clone(), application_name.to_owned());
+    let (slot, runtime) = (name.to_owned(), Handle::current());
+    let creating = tokio::task::spawn_blocking(move || {
+        let mut connection = Connection::connect(&settings, &application, None)?;
+        let watcher = (&settings, &*application, &runtime);
+        let row = create_on(&mut connection, &slot, &sql, watcher)?;
+        // The snapshot ends with the connection's next command.
+        Ok::<_, Failure>((connection, row))
+    });
+    let stopped = |error| Failure::transient(format!("{doing}: interrupted")).cause(error);
+    let (connection, row) = creating.await.map_err(stopped)??;
+    let field = |index: usize| row.get(index).cloned().flatten().unwrap_or_default();
+    let sql = format!(
+        "BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT {}; \
+         {SEEN}; COMMIT",
+        literal(&field(2))
+    );
+    let answer = session.texts(&doing, &sql).await?;
+    drop(connection);
+    let snapshot = answer.first().and_then(|row| row.get(0)).unwrap_or_default().to_owned();
+    Ok(SlotStart { position: field(1).parse().unwrap_or_default(), snapshot, taken_at })
+}
+
+/// Drops the slot `name`, which nobody may be reading.
+pub async fn drop_slot(session: &SqlSession, name: &str) -> Result<(), Failure> {
+    let sql = format!("SELECT pg_drop_replication_slot({})", literal(name));
+    session.texts(&format!("dropping slot `{name}`"), &sql).await.map(drop)
+}

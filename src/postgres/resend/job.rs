@@ -1,0 +1,125 @@
+//! One request, and how far it is.
+
+use serde::{Deserialize, Serialize};
+
+use crate::postgres::client::SqlSession;
+use crate::postgres::parked::ParkingHolder;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::routing::ResendTarget;
+
+const DOING: &str = "writing to `pgoutbox.relay`";
+
+/// Which events are meant. Whatever is given must hold; without anything it is all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResendFilter {
+    pub ids: Vec<String>,
+    /// The aggregate id, or all parts of the ordering key joined with `/`.
+    pub key: Option<String>,
+    pub event_type: Option<String>,
+    pub aggregate_type: Option<String>,
+    /// Written at this time or later, and before that one.
+    pub since: Option<Timestamp>,
+    pub until: Option<Timestamp>,
+}
+
+/// A request as it is kept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResendJob {
+    pub filter: ResendFilter,
+    /// Not what follows them in their keys.
+    pub only: bool,
+    pub to: Option<ResendTarget>,
+    /// Most events a second.
+    pub rate: Option<usize>,
+    pub asked_at: Timestamp,
+    /// Where the WAL was then. It stands in for the events' own positions, which are not known any more.
+    pub lsn: Lsn,
+    /// How many there were then.
+    pub events: u64,
+    pub keys: u64,
+    #[serde(default)]
+    pub is_canceled: bool,
+    #[serde(flatten)]
+    pub progress: ResendProgress,
+}
+
+/// The part of it that the relay writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResendProgress {
+    pub sent: u64,
+    /// By today's routes they go nowhere, or their broker refuses them for good.
+    pub not_sent: u64,
+    /// The first of them, each with the reason.
+    pub refused: Vec<String>,
+    /// Keys that were left out since they have parked events.
+    pub left_out: u64,
+    pub cursor: Option<ResendCursor>,
+    /// Why it does not go on at present.
+    pub waits: Option<String>,
+    pub ended_at: Option<Timestamp>,
+}
+
+/// Everything up to here is sent: tables by name, their keys by hash, and the rows of a key in their order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResendCursor {
+    pub table: String,
+    pub key: i64,
+    /// The largest if there is nothing more of the key.
+    pub place: i64,
+}
+
+impl ResendJob {
+    pub fn is_open(&self) -> bool {
+        self.progress.ended_at.is_none()
+    }
+}
+
+/// What was asked for last.
+pub async fn read(session: &SqlSession, slot: &str) -> Result<Option<ResendJob>, Failure> {
+    let doing = "reading `pgoutbox.relay`";
+    let sql = "SELECT resend::text FROM pgoutbox.relay WHERE slot = $1 AND resend IS NOT NULL";
+    let Some(row) = session.query_opt(doing, sql, &[&slot]).await? else { return Ok(None) };
+    parse(row.get(0)).map(Some)
+}
+
+fn parse(text: &str) -> Result<ResendJob, Failure> {
+    serde_json::from_str(text).map_err(|error| {
+        Failure::definite("`pgoutbox.relay` contains an invalid `resend` value").cause(error)
+    })
+}
+
+fn json(value: &impl Serialize) -> Result<String, Failure> {
+    serde_json::to_string(value).map_err(|error| Failure::definite(DOING).cause(error))
+}
+
+/// Leaves a request for the relay; `false` if an earlier one is not done yet.
+pub async fn ask(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<bool, Failure> {
+    let sql = "UPDATE pgoutbox.relay SET resend = $2::text::jsonb
+               WHERE slot = $1 AND (resend IS NULL OR resend ->> 'ended_at' IS NOT NULL)
+               RETURNING slot";
+    Ok(session.query_opt(DOING, sql, &[&slot, &json(job)?]).await?.is_some())
+}
+
+/// Has the relay end it once the last key that it has begun is whole; `false` if there is nothing to end.
+pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
+    let sql = "UPDATE pgoutbox.relay SET resend = resend || '{\"is_canceled\": true}'
+               WHERE slot = $1 AND resend ->> 'ended_at' IS NULL AND resend IS NOT NULL
+               RETURNING slot";
+    Ok(session.query_opt(DOING, sql, &[&slot]).await?.is_some())
+}
+
+/// Notes how far it is, and gives it as it stands then. `None` if another relay has taken over.
+pub async fn note(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    progress: &ResendProgress,
+) -> Result<Option<ResendJob>, Failure> {
+    let sql = "UPDATE pgoutbox.relay SET resend = resend || $3::text::jsonb
+               WHERE slot = $1 AND epoch = $2 RETURNING resend::text";
+    let (slot, epoch, progress) = (&holder.slot, &holder.epoch, json(progress)?);
+    let noted = session.query_opt(DOING, sql, &[slot, epoch, &progress]).await?;
+    noted.map(|row| parse(row.get(0))).transpose()
+}

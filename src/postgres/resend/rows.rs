@@ -1,0 +1,318 @@
+//! The rows of one table that are to be sent again, found key by key.
+//!
+//! An outbox table has no index that would find a key's events, so each look reads all of it, but of many rows only the ids.
+//! Keys come in the order of a hash: then one number says which are done.
+
+use std::sync::Arc;
+
+use postgres_protocol::escape::escape_identifier;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::job::{ResendCursor, ResendFilter};
+use crate::config::{Config, SourceConfig, SourceMode};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
+use crate::postgres::source::table::{PolledTable, PollingWay};
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::routing::{KeyColumns, Router, ordering_hash};
+
+/// Keys that are found at once, and about the most rows.
+pub const KEYS: usize = 5000;
+const ROWS: usize = 50_000;
+
+/// A large table takes its time. No lock and no old row is kept for longer than one of these.
+const PINNED: &str =
+    "SET LOCAL statement_timeout = '1h'; SET LOCAL row_security = off; SET LOCAL timezone = 'UTC'";
+
+/// An outbox table, and which of its rows are meant. All texts are SQL.
+#[derive(Clone, Debug)]
+pub struct ResendTable {
+    pub table: PolledTable,
+    /// Whether it is known in which order the rows of a key were written.
+    pub has_order: bool,
+    /// Whether it is known when a row was written.
+    pub has_time: bool,
+    only: bool,
+    key_columns: KeyColumns,
+    /// A number for the row's ordering key; each row without one has its own.
+    key: String,
+    place: String,
+    id: String,
+    condition: String,
+}
+
+/// How many rows are meant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct ResendTotals {
+    pub events: u64,
+    pub keys: u64,
+}
+
+/// A key of which something is to be sent again.
+#[derive(Clone, Copy, Debug)]
+pub struct ResendKey {
+    /// Its number in the table.
+    pub key: i64,
+    /// The hash that events of it are known by on their way; `None` for an event without an ordering key.
+    pub ordering_key: Option<u64>,
+    /// The place of the first row that is wanted.
+    first: i64,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct ResendRow {
+    pub key: i64,
+    pub place: i64,
+    pub id: String,
+}
+
+#[derive(Deserialize)]
+struct FoundKey {
+    key: i64,
+    first: i64,
+    parts: Vec<Option<String>>,
+}
+
+impl ResendTable {
+    /// All outbox tables, by name.
+    pub async fn all(
+        session: &SqlSession,
+        config: &Config,
+        router: &mut Router,
+        filter: &ResendFilter,
+        only: bool,
+    ) -> Result<Vec<Self>, Failure> {
+        // Whichever way the relay reads them.
+        let source = SourceConfig { mode: SourceMode::Wal, ..config.source.clone() };
+        let tables = PolledTable::unpolled(session, &source).await?;
+        let with_rows = |table: PolledTable| {
+            let key_columns = router.key_columns(&table.shape);
+            Self::new(table, key_columns, filter, only)
+        };
+        Ok(tables.into_iter().map(with_rows).collect())
+    }
+
+    fn new(table: PolledTable, key_columns: KeyColumns, filter: &ResendFilter, only: bool) -> Self {
+        let shape = &table.shape;
+        let column = |index: &usize| {
+            escape_identifier(shape.columns.get(*index).map_or("", |column| &column.name))
+        };
+        let columns = |indexes: &[usize]| indexes.iter().map(column).collect::<Vec<_>>().join(", ");
+        let id = match shape.role(Role::Id) {
+            RoleSource::Column(index) => text(&column(index)),
+            _ => role(shape, Role::Id),
+        };
+        let whole = format!("hashtextextended(ROW({})::text, 0)", columns(&key_columns.parts));
+        let alone = format!("hashtextextended({id}, 1)");
+        let key = match key_columns.needed.as_deref() {
+            None => whole,
+            Some([]) => alone,
+            Some(needed) => {
+                format!(
+                    "CASE num_nonnulls({}) WHEN 0 THEN {alone} ELSE {whole} END",
+                    columns(needed)
+                )
+            }
+        };
+        let order = match &table.way {
+            PollingWay::Transaction { order, .. } => Some(order),
+            PollingWay::RowVersion { order } => order.as_ref(),
+            PollingWay::Mark(_) => None,
+        };
+        let time = shape.created_at.as_ref().map(column);
+        let micros = |time: &String| format!("(extract(epoch FROM {time}) * 1000000)::bigint");
+        let place = order.map(|order| format!("{}::bigint", escape_identifier(order)));
+        let place = place.or_else(|| time.as_ref().map(micros));
+        let parts: Vec<_> =
+            key_columns.parts.iter().map(|index| format!("{}::text", column(index))).collect();
+        Self {
+            has_order: place.is_some(),
+            has_time: time.is_some(),
+            only,
+            key,
+            place: place.map_or("0::bigint".to_owned(), |place| format!("coalesce({place}, 0)")),
+            condition: condition(&table, filter, &parts, time.as_deref()),
+            id,
+            key_columns,
+            table,
+        }
+    }
+
+    /// What follows the name of the table in SQL where only the chosen rows are meant.
+    pub fn rest(&self) -> String {
+        format!("WHERE {}", self.condition)
+    }
+
+    /// How many rows will be sent, and of how many keys.
+    pub async fn count(&self, session: &SqlSession) -> Result<ResendTotals, Failure> {
+        let Self { key, place, condition, .. } = self;
+        let (table, are_events) = (self.table.name.sql(), &self.table.are_events);
+        let sql = if self.only {
+            format!(
+                "SELECT count(*) AS events, count(DISTINCT key) AS keys
+                 FROM (SELECT {key} AS key FROM {table} WHERE {condition}) AS chosen"
+            )
+        } else {
+            format!(
+                "SELECT count(*) AS events, count(DISTINCT its.key) AS keys
+                 FROM (SELECT {key} AS key, {place} AS place FROM {table} WHERE {are_events}) AS its
+                 JOIN (SELECT {key} AS key, min({place}) AS place FROM {table} WHERE {condition}
+                       GROUP BY 1) AS first USING (key)
+                 WHERE its.place >= first.place"
+            )
+        };
+        Ok(self.read(session, &sql).await?.pop().unwrap_or_default())
+    }
+
+    /// The next keys behind `cursor`; none at the end. One that it has begun comes first, whatever has become of the rows for
+    /// which it was chosen.
+    pub async fn keys(
+        &self,
+        session: &SqlSession,
+        router: &mut Router,
+        cursor: Option<&ResendCursor>,
+    ) -> Result<Vec<ResendKey>, Failure> {
+        let Self { key, place, condition, .. } = self;
+        let wanted = match cursor {
+            None => condition.clone(),
+            Some(ResendCursor { key: last, place: reached, .. }) => {
+                let rest = format!("{key} = {last} AND {place} > {reached}");
+                let wanted = if self.only { condition } else { &self.table.are_events };
+                let rest = format!("{rest} AND ({wanted})");
+                format!("({condition}) AND {key} > {last} OR {rest}")
+            }
+        };
+        let column = |index: &usize| self.table.shape.columns.get(*index);
+        let parts = self.key_columns.parts.iter().filter_map(column);
+        let parts: Vec<_> = parts.map(|column| text(&escape_identifier(&column.name))).collect();
+        let sql = format!(
+            "SELECT key, min(place) AS first, min(parts) AS parts
+             FROM (SELECT {key} AS key, {place} AS place, ARRAY[{}]::text[] AS parts
+                   FROM {} WHERE {wanted}) AS chosen
+             GROUP BY key ORDER BY key LIMIT {KEYS}",
+            parts.join(", "),
+            self.table.name.sql()
+        );
+        let found: Vec<FoundKey> = self.read(session, &sql).await?;
+        Ok(found.into_iter().map(|found| self.resend_key(router, found)).collect())
+    }
+
+    fn resend_key(
+        &self,
+        router: &mut Router,
+        FoundKey { key, first, parts }: FoundKey,
+    ) -> ResendKey {
+        let shape = &self.table.shape;
+        let value = |index| {
+            let part = self.key_columns.parts.iter().position(|part| *part == index)?;
+            parts.get(part)?.as_deref()
+        };
+        let values = (0..shape.columns.len())
+            .map(|index| value(index).map_or(Value::Null, |text| Value::Text(text.as_bytes())));
+        let event = OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) };
+        let parts = router.key_parts(&event, &Transaction::default());
+        let ordering_key = parts.map(|parts| ordering_hash(&shape.schema, &shape.table, &parts));
+        ResendKey { key, ordering_key, first }
+    }
+
+    /// The rows of these keys in their order; `false` if there may be more.
+    pub async fn rows(
+        &self,
+        session: &SqlSession,
+        keys: &[ResendKey],
+    ) -> Result<(Vec<ResendRow>, bool), Failure> {
+        let Self { key, place, id, condition, .. } = self;
+        let condition = if self.only { condition } else { &self.table.are_events };
+        let list = |number: &dyn Fn(&ResendKey) -> i64| {
+            let numbers: Vec<_> = keys.iter().map(|key| number(key).to_string()).collect();
+            format!("'{{{}}}'::bigint[]", numbers.join(","))
+        };
+        // A place can be shared, by rows of one transaction for want of anything better than its time.
+        let sql = format!(
+            "SELECT key, place, id
+             FROM (SELECT its.key, its.place, its.id, its.lies_at
+                   FROM (SELECT {key} AS key, {place} AS place, {id} AS id, ctid AS lies_at
+                         FROM {} WHERE {condition}) AS its
+                   JOIN unnest({}, {}) AS wanted (key, first) USING (key)
+                   WHERE its.place >= wanted.first
+                   ORDER BY its.key, its.place FETCH FIRST {ROWS} ROWS WITH TIES) AS found
+             ORDER BY key, place, lies_at",
+            self.table.name.sql(),
+            list(&|key| key.key),
+            list(&|key| key.first),
+        );
+        let rows: Vec<ResendRow> = self.read(session, &sql).await?;
+        let is_all = rows.len() < ROWS;
+        Ok((rows, is_all))
+    }
+
+    async fn read<T: DeserializeOwned>(
+        &self,
+        session: &SqlSession,
+        sql: &str,
+    ) -> Result<Vec<T>, Failure> {
+        let doing = format!("looking for events in `{}`", self.table.name);
+        let sql = format!("{PINNED}; SELECT to_json(found)::text FROM ({sql}) AS found");
+        let strange =
+            |error| Failure::definite(format!("{doing}: unexpected query result")).cause(error);
+        let found = session.texts(&doing, &sql).await?;
+        let parsed = |row: &tokio_postgres::SimpleQueryRow| {
+            serde_json::from_str(row.get(0).unwrap_or_default()).map_err(strange)
+        };
+        found.iter().map(parsed).collect()
+    }
+}
+
+/// A column's value as pgoutput sends it: that is not always what a cast gives.
+fn text(column: &str) -> String {
+    format!("CASE num_nulls({column}) WHEN 0 THEN concat({column}) END")
+}
+
+/// What an operator knows it by: `true` and not `t`, and a `char(n)` without its blanks.
+fn role(shape: &Shape, role: Role) -> String {
+    match shape.role(role) {
+        RoleSource::Column(index) => {
+            let name = shape.columns.get(*index).map_or("", |it| &it.name);
+            format!("{}::text", escape_identifier(name))
+        }
+        RoleSource::Literal(value) => literal(&String::from_utf8_lossy(value)),
+        RoleSource::Missing => "NULL::text".to_owned(),
+    }
+}
+
+fn condition(
+    table: &PolledTable,
+    filter: &ResendFilter,
+    parts: &[String],
+    time: Option<&str>,
+) -> String {
+    let (shape, mut conditions) = (&*table.shape, vec![table.are_events.clone()]);
+    let ResendFilter { ids, key, event_type, aggregate_type, since, until } = filter;
+    if !ids.is_empty() {
+        // As texts: of several tables, one may have other ids.
+        let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
+        conditions.push(format!("{} IN ({})", role(shape, Role::Id), ids.join(", ")));
+    }
+    if let Some(key) = key {
+        let (key, id) = (literal(key), role(shape, Role::AggregateId));
+        let parts = parts.join(", ");
+        conditions.push(format!(
+            "({id} = {key} OR array_to_string(ARRAY[{parts}]::text[], '/', '') = {key})"
+        ));
+    }
+    for (wanted, of) in [(event_type, Role::EventType), (aggregate_type, Role::AggregateType)] {
+        conditions
+            .extend(wanted.as_ref().map(|text| format!("{} = {}", role(shape, of), literal(text))));
+    }
+    for (moment, comparison) in [(since, ">="), (until, "<")] {
+        let at = |moment: &Timestamp| match time {
+            Some(time) => format!("{time} {comparison} {}", literal(&moment.to_string())),
+            None => "false".to_owned(),
+        };
+        conditions.extend(moment.as_ref().map(at));
+    }
+    conditions.join(" AND ")
+}

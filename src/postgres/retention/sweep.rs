@@ -1,0 +1,198 @@
+//! Goes through a table's file, some blocks at a time: an outbox has no index that would find old rows.
+//!
+//! Each look and each DELETE is a short transaction of its own. Neither waits long for a lock, so nobody waits long for it.
+
+use std::time::Duration;
+
+use postgres_protocol::escape::escape_identifier;
+use tokio::time::Instant;
+
+use super::readers::TableReader;
+use super::table::CleanedTable;
+use crate::postgres::client::SqlSession;
+use crate::postgres::parked::needed_rows;
+use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::rows::TEXT_FORMAT;
+use crate::primitives::failure::Failure;
+
+/// Blocks that are looked at at once: as many as take a moment.
+const BLOCKS: (i64, i64) = (8, 8192);
+const MOMENT: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(200));
+
+// Only a scan by place reads just these blocks. What is lost of a DELETE in a crash is deleted again.
+const PINNED: &str = "\
+SET LOCAL lock_timeout = '200ms';
+SET LOCAL statement_timeout = '5s';
+SET LOCAL synchronous_commit = off;
+SET LOCAL row_security = off;
+SET LOCAL jit = off;
+SET LOCAL enable_seqscan = off;
+SET LOCAL enable_indexscan = off;
+SET LOCAL enable_bitmapscan = off;
+";
+
+/// Most rows of one DELETE, unless the fewest blocks have more.
+const ROWS: u64 = 5000;
+
+/// SQLSTATE of what took too long; and the same with those of locks that others have.
+const CANCELED: &str = "57014";
+const IN_THE_WAY: [&str; 3] = [CANCELED, "55P03", "40P01"];
+
+/// A table's rows, or those of one partition.
+#[derive(Debug)]
+pub(super) struct Sweep {
+    /// `FROM` and `WHERE` of the rows that are old enough, but for their place.
+    old: String,
+    /// Every relay has published it.
+    is_published: String,
+    /// A relay has not, or a parked event needs it: in the order of the readers, and then the events.
+    needed: Vec<String>,
+    lock: String,
+    next: i64,
+    end: i64,
+    blocks: i64,
+}
+
+/// Old rows of some blocks, or of all.
+#[derive(Clone, Debug, Default)]
+pub(super) struct OldRows {
+    /// Nobody needs them.
+    pub(super) free: u64,
+    pub(super) unpublished: u64,
+    /// See [`Sweep::needed`]: a row may be in several.
+    pub(super) needed: Vec<u64>,
+}
+
+impl OldRows {
+    pub(super) fn add(&mut self, more: &Self) {
+        self.free += more.free;
+        self.unpublished += more.unpublished;
+        self.needed.resize(more.needed.len().max(self.needed.len()), 0);
+        self.needed.iter_mut().zip(&more.needed).for_each(|(sum, more)| *sum += more);
+    }
+}
+
+/// What came of some blocks.
+enum Swept {
+    Found(OldRows),
+    /// There are too many rows for one DELETE.
+    Many(u64),
+    /// Somebody else cleans the table.
+    Busy,
+}
+
+impl Sweep {
+    /// `part` is one more condition in SQL, and `end` the number of blocks.
+    pub(super) fn new(table: &CleanedTable, readers: &[TableReader], part: &str, end: i64) -> Self {
+        let (rows, name) = (&table.rows, table.rows.table.sql());
+        let published = |reader: &TableReader| reader.published(rows, table.is_unsent.as_deref());
+        let published: Vec<_> = readers.iter().map(published).collect();
+        let is_parked =
+            format!("concat({}) IN ({})", escape_identifier(&rows.id), needed_rows(rows));
+        let unpublished = published.iter().map(|it| format!("NOT {it}"));
+        let lock = literal(&format!("pgoutbox clean {name}"));
+        Self {
+            old: format!(
+                "FROM {name} WHERE ({part}) AND {} < now() - interval '{} seconds'",
+                table.time,
+                table.keep.as_secs()
+            ),
+            needed: unpublished.chain([is_parked]).collect(),
+            is_published: published.join(" AND "),
+            lock: format!("pg_try_advisory_xact_lock(hashtextextended({lock}, 0))"),
+            next: 0,
+            end,
+            blocks: 64,
+        }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.next >= self.end
+    }
+
+    pub(super) fn share(&self) -> f64 {
+        (self.next as f64 / self.end.max(1) as f64).min(1.0)
+    }
+
+    /// Looks at the next blocks, and deletes what is free there if that is wanted. `None` if somebody else cleans the table.
+    pub(super) async fn step(
+        &mut self,
+        session: &SqlSession,
+        deletes: bool,
+    ) -> Result<Option<OldRows>, Failure> {
+        let (began, to, (least, most)) = (Instant::now(), self.next + self.blocks, BLOCKS);
+        let nothing = OldRows::default();
+        let found = match self.sweep(session, deletes, to).await {
+            Ok(Swept::Found(found)) => found,
+            Ok(Swept::Busy) => return Ok(None),
+            // The same again, with fewer blocks.
+            Ok(Swept::Many(rows)) => {
+                let fitting = self.blocks.unsigned_abs() * ROWS / rows;
+                self.blocks = fitting.cast_signed().max(least);
+                return Ok(Some(nothing));
+            }
+            Err(failure) if failure.peer_code() == Some(CANCELED) && self.blocks > least => {
+                self.blocks = (self.blocks / 8).max(least);
+                return Ok(Some(nothing));
+            }
+            // Those that cannot be had now are there the next time.
+            Err(failure) if failure.peer_code().is_some_and(|it| IN_THE_WAY.contains(&it)) => {
+                nothing
+            }
+            Err(failure) => return Err(failure),
+        };
+        let (took, (short, long)) = (began.elapsed(), MOMENT);
+        self.next = to;
+        if took > long {
+            self.blocks = (self.blocks / 2).max(least);
+        } else if took < short {
+            self.blocks = (self.blocks * 2).min(most);
+        }
+        Ok(Some(found))
+    }
+
+    async fn sweep(&self, session: &SqlSession, deletes: bool, to: i64) -> Result<Swept, Failure> {
+        let there = format!("{} AND ctid >= '({},0)' AND ctid < '({to},0)'", self.old, self.next);
+        let found = self.look(session, &there).await?;
+        if !deletes || found.free == 0 {
+            return Ok(Swept::Found(found));
+        }
+        if found.free > ROWS && to - self.next > BLOCKS.0 {
+            return Ok(Swept::Many(found.free));
+        }
+        let Self { lock, .. } = self;
+        let sql = format!(
+            "{TEXT_FORMAT}{PINNED}SELECT {lock};
+             WITH gone AS (DELETE {there} AND {} AND (SELECT {lock}) RETURNING 1)
+             SELECT count(*) FROM gone",
+            self.is_free()
+        );
+        let answer = session.texts("deleting expired rows", &sql).await?;
+        let text = |row: usize| answer.get(row).and_then(|row| row.get(0)).unwrap_or_default();
+        if text(0) != "t" {
+            return Ok(Swept::Busy);
+        }
+        Ok(Swept::Found(OldRows { free: text(1).parse().unwrap_or(0), ..found }))
+    }
+
+    async fn look(&self, session: &SqlSession, there: &str) -> Result<OldRows, Failure> {
+        let count = |condition: &String| format!("count(*) FILTER (WHERE {condition})");
+        let counts: Vec<_> = self.needed.iter().map(count).collect();
+        let sql = format!(
+            "{TEXT_FORMAT}{PINNED}SELECT {}, {}, {} {there}",
+            count(&self.is_free()),
+            count(&format!("NOT ({})", self.is_published)),
+            counts.join(", ")
+        );
+        let answer = session.texts("counting expired rows", &sql).await?;
+        let number = |column| answer.first()?.get(column)?.parse().ok();
+        let number = |column: usize| number(column).unwrap_or(0);
+        let needed = (2..counts.len() + 2).map(number).collect();
+        Ok(OldRows { free: number(0), unpublished: number(1), needed })
+    }
+
+    fn is_free(&self) -> String {
+        let is_parked = self.needed.last().map_or("false", String::as_str);
+        format!("{} AND NOT ({is_parked})", self.is_published)
+    }
+}

@@ -1,0 +1,175 @@
+//! One cleaning of one table, step by step, so that whoever does it can pause between two of them.
+
+use std::collections::VecDeque;
+
+use serde::Serialize;
+use tracing::debug;
+
+use super::partitions::Leaf;
+use super::readers::{HeldBack, TableReader};
+use super::sweep::{OldRows, Sweep};
+use super::table::{CleanedTable, CleaningWay};
+use crate::postgres::client::SqlSession;
+use crate::postgres::parked::needed_rows;
+use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::rows::block_count;
+use crate::primitives::failure::Failure;
+
+/// SQLSTATE of a lock that others have.
+const LOCKED: &str = "55P03";
+
+#[derive(Debug)]
+pub struct Cleaning {
+    table: CleanedTable,
+    readers: Vec<TableReader>,
+    /// What is still to be done; the first is under way.
+    parts: VecDeque<CleaningPart>,
+    found: OldRows,
+    is_dry: bool,
+    pub report: CleaningReport,
+}
+
+/// Rows that are deleted, or the partition that goes with all of its rows.
+#[derive(Debug)]
+struct CleaningPart {
+    sweep: Sweep,
+    leaf: Option<Leaf>,
+    found: OldRows,
+}
+
+/// What has come of it.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct CleaningReport {
+    pub table: String,
+    /// Rows that were deleted, without those of partitions.
+    pub rows: u64,
+    /// Those that were dropped, as SQL.
+    pub partitions: Vec<String>,
+    /// Old rows that some relay has not published.
+    pub overdue: u64,
+    pub held_back: Vec<HeldBack>,
+    /// Partitions that could be dropped if nobody used them, as SQL.
+    pub in_use: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CleaningStep {
+    On,
+    /// Another one cleans the table now.
+    Busy,
+    Done,
+}
+
+impl Cleaning {
+    /// Looks what there is to do; with `is_dry`, that is all that is ever done.
+    pub async fn begin(
+        session: &SqlSession,
+        slot: &str,
+        table: CleanedTable,
+        is_dry: bool,
+    ) -> Result<Self, Failure> {
+        let readers = TableReader::all(session, slot, &table.rows).await?;
+        let part = |leaf: Leaf| {
+            let sweep =
+                Sweep::new(&table, &readers, &leaf.condition(&table.time), leaf.blocks.max(1));
+            CleaningPart {
+                sweep,
+                leaf: Some(leaf).filter(|it| !it.is_rest),
+                found: OldRows::default(),
+            }
+        };
+        let name = &table.rows.table;
+        let parts = match table.way {
+            CleaningWay::Partman => VecDeque::new(),
+            CleaningWay::Days => {
+                let seconds = table.keep.as_secs().cast_signed();
+                Leaf::past(session, name, seconds).await?.into_iter().map(part).collect()
+            }
+            CleaningWay::Delete => {
+                let size =
+                    session.query_one("reading the table size", &block_count(name), &[]).await?;
+                let sweep = Sweep::new(&table, &readers, "true", size.get(0));
+                [CleaningPart { sweep, leaf: None, found: OldRows::default() }].into()
+            }
+        };
+        let report = CleaningReport { table: name.to_string(), ..CleaningReport::default() };
+        Ok(Self { readers, parts, found: OldRows::default(), is_dry, report, table })
+    }
+
+    /// How much of the part that is under way is done, from 0 to 1.
+    pub fn share(&self) -> f64 {
+        self.parts.front().map_or(1.0, |part| part.sweep.share())
+    }
+
+    pub async fn step(&mut self, session: &SqlSession) -> Result<CleaningStep, Failure> {
+        let Some(part) = self.parts.front_mut() else {
+            self.hold_back();
+            return Ok(CleaningStep::Done);
+        };
+        if !part.sweep.is_over() {
+            let deletes = part.leaf.is_none() && !self.is_dry;
+            let Some(found) = part.sweep.step(session, deletes).await? else {
+                return Ok(CleaningStep::Busy);
+            };
+            part.found.add(&found);
+            if part.leaf.is_none() {
+                self.report.rows += found.free;
+            }
+            return Ok(CleaningStep::On);
+        }
+        if let Some(part) = self.parts.pop_front() {
+            self.found.add(&part.found);
+            if let Some(leaf) = part.leaf
+                && part.found.needed.iter().all(|rows| *rows == 0)
+            {
+                self.drop(session, leaf.name).await?;
+            }
+        }
+        Ok(CleaningStep::On)
+    }
+
+    /// Nobody needs what was found in the partition. The function looks again, at what has come since.
+    async fn drop(&mut self, session: &SqlSession, leaf: String) -> Result<(), Failure> {
+        let seen: Option<Vec<_>> = self.readers.iter().map(TableReader::snapshot).collect();
+        let Some(seen) = seen.filter(|_| !self.is_dry) else {
+            self.report.partitions.extend(self.is_dry.then_some(leaf));
+            return Ok(());
+        };
+        let table = &self.table.rows.table;
+        let sql = format!(
+            "SET LOCAL statement_timeout = '10min'; SET LOCAL synchronous_commit = off;
+             SELECT pgoutbox.drop_partition(NULL::{}, {}, ARRAY[{}]::pg_snapshot[], ARRAY({}))",
+            table.sql(),
+            literal(&leaf),
+            seen.join(", "),
+            needed_rows(&self.table.rows),
+        );
+        let answer = session.texts(&format!("dropping partition `{leaf}`"), &sql).await;
+        let answer = match answer {
+            Err(failure) if failure.peer_code() == Some(LOCKED) => None,
+            answer => answer?.first().and_then(|row| row.get(0).map(str::to_owned)),
+        };
+        debug!(partition = leaf, answer, "tried to drop an expired partition");
+        match answer.as_deref() {
+            Some("dropped") => self.report.partitions.push(leaf),
+            // Somebody has written into it just now.
+            Some("needed") => {}
+            _ => self.report.in_use.push(leaf),
+        }
+        Ok(())
+    }
+
+    fn hold_back(&mut self) {
+        let OldRows { unpublished, needed, .. } = &self.found;
+        self.report.overdue = *unpublished;
+        let by_relays = self.readers.iter().zip(needed).filter(|(_, rows)| **rows > 0);
+        self.report.held_back = by_relays.map(|(reader, rows)| reader.holds_back(*rows)).collect();
+        let parked = needed.get(self.readers.len()).copied().unwrap_or(0);
+        self.report.held_back.extend((parked > 0).then(|| HeldBack {
+            by: "parked events whose values are stored only in those rows".to_owned(),
+            rows: parked,
+            fix: "`pgoutbox parked list`".to_owned(),
+            is_relay: false,
+        }));
+    }
+}

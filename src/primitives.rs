@@ -1,0 +1,13 @@
+//! Small building blocks that every other module may use.
+
+pub mod lsn;
+pub mod timestamp;
+pub mod unit;
+pub mod terminal;
+pub mod shell;
+pub mod failure;
+pub mod backoff;
+pub mod log_limit;
+pub mod window;
+pub mod metrics;
+pub mod sabotage;

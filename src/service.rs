@@ -1,0 +1,7 @@
+//! What surrounds a running relay: its status, alerts, HTTP endpoint and reloads.
+
+pub mod status;
+pub mod alert;
+pub mod http;
+pub mod signals;
+pub mod process;

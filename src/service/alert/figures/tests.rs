@@ -1,0 +1,416 @@
+//! What is read from a relay's status, and what is said of it.
+
+use super::super::readings::{History, Moment};
+use super::*;
+use crate::config::AlertRule;
+use crate::postgres::client::{Managed, Manager};
+use crate::postgres::monitor::{HoldingTransaction, SlotReport, Walsender};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::metrics::FailureCount;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::state::{
+    BlockedDestination, HoldsBack, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus,
+};
+
+fn sink(delivered: u64) -> SinkStatus {
+    SinkStatus { name: "events".to_owned(), connected: true, delivered, ..SinkStatus::default() }
+}
+
+fn relay() -> RelayStatus {
+    RelayStatus {
+        state: State::Streaming,
+        slot: Some("orders".to_owned()),
+        confirmed: Lsn::new(1000),
+        received: Lsn::new(1000),
+        sinks: vec![sink(7)],
+        ..RelayStatus::default()
+    }
+}
+
+fn report() -> SlotReport {
+    let slot = SlotFigures {
+        name: "orders".to_owned(),
+        active: true,
+        wal_status: Some("reserved".to_owned()),
+        retained_wal_bytes: Some(5 << 30),
+        confirmed_lag_bytes: Some(3 << 30),
+        ..SlotFigures::default()
+    };
+    SlotReport {
+        looked_at: Some(Timestamp::from_micros(1)),
+        lag_seconds: Some(0.0),
+        slot: Some(slot),
+        ..SlotReport::default()
+    }
+}
+
+fn read(relay: RelayStatus, slot: SlotReport) -> Readings {
+    History::default().read(relay, slot, true, Vec::new(), Moment::now())
+}
+
+fn after(begin: Moment, seconds: f64) -> Moment {
+    Moment { instant: begin.instant + std::time::Duration::from_secs_f64(seconds), ..begin }
+}
+
+#[track_caller]
+fn known(readings: &Readings, metric: M) -> (f64, Explanation) {
+    (readings.value(metric).unwrap(), readings.explain(metric))
+}
+
+#[track_caller]
+fn check(readings: &Readings, metric: M, expected: f64) {
+    let (value, explanation) = known(readings, metric);
+    assert!((value - expected).abs() < 0.01, "{metric:?} is {value}: {explanation:?}");
+}
+
+#[test]
+fn a_healthy_relay_gives_no_rule_a_reason() {
+    let mut slot = report();
+    slot.max_slot_wal_keep_size = Some(10 << 30);
+    slot.slot.as_mut().unwrap().confirmed_lag_bytes = Some(0);
+    let readings = read(relay(), slot);
+    for rule in AlertRule::defaults("docs/runbooks") {
+        if let Some(value) = readings.value(rule.metric) {
+            assert!(!rule.bound.is_past(value, rule.threshold), "{} at {value}", rule.name);
+        }
+    }
+}
+
+#[test]
+fn nothing_delivered_is_measured_only_while_events_wait() {
+    let (mut history, begin) = (History::default(), Moment::now());
+    let mut at = |second, delivered, window_events| {
+        let relay = RelayStatus { window_events, sinks: vec![sink(delivered)], ..relay() };
+        history.read(relay, report(), true, Vec::new(), after(begin, second))
+    };
+    check(&at(0.0, 7, 0), M::SecondsSinceDelivery, 0.0);
+    check(&at(100.0, 7, 3), M::SecondsSinceDelivery, 0.0);
+    let readings = at(160.0, 7, 3);
+    check(&readings, M::SecondsSinceDelivery, 60.0);
+    let (_, explanation) = known(&readings, M::SecondsSinceDelivery);
+    let headline = "no event has been acknowledged for 1m although 3 are waiting";
+    assert_eq!(explanation.headline, headline);
+    check(&at(170.0, 8, 3), M::SecondsSinceDelivery, 0.0);
+    check(&at(500.0, 8, 0), M::SecondsSinceDelivery, 0.0);
+}
+
+#[test]
+fn a_position_is_stuck_only_while_there_is_wal_past_it() {
+    let (mut history, begin) = (History::default(), Moment::now());
+    let mut at = |second, received| {
+        let relay = RelayStatus { received: Lsn::new(received), ..relay() };
+        history.read(relay, report(), true, Vec::new(), after(begin, second))
+    };
+    check(&at(0.0, 1000), M::SecondsSinceConfirm, 0.0);
+    check(&at(900.0, 1000), M::SecondsSinceConfirm, 0.0);
+    check(&at(901.0, 1500), M::SecondsSinceConfirm, 0.0);
+    check(&at(1501.0, 1500), M::SecondsSinceConfirm, 600.0);
+}
+
+#[test]
+fn topics_with_new_partitions_are_named() {
+    let changed = SinkStatus { changed_topics: vec!["orders".to_owned()], ..sink(7) };
+    let readings = read(RelayStatus { sinks: vec![sink(7), changed], ..relay() }, report());
+    check(&readings, M::PartitionsChanged, 1.0);
+    assert_eq!(known(&readings, M::PartitionsChanged).1.cause, "`orders`");
+}
+
+#[test]
+fn failures_are_those_of_the_last_minute_by_reason() {
+    let (mut history, begin) = (History::default(), Moment::now());
+    let mut at = |second, total| {
+        let reason = "NOT_ENOUGH_REPLICAS".to_owned();
+        let failures = vec![FailureCount { sink: "events".to_owned(), reason, total }];
+        history.read(relay(), report(), true, failures, after(begin, second))
+    };
+    for second in 0..=50 {
+        let second = f64::from(second);
+        check(&at(second, second), M::FailuresPerMinute, second);
+    }
+    let (value, explanation) = known(&at(90.0, 90.0), M::FailuresPerMinute);
+    assert!((55.0..=65.0).contains(&value), "{value}");
+    let cause = "in sink `events`: NOT_ENOUGH_REPLICAS";
+    assert!(explanation.cause.ends_with(cause), "{explanation:?}");
+    for second in [120.0, 180.0, 200.0] {
+        at(second, 90.0);
+    }
+    let readings = at(201.0, 90.0);
+    check(&readings, M::FailuresPerMinute, 0.0);
+    let (_, explanation) = known(&readings, M::FailuresPerMinute);
+    assert_eq!(explanation.headline, "0 deliveries failed within a minute");
+}
+
+#[test]
+fn a_sink_without_its_broker_is_not_one_that_is_blocked() {
+    let blocked = |destination: Option<&str>, reason: &str| BlockedDestination {
+        destination: destination.map(str::to_owned),
+        reason: reason.to_owned(),
+    };
+    let away = SinkStatus {
+        connected: false,
+        blocked: vec![blocked(None, "connection refused")],
+        ..sink(0)
+    };
+    let stuck = SinkStatus {
+        name: "tasks".to_owned(),
+        blocked: vec![blocked(Some("payments"), "low on memory")],
+        ..sink(0)
+    };
+    let readings = read(RelayStatus { sinks: vec![away, stuck], ..relay() }, report());
+    let (count, explanation) = known(&readings, M::SinksDisconnected);
+    assert!((count - 1.0).abs() < f64::EPSILON);
+    assert_eq!(explanation.cause, "sink `events`: connection refused");
+    let (count, explanation) = known(&readings, M::SinksBlocked);
+    assert!((count - 1.0).abs() < f64::EPSILON);
+    assert_eq!(explanation.cause, "sink `tasks`: `payments`: low on memory");
+}
+
+#[test]
+fn a_sink_is_blocked_too_by_an_event_that_must_not_be_parked() {
+    let halts = ObstacleStatus { halts: true, parked: 0, ..refund() };
+    let parked = ParkedStatus { obstacles: vec![halts], ..parked(0) };
+    let state = State::Blocked { reason: "event `7`".to_owned() };
+    let readings = read(RelayStatus { state, parked: parked.clone(), ..relay() }, report());
+    check(&readings, M::SinksBlocked, 1.0);
+    let (_, explanation) = known(&readings, M::SinksBlocked);
+    assert!(
+        explanation.cause.starts_with("sink `events`: 43 events with 2 keys have been waiting")
+    );
+    // An operator is told of it by the halt.
+    let state = State::Halted { reason: "event `7`".to_owned(), fix: None };
+    check(&read(RelayStatus { state, parked, ..relay() }, report()), M::SinksBlocked, 0.0);
+}
+
+#[test]
+fn a_halt_names_its_events_and_what_to_type() {
+    let event = |number: u32| ObstacleStatus {
+        event: number.to_string(),
+        destination: "orders".to_owned(),
+        reason: "too large".to_owned(),
+        halts: true,
+        ..ObstacleStatus::default()
+    };
+    let reason = "event `0` cannot be delivered to `orders`: too large".to_owned();
+    let halted = RelayStatus {
+        state: State::Halted { reason, fix: Some("pgoutbox parked skip --id 0".to_owned()) },
+        parked: ParkedStatus { obstacles: (0..8).map(event).collect(), ..ParkedStatus::default() },
+        ..relay()
+    };
+    let (_, explanation) = known(&read(halted, report()), M::Halted);
+    assert!(
+        explanation.headline.contains("event `0` cannot be delivered to `orders`"),
+        "{explanation:?}"
+    );
+    assert!(explanation.cause.ends_with("and 3 more"), "{explanation:?}");
+    assert_eq!(explanation.fix.as_deref(), Some("pgoutbox parked skip --id 0"));
+}
+
+/// 43 events with two keys, which a topic has refused since the first minute.
+fn refund() -> ObstacleStatus {
+    ObstacleStatus {
+        sink: "events".to_owned(),
+        destination: "refund".to_owned(),
+        reason: "writing to topic `refund` is not allowed".to_owned(),
+        fix: Some("kafka-acls.sh --add".to_owned()),
+        since: Timestamp::from_micros(1_767_323_045_000_000),
+        event: "7".to_owned(),
+        events: 43,
+        parked: 43,
+        keys: 2,
+        ..ObstacleStatus::default()
+    }
+}
+
+fn parked(events: u64) -> ParkedStatus {
+    ParkedStatus {
+        events,
+        bytes: 12_288,
+        keys: 2,
+        max_events: 200,
+        max_bytes: 1 << 30,
+        obstacles: vec![refund()],
+        ..ParkedStatus::default()
+    }
+}
+
+#[test]
+fn parked_events_are_told_with_what_refuses_them() {
+    let readings = read(RelayStatus { parked: parked(43), ..relay() }, report());
+    check(&readings, M::ParkedEvents, 43.0);
+    check(&readings, M::ParkedShare, 0.215);
+    let (_, explanation) = known(&readings, M::ParkedEvents);
+    assert_eq!(explanation.headline, "43 events with 2 keys are parked (12KiB)");
+    insta::assert_snapshot!(explanation.cause, @"43 events with 2 keys have been parked since 2026-01-02 03:04 UTC, starting with event `7`: writing to topic `refund` is not allowed");
+    assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
+
+    // The table has not been read, or there is none.
+    let unknown = ParkedStatus { max_events: 0, ..parked(0) };
+    let readings = read(RelayStatus { parked: unknown, ..relay() }, report());
+    assert_eq!((readings.value(M::ParkedEvents), readings.value(M::ParkedShare)), (None, None));
+}
+
+#[test]
+fn a_limit_that_comes_near_is_told_with_what_follows() {
+    let readings = read(RelayStatus { parked: parked(180), ..relay() }, report());
+    check(&readings, M::ParkedShare, 0.9);
+    let (_, explanation) = known(&readings, M::ParkedShare);
+    insta::assert_snapshot!(explanation.headline, @"180 of at most 200 events are parked, using 12KiB of at most 1GiB");
+    assert!(explanation.cause.ends_with("after that in the server's WAL"), "{explanation:?}");
+}
+
+#[test]
+fn a_full_window_names_the_event_that_everything_waits_for() {
+    let event = |event: &str| HoldsBack {
+        event: event.to_owned(),
+        sink: "events".to_owned(),
+        destination: "refund".to_owned(),
+        reason: Some("not allowed".to_owned()),
+        ..HoldsBack::default()
+    };
+    let failure = Some("the server is read-only".to_owned());
+    let full = |blocked_by| RelayStatus {
+        window_full: true,
+        blocked_by: Some(blocked_by),
+        parked: ParkedStatus { failure: failure.clone(), ..parked(0) },
+        ..relay()
+    };
+    let (_, explanation) = known(&read(full(event("7")), report()), M::WindowFull);
+    insta::assert_snapshot!(explanation.headline, @"the window is full: delivery is blocked by event `7` to `refund` of sink `events`");
+    assert!(
+        explanation.cause.ends_with("cannot park events: the server is read-only"),
+        "{explanation:?}"
+    );
+    assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
+
+    // One that only waits behind another.
+    let (_, explanation) = known(&read(full(event("8")), report()), M::WindowFull);
+    assert!(explanation.cause.starts_with("not allowed; 43 events"), "{explanation:?}");
+    assert!(explanation.fix.unwrap().contains("`pgoutbox parked skip --id 8 "));
+}
+
+#[test]
+fn a_slot_that_another_client_reads_has_no_relay() {
+    let held = RelayStatus {
+        state: State::Blocked { reason: "slot `orders` is held by pid 7 (`psql`)".to_owned() },
+        ..relay()
+    };
+    let other = Readings { is_active: false, ..read(held, report()) };
+    let (value, explanation) = known(&other, M::RelayActive);
+    assert!(value.abs() < f64::EPSILON);
+    assert!(explanation.cause.contains("pid 7 (`psql`)"), "{explanation:?}");
+    let standby = State::Standby { holder: "pid 8 (`pgoutbox:orders`)".to_owned() };
+    let standby = RelayStatus { state: standby, ..relay() };
+    let standby = Readings { is_active: false, ..read(standby, report()) };
+    check(&standby, M::RelayActive, 1.0);
+}
+
+fn open_transaction() -> SlotReport {
+    let holder = HoldingTransaction {
+        pid: Some(4711),
+        database: Some("shop".to_owned()),
+        age_seconds: 720.0,
+        ..HoldingTransaction::default()
+    };
+    let figures = SlotFigures {
+        name: "orders".to_owned(),
+        retained_wal_bytes: Some(3 << 30),
+        catalog_xmin_age: Some(120_000_000),
+        ..SlotFigures::default()
+    };
+    let wal_position = Lsn::new(1000 + (3 << 30));
+    SlotReport { holding: vec![holder], slot: Some(figures), wal_position, ..report() }
+}
+
+#[test]
+fn an_open_transaction_is_why_wal_is_kept() {
+    let readings = read(relay(), open_transaction());
+    let (value, explanation) = known(&readings, M::SlotRetainedWalBytes);
+    assert!((value - 3.0 * 1_073_741_824.0).abs() < 1.0);
+    assert_eq!(explanation.headline, "the server retains 3GiB of WAL for slot `orders`");
+    assert!(explanation.cause.contains("pid 4711 in database `shop`, 12m old"), "{explanation:?}");
+    assert_eq!(explanation.fix.as_deref(), Some("`SELECT pg_terminate_backend(4711)`"));
+    check(&readings, M::SlotCatalogXminAge, 120e6);
+}
+
+#[test]
+fn a_cloud_has_its_own_words_for_what_to_do() {
+    let managed = Some(Managed { by: Manager::Rds, cluster: String::new() });
+    let readings = read(relay(), SlotReport { managed, ..open_transaction() });
+    let fix = known(&readings, M::SlotUnlimitedWalBytes).1.fix.unwrap();
+    assert!(fix.contains("DB parameter group") && !fix.contains("ALTER SYSTEM"), "{fix}");
+}
+
+#[test]
+fn an_open_transaction_is_not_to_be_ended_for_what_it_does_not_hold() {
+    let state = State::Starting { reason: "no broker of `b:1` can be reached".to_owned() };
+    let starting = RelayStatus { state, ..relay() };
+    let readings = Readings { is_active: false, ..read(starting, open_transaction()) };
+    for metric in [M::RelayActive, M::SlotActive, M::SlotConfirmedLagBytes] {
+        let (_, explanation) = known(&readings, metric);
+        assert!(explanation.cause.contains("no broker of `b:1`"), "{metric:?}: {explanation:?}");
+        assert_eq!(explanation.fix, None, "{metric:?}");
+    }
+    // Even where it holds something, what weighs more comes first.
+    let (_, explanation) = known(&readings, M::SlotRetainedWalBytes);
+    assert!(explanation.cause.contains("4711") && explanation.fix.is_none(), "{explanation:?}");
+}
+
+#[test]
+fn a_monitor_that_fails_makes_its_figures_unknown() {
+    let failing = SlotReport { failure: Some("connection refused".to_owned()), ..report() };
+    let readings = read(relay(), failing);
+    check(&readings, M::MonitorUp, 0.0);
+    assert_eq!(known(&readings, M::MonitorUp).1.cause, "connection refused");
+    for metric in [M::SlotWalStatus, M::SlotActive, M::SlotSecondsToExhaustion] {
+        assert_eq!(readings.value(metric), None);
+    }
+    // Before the first look there is nothing to say of it either.
+    let readings = read(relay(), SlotReport::default());
+    assert_eq!(readings.value(M::MonitorUp), None);
+}
+
+#[test]
+fn no_time_to_exhaustion_is_good_news() {
+    let readings = read(relay(), report());
+    assert_eq!(readings.value(M::SlotSecondsToExhaustion), Some(f64::INFINITY));
+}
+
+#[test]
+fn what_the_slot_shows_is_named() {
+    let mut slot = report();
+    let figures = slot.slot.as_mut().unwrap();
+    figures.wal_status = Some("unreserved".to_owned());
+    figures.active = false;
+    slot.walsender =
+        Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
+    let gap = PublicationGap::new("no table".to_owned(), Some("ALTER …".to_owned()));
+    let readings = read(RelayStatus { publication_gap: Some(gap), ..relay() }, slot);
+    check(&readings, M::SlotWalStatus, 2.0);
+    check(&readings, M::SlotActive, 0.0);
+    check(&readings, M::WalsenderSynchronous, 1.0);
+    check(&readings, M::PublicationGap, 1.0);
+    check(&readings, M::SlotUnlimitedWalBytes, 5.0 * 1_073_741_824.0);
+    assert!(known(&readings, M::WalsenderSynchronous).1.headline.contains("walsender 9"));
+    assert_eq!(known(&readings, M::PublicationGap).1.fix.as_deref(), Some("ALTER …"));
+}
+
+#[test]
+fn whatever_is_wrong_has_words() {
+    let mut slot = open_transaction();
+    let figures = slot.slot.as_mut().unwrap();
+    figures.wal_status = Some("extended".to_owned());
+    slot.walsender =
+        Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
+    let relay = RelayStatus {
+        state: State::Halted { reason: "no grant".to_owned(), fix: None },
+        publication_gap: Some(PublicationGap::new("no table".to_owned(), None)),
+        window_full: true,
+        ..relay()
+    };
+    let readings = Readings { is_active: false, ..read(relay, slot) };
+    // A monitor that is up has nothing to explain; one that is down has no slot to show.
+    for metric in M::all().filter(|metric| *metric != M::MonitorUp) {
+        let headline = readings.explain(metric).headline;
+        assert!(!headline.starts_with(&format!("`{}` is ", metric.name())), "{headline}");
+    }
+}

@@ -1,0 +1,121 @@
+//! What the relay's parts show at one moment, together with what only a comparison with earlier moments
+//! can show.
+
+use std::collections::VecDeque;
+
+use tokio::time::Instant;
+
+use crate::postgres::monitor::SlotReport;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::metrics::FailureCount;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::state::{RelayStatus, State};
+
+/// One moment on both clocks: durations are measured on the one that never jumps, and the other is
+/// shown.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Moment {
+    pub(super) instant: Instant,
+    pub(super) time: Timestamp,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Readings {
+    pub(super) relay: RelayStatus,
+    pub(super) slot: SlotReport,
+    /// Whether this relay holds the slot.
+    pub(super) is_active: bool,
+    pub(super) time: Timestamp,
+    /// Outbox tables in daily partitions that have none for tomorrow.
+    pub(super) missing_partitions: i64,
+    /// Seconds for which events have been waiting and none has been acknowledged.
+    pub(super) since_delivery: f64,
+    /// Seconds for which the WAL has been past the confirmed position, and that has not moved.
+    pub(super) since_confirm: f64,
+    /// Of the last minute, the most frequent first.
+    pub(super) failures: Vec<FailureCount>,
+}
+
+/// What must be remembered for the next readings.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    delivered: Option<(u64, Moment)>,
+    confirmed: Option<(Lsn, Moment)>,
+    /// All failures so far, as they were counted within about the last minute.
+    failures: VecDeque<(Moment, Vec<FailureCount>)>,
+}
+
+impl Moment {
+    pub(super) fn now() -> Self {
+        Self { instant: Instant::now(), time: Timestamp::now() }
+    }
+
+    pub(super) fn seconds_since(self, earlier: Self) -> f64 {
+        self.instant.saturating_duration_since(earlier.instant).as_secs_f64()
+    }
+}
+
+impl History {
+    /// `failures` are counted since the relay began.
+    pub(super) fn read(
+        &mut self,
+        relay: RelayStatus,
+        slot: SlotReport,
+        is_active: bool,
+        failures: Vec<FailureCount>,
+        now: Moment,
+    ) -> Readings {
+        let delivered = relay.sinks.iter().map(|sink| sink.delivered).sum();
+        let delivered = (relay.window_events > 0).then_some(delivered);
+        // A relay on standby has no position of its own.
+        let has_position =
+            relay.confirmed != Lsn::ZERO && !matches!(relay.state, State::Standby { .. });
+        let is_behind = relay.received.max(slot.wal_position) > relay.confirmed;
+        let confirmed = (has_position && is_behind).then_some(relay.confirmed);
+        Readings {
+            time: now.time,
+            since_delivery: unchanged_for(&mut self.delivered, delivered, now),
+            since_confirm: unchanged_for(&mut self.confirmed, confirmed, now),
+            failures: self.failures_of_last_minute(failures, now),
+            relay,
+            slot,
+            is_active,
+            ..Readings::default()
+        }
+    }
+
+    fn failures_of_last_minute(
+        &mut self,
+        counts: Vec<FailureCount>,
+        now: Moment,
+    ) -> Vec<FailureCount> {
+        let is_old = |(taken, _): &(Moment, _)| now.seconds_since(*taken) >= 60.0;
+        // The counts are compared with the latest ones that are old enough.
+        while self.failures.get(1).is_some_and(is_old) {
+            self.failures.pop_front();
+        }
+        let before = self.failures.front().map_or(&[][..], |(_, counts)| counts);
+        let grown = counts.iter().map(|now| {
+            let is_same = |it: &&FailureCount| it.sink == now.sink && it.reason == now.reason;
+            let known = before.iter().find(is_same).map_or(0.0, |before| before.total);
+            FailureCount { total: now.total - known, ..now.clone() }
+        });
+        let mut failed: Vec<FailureCount> = grown.filter(|count| count.total > 0.0).collect();
+        failed.sort_by(|one, other| other.total.total_cmp(&one.total));
+        self.failures.push_back((now, counts));
+        failed
+    }
+}
+
+/// For how many seconds `value` has been the same; 0 if there is none.
+fn unchanged_for<T: PartialEq>(
+    known: &mut Option<(T, Moment)>,
+    value: Option<T>,
+    now: Moment,
+) -> f64 {
+    *known = match (known.take(), value) {
+        (Some((old, since)), Some(value)) if old == value => Some((value, since)),
+        (_, value) => value.map(|value| (value, now)),
+    };
+    known.as_ref().map_or(0.0, |(_, since)| now.seconds_since(*since))
+}

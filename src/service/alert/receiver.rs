@@ -1,0 +1,263 @@
+//! Sends alerts to one receiver, an Alertmanager or a webhook, for as long as the relay runs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{debug, info, warn};
+
+use super::rule::{Alert, Labels};
+use crate::config::{Config, ReceiverConfig, ReceiverKind};
+use crate::net::http_client::Peer;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
+use crate::primitives::metrics::Metrics;
+use crate::primitives::timestamp::Timestamp;
+
+/// The latest state of every alert that has fired. It does not grow while a receiver is away, which
+/// then gets how things are, not how they came about.
+pub(super) type Latest = BTreeMap<Labels, Alert>;
+
+/// A firing alert is over if it has not been sent again for this many times `repeat`.
+const LIFETIMES: u32 = 4;
+
+const PAUSES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
+
+/// How much of a receiver's answer is shown, in characters.
+const SHOWN: usize = 300;
+
+/// Sends each change at once, and every `repeat` all alerts that fire. After a failure it pauses, and
+/// then sends the state of that moment.
+pub(super) async fn serve(
+    config: Arc<Config>,
+    receiver: ReceiverConfig,
+    mut latest: watch::Receiver<Latest>,
+    metrics: Arc<Metrics>,
+) {
+    let (kind, address) = (receiver.kind.name(), &receiver.address);
+    let repeat = config.alerts.repeat;
+    let mut next_round = Instant::now() + repeat;
+    let mut sent = Latest::new();
+    let (mut tries, mut last_error) = (0, String::new());
+    loop {
+        let is_round = Instant::now() >= next_round;
+        let current = latest.borrow_and_update().clone();
+        let due = due(&current, &sent, is_round);
+        if !due.is_empty() {
+            if let Err(failure) = send(&config, &receiver, &due).await {
+                metrics.alerts.failed.with_label_values(&[kind]).inc();
+                let error = failure.to_string();
+                if error != last_error {
+                    let message = "cannot deliver alerts; retrying";
+                    warn!(receiver = kind, address, tries = tries + 1, error, "{message}");
+                    last_error = error;
+                }
+                sleep(PAUSES.after(tries)).await;
+                tries += 1;
+                continue;
+            }
+            metrics.alerts.sent.with_label_values(&[kind]).inc();
+            if tries > 0 {
+                info!(receiver = kind, address, "alert delivery has recovered");
+                (tries, last_error) = (0, String::new());
+            }
+            sent = current;
+        }
+        if is_round {
+            next_round = Instant::now() + repeat;
+        }
+        tokio::select! {
+            changed = latest.changed() => if changed.is_err() {
+                return;
+            },
+            () = sleep_until(next_round) => {}
+        }
+    }
+}
+
+/// What has begun or ended since `sent`; in a round, also everything that fires.
+fn due<'a>(latest: &'a Latest, sent: &Latest, is_round: bool) -> Vec<&'a Alert> {
+    let is_sent = |alert: &Alert| {
+        let times = |alert: &Alert| (alert.starts_at, alert.ends_at);
+        sent.get(&alert.labels).is_some_and(|sent| times(sent) == times(alert))
+    };
+    let is_due = |alert: &&Alert| !is_sent(alert) || (is_round && alert.ends_at.is_none());
+    latest.values().filter(is_due).collect()
+}
+
+/// Sends `alerts` in one request.
+pub(super) async fn send(
+    config: &Config,
+    receiver: &ReceiverConfig,
+    alerts: &[&Alert],
+) -> Result<(), Failure> {
+    let ReceiverConfig { kind, url, address, credentials, tls } = receiver;
+    let now = Timestamp::now();
+    let (url, path, body) = match kind {
+        ReceiverKind::Alertmanager => {
+            let body = for_alertmanager(config, alerts, now);
+            (url.expose().trim_end_matches('/'), "/api/v2/alerts", body)
+        }
+        ReceiverKind::Webhook => (url.expose(), "", for_webhook(config, alerts, now)),
+    };
+    let peer = Peer { url, name: kind.name(), credentials: credentials.as_ref(), tls };
+    let answer = peer.post_json(path, body.to_string().into()).await;
+    let answer = answer.map_err(|error| Failure::transient("no response").cause(error))?;
+    let status = answer.status();
+    debug!(receiver = kind.name(), address, alerts = alerts.len(), %status, "alerts sent");
+    if status.is_success() {
+        return Ok(());
+    }
+    let code = status.as_u16();
+    Err(Failure::transient(format!("HTTP status {code}{}", beginning(answer.body()))))
+}
+
+/// The beginning of an answer, on one line after a colon.
+fn beginning(body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(body);
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text: String = words.chars().take(SHOWN).collect();
+    if text.is_empty() { text } else { format!(": {text}") }
+}
+
+/// `postableAlerts` of Alertmanager's API, version 2. As with Prometheus, a firing alert that is not
+/// sent again ends by itself, because a relay that has gone cannot resolve it.
+fn for_alertmanager(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
+    let lifetime = config.alerts.repeat.saturating_mul(LIFETIMES).as_micros();
+    let end = now.as_micros().saturating_add(i64::try_from(lifetime).unwrap_or(i64::MAX));
+    let postable = alerts.iter().map(|alert| {
+        let postable = json!({
+            "labels": alert.labels,
+            "annotations": alert.annotations,
+            "startsAt": alert.starts_at,
+            "endsAt": alert.ends_at.unwrap_or(Timestamp::from_micros(end)),
+        });
+        match config.http_listen {
+            Some(listen) => with(postable, "generatorURL", &format!("http://{listen}/alerts")),
+            None => postable,
+        }
+    });
+    postable.collect()
+}
+
+/// The webhook's document; docs/alerts.md describes it.
+fn for_webhook(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
+    let status = |is_firing| if is_firing { "firing" } else { "resolved" };
+    let documents =
+        alerts.iter().map(|alert| with(json!(alert), "status", status(alert.ends_at.is_none())));
+    json!({
+        "version": 1,
+        "status": status(alerts.iter().any(|alert| alert.ends_at.is_none())),
+        "relay": config.name,
+        "sent_at": now,
+        "repeat_seconds": config.alerts.repeat.as_secs_f64(),
+        "alerts": documents.collect::<Value>(),
+    })
+}
+
+/// The object `document` with one more member.
+fn with(mut document: Value, name: &str, value: &str) -> Value {
+    if let Value::Object(members) = &mut document {
+        members.insert(name.to_owned(), value.into());
+    }
+    document
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rule::tests::{alert, config};
+    use super::*;
+
+    fn over(name: &str) -> Alert {
+        Alert { ends_at: Some(Timestamp::from_micros(50_000_000)), ..alert(name) }
+    }
+
+    fn latest(alerts: impl IntoIterator<Item = Alert>) -> Latest {
+        alerts.into_iter().map(|alert| (alert.labels.clone(), alert)).collect()
+    }
+
+    fn names(alerts: &[&Alert]) -> Vec<String> {
+        let status = |alert: &Alert| if alert.ends_at.is_some() { "resolved" } else { "firing" };
+        alerts.iter().map(|alert| format!("{} {}", alert.name, status(alert))).collect()
+    }
+
+    #[test]
+    fn a_change_is_sent_once_and_what_fires_in_every_round() {
+        let both = latest([alert("a"), alert("b")]);
+        assert_eq!(names(&due(&both, &Latest::new(), false)), ["a firing", "b firing"]);
+        assert!(due(&both, &both, false).is_empty());
+
+        let one = latest([over("a"), Alert { value: 12.0, ..alert("b") }]);
+        assert_eq!(names(&due(&one, &both, false)), ["a resolved"]);
+        assert_eq!(names(&due(&one, &both, true)), ["a resolved", "b firing"]);
+        assert_eq!(names(&due(&one, &one, true)), ["b firing"]);
+
+        // Over, and firing again, since it was last sent.
+        let again = latest([Alert { starts_at: Timestamp::from_micros(60_000_000), ..alert("b") }]);
+        assert_eq!(names(&due(&again, &both, false)), ["b firing"]);
+    }
+
+    #[test]
+    fn an_alert_with_new_labels_does_not_hide_the_end_of_the_old_one() {
+        let labels = BTreeMap::from([("severity".to_owned(), "critical".to_owned())]);
+        let worse = Alert { labels, ..alert("a") };
+        let both = latest([over("a"), worse]);
+        assert_eq!(names(&due(&both, &latest([alert("a")]), false)), ["a resolved", "a firing"]);
+    }
+
+    #[test]
+    fn alertmanager_gets_a_list_in_which_what_fires_ends_by_itself() {
+        let now = Timestamp::from_micros(60_000_000);
+        let json = for_alertmanager(&config(), &[&alert("a"), &over("b")], now);
+        let expected = json!([
+            {
+                "labels": {"alertname": "a"},
+                "annotations": {"summary": "eleven"},
+                "startsAt": "1970-01-01T00:00:00.000001Z",
+                "endsAt": "1970-01-01T00:05:00.000000Z",
+                "generatorURL": "http://127.0.0.1:7432/alerts",
+            },
+            {
+                "labels": {"alertname": "b"},
+                "annotations": {"summary": "eleven"},
+                "startsAt": "1970-01-01T00:00:00.000001Z",
+                "endsAt": "1970-01-01T00:00:50.000000Z",
+                "generatorURL": "http://127.0.0.1:7432/alerts",
+            },
+        ]);
+        assert_eq!(json, expected);
+    }
+
+    #[test]
+    fn the_webhook_gets_all_in_one_document() {
+        let json = |alerts: &[&Alert]| for_webhook(&config(), alerts, Timestamp::default());
+        let both = json(&[&alert("a"), &over("b")]);
+        assert_eq!(both["status"], "firing");
+        assert_eq!(both["relay"], "orders");
+        let expected = json!({
+            "name": "a",
+            "status": "firing",
+            "severity": "warning",
+            "metric": "window_events",
+            "value": 11.0,
+            "labels": {"alertname": "a"},
+            "annotations": {"summary": "eleven"},
+            "starts_at": "1970-01-01T00:00:00.000001Z",
+            "ends_at": null,
+        });
+        assert_eq!(both["alerts"][0], expected);
+        assert_eq!(both["alerts"][1]["status"], "resolved");
+        assert_eq!(both["alerts"][1]["ends_at"], "1970-01-01T00:00:50.000000Z");
+        assert_eq!(json(&[&over("b")])["status"], "resolved");
+    }
+
+    #[test]
+    fn an_answer_is_shown_on_one_line_and_not_whole() {
+        assert_eq!(beginning(b" invalid\n label set "), ": invalid label set");
+        assert_eq!(beginning(b""), "");
+        assert_eq!(beginning("\u{e4}".repeat(1000).as_bytes()).chars().count(), SHOWN + 2);
+    }
+}

@@ -1,0 +1,260 @@
+//! How rules go from state to state.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::config::{AlertMetric, Bound};
+use crate::postgres::monitor::SlotReport;
+use crate::relay::state::{RelayStatus, State};
+
+pub(in crate::service::alert) fn config() -> Config {
+    let text =
+        "{name: orders, source: {postgres: {url: postgres://localhost/shop, slot: orders_slot}}}";
+    Config::parse(text, None, &|_| None).unwrap()
+}
+
+/// A firing alert of this name.
+pub(in crate::service::alert) fn alert(name: &str) -> Alert {
+    Alert {
+        name: name.to_owned(),
+        severity: Severity::Warning,
+        metric: AlertMetric::WindowEvents.name(),
+        value: 11.0,
+        labels: BTreeMap::from([("alertname".to_owned(), name.to_owned())]),
+        annotations: BTreeMap::from([("summary", "eleven".to_owned())]),
+        starts_at: Timestamp::from_micros(1),
+        ends_at: None,
+    }
+}
+
+/// Above 10, over at 5, after 2 s each.
+fn rule() -> AlertRule {
+    AlertRule {
+        name: "Lag".to_owned(),
+        metric: AlertMetric::SlotLagSeconds,
+        bound: Bound::Above,
+        threshold: 10.0,
+        clear: 5.0,
+        wait: Duration::from_secs(2),
+        clear_after: Duration::from_secs(2),
+        severity: Severity::Critical,
+        labels: BTreeMap::from([("team".to_owned(), "shop".to_owned())]),
+        runbook_url: Some("https://runbooks/lag".to_owned()),
+    }
+}
+
+struct Story {
+    rule: RuleState,
+    begin: Moment,
+}
+
+impl Story {
+    fn of(rule: AlertRule) -> Self {
+        let mut config = config();
+        config.alerts.labels = BTreeMap::from([("env".to_owned(), "test".to_owned())]);
+        config.alerts.rules = vec![rule];
+        Self { rule: RuleState::all(&config).remove(0), begin: Moment::now() }
+    }
+
+    fn moment(&self, second: f64) -> Moment {
+        let micros = self.begin.time.as_micros() + (second * 1e6) as i64;
+        let instant = self.begin.instant + Duration::from_secs_f64(second);
+        Moment { instant, time: Timestamp::from_micros(micros) }
+    }
+
+    /// A look that finds this lag; `None` is one that does not find any.
+    fn see(&mut self, second: f64, lag_seconds: Option<f64>) -> Option<Alert> {
+        let looked_at = Some(Timestamp::from_micros(1));
+        self.look(second, SlotReport { looked_at, lag_seconds, ..SlotReport::default() })
+    }
+
+    fn look(&mut self, second: f64, slot: SlotReport) -> Option<Alert> {
+        let fix = Some("start the broker".to_owned());
+        let state = State::Halted { reason: "no broker".to_owned(), fix };
+        let relay = RelayStatus { state, ..RelayStatus::default() };
+        let readings = Readings { relay, slot, ..Readings::default() };
+        self.rule.evaluate(&readings, self.moment(second))
+    }
+
+    /// What became of it at each second.
+    fn values(&mut self, values: &[f64]) -> Vec<Cow<'static, str>> {
+        let step = |(second, value): (usize, &f64)| match self.see(second as f64, Some(*value)) {
+            None => self.rule.status().state,
+            Some(Alert { ends_at: None, .. }) => "fired".into(),
+            Some(_) => "resolved".into(),
+        };
+        values.iter().enumerate().map(step).collect()
+    }
+
+    fn summary(&self) -> &str {
+        &self.rule.alert.as_ref().unwrap().annotations["summary"]
+    }
+}
+
+#[test]
+fn it_fires_after_its_time_and_is_over_after_another() {
+    let seen = Story::of(rule()).values(&[9.0, 11.0, 12.0, 13.0, 14.0, 5.0, 5.0, 4.0, 4.0]);
+    let expected = [
+        "inactive", "pending", "pending", "fired", "firing", "firing", "firing", "resolved",
+        "inactive",
+    ];
+    assert_eq!(seen, expected);
+}
+
+#[test]
+fn what_does_not_last_never_fires() {
+    let seen = Story::of(rule()).values(&[11.0, 11.0, 9.0, 11.0, 11.0, 10.0]);
+    assert_eq!(seen, ["pending", "pending", "inactive", "pending", "pending", "inactive"]);
+}
+
+#[test]
+fn a_rule_without_a_time_fires_at_once() {
+    let at_once = AlertRule { wait: Duration::ZERO, clear_after: Duration::ZERO, ..rule() };
+    assert_eq!(Story::of(at_once).values(&[11.0, 6.0, 5.0]), ["fired", "firing", "resolved"]);
+}
+
+#[test]
+fn below_is_the_other_way_round() {
+    let below = AlertRule {
+        bound: Bound::Below,
+        threshold: 5.0,
+        clear: 10.0,
+        wait: Duration::ZERO,
+        clear_after: Duration::ZERO,
+        ..rule()
+    };
+    let seen = Story::of(below).values(&[5.0, 4.0, 9.0, 10.0]);
+    assert_eq!(seen, ["inactive", "fired", "firing", "resolved"]);
+}
+
+#[test]
+fn an_alert_names_cause_fix_and_where_it_comes_from() {
+    let mut story = Story::of(rule());
+    story.see(0.0, Some(11.0));
+    let alert = story.see(2.0, Some(12.0)).unwrap();
+    let label = |name: &str| alert.labels[name].as_str();
+    let labels = ["alertname", "severity", "relay", "slot", "team", "env"].map(label);
+    assert_eq!(labels, ["Lag", "critical", "orders", "orders_slot", "shop", "test"]);
+    let annotation = |name: &str| alert.annotations[name].as_str();
+    assert_eq!(annotation("summary"), "relay `orders`: the slot is 12s behind the server");
+    assert_eq!(
+        annotation("description"),
+        "the slot is 12s behind the server: the relay is halted: no broker (rule: slot_lag_seconds \
+         above 10s for 2s, clear at 5s)"
+    );
+    assert_eq!(annotation("fix"), "start the broker");
+    assert_eq!(annotation("runbook_url"), "https://runbooks/lag");
+    assert_eq!((alert.starts_at, alert.ends_at), (story.moment(2.0).time, None));
+}
+
+#[test]
+fn an_alert_says_how_things_are_until_it_is_over() {
+    let mut story = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
+    story.see(0.0, Some(11.0));
+    story.see(1.0, Some(20.0));
+    assert_eq!(story.summary(), "relay `orders`: the slot is 20s behind the server");
+    story.see(2.0, Some(1.0));
+    let alert = story.see(4.0, Some(1.0)).unwrap();
+    assert_eq!(alert.annotations["summary"], "relay `orders`: the slot is 20s behind the server");
+    assert_eq!(alert.ends_at, Some(story.moment(4.0).time));
+}
+
+#[test]
+fn what_is_not_known_keeps_an_alert_and_begins_none() {
+    let mut story = Story::of(rule());
+    story.see(0.0, Some(11.0));
+    assert_eq!(story.see(2.0, None), None);
+    assert_eq!(story.rule.status().state, "inactive");
+    story.see(3.0, Some(11.0));
+    assert!(story.see(5.0, Some(11.0)).is_some());
+    story.see(6.0, Some(1.0));
+    // It would be over now, but for the look that failed.
+    assert_eq!(story.see(7.0, None), None);
+    assert_eq!(story.see(8.0, Some(1.0)), None);
+    assert!(story.see(10.0, Some(1.0)).is_some());
+}
+
+#[test]
+fn a_limit_that_is_not_drawn_nearer_to_is_over() {
+    let rule = AlertRule {
+        metric: AlertMetric::SlotSecondsToExhaustion,
+        bound: Bound::Below,
+        threshold: 5.0,
+        clear: 10.0,
+        wait: Duration::ZERO,
+        ..rule()
+    };
+    let mut story = Story::of(rule);
+    let left = |seconds_to_exhaustion| SlotReport {
+        looked_at: Some(Timestamp::from_micros(1)),
+        seconds_to_exhaustion,
+        ..SlotReport::default()
+    };
+    assert!(story.look(0.0, left(Some(4.0))).is_some());
+    story.look(1.0, left(None));
+    assert!(story.look(3.0, left(None)).unwrap().ends_at.is_some());
+    assert_eq!(story.rule.status().value, None);
+}
+
+#[test]
+fn what_fired_before_a_reload_goes_on_or_is_over() {
+    let mut before = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
+    let firing = before.see(0.0, Some(11.0)).unwrap();
+    let mut after = Story::of(AlertRule { wait: Duration::from_secs(100), ..rule() });
+    let now = after.begin;
+    let mut alerts = [firing.clone(), alert("Gone")];
+    take_over(std::slice::from_mut(&mut after.rule), alerts.iter_mut(), now);
+    assert_eq!(alerts, [firing.clone(), Alert { ends_at: Some(now.time), ..alert("Gone") }]);
+    // It neither fires once more nor has it forgotten since when.
+    assert_eq!(after.see(1.0, Some(12.0)), None);
+    assert_eq!(after.rule.alert.as_ref().unwrap().starts_at, firing.starts_at);
+    after.see(2.0, Some(1.0));
+    assert!(after.see(4.0, Some(1.0)).unwrap().ends_at.is_some());
+}
+
+fn reading() -> impl Strategy<Value = Option<f64>> {
+    // Whole numbers around both limits, and now and then a look that fails.
+    prop_oneof![9 => (0_u8..16).prop_map(|value| Some(f64::from(value))), 1 => Just(None)]
+}
+
+proptest! {
+    #[test]
+    fn it_is_resolved_exactly_once_for_each_time_it_fired(
+        readings in prop::collection::vec((reading(), 0_u8..4), 0..300),
+        (wait, clear_after) in (0_u64..4, 0_u64..4),
+    ) {
+        let (wait, clear_after) = (Duration::from_secs(wait), Duration::from_secs(clear_after));
+        let mut story = Story::of(AlertRule { wait, clear_after, ..rule() });
+        let (mut second, mut fires) = (0.0, false);
+        for (reading, pause) in readings {
+            second += f64::from(pause);
+            if let Some(change) = story.see(second, reading) {
+                let fired = change.ends_at.is_none();
+                prop_assert_ne!(fired, fires, "the same change twice");
+                fires = fired;
+                // Only past the one limit it begins, and only back at the other it ends.
+                let value = reading.unwrap();
+                let is_past = if fired { value > 10.0 } else { value <= 5.0 };
+                prop_assert!(is_past, "at {}", value);
+            }
+            prop_assert_eq!(story.rule.alert.is_some(), fires);
+        }
+    }
+
+    #[test]
+    fn between_the_limits_nothing_changes(
+        fires in any::<bool>(),
+        values in prop::collection::vec(6_u8..=10, 1..100),
+    ) {
+        let mut story = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
+        if fires {
+            story.see(0.0, Some(11.0));
+        }
+        for (second, value) in values.into_iter().enumerate() {
+            prop_assert_eq!(story.see(second as f64 + 1.0, Some(f64::from(value))), None);
+        }
+    }
+}

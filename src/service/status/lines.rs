@@ -1,0 +1,170 @@
+//! What `pgoutbox status` and the page say: a function of what `/status` gives, and nothing else.
+
+mod parked;
+mod slot;
+
+use super::{AlertStatus, StatusAnswer, StatusLine, Tone};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::unit::{counted, show_bytes, show_seconds};
+use crate::relay::state::{HoldsBack, RelayStatus, SinkStatus, State};
+
+/// Everything about one relay, what a reader wants to know first at the top; `before` is an earlier answer,
+/// for rates.
+pub fn lines(status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<StatusLine> {
+    let mut lines = vec![relay(status)];
+    lines.extend(state(&status.relay));
+    lines.extend([events(status, before), unsettled(status), held_by(&status.relay)]);
+    lines.extend(parked::lines(status));
+    lines.extend(slot::lines(status));
+    lines.extend(status.relay.sinks.iter().flat_map(sink));
+    lines.extend(alerts(&status.alerts));
+    lines.extend(last_error(&status.relay));
+    // Lines about one thing have their label once.
+    let mut last = None;
+    for line in &mut lines {
+        let label = line.label;
+        if label == last {
+            line.label = Some("");
+        }
+        last = label;
+    }
+    lines
+}
+
+fn relay(status: &StatusAnswer) -> StatusLine {
+    let StatusAnswer { name, version, uptime_seconds, relay, .. } = status;
+    let uptime = show_seconds(*uptime_seconds);
+    let reconnects = match relay.reconnects {
+        0 => String::new(),
+        count => format!(", {} to PostgreSQL", counted(count, "reconnect")),
+    };
+    StatusLine::new("relay", format!("{name}, version {version}, up for {uptime}{reconnects}"))
+}
+
+fn state(relay: &RelayStatus) -> impl Iterator<Item = StatusLine> {
+    let state = &relay.state;
+    let (label, fix) = match state {
+        State::Halted { fix, .. } => ("reason", fix.as_deref()),
+        State::Standby { .. } => ("holder", None),
+        _ => ("reason", None),
+    };
+    let gap = relay.publication_gap.as_ref().map(|gap| gap.reason.as_str());
+    let lines = [
+        ("state", Some(state.name())),
+        (label, state.reason()),
+        ("fix", fix),
+        ("publication", gap),
+    ];
+    lines
+        .into_iter()
+        .filter_map(move |(label, text)| Some(StatusLine::new(label, text?).tone(state.tone())))
+}
+
+fn events(status: &StatusAnswer, before: Option<&StatusAnswer>) -> StatusLine {
+    // Counters begin again with the process, and at a reload.
+    let before = before.filter(|before| before.relay.started_at == status.relay.started_at);
+    let rate = |count: fn(&StatusAnswer) -> u64| {
+        let seconds = status.uptime_seconds - before?.uptime_seconds;
+        let grown = count(status).checked_sub(count(before?))?;
+        (seconds > 0.0).then(|| grown as f64 / seconds)
+    };
+    let received = figure(rate(|status| status.events_received), show_rate);
+    let delivered = |status: &StatusAnswer| status.relay.sinks.iter().map(|it| it.delivered).sum();
+    let delivered = figure(rate(delivered), show_rate);
+    StatusLine::new("events", format!("received {received}, delivered {delivered}"))
+}
+
+fn unsettled(status: &StatusAnswer) -> StatusLine {
+    let RelayStatus { window_events, window_bytes, .. } = status.relay;
+    if window_events == 0 {
+        let drained = drained(status).map_or_else(String::new, |drained| format!("; {drained}"));
+        return StatusLine::new("unsettled", format!("none{drained}"));
+    }
+    let (events, bytes) = (counted(window_events, "event"), show_bytes(window_bytes as f64));
+    let age = figure(status.oldest_unacknowledged_seconds, show_seconds);
+    StatusLine::new("unsettled", format!("{events} ({bytes}), the oldest committed {age} ago"))
+}
+
+/// Where the WAL ended at the monitor's last look, if everything up to there is delivered: what an operator waits for
+/// once the application has stopped.
+fn drained(status: &StatusAnswer) -> Option<String> {
+    let RelayStatus { confirmed, parked, .. } = &status.relay;
+    let (end, looked_at) = (status.monitor.wal_position, status.monitor.looked_at?);
+    let is_drained = Lsn::ZERO < end && end <= *confirmed;
+    let has_parked = parked.waiting > 0 || !parked.obstacles.is_empty();
+    (is_drained && !has_parked)
+        .then(|| format!("drained at {end}, 0 unsent events committed by {looked_at}"))
+}
+
+/// The event that holds the confirmed position.
+fn held_by(relay: &RelayStatus) -> StatusLine {
+    let label = "held by";
+    let Some(HoldsBack { event, sink, destination, reason, .. }) = &relay.blocked_by else {
+        return StatusLine::new(label, "nothing");
+    };
+    let place = match (sink.as_str(), destination.as_str()) {
+        ("", "") => String::new(),
+        (sink, "") => format!(" for sink `{sink}`"),
+        (sink, destination) => format!(" for sink `{sink}`, `{destination}`"),
+    };
+    match reason {
+        Some(reason) => {
+            StatusLine::new(label, format!("event `{event}`{place}: {reason}")).tone(Tone::Warning)
+        }
+        None => StatusLine::new(label, format!("event `{event}`{place}, in flight")),
+    }
+}
+
+fn sink(SinkStatus { name, connected, blocked, delivered, .. }: &SinkStatus) -> Vec<StatusLine> {
+    let (connection, tone) = match (connected, blocked.is_empty()) {
+        (true, true) => ("connected", Tone::Plain),
+        (true, false) => ("connected, blocked", Tone::Warning),
+        (false, true) => ("not connected", Tone::Bad),
+        (false, false) => ("not connected, blocked", Tone::Bad),
+    };
+    let text = format!("{name}: {connection}, delivered {delivered}");
+    let blocked = blocked.iter().map(|blocked| {
+        let place = blocked.destination.as_deref().unwrap_or("all");
+        StatusLine::new("sinks", format!("  `{place}`: {}", blocked.reason)).tone(Tone::Warning)
+    });
+    [StatusLine::new("sinks", text).tone(tone)].into_iter().chain(blocked).collect()
+}
+
+/// The alerts that fire, each with its fix.
+fn alerts(alerts: &[AlertStatus]) -> Vec<StatusLine> {
+    let mut lines = Vec::new();
+    for AlertStatus { name, severity, summary, fix, .. } in alerts {
+        let summary = summary.as_ref().map_or_else(String::new, |it| format!(": {it}"));
+        let tone = if severity == "critical" { Tone::Bad } else { Tone::Warning };
+        lines.push(StatusLine::new("alerts", format!("{severity} {name}{summary}")).tone(tone));
+        lines.extend(fix.iter().map(|fix| StatusLine::new("alerts", format!("  {fix}"))));
+    }
+    if lines.is_empty() {
+        lines.push(StatusLine::new("alerts", "none firing"));
+    }
+    lines
+}
+
+/// Left out if the state's reason says it already.
+fn last_error(relay: &RelayStatus) -> Option<StatusLine> {
+    let text = match &relay.last_error {
+        None => "none".to_owned(),
+        Some(error) if relay.state.reason() == Some(&error.reason) => return None,
+        Some(error) => format!("{}: {}", error.at, error.reason),
+    };
+    Some(StatusLine::new("last error", text))
+}
+
+/// `0.4/s`, `1234/s`.
+fn show_rate(per_second: f64) -> String {
+    let digits = usize::from(per_second < 99.95);
+    format!("{per_second:.digits$}/s")
+}
+
+/// A figure as `show` gives it, or `unknown`.
+fn figure<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> String {
+    value.map_or_else(|| "unknown".to_owned(), show)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,441 @@
+//! What an operator sees, word for word. The documents are made of the types that `/status` gives.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::json;
+
+use super::*;
+use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::state::{
+    BlockedDestination, HoldsBack, LastError, ObstacleStatus, ParkedStatus, RelayStatus,
+    SinkStatus, State,
+};
+use crate::service::status::AlertStatus;
+
+const MIB: f64 = 1_048_576.0;
+
+fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
+    StatusAnswer {
+        name: "orders".to_owned(),
+        version: "0.1.0".to_owned(),
+        relay: relay.clone(),
+        uptime_seconds: 11_520.0,
+        events_received: 1_234_600,
+        confirmed_lag_bytes: Some(relay.confirmed_lag_bytes()),
+        oldest_unacknowledged_seconds: relay.oldest_unacknowledged.map(|_| 12.5),
+        monitor: monitor.clone(),
+        monitor_age_seconds: monitor.looked_at.map(|_| 0.5),
+        alerts: Vec::new(),
+    }
+}
+
+fn shown(status: &StatusAnswer, before: Option<&StatusAnswer>) -> String {
+    let lines: Vec<String> =
+        lines(status, before).iter().map(|line| line.show(false, usize::MAX)).collect();
+    lines.join("\n")
+}
+
+fn healthy() -> (RelayStatus, SlotReport) {
+    let relay = RelayStatus {
+        state: State::Streaming,
+        slot: Some("orders".to_owned()),
+        confirmed: Lsn::new(0x16_B374_D848),
+        received: Lsn::new(0x16_B374_D848),
+        sinks: vec![SinkStatus {
+            name: "events".to_owned(),
+            connected: true,
+            delivered: 1_234_567,
+            ..SinkStatus::default()
+        }],
+        ..RelayStatus::default()
+    };
+    let monitor = SlotReport {
+        looked_at: Some(Timestamp::from_micros(1_767_323_045_000_000)),
+        wal_bytes_per_second: Some(1.25 * MIB),
+        max_slot_wal_keep_size: Some(4 << 30),
+        slot: Some(SlotFigures {
+            name: "orders".to_owned(),
+            retained_wal_bytes: Some(24 << 20),
+            confirmed_lag_bytes: Some(2048),
+            active: true,
+            active_pid: Some(4711),
+            wal_status: Some("reserved".to_owned()),
+            safe_wal_size: Some(4 << 30),
+            failover: Some(true),
+            ..SlotFigures::default()
+        }),
+        walsender: Some(Walsender {
+            pid: 4711,
+            sent_lag_bytes: Some(0),
+            write_lag_bytes: Some(512),
+            flush_lag_bytes: Some(2048),
+            sync_state: Some("async".to_owned()),
+            wait_event: Some("WalSenderWaitForWal".to_owned()),
+        }),
+        lag_seconds: Some(0.25),
+        ..SlotReport::default()
+    };
+    (relay, monitor)
+}
+
+#[test]
+fn a_relay_in_order() {
+    let (relay, monitor) = healthy();
+    let status = answer(&relay, &monitor);
+    let mut before = StatusAnswer { uptime_seconds: 11_518.0, ..status.clone() };
+    before.events_received -= 240;
+    before.relay.sinks[0].delivered -= 239;
+    insta::assert_snapshot!(shown(&status, Some(&before)), @r"
+    relay       orders, version 0.1.0, up for 3h12m
+    state       streaming
+    events      received 120/s, delivered 120/s
+    unsettled   none
+    held by     nothing
+    lag         2KiB, 250ms
+    time left   not at risk: WAL headroom is not shrinking
+    slot        orders: active (pid 4711), wal_status reserved, failover
+    WAL         24MiB retained, 4GiB headroom, growth 1.3MiB/s; confirmed up to 16/B374D848
+    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting on WalSenderWaitForWal
+    sinks       events: connected, delivered 1234567
+    alerts      none firing
+    last error  none
+    ");
+}
+
+#[test]
+fn a_relay_is_drained_once_it_has_confirmed_the_end_that_the_monitor_saw() {
+    let (mut relay, mut monitor) = healthy();
+    monitor.wal_position = relay.confirmed;
+    let unsettled = |relay: &RelayStatus, monitor: &SlotReport| {
+        let shown = shown(&answer(relay, monitor), None);
+        shown.lines().find(|line| line.starts_with("unsettled")).unwrap().to_owned()
+    };
+    insta::assert_snapshot!(
+        unsettled(&relay, &monitor),
+        @"unsettled   none; drained at 16/B374D848, 0 unsent events committed by 2026-01-02T03:04:05.000000Z"
+    );
+    relay.parked.waiting = 1;
+    assert_eq!(unsettled(&relay, &monitor), "unsettled   none");
+    relay.parked.waiting = 0;
+    monitor.wal_position = monitor.wal_position.plus(1);
+    assert_eq!(unsettled(&relay, &monitor), "unsettled   none");
+}
+
+#[test]
+fn a_relay_that_is_halted_with_a_slot_in_danger() {
+    let (mut relay, mut monitor) = healthy();
+    let reason = "event `7` cannot be delivered to `orders`: too large (10)".to_owned();
+    let fix = "to give it up: `pgoutbox parked skip --id 7`".to_owned();
+    relay.state = State::Halted { reason: reason.clone(), fix: Some(fix) };
+    relay.window_events = 3;
+    relay.window_bytes = 12_288;
+    relay.oldest_unacknowledged = Some(Timestamp::default());
+    relay.blocked_by = Some(HoldsBack {
+        event: "7".to_owned(),
+        sink: "events".to_owned(),
+        destination: "orders".to_owned(),
+        committed_at: Timestamp::default(),
+        reason: Some("too large (10)".to_owned()),
+    });
+    relay.last_error =
+        Some(LastError { at: Timestamp::from_micros(1_767_323_045_000_000), reason });
+    relay.reconnects = 2;
+    let slot = monitor.slot.as_mut().unwrap();
+    slot.wal_status = Some("unreserved".to_owned());
+    slot.safe_wal_size = Some(-1024);
+    monitor.lag_seconds = Some(7500.0);
+    monitor.seconds_to_exhaustion = Some(200.0);
+    monitor.seconds_to_full_disk = Some(100_000.0);
+    monitor.failure = Some("cannot connect".to_owned());
+    monitor.missing = vec!["`safe_wal_size`: cannot be read".to_owned()];
+    monitor.warnings = vec!["the slot is about to be lost: raise it".to_owned()];
+    let mut status = answer(&relay, &monitor);
+    let halted = AlertStatus {
+        name: "PgoutboxHalted".to_owned(),
+        state: "firing".into(),
+        severity: "critical".into(),
+        metric: "halted".into(),
+        rule: "above 0".to_owned(),
+        value: Some("1".to_owned()),
+        since: None,
+        labels: BTreeMap::new(),
+        summary: Some("halted".to_owned()),
+        description: None,
+        fix: Some("skip it".to_owned()),
+        runbook_url: None,
+    };
+    let backlog = AlertStatus {
+        name: "PgoutboxBacklog".to_owned(),
+        severity: "warning".into(),
+        summary: None,
+        fix: None,
+        ..halted.clone()
+    };
+    status.alerts = vec![halted, backlog];
+    insta::assert_snapshot!(shown(&status, None), @r"
+    relay       orders, version 0.1.0, up for 3h12m, 2 reconnects to PostgreSQL
+    state       halted
+    reason      event `7` cannot be delivered to `orders`: too large (10)
+    fix         to give it up: `pgoutbox parked skip --id 7`
+    events      received unknown, delivered unknown
+    unsettled   3 events (12KiB), the oldest committed 12s ago
+    held by     event `7` for sink `events`, `orders`: too large (10)
+    lag         2KiB, 2h5m
+    time left   3m20s until the slot may be lost, 1d3h until the WAL volume is full
+    slot        orders: active (pid 4711), wal_status unreserved, failover
+    WAL         24MiB retained, -1KiB headroom, growth 1.3MiB/s; confirmed up to 16/B374D848
+    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting on WalSenderWaitForWal
+    monitor     the last check failed: cannot connect; last successful check: 2026-01-02T03:04:05.000000Z
+                the slot is about to be lost: raise it
+                `safe_wal_size`: cannot be read
+    sinks       events: connected, delivered 1234567
+    alerts      critical PgoutboxHalted: halted
+                  skip it
+                warning PgoutboxBacklog
+    ");
+}
+
+#[test]
+fn a_relay_whose_broker_and_database_both_trouble_it() {
+    let (mut relay, mut monitor) = healthy();
+    relay.state = State::Blocked { reason: "sink `events`, `all`: no broker".to_owned() };
+    let blocked = |destination: Option<&str>, reason: &str| BlockedDestination {
+        destination: destination.map(str::to_owned),
+        reason: reason.to_owned(),
+    };
+    relay.sinks[0].connected = false;
+    relay.sinks[0].blocked = vec![blocked(None, "no broker")];
+    relay.sinks.push(SinkStatus {
+        name: "tasks".to_owned(),
+        connected: true,
+        blocked: vec![blocked(Some("payments with paid"), "nack")],
+        delivered: 3,
+        ..SinkStatus::default()
+    });
+    monitor.max_slot_wal_keep_size = None;
+    let slot = monitor.slot.as_mut().unwrap();
+    (slot.safe_wal_size, slot.active) = (None, false);
+    slot.inactive_since = Some(Timestamp::from_micros(1_767_323_045_000_000));
+    monitor.walsender.as_mut().unwrap().sync_state = Some("quorum".to_owned());
+    let open = |pid: i32| HoldingTransaction {
+        pid: Some(pid),
+        database: Some("shop".to_owned()),
+        application_name: (pid == 7).then(|| "billing".to_owned()),
+        age_seconds: 750.0,
+        ..HoldingTransaction::default()
+    };
+    let prepared = HoldingTransaction {
+        gid: Some("tx-1".to_owned()),
+        age_seconds: 90_000.0,
+        ..HoldingTransaction::default()
+    };
+    monitor.holding = vec![prepared, open(7), open(8), open(9), open(10)];
+    insta::assert_snapshot!(shown(&answer(&relay, &monitor), None), @r"
+    relay       orders, version 0.1.0, up for 3h12m
+    state       blocked
+    reason      sink `events`, `all`: no broker
+    events      received unknown, delivered unknown
+    unsettled   none
+    held by     nothing
+    lag         2KiB, 250ms
+    time left   unknown: WAL retention is unlimited (`max_slot_wal_keep_size`)
+    slot        orders: inactive since 2026-01-02T03:04:05.000000Z, wal_status reserved, failover
+    WAL         24MiB retained, no limit, growth 1.3MiB/s; confirmed up to 16/B374D848
+    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; quorum, waiting on WalSenderWaitForWal
+    WAL held    by prepared transaction `tx-1`, for 1d1h
+                by pid 7 (`billing`) in `shop`, for 12m30s
+                by pid 8 in `shop`, for 12m30s
+                and by 2 more
+    sinks       events: not connected, blocked, delivered 1234567
+                  `all`: no broker
+                tasks: connected, blocked, delivered 3
+                  `payments with paid`: nack
+    alerts      none firing
+    last error  none
+    ");
+}
+
+#[test]
+fn a_relay_with_events_that_wait() {
+    let (mut relay, monitor) = healthy();
+    relay.started_at = Timestamp::from_micros(1_767_323_045_000_000);
+    let at =
+        |minutes: i64| Timestamp::from_micros(relay.started_at.as_micros() + minutes * 60_000_000);
+    let refund = ObstacleStatus {
+        reason: "writing to topic `refund` is not allowed (TOPIC_AUTHORIZATION_FAILED)".to_owned(),
+        code: "TOPIC_AUTHORIZATION_FAILED".to_owned(),
+        fix: Some("kafka-acls.sh --bootstrap-server b:9092 --add --topic refund".to_owned()),
+        since: at(7),
+        events: 43,
+        parked: 43,
+        keys: 2,
+        ..ObstacleStatus::default()
+    };
+    let order = ObstacleStatus {
+        code: "INVALID_RECORD".to_owned(),
+        reason: "topic `order` refuses the event: invalid record (INVALID_RECORD)".to_owned(),
+        since: at(-60 * 24),
+        event: "7".to_owned(),
+        events: 1,
+        keys: 1,
+        ..ObstacleStatus::default()
+    };
+    relay.parked = ParkedStatus {
+        events: 43,
+        settled: 0,
+        bytes: 12_288,
+        keys: 2,
+        waiting: 1,
+        max_events: 200_000,
+        max_bytes: 1 << 30,
+        failure: None,
+        obstacles: vec![order, refund],
+        more_obstacles: 3,
+    };
+    let parked = |relay: &RelayStatus| {
+        let shown = shown(&answer(relay, &monitor), None);
+        let begin = shown.find("parked ").unwrap();
+        shown[begin..shown.find("lag  ").unwrap()].to_owned()
+    };
+    insta::assert_snapshot!(parked(&relay), @r"
+    parked      44 events are waiting (43 parked): 43 due to `TOPIC_AUTHORIZATION_FAILED`, 1 due to `INVALID_RECORD`
+                1 event has been waiting in memory since 2026-01-01 03:04 UTC (event `7`): topic `order` refuses the event: invalid record (INVALID_RECORD)
+                  `pgoutbox parked show 7`; to skip the event: `pgoutbox parked skip --id 7 --reason 'WHY'`
+                43 events with 2 keys have been parked since 03:11 UTC: writing to topic `refund` is not allowed (TOPIC_AUTHORIZATION_FAILED)
+                  kafka-acls.sh --bootstrap-server b:9092 --add --topic refund
+                and 3 more causes: `pgoutbox parked list`
+    ");
+
+    relay.parked.events = 200_000;
+    (relay.parked.obstacles, relay.parked.more_obstacles) = (Vec::new(), 0);
+    relay.parked.failure = Some("cannot execute INSERT in a read-only transaction".to_owned());
+    relay.window_full = true;
+    relay.blocked_by = Some(HoldsBack { event: "7".to_owned(), ..HoldsBack::default() });
+    insta::assert_snapshot!(parked(&relay), @r"
+    parked      the window is full: delivery is blocked by event `7`
+                capacity used: 200000 of 200000 events, 12KiB of 1GiB
+                cannot park events: cannot execute INSERT in a read-only transaction
+    ");
+}
+
+/// One of another version leaves figures out, and gives others.
+#[test]
+fn an_answer_is_read_as_far_as_it_is_known() {
+    let (relay, monitor) = healthy();
+    let mut document = serde_json::to_value(answer(&relay, &monitor)).unwrap();
+    document["later"] = json!({"figure": 1});
+    let status = StatusAnswer::deserialize(&document).unwrap();
+    assert_eq!(shown(&status, None), shown(&answer(&relay, &monitor), None));
+
+    let document = json!({"name": "orders", "version": "9", "state": "standby", "holder": "pid 7"});
+    let status = StatusAnswer::deserialize(&document).unwrap();
+    assert_eq!(status.relay.state, State::Standby { holder: "pid 7".to_owned() });
+    assert!(shown(&status, None).contains("slot        unknown: unknown\n"));
+    assert!(
+        StatusAnswer::deserialize(&json!({"name": "orders"})).is_err(),
+        "a relay gives its state"
+    );
+}
+
+#[test]
+fn the_last_error_is_shown_where_the_reason_does_not_say_it() {
+    let (mut relay, monitor) = healthy();
+    let at = Timestamp::from_micros(1_767_323_045_000_000);
+    relay.last_error = Some(LastError { at, reason: "no broker".to_owned() });
+    let last = "\nlast error  2026-01-02T03:04:05.000000Z: no broker";
+    for (state, shows) in [
+        (State::Streaming, true),
+        (State::Blocked { reason: "nack".to_owned() }, true),
+        (State::Blocked { reason: "no broker".to_owned() }, false),
+    ] {
+        relay.state = state;
+        let lines = shown(&answer(&relay, &monitor), None);
+        assert_eq!(lines.ends_with(last), shows, "{lines}");
+        assert_eq!(lines.contains("last error"), shows, "{lines}");
+    }
+}
+
+#[test]
+fn a_look_that_is_not_of_this_moment_has_its_age_beside_the_lag() {
+    let (relay, monitor) = healthy();
+    let mut status = answer(&relay, &monitor);
+    for (age, shows) in [(2.0, "2KiB, 250ms\n"), (4.0, "2KiB, 250ms (4s ago)\n")] {
+        status.monitor_age_seconds = Some(age);
+        let lines = shown(&status, None);
+        assert!(lines.contains(&format!("\nlag         {shows}")), "{lines}");
+    }
+    // The relay's own figure is of this moment.
+    status.monitor = SlotReport::default();
+    let lines = shown(&status, None);
+    assert!(lines.contains("\nlag         0B, unknown\n"), "{lines}");
+}
+
+#[test]
+fn one_event_and_one_reconnect_are_singular() {
+    let (mut relay, monitor) = healthy();
+    (relay.window_events, relay.window_bytes, relay.reconnects) = (1, 512, 1);
+    relay.oldest_unacknowledged = Some(Timestamp::default());
+    let lines = shown(&answer(&relay, &monitor), None);
+    assert!(lines.contains(", 1 reconnect to PostgreSQL\n"), "{lines}");
+    assert!(lines.contains("unsettled   1 event (512B), "), "{lines}");
+}
+
+#[test]
+fn before_anything_was_confirmed_the_slots_own_position_is_shown() {
+    let (mut relay, mut monitor) = healthy();
+    (relay.confirmed, relay.received) = (Lsn::ZERO, Lsn::ZERO);
+    relay.state = State::Standby { holder: "pid 7 (`pgoutbox:orders`)".to_owned() };
+    let confirmed_up_to = |relay: &RelayStatus, monitor: &SlotReport, shows: &str| {
+        let lines = shown(&answer(relay, monitor), None);
+        assert!(lines.contains(&format!("; confirmed up to {shows}\n")), "{shows}: {lines}");
+    };
+    monitor.wal_position = Lsn::new(0x16_B374_E048);
+    confirmed_up_to(&relay, &monitor, "16/B374D848");
+    confirmed_up_to(&relay, &SlotReport::default(), "unknown");
+    // The relay knows of a confirmation before the monitor's next look, and of none while it stands by.
+    relay.confirmed = Lsn::new(0x16_B374_D900);
+    confirmed_up_to(&relay, &monitor, "16/B374D900");
+    relay.confirmed = Lsn::new(0x16_0000_0000);
+    confirmed_up_to(&relay, &monitor, "16/B374D848");
+}
+
+#[test]
+fn before_the_monitors_first_look_the_slot_is_unknown() {
+    let (relay, _) = healthy();
+    let lines = shown(&answer(&relay, &SlotReport::default()), None);
+    assert!(lines.contains("time left   unknown\n"), "{lines}");
+    assert!(lines.contains("slot        orders: unknown\n"), "{lines}");
+}
+
+/// An answer after this many seconds of the start `started`, with so many events.
+fn counted_at(uptime_seconds: f64, started: i64, received: u64, delivered: u64) -> StatusAnswer {
+    let (mut relay, monitor) = healthy();
+    relay.started_at = Timestamp::from_micros(started);
+    relay.sinks[0].delivered = delivered;
+    relay.sinks.push(SinkStatus::default());
+    StatusAnswer { uptime_seconds, events_received: received, ..answer(&relay, &monitor) }
+}
+
+#[test]
+fn rates_come_from_two_answers_of_one_start() {
+    let before = counted_at(7.0, 1, 10, 5);
+    for (now, rates) in [
+        (counted_at(9.0, 1, 30, 6), "received 10.0/s, delivered 0.5/s"),
+        (counted_at(9.0, 2, 30, 6), "received unknown, delivered unknown"),
+        (counted_at(9.0, 1, 20, 1), "received 5.0/s, delivered unknown"),
+        (before.clone(), "received unknown, delivered unknown"),
+    ] {
+        let lines = shown(&now, Some(&before));
+        assert!(lines.contains(&format!("\nevents      {rates}\n")), "{rates}: {lines}");
+    }
+}
+
+#[test]
+fn a_rate_has_a_digit_while_it_says_something() {
+    assert_eq!(show_rate(0.0), "0.0/s");
+    assert_eq!(show_rate(12.34), "12.3/s");
+    assert_eq!(show_rate(1234.5), "1234/s");
+}
