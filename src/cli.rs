@@ -32,9 +32,9 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-use crate::admin::check::{command_by_line, with_file as fix_with_file};
 use crate::config::Config;
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::preflight::command_by_line;
+use crate::primitives::failure::{Class, Failure, with_file as fix_with_file};
 use crate::primitives::unit::parse_duration;
 
 const EXAMPLES: &str = "\

@@ -41,8 +41,8 @@ pub mod internals {
         pub use crate::admin::import::fuzz::debezium;
         pub use crate::config::fuzz::configuration;
         pub use crate::postgres::client::fuzz::{connection_string, libpq_files};
+        pub use crate::postgres::fuzz::{pgoutput, template};
         pub use crate::postgres::replication::fuzz::{NONCE, login, replication};
-        pub use crate::routing::fuzz::{pgoutput, template};
     }
     pub mod failure {
         pub use crate::primitives::failure::{Class, Failure};
@@ -58,11 +58,12 @@ pub mod internals {
         };
     }
     pub mod parked {
-        pub use crate::postgres::parked::{
-            Fate, OTHER_HOLDER, ParkedEvent, ParkedFilter, ParkedTotals, ParkingHolder, Place,
-            Refusal, find, kept_since, load, park, refuse, remove, revive, show, skip, totals,
-            units,
+        pub use crate::outbox::Place;
+        pub use crate::postgres::store::parked::{
+            OTHER_HOLDER, ParkingHolder, find, kept_since, load, park, refuse, remove, revive,
+            show, skip, totals, units,
         };
+        pub use crate::relay::parked::{Fate, ParkedEvent, ParkedFilter, ParkedTotals, Refusal};
     }
     pub mod pgoutput {
         pub use crate::postgres::pgoutput::Message;

@@ -5,6 +5,9 @@
 //! (PostgreSQL manual, "Logical Replication Message Formats"), with one kind more for a value that
 //! was too large to be kept.
 
+mod change;
+mod place;
+mod position;
 mod created;
 mod shape;
 mod tuple;
@@ -14,9 +17,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use crate::postgres::pgoutput::{Column, Transaction};
+pub use change::{Column, LogicalMessage, Transaction};
 pub use created::micros as time_micros;
 pub use logical::{LogicalMessages, fixed_shape};
+pub use place::Place;
+pub use position::Position;
 pub use tuple::{Tuple, Value};
 
 /// What an outbox column is for. Names are pgoutbox's; Debezium's are defaults of the same roles.

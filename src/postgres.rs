@@ -4,8 +4,13 @@ pub mod client;
 pub mod danger;
 pub mod pgoutput;
 pub mod replication;
-pub mod parked;
-pub mod source;
+pub mod store;
+pub mod wal;
+pub mod poll;
 pub mod resend;
 pub mod retention;
+pub mod preflight;
+pub mod backend;
 pub mod monitor;
+#[cfg(feature = "internals")]
+pub mod fuzz;

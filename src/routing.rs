@@ -28,8 +28,6 @@ mod router;
 mod row;
 mod target;
 mod time;
-#[cfg(feature = "internals")]
-pub mod fuzz;
 
 #[cfg(test)]
 mod tests;

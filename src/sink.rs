@@ -3,7 +3,7 @@
 //! A sink is handed events in order ([`Sink::enqueue`]) and reports through a [`Mailbox`], in batches and
 //! in any order. `enqueue` never waits: it takes as many events as there is room for. A sink never sends
 //! an event again by itself after it has reported it: what to send, and when, is decided by the relay
-//! with [`crate::relay::order`].
+//! with [`crate::relay::core::order`].
 //!
 //! ```text
 //!  relay ── enqueue ──▶ sink ──▶ broker client ──▶ broker

@@ -6,7 +6,8 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::{ConfigArgs, runtime, unwritable};
-use crate::admin::check::{Finding, Level, everything};
+use crate::admin::check::everything;
+use crate::postgres::preflight::{Finding, Level};
 use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\

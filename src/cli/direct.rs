@@ -18,13 +18,13 @@ use tokio::time::sleep;
 
 use self::found::{FoundOutbox, FoundServer};
 use self::url::BareUrl;
-use crate::admin::check::{Level, suitable_server};
 use crate::config::{Config, Secret, SourceMode};
 use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::preflight::{Level, suitable_server};
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
-use crate::relay::state::{RelayStatus, State};
+use crate::relay::report::state::{RelayStatus, State};
 
 /// However many events are sent, their number is told at this pace.
 const BETWEEN_COUNTS: Duration = Duration::from_secs(1);

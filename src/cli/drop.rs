@@ -16,9 +16,9 @@ use self::steps::DropStep;
 use super::init::administrator;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::check::suitable_server;
 use crate::config::{Config, Secret};
 use crate::postgres::client::{Settings, connect};
+use crate::postgres::preflight::suitable_server;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::shell;
 

@@ -20,15 +20,16 @@ use self::summary::BlockedKeys;
 use self::wanted::{Chosen, ParkedWanted};
 use super::screen::{Screen, StatusLine, note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::check::with_file as fix_with_file;
 use crate::config::Config;
+use crate::outbox::Place;
 use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::parked::{self, Fate, ParkedFilter, ParkedLine, Place};
-use crate::postgres::replication::marker::StateFormat;
-use crate::primitives::failure::Failure;
+use crate::postgres::store::marker::StateFormat;
+use crate::postgres::store::parked::{self, ParkedLine};
+use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
-use crate::relay::desk::{ParkedAnswer, ParkedRequest};
+use crate::relay::control::{ParkedAnswer, ParkedRequest};
+use crate::relay::parked::{Fate, ParkedFilter};
 
 /// Rows that are read at a time where all of them count.
 const PAGE: usize = 1000;

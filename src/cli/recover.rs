@@ -11,17 +11,15 @@ use clap::Args;
 use super::init::administrator;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::check::{suitable_server, with_file as fix_with_file, wrong_kind};
 use crate::config::{Config, Secret, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::replication::marker::{
-    self, Marker, Published, StateFormat, TableState, Unsent,
-};
+use crate::postgres::poll::Recovery;
+use crate::postgres::preflight::{suitable_server, wrong_kind};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::rows::Rows;
 use crate::postgres::replication::slot::{self, Holder};
-use crate::postgres::source::table::Recovery;
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::store::marker::{self, Marker, Published, StateFormat, TableState, Unsent};
+use crate::primitives::failure::{Class, Failure, with_file as fix_with_file};
 
 const EXAMPLES: &str = "\
 Use this when the slot was invalidated, dropped, replaced or lost in a failover. The command records a recovery

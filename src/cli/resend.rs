@@ -14,18 +14,18 @@ use self::progress::follow;
 use super::parked::RelayLine;
 use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::check::{compacted, destinations_of, with_file as fix_with_file};
+use crate::admin::check::{compacted, destinations_of};
 use crate::config::{Config, SinkConfig, TargetConfig, is_topic};
 use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::replication::marker::{StateFormat, wal_end};
 use crate::postgres::resend::{
     self, ResendFilter, ResendJob, ResendProgress, ResendTable, ResendTotals,
 };
-use crate::primitives::failure::Failure;
+use crate::postgres::store::marker::{StateFormat, wal_end};
+use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, parse_duration};
-use crate::relay::desk::ParkedRequest;
+use crate::relay::control::ParkedRequest;
 use crate::routing::{Destination, ResendTarget, Router};
 
 const EXAMPLES: &str = "\

@@ -13,10 +13,11 @@ use super::direct::{self, Direct, DirectArgs};
 use super::init::{self, InitPlan};
 use super::{ConfigArgs, runtime, with_file};
 use crate::config::{Config, Secret};
+use crate::postgres::backend::Postgres;
 use crate::primitives::failure::{Class, Failure};
 use crate::relay::{Options, Relay};
 use crate::service::process::Service;
-use crate::service::signals::SignalAsk;
+use crate::service::signals::{self, SignalAsk};
 
 /// How long a new slot may wait for open transactions.
 const INIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -110,7 +111,7 @@ async fn run_relay(
     told: Option<(String, Option<String>)>,
 ) -> Result<(), Failure> {
     info!(relay = config.name, version = env!("CARGO_PKG_VERSION"), "starting");
-    let relay = Relay::new(config.clone(), options)?;
+    let relay = Relay::new(config.clone(), Postgres::new(config)?, options)?;
     let service = Service::start(&relay).await?;
     let mut asked = signals::listen(config.file.is_some())?;
     if let Some(plan) = init {

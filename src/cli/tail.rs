@@ -17,16 +17,18 @@ use tracing::info;
 use self::event::{Seen, Wanted};
 use super::screen::{Screen, print};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
-use crate::admin::check::{Reading, preflight};
 use crate::config::{Config, SourceMode};
 use crate::outbox::Transaction;
+use crate::postgres::backend::PostgresSource;
 use crate::postgres::client::Settings;
-use crate::postgres::replication::marker::StateFormat;
-use crate::postgres::source::wal::{Subscription, Wal};
-use crate::postgres::source::{Batch, Change, Source};
+use crate::postgres::preflight::{Reading, preflight};
+use crate::postgres::store::marker::StateFormat;
+use crate::postgres::wal::{Subscription, Wal};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
+use crate::relay::source::Source as _;
+use crate::relay::source::{Batch, Change};
 use crate::routing::Router;
 
 const EXAMPLES: &str = "\
@@ -113,7 +115,7 @@ async fn tail(config: Config, arguments: TailArgs) -> Result<(), Failure> {
 async fn start(
     config: &Config,
     unconfirmed: bool,
-) -> Result<(Source, mpsc::Receiver<Batch>), Failure> {
+) -> Result<(PostgresSource, mpsc::Receiver<Batch>), Failure> {
     let copied = config.source.slot.clone().filter(|_| unconfirmed);
     if unconfirmed && copied.is_none() {
         return Err(Failure::configuration("`--unconfirmed` requires `source.postgres.slot`")
@@ -144,5 +146,5 @@ async fn start(
     })?;
     let window = Window::new(subscription.source.window_bytes);
     let (wal, changes) = Wal::start(subscription, None, window, Arc::new(metrics)).await?;
-    Ok((Source::Wal(wal), changes))
+    Ok((PostgresSource::Wal(wal), changes))
 }

@@ -15,7 +15,7 @@ use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::verify::{VerifyReport, VerifyWish, verify};
 use crate::config::Config;
 use crate::postgres::client::{Settings, connect};
-use crate::postgres::replication::marker::StateFormat;
+use crate::postgres::store::marker::StateFormat;
 use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\

@@ -11,9 +11,8 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::{Column, OutboxEvent, Role, Shape, Transaction, Tuple, Value, types};
+use super::{Column, LogicalMessage, OutboxEvent, Role, Shape, Transaction, Tuple, Value, types};
 use crate::config::{ColumnConfig, LogicalConfig, LogicalContent};
-use crate::postgres::pgoutput::LogicalMessage;
 use crate::primitives::lsn::Lsn;
 
 /// Shapes that are kept for each prefix: an application writes its members in few different orders.

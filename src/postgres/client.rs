@@ -19,6 +19,7 @@ mod session;
 mod listener;
 mod manager;
 mod remedy;
+mod renewal;
 #[cfg(feature = "internals")]
 pub mod fuzz;
 
@@ -27,6 +28,7 @@ pub use error::{INTERNAL, failure, from_fields, is_lasting};
 pub use listener::listen;
 pub use manager::{Managed, Manager};
 pub use remedy::Remedy;
+pub use renewal::renew_after;
 pub use servers::Servers;
 pub use session::{SqlSession, connect};
 pub use settings::{Host, Settings, SslMode};

@@ -25,17 +25,17 @@ use tracing::{debug, error, warn};
 
 pub use report::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
 
-use super::client::{Settings, connect};
+use super::client::{Settings, connect, renew_after};
 use super::danger::Danger;
-use super::source::table::{Backlog, PolledTable};
-use super::source::wal::renew_after;
+use super::poll::{Backlog, PolledTable};
 use crate::config::{Config, SourceMode, WalVolume};
+use crate::postgres::backend::Postgres;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::Relay;
-use crate::relay::state::RelayStatus;
+use crate::relay::report::state::RelayStatus;
 use look::{Looker, free_bytes, inbox_duplicates};
 use watcher::{Disk, Watcher};
 
@@ -70,7 +70,7 @@ struct Job {
 
 impl SlotMonitor {
     /// Begins to watch the slot of `relay`. Must be called in a runtime.
-    pub fn start(relay: &Relay) -> Self {
+    pub fn start(relay: &Relay<Postgres>) -> Self {
         let (jobs, job) = watch::channel(Job::of(relay));
         let (sender, reports) = watch::channel(SlotReport::default());
         tokio::spawn(Monitor::new(sender, &job.borrow()).run(job.clone()));
@@ -79,15 +79,15 @@ impl SlotMonitor {
 
     /// Watches for the relay that takes over in this process, with another configuration of the same name.
     /// What was seen so far is remembered, so lag and forecast go on, and so do the reports.
-    pub fn turn_to(&self, relay: &Relay) {
+    pub fn turn_to(&self, relay: &Relay<Postgres>) {
         self.jobs.send_replace(Job::of(relay));
     }
 }
 
 impl Job {
-    fn of(relay: &Relay) -> Self {
-        let Relay { config, settings, .. } = relay;
-        Self { config: config.clone(), settings: settings.clone(), relay: relay.status() }
+    fn of(relay: &Relay<Postgres>) -> Self {
+        let Relay { config, backend, .. } = relay;
+        Self { config: config.clone(), settings: backend.settings.clone(), relay: relay.status() }
     }
 
     /// Whether positions and looks of the job `before` can be compared with this one's.

@@ -14,6 +14,7 @@ mod decode;
 
 use bytes::Bytes;
 
+use crate::outbox::{Column, LogicalMessage, Transaction};
 use crate::primitives::lsn::Lsn;
 
 /// What the relay needs of one message.
@@ -44,32 +45,9 @@ pub enum Message {
     Other,
 }
 
-/// A logical decoding message.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogicalMessage {
-    /// One that is not comes as soon as it is written, outside of any transaction.
-    pub is_transactional: bool,
-    /// Where it stands in the WAL; no other message stands there.
-    pub lsn: Lsn,
-    pub prefix: Bytes,
-    /// `Err` with its length if it was too large to be kept.
-    pub content: Result<Bytes, u32>,
-}
-
 /// The kind of a logical message whose content was read and dropped, and only its length is there. pgoutput has no
 /// such kind.
 pub const OMITTED_MESSAGE: u8 = b'm';
-
-/// The transaction that rows were committed in.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Transaction {
-    /// 32 bits, without the epoch.
-    pub xid: u32,
-    /// LSN of the commit record.
-    pub commit_lsn: Lsn,
-    /// Microseconds since 1970-01-01T00:00:00Z.
-    pub commit_time_micros: i64,
-}
 
 /// The form of one published table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,13 +59,6 @@ pub struct Relation {
     pub name: String,
     /// The published columns, in the order of a row's values.
     pub columns: Vec<Column>,
-}
-
-/// One column of a [`Relation`]; its type is a `pg_type.oid`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Column {
-    pub name: String,
-    pub type_oid: u32,
 }
 
 /// Bytes that are not a message of protocol 1.

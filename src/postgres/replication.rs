@@ -13,7 +13,6 @@
 pub mod quote;
 pub mod rows;
 pub mod slot;
-pub mod marker;
 pub mod publication;
 mod socket;
 mod protocol;

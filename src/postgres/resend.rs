@@ -5,6 +5,7 @@
 
 mod job;
 mod rows;
+pub mod worker;
 
 pub use job::{ResendCursor, ResendFilter, ResendJob, ResendProgress, ask, cancel, note, read};
 pub use rows::{KEYS, ResendKey, ResendRow, ResendTable, ResendTotals};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::Rng;
 
 /// How long pauses are: doubled after each try that failed.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +21,12 @@ impl Pauses {
 
     /// The same with jitter, since what failed together must not all come back at one moment.
     pub fn after(self, tries: u32) -> Duration {
-        self.whole(tries).mul_f64(rand::rng().random_range(0.5..1.0))
+        self.jittered(tries, &mut rand::rng())
+    }
+
+    /// The same with jitter from `rng`.
+    pub fn jittered(self, tries: u32, rng: &mut impl Rng) -> Duration {
+        self.whole(tries).mul_f64(rng.random_range(0.5..1.0))
     }
 }
 

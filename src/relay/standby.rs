@@ -1,159 +1,67 @@
-//! Waiting for a slot that another process holds.
+//! The status of a relay that waits for another process to release the stream.
 //!
-//! The waiting relay asks only who holds the slot, often and on one connection: so it takes over soon, and the server has
-//! neither much to do nor a failed try in its log. Everything else was checked before, and is checked again when the slot
-//! is free, or after a minute.
-//!
-//! One that has never streamed may have a configuration that would not work, and an orchestrator ends the relay that runs
-//! as soon as the new one is ready. So before it is, it tries the brokers, as a reload does.
+//! An orchestrator stops the active relay as soon as its successor is ready. So a relay that has never streamed tests its
+//! brokers before it reports `standby`.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tokio::sync::watch;
+use tokio::time::sleep;
 
-use super::Relay;
-use super::outgoing::Outgoing;
-use super::state::State;
+use super::report::state::State;
 use crate::config::Config;
-use crate::postgres::client;
-use crate::postgres::replication::slot::{self, Holder};
-use crate::postgres::source::wal::renew_after;
 use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::show_duration;
 use crate::sink::start;
 
-/// Between two looks at the slot: nothing flows from its holder's end to the next one.
-const LOOK: Duration = Duration::from_millis(500);
-/// Between two tries of brokers that do not take what the routes name.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
-/// A relay reports to its server at least every ten seconds. If one does not, it is gone, and the server
-/// has not noticed yet.
-const SILENT: Duration = Duration::from_secs(15);
-/// SQLSTATE of a slot that another process holds.
-pub(super) const SLOT_ACTIVE: &str = "55006";
+/// Between two tests of brokers that reject what the routes name.
+const RETEST: Duration = Duration::from_secs(5);
 
-const TIMEOUT: &str = "\
-SELECT (1000 * extract(epoch FROM current_setting('wal_sender_timeout')::interval))::bigint";
-
-/// What a relay that waits for its slot knows.
+/// The result of the last broker test, if there was one.
 #[derive(Debug, Default)]
-pub(super) struct Standby {
-    /// Who was last seen to hold the slot (`None` had just let it go), and since when with the same report.
-    seen: Option<(Option<Holder>, Instant, Timestamp)>,
-    /// How long the server believes in a silent holder; zero for ever.
-    timeout: Option<Duration>,
-    /// Whether the brokers would take what the routes name, once that is known.
-    trial: Option<Result<(), Failure>>,
-}
+pub(super) struct Readiness(Option<Result<(), Failure>>);
 
-impl Relay {
-    /// Follows who holds the slot, and returns once nobody does, or when everything should be checked again.
-    pub(super) async fn stand_by(&mut self, slot: &str) -> Result<(), Failure> {
-        let Self { config, settings, publisher, standby, outgoing, has_streamed, .. } = self;
-        let session =
-            client::connect(settings, &format!("pgoutbox:{} standby", config.name)).await?;
-        let timeout = session.query_one("reading `wal_sender_timeout`", TIMEOUT, &[]).await?;
-        let timeout = Duration::from_millis(timeout.get::<_, i64>(0).unsigned_abs());
-        standby.timeout = Some(config.source.wal_sender_timeout.unwrap_or(timeout));
-        // A server in smart shutdown waits for this session.
-        let renew_at = Instant::now() + renew_after(config.source.wal_sender_timeout);
-        if *has_streamed {
-            standby.trial = Some(Ok(()));
-        }
-        let mut trial = pin!(try_brokers(config, Duration::ZERO));
-        while Instant::now() < renew_at {
-            let found = slot::describe(&session, slot).await?;
-            let Some(holder) = found.and_then(|slot| slot.holder) else { break };
-            let state = standby.state(&config.name, slot, Some(holder));
-            let state = match &standby.trial {
-                Some(Ok(())) => state,
-                Some(Err(failure)) => unfit(failure),
-                None => State::default(),
-            };
-            let sinks = outgoing.iter().map(Outgoing::status).collect();
-            publisher.update(|status| (status.state, status.sinks) = (state, sinks));
-            let is_fit = matches!(standby.trial, Some(Ok(())));
+impl Readiness {
+    pub(super) fn proven() -> Self {
+        Self(Some(Ok(())))
+    }
+
+    /// Publishes each state that the backend reports while it waits, adjusted for readiness. Runs until it is cancelled.
+    pub(super) async fn report(
+        &mut self,
+        config: &Config,
+        mut waiting: watch::Receiver<State>,
+        publish: impl Fn(State),
+    ) -> Infallible {
+        let mut test = pin!(test_brokers(config, Duration::ZERO));
+        let mut is_waiting = false;
+        loop {
             tokio::select! {
-                () = sleep(LOOK) => {}
-                outcome = &mut trial, if !is_fit => {
-                    standby.trial = Some(outcome);
-                    trial.set(try_brokers(config, TRY_AGAIN));
+                Ok(()) = waiting.changed() => is_waiting = true,
+                result = &mut test, if is_waiting && !matches!(self.0, Some(Ok(()))) => {
+                    self.0 = Some(result);
+                    test.set(test_brokers(config, RETEST));
                 }
+                else => return std::future::pending().await,
             }
+            publish(match &self.0 {
+                Some(Ok(())) => waiting.borrow().clone(),
+                Some(Err(failure)) => not_ready(failure),
+                None => State::default(),
+            });
         }
-        Ok(())
     }
 }
 
-/// Tries each sink after a pause, and gives the first thing that is wrong.
-async fn try_brokers(config: &Config, pause: Duration) -> Result<(), Failure> {
-    sleep(pause).await;
+async fn test_brokers(config: &Config, delay: Duration) -> Result<(), Failure> {
+    sleep(delay).await;
     let trials = start::try_sinks(config).await?;
     trials.into_iter().try_for_each(|trial| trial.outcome.map(drop))
 }
 
-/// It would still take over, since some events may flow; but nobody should end a relay for it.
-fn unfit(failure: &Failure) -> State {
+/// The relay would still take over, since some events may flow, but nobody should stop the active one for it.
+fn not_ready(failure: &Failure) -> State {
     let fix = failure.known_fix().map(|fix| format!("; fix: {fix}")).unwrap_or_default();
     State::Blocked { reason: format!("not ready to take over: {failure}{fix}") }
-}
-
-impl Standby {
-    /// The state of the relay `name` while `holder` has `slot`. It is ready if that is another relay of this name,
-    /// because it would take over at once.
-    pub(super) fn state(&mut self, name: &str, slot: &str, holder: Option<Holder>) -> State {
-        let text = text(holder.as_ref());
-        let last = self.seen.take();
-        if last.as_ref().is_none_or(|(last, ..)| self::text(last.as_ref()) != text) {
-            warn!(
-                slot,
-                holder = text,
-                sqlstate = SLOT_ACTIVE,
-                "the slot is held by another process; waiting for it"
-            );
-        }
-        let same = last.filter(|(last, ..)| *last == holder);
-        let (since, heard_at) =
-            same.map_or_else(|| (Instant::now(), Timestamp::now()), |(_, since, at)| (since, at));
-        self.seen = Some((holder.clone(), since, heard_at));
-
-        let held = format!("slot `{slot}` is held by {text}");
-        let Some(holder) = holder else { return State::Blocked { reason: held } };
-        let end = format!("terminate it: `SELECT pg_terminate_backend({})`", holder.pid);
-        let reason = if holder.application_name != Some(format!("pgoutbox:{name}")) {
-            format!(
-                "{held}, which is not a relay with this name: wait for it to disconnect, or {end}"
-            )
-        } else if since.elapsed() > SILENT && holder.reported.is_some() {
-            let silent = heard_at.second();
-            let ends = match self.timeout.unwrap_or_default() {
-                Duration::ZERO => "the server will not disconnect it without a".to_owned(),
-                timeout => {
-                    format!(
-                        "the server will disconnect it after {} of silence, per",
-                        show_duration(timeout)
-                    )
-                }
-            };
-            format!(
-                "{held}, a relay that has sent no status update since {silent}: {ends} \
-                 `wal_sender_timeout`; or {end}"
-            )
-        } else {
-            return State::Standby { holder: text };
-        };
-        State::Blocked { reason }
-    }
-}
-
-fn text(holder: Option<&Holder>) -> String {
-    match holder {
-        None => "a process that has just released it".to_owned(),
-        Some(Holder { pid, application_name, .. }) => {
-            format!("pid {pid} (`{}`)", application_name.as_deref().unwrap_or(""))
-        }
-    }
 }

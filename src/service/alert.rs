@@ -30,7 +30,7 @@ use crate::config::{AlertMetric, Config, ReceiverConfig, Severity};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::journal::{Journal, Tone};
+use crate::relay::report::journal::{Journal, Tone};
 use readings::{History, Moment, Readings};
 use receiver::Latest;
 use rule::{Alert, RuleState};

@@ -44,9 +44,8 @@ use tokio::task::{JoinHandle, JoinSet};
 use self::checks::Checks;
 use self::operator::Ends;
 use super::status::{Status, StatusAnswer};
-use crate::admin::check::with_file;
-use crate::primitives::failure::Failure;
-use crate::relay::state::{RelayStatus, State};
+use crate::primitives::failure::{Failure, with_file};
+use crate::relay::report::state::{RelayStatus, State};
 
 /// From accepting a connection to the last byte of the answer.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

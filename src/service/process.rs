@@ -19,11 +19,12 @@ use super::http::{self, HttpServer};
 use super::signals::{Asked, SignalAsk};
 use super::status::Status;
 use crate::config::{Config, InputFile};
+use crate::postgres::backend::Postgres;
 use crate::postgres::monitor::SlotMonitor;
 use crate::postgres::retention::Cleaner;
 use crate::primitives::failure::Failure;
-use crate::relay::journal::Tone;
-use crate::relay::state::State;
+use crate::relay::report::journal::Tone;
+use crate::relay::report::state::State;
 use crate::relay::{Options, Relay, Stop};
 
 /// Between two looks at the files that the configuration names.
@@ -41,11 +42,11 @@ pub struct Service {
 }
 
 /// A relay that takes over, and its HTTP endpoint's address where that was taken beforehand.
-type Next = (Relay, Option<TcpListener>);
+type Next = (Relay<Postgres>, Option<TcpListener>);
 
 impl Service {
     /// Watches over `relay` from before it runs: a halt at its start is seen too.
-    pub async fn start(relay: &Relay) -> Result<Self, Failure> {
+    pub async fn start(relay: &Relay<Postgres>) -> Result<Self, Failure> {
         let config = &relay.config;
         let monitor = SlotMonitor::start(relay);
         let (status, alerts) = observe(relay, &monitor, None);
@@ -55,7 +56,11 @@ impl Service {
 
     /// Runs `relay` and those that follow it until a stop is asked for. Each is watched over with what was seen of
     /// those before.
-    pub async fn run(mut self, mut relay: Relay, mut asked: Asked) -> Result<(), Failure> {
+    pub async fn run(
+        mut self,
+        mut relay: Relay<Postgres>,
+        mut asked: Asked,
+    ) -> Result<(), Failure> {
         loop {
             let (metrics, config) = (Arc::clone(&relay.metrics), relay.config.clone());
             let listen = self.server.as_ref().and(config.http_listen);
@@ -89,7 +94,11 @@ impl Service {
 }
 
 /// The status of `relay`, and its alerts, which go on from those `before`.
-fn observe(relay: &Relay, monitor: &SlotMonitor, before: Option<&Alerts>) -> (Status, Alerts) {
+fn observe(
+    relay: &Relay<Postgres>,
+    monitor: &SlotMonitor,
+    before: Option<&Alerts>,
+) -> (Status, Alerts) {
     relay.journal.allow_payloads(relay.config.http_payloads);
     let status = Status {
         config: Arc::new(relay.config.clone()),
@@ -122,7 +131,7 @@ async fn serve(
 /// Runs one relay, made from `config`, until it ends: by itself, by a stop, or because the next is ready.
 /// `listen` is where its HTTP endpoint answers.
 async fn run_one(
-    relay: Relay,
+    relay: Relay<Postgres>,
     config: &Config,
     listen: Option<SocketAddr>,
     asked: &mut Asked,
@@ -131,7 +140,7 @@ async fn run_one(
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
     let status = relay.status();
     let stands_by = move || matches!(status.borrow().state, State::Standby { .. });
-    let _cleaner = Cleaner::start(config, &relay.settings, Arc::clone(&metrics), stands_by);
+    let _cleaner = Cleaner::start(config, &relay.backend.settings, Arc::clone(&metrics), stands_by);
     let prepare = || tokio::spawn(prepare(config.clone(), listen, options.clone()));
     let (ask, stop) = Stop::new();
     let mut relay = pin!(relay.run(stop));
@@ -190,7 +199,8 @@ async fn prepare(
         let fix = "restart the relay; its name is used in metrics and database connections";
         return Err(Failure::configuration(message).fix(fix));
     }
-    let next = Relay::new(config, options)?;
+    let backend = Postgres::new(&config)?;
+    let next = Relay::new(config, backend, options)?;
     next.try_start(&running).await?;
     let bound = match next.config.http_listen {
         Some(new) if listen.is_none_or(|listen| !overlap(new, listen)) => {

@@ -19,12 +19,12 @@ use crate::postgres::monitor::SlotReport;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::desk::Desk;
-use crate::relay::journal::Journal;
-use crate::relay::liveness::Liveness;
-use crate::relay::state::{RelayStatus, State};
+use crate::relay::control::Desk;
+use crate::relay::report::journal::Journal;
+use crate::relay::report::liveness::Liveness;
+use crate::relay::report::state::{RelayStatus, State};
 
-pub use crate::relay::journal::Tone;
+pub use crate::relay::report::journal::Tone;
 pub use alert_status::AlertStatus;
 pub use headline::{Headline, WalRoom};
 pub use line::StatusLine;
@@ -177,10 +177,10 @@ pub(crate) fn confirmed_lag(relay: &RelayStatus, slots: &SlotReport) -> Option<u
     let is_away = slots.failure.is_some() && matches!(relay.state, State::Starting { .. });
     match of_slot {
         _ if is_away => None,
-        Some(lag) if slots.wal_position > relay.received => {
-            Some(lag.min(slots.wal_position.bytes_since(relay.confirmed)))
+        Some(lag) if slots.wal_position > relay.received.lsn() => {
+            Some(lag.min(slots.wal_position.bytes_since(relay.confirmed.lsn())))
         }
-        None if is_gone || relay.received == Lsn::ZERO => None,
+        None if is_gone || relay.received.lsn() == Lsn::ZERO => None,
         _ => Some(relay.confirmed_lag_bytes()),
     }
 }
@@ -195,13 +195,13 @@ mod tests {
     use super::*;
     use crate::postgres::monitor::SlotFigures;
     use crate::primitives::lsn::Lsn;
-    use crate::relay::state::{BlockedDestination, SinkStatus, State};
+    use crate::relay::report::state::{BlockedDestination, SinkStatus, State};
 
     fn blocked() -> RelayStatus {
         RelayStatus {
             state: State::Blocked { reason: "topic `a` has no leader".to_owned() },
-            confirmed: Lsn::new(1000),
-            received: Lsn::new(1500),
+            confirmed: Lsn::new(1000).into(),
+            received: Lsn::new(1500).into(),
             window_events: 3,
             oldest_unacknowledged: Some(Timestamp::from_micros(10_000_000)),
             sinks: vec![SinkStatus {

@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use tokio_postgres::error::SqlState;
 
-use super::{Context, Finding, polling, within};
+use super::within;
 use crate::postgres::client::Remedy;
+use crate::postgres::preflight::{Context, Finding, polling};
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::replication::{Connection, Identity};
 use crate::primitives::failure::Failure;

@@ -7,9 +7,9 @@ mod topics;
 
 use std::collections::BTreeSet;
 
-use super::Finding;
 use super::sinks::Surveyed;
 use crate::config::KafkaConfig;
+use crate::postgres::preflight::Finding;
 use crate::primitives::failure::{Class, Failure};
 use crate::routing::Destination;
 use crate::sink::kafka::cluster::{self, Broker};

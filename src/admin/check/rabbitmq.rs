@@ -6,9 +6,9 @@ mod pattern;
 mod queue;
 mod topology;
 
-use super::Finding;
 use super::sinks::Surveyed;
 use crate::config::{RabbitMqConfig, TargetConfig};
+use crate::postgres::preflight::Finding;
 use crate::routing::Destination;
 use crate::sink::start::FixedDestinations;
 

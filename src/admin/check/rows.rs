@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::table::columns;
 use crate::config::Config;
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
+use crate::postgres::preflight::table::columns;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;

@@ -11,8 +11,8 @@ mod route;
 use key::OrderingKey;
 use route::{TableRoute, show};
 
-use super::Finding;
 use crate::config::{Config, TableConfig, TargetConfig};
+use crate::postgres::preflight::Finding;
 
 /// All that `config` scatters, each case once, by table and route.
 pub(super) fn scatters(config: &Config) -> Vec<Finding> {

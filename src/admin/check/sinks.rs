@@ -7,10 +7,11 @@
 
 use std::time::Duration;
 
-use super::{Finding, kafka, rabbitmq, rows, scatter, within};
+use super::{kafka, rabbitmq, rows, scatter, within};
 use crate::config::{Config, SchemaConfig, SinkConfig};
 use crate::net::registry;
 use crate::postgres::client::SqlSession;
+use crate::postgres::preflight::Finding;
 use crate::primitives::failure::{Class, Failure};
 use crate::routing::Destination;
 use crate::sink::start::{FixedDestinations, Trial, try_sinks};

@@ -7,7 +7,7 @@ use super::*;
 use crate::config::{Config, SinkConfig, TokenSource};
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src/import/examples")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src/admin/import/examples")
 }
 
 /// The configuration that is made of an example.

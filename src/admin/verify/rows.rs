@@ -13,14 +13,14 @@ use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
 
 use super::compared::Doing;
-use crate::admin::check::missing_index;
 use crate::config::{Config, SourceMode};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
 use crate::postgres::client::SqlSession;
-use crate::postgres::parked;
+use crate::postgres::poll::{PolledTable, PollingWay, READING};
+use crate::postgres::preflight::missing_index;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::{Rows, block_count};
-use crate::postgres::source::table::{PolledTable, PollingWay, READING};
+use crate::postgres::store::parked;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::Router;

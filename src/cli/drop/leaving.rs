@@ -4,9 +4,9 @@ use serde::Deserialize;
 
 use crate::config::{Origin, SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::marker::{self, StateFormat, TableState};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
+use crate::postgres::store::marker::{self, StateFormat, TableState};
 use crate::primitives::failure::Failure;
 
 /// What another relay read. A place is `pg_class.oid`, then the publication's, then more.

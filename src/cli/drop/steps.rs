@@ -5,8 +5,8 @@ use serde::Deserialize;
 
 use super::leaving::Leaving;
 use crate::postgres::client::SqlSession;
+use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::source::table::WakeupTrigger;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 

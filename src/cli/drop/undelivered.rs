@@ -6,8 +6,8 @@ use tokio_postgres::types::ToSql;
 use super::leaving::Leaving;
 use crate::config::{LogicalConfig, Origin, SourceConfig};
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::marker::{self, Unsent};
 use crate::postgres::replication::publication;
+use crate::postgres::store::marker::{self, Unsent};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 

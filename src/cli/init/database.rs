@@ -11,14 +11,16 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::script::{grants, table_sql};
 use super::{InitPlan, write};
-use crate::admin::check::{self, Context, Finding, Level};
+use crate::admin::check;
 use crate::config::{Config, SourceMode};
 use crate::postgres::client::{self, Settings};
-use crate::postgres::replication::marker::{self, Decision, StateFormat, Unsent};
+use crate::postgres::preflight;
+use crate::postgres::preflight::{Context, Finding, Level};
 use crate::postgres::replication::publication::{self, Places};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::rows::Rows;
 use crate::postgres::replication::slot;
+use crate::postgres::store::marker::{self, Decision, StateFormat, Unsent};
 use crate::primitives::failure::Failure;
 
 pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
@@ -39,7 +41,7 @@ pub(super) async fn prepare(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let session = &client::connect(admin, APPLICATION_NAME).await?;
-    let server = check::suitable_server(session, admin, config.source.mode).await?;
+    let server = preflight::suitable_server(session, admin, config.source.mode).await?;
     if server.severity == Level::Error {
         return Err(server.failure());
     }
@@ -84,7 +86,7 @@ pub(super) async fn prepare(
     // Its attributes do not tell: clouds have roles of their own for it. `init` leaves that decision to a superuser.
     if !may_replicate {
         let mut tried = [check::replication_connection(&context).await];
-        check::reword(&mut tried, session).await;
+        preflight::reword(&mut tried, session).await;
         for Finding { message, fix, .. } in tried.iter().filter(|it| it.severity == Level::Error) {
             let fix = fix.as_ref().map_or_else(String::new, |fix| format!("; {fix}"));
             init.say("warning", &format!("role {user} cannot replicate: {message}{fix}"))?;
@@ -114,7 +116,7 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         for table in &publication::tables(session, &config.source).await? {
             let name = TableName::from(table);
-            if !check::columns(session, table).await?.is_empty() {
+            if !preflight::columns(session, table).await?.is_empty() {
                 let order = Rows::describe(session, &config.source, table).await?.order;
                 let order = order.map(|order| format!(", ordered by {order}"));
                 self.say("exists", &format!("table {name}{}", order.unwrap_or_default()))?;
@@ -164,19 +166,19 @@ impl Init<'_> {
         }
         // A publication that lacks a whole table gets it, as it gets what a table's policy waits for; anything else
         // about it is on purpose.
-        for table in check::coverage(session, config).await?.unlisted {
+        for table in preflight::coverage(session, config).await?.unlisted {
             let sql = publication::add_table_sql(name, &table);
             session.batch(&format!("adding to publication `{name}`"), &sql).await?;
             self.say("added", &format!("table {table} to publication {name}"))?;
         }
-        let coverage = check::coverage(session, config).await?;
+        let coverage = preflight::coverage(session, config).await?;
         if let Some(operations) = &coverage.publish {
             self.publish_more(operations, &coverage.places).await?;
             self.say("changed", &format!("publication {name}: it publishes {operations}"))?;
         }
-        let coverage = check::coverage(session, config).await?;
+        let coverage = preflight::coverage(session, config).await?;
         for table in &coverage.endangered {
-            let warning = check::endangered(source, table);
+            let warning = preflight::endangered(source, table);
             self.say("warning", &format!("{}: {}", warning.subject, warning.message))?;
         }
         match coverage.gaps.into_iter().next() {
@@ -210,8 +212,8 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         session.batch(doing, &format!("BEGIN; {sql}")).await?;
         // Without a COMMIT it is as if nothing had happened.
-        if let Some(table) = check::coverage(session, config).await?.endangered.first() {
-            return Err(check::endangered(&config.source, table).failure());
+        if let Some(table) = preflight::coverage(session, config).await?.endangered.first() {
+            return Err(preflight::endangered(&config.source, table).failure());
         }
         session.batch(doing, "COMMIT").await
     }
@@ -253,7 +255,8 @@ impl Init<'_> {
     async fn slot(&mut self, name: &str, places: &Places) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let found = slot::describe(session, name).await?;
-        let (decision, marker, refused) = check::judge(&self.context, name, found.as_ref()).await?;
+        let (decision, marker, refused) =
+            preflight::judge(&self.context, name, found.as_ref()).await?;
         if matches!(decision, Decision::NeverMade(_)) {
             return match self.existing().await? {
                 Some(recovery) => self.begin_with_tables(name, recovery).await,

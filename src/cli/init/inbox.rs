@@ -6,9 +6,9 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::database::{APPLICATION_NAME, alone};
 use super::write;
-use crate::admin::check::{Level, suitable_server};
 use crate::config::SourceMode;
 use crate::postgres::client::{self, Settings};
+use crate::postgres::preflight::{Level, suitable_server};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 

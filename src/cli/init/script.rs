@@ -5,10 +5,11 @@ use postgres_protocol::escape::escape_identifier;
 use super::InitPlan;
 use crate::config::{Config, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
+use crate::postgres::poll::WakeupTrigger;
+use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal, qualified};
-use crate::postgres::replication::{marker, publication};
 use crate::postgres::retention::{AHEAD, drop_function};
-use crate::postgres::source::table::WakeupTrigger;
+use crate::postgres::store::marker;
 
 const OUTBOX: &str = include_str!("../../../migrations/0001_outbox.sql");
 

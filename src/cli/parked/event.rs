@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use crate::cli::screen::{StatusLine, Tone};
-use crate::postgres::parked::{Fate, ParkedColumn, ParkedLine, ParkedRow};
+use crate::postgres::store::parked::{ParkedColumn, ParkedLine, ParkedRow};
 use crate::primitives::shell;
 use crate::primitives::terminal::cut;
 use crate::primitives::unit::{counted, show_bytes};
+use crate::relay::parked::Fate;
 
 /// Characters of a value that are shown.
 const BEGINNING: usize = 300;

@@ -4,7 +4,7 @@ use crate::cli::status::{checked, configured, unanswered};
 use crate::config::{Config, Credentials, TlsFiles};
 use crate::net::http_client::Peer;
 use crate::primitives::failure::Failure;
-use crate::relay::desk::{ParkedAnswer, ParkedError, ParkedRequest};
+use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 
 /// Where the relay answers, and what lets us in.
 #[derive(Clone, Debug)]

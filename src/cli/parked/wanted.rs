@@ -2,7 +2,7 @@
 
 use clap::{ArgGroup, Args};
 
-use crate::postgres::parked::ParkedFilter;
+use crate::relay::parked::ParkedFilter;
 
 /// Filters of a list, which shows everything if there are none: all of them must hold.
 #[derive(Clone, Debug, Args)]

@@ -11,7 +11,7 @@ use super::report::{SlotFigures, SlotReport};
 use crate::config::{MonitorConfig, WalVolume};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::state::RelayStatus;
+use crate::relay::report::state::RelayStatus;
 
 /// Before there are samples, the WAL's files show an age; they are not looked at more often for that.
 const FILES_AGAIN: Duration = Duration::from_secs(30);
@@ -99,7 +99,7 @@ impl Watcher {
         if let Some(slot) = &mut report.slot {
             self.note_reader(now, slot);
             // WAL that is not read yet: all that is not confirmed, if the relay has read nothing.
-            let unheard = report.wal_position.bytes_since(relay.received);
+            let unheard = report.wal_position.bytes_since(relay.received.lsn());
             report.unread_wal_bytes = slot.confirmed_lag_bytes.map(|lag| lag.min(unheard));
             report.lag_seconds = self.lag(now, slot, disk, relay);
             report.seconds_to_exhaustion = match slot.safe_wal_size {

@@ -2,7 +2,8 @@
 
 use bytes::{Buf, Bytes, TryGetError};
 
-use super::{Column, DecodeError, LogicalMessage, Message, OMITTED_MESSAGE, Relation, Transaction};
+use super::{DecodeError, Message, OMITTED_MESSAGE, Relation};
+use crate::outbox::{Column, LogicalMessage, Transaction};
 use crate::primitives::lsn::Lsn;
 
 /// Microseconds from 1970-01-01 to 2000-01-01, where PostgreSQL's own time begins.

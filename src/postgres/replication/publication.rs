@@ -12,10 +12,10 @@ pub use fitting::{came_late, children, tables};
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::marker::Unsent;
 use super::quote::{TableName, literal, qualified};
 use crate::config::{OnOperation, Operation, SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
+use crate::postgres::store::marker::Unsent;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::client::SqlSession;
-use crate::postgres::parked::ParkingHolder;
+use crate::postgres::store::parked::ParkingHolder;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::marker::StateFormat;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::Rows;
+use crate::postgres::store::marker::StateFormat;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 

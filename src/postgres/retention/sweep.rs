@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use super::readers::TableReader;
 use super::table::CleanedTable;
 use crate::postgres::client::SqlSession;
-use crate::postgres::parked::needed_rows;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::TEXT_FORMAT;
+use crate::postgres::store::parked::needed_rows;
 use crate::primitives::failure::Failure;
 
 /// Blocks that are looked at at once: as many as take a moment.

@@ -7,9 +7,9 @@ use serde::Deserialize;
 
 use crate::config::{RetentionConfig, SourceConfig, SourceMode, TableConfig};
 use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::poll::{PolledTable, PollingWay};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::rows::Rows;
-use crate::postgres::source::table::{PolledTable, PollingWay};
 use crate::primitives::failure::Failure;
 
 /// The column that says when a row was written, where the configuration names none.

@@ -10,9 +10,9 @@ use super::readers::{HeldBack, TableReader};
 use super::sweep::{OldRows, Sweep};
 use super::table::{CleanedTable, CleaningWay};
 use crate::postgres::client::SqlSession;
-use crate::postgres::parked::needed_rows;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::block_count;
+use crate::postgres::store::parked::needed_rows;
 use crate::primitives::failure::Failure;
 
 /// SQLSTATE of a lock that others have.

@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::config::Refused;
-use crate::outbox::LogicalMessages;
-use crate::postgres::pgoutput::LogicalMessage;
+use crate::outbox::{LogicalMessage, LogicalMessages};
 use crate::primitives::failure::Failure;
 
 const ROUTES: &str = "

@@ -6,7 +6,7 @@ use crate::postgres::client::Managed;
 use crate::postgres::danger::release_standby;
 use crate::postgres::monitor::{HoldingTransaction, SlotFigures, Walsender};
 use crate::primitives::metrics::FailureCount;
-use crate::relay::state::{HoldsBack, SinkStatus, State};
+use crate::relay::report::state::{HoldsBack, SinkStatus, State};
 
 /// More things than this are counted instead of named.
 pub(super) const NAMED: usize = 5;
@@ -156,7 +156,7 @@ fn few(mut texts: impl ExactSizeIterator<Item = String>) -> String {
 mod tests {
     use super::*;
     use crate::postgres::monitor::SlotReport;
-    use crate::relay::state::{BlockedDestination, RelayStatus};
+    use crate::relay::report::state::{BlockedDestination, RelayStatus};
 
     #[test]
     fn many_destinations_of_a_sink_are_one_bounded_text() {

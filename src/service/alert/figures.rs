@@ -9,7 +9,7 @@ use crate::postgres::client::Remedy;
 use crate::postgres::danger::{limit_wal, retain_more_wal};
 use crate::postgres::monitor::SlotFigures;
 use crate::primitives::unit::show_bytes;
-use crate::relay::state::{PublicationGap, SinkStatus, State};
+use crate::relay::report::state::{PublicationGap, SinkStatus, State};
 use crate::service::status::confirmed_lag;
 
 /// It tries the same connections, and finds out more about what is wrong with them.

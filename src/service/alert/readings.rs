@@ -9,7 +9,7 @@ use crate::postgres::monitor::SlotReport;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::state::{RelayStatus, State};
+use crate::relay::report::state::{RelayStatus, State};
 
 /// One moment on both clocks: durations are measured on the one that never jumps, and the other is
 /// shown.
@@ -69,9 +69,9 @@ impl History {
         let delivered = (relay.window_events > 0).then_some(delivered);
         // A relay on standby has no position of its own.
         let has_position =
-            relay.confirmed != Lsn::ZERO && !matches!(relay.state, State::Standby { .. });
-        let is_behind = relay.received.max(slot.wal_position) > relay.confirmed;
-        let confirmed = (has_position && is_behind).then_some(relay.confirmed);
+            relay.confirmed.lsn() != Lsn::ZERO && !matches!(relay.state, State::Standby { .. });
+        let is_behind = relay.received.lsn().max(slot.wal_position) > relay.confirmed.lsn();
+        let confirmed = (has_position && is_behind).then_some(relay.confirmed.lsn());
         Readings {
             time: now.time,
             since_delivery: unchanged_for(&mut self.delivered, delivered, now),

@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use super::figures::Explanation;
 use super::readings::{Moment, Readings};
-use crate::admin::check::with_file;
 use crate::config::{AlertRule, Config, Severity};
+use crate::primitives::failure::with_file;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
 use crate::service::status::AlertStatus;

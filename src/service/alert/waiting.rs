@@ -3,7 +3,7 @@
 use super::causes::{AlertCause, NAMED, blocked, each};
 use super::readings::Readings;
 use crate::primitives::unit::{counted, show_bytes};
-use crate::relay::state::{HoldsBack, ObstacleStatus, ParkedStatus, decide};
+use crate::relay::report::state::{HoldsBack, ObstacleStatus, ParkedStatus, decide};
 
 const AT_LIMIT: &str = "parking stops at either limit: events then accumulate in memory, and after that in the server's WAL";
 

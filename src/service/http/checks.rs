@@ -7,8 +7,9 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::admin::check::{Finding, everything};
+use crate::admin::check::everything;
 use crate::config::Config;
+use crate::postgres::preflight::Finding;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 

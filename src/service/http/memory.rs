@@ -7,8 +7,8 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::Served;
 use crate::primitives::metrics::Delays;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::journal::HourPoint;
-use crate::relay::state::SinkStatus;
+use crate::relay::report::journal::HourPoint;
+use crate::relay::report::state::SinkStatus;
 use crate::service::status::{Status, StatusAnswer, confirmed_lag};
 
 const EVERY: Duration = Duration::from_secs(1);

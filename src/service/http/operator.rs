@@ -19,8 +19,8 @@ use hyper::{Method, Request, Response, StatusCode};
 use super::{JSON, Served, response};
 use crate::config::Secret;
 use crate::primitives::failure::{Class, Failure};
-use crate::relay::desk::{ParkedAnswer, ParkedError, ParkedRequest};
-use crate::relay::state::State;
+use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
+use crate::relay::report::state::State;
 
 const PARKED: &str = "/parked";
 const CHECK: &str = "/check";

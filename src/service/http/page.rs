@@ -18,8 +18,8 @@ use super::operator::{RefusedRequest, host, json, refusal, show_token};
 use super::{Served, response};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::journal::{Happening, HourPoint, SeenEvent, Traffic};
-use crate::relay::state::{ObstacleStatus, SinkStatus};
+use crate::relay::report::journal::{Happening, HourPoint, SeenEvent, Traffic};
+use crate::relay::report::state::{ObstacleStatus, SinkStatus};
 use crate::service::status::{Headline, StatusLine, WalRoom, lines};
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::relay::desk::{Asks, Desk, ParkedAnswer, ParkedRequest};
+use crate::relay::control::{Asks, Desk, ParkedAnswer, ParkedRequest};
 
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);

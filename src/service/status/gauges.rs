@@ -7,7 +7,7 @@ use super::{confirmed_lag, oldest_age};
 use crate::config::WAL_STATUSES;
 use crate::postgres::monitor::{SlotFigures, SlotReport};
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::state::{ParkedStatus, RelayStatus, SinkStatus, State};
+use crate::relay::report::state::{ParkedStatus, RelayStatus, SinkStatus, State};
 
 type Gauges = Vec<Result<GaugeVec, Error>>;
 

@@ -5,8 +5,8 @@ use serde::Serialize;
 use super::StatusAnswer;
 use crate::postgres::monitor::SlotReport;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::journal::Tone;
-use crate::relay::state::{RelayStatus, State};
+use crate::relay::report::journal::Tone;
+use crate::relay::report::state::{RelayStatus, State};
 
 /// What to know first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -85,7 +85,7 @@ impl WalRoom {
 mod tests {
     use super::*;
     use crate::postgres::monitor::SlotFigures;
-    use crate::relay::state::ObstacleStatus;
+    use crate::relay::report::state::ObstacleStatus;
     use crate::service::status::AlertStatus;
 
     #[track_caller]

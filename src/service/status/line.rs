@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use crate::admin::check::with_file;
-use crate::relay::journal::Tone;
+use crate::primitives::failure::with_file;
+use crate::relay::report::journal::Tone;
 
 /// One line with a label.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

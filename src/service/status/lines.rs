@@ -6,7 +6,7 @@ mod slot;
 use super::{AlertStatus, StatusAnswer, StatusLine, Tone};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
-use crate::relay::state::{HoldsBack, RelayStatus, SinkStatus, State};
+use crate::relay::report::state::{HoldsBack, RelayStatus, SinkStatus, State};
 
 /// Everything about one relay, what a reader wants to know first at the top; `before` is an earlier answer,
 /// for rates.
@@ -90,7 +90,7 @@ fn unsettled(status: &StatusAnswer) -> StatusLine {
 fn drained(status: &StatusAnswer) -> Option<String> {
     let RelayStatus { confirmed, parked, .. } = &status.relay;
     let (end, looked_at) = (status.monitor.wal_position, status.monitor.looked_at?);
-    let is_drained = Lsn::ZERO < end && end <= *confirmed;
+    let is_drained = Lsn::ZERO < end && end <= confirmed.lsn();
     let has_parked = parked.waiting > 0 || !parked.obstacles.is_empty();
     (is_drained && !has_parked)
         .then(|| format!("drained at {end}, 0 unsent events committed by {looked_at}"))

@@ -1,7 +1,7 @@
 //! Whether old rows will go, and whether tomorrow's will have a partition.
 
-use super::super::{Context, Finding};
 use crate::config::{RetentionConfig, TableConfig};
+use crate::postgres::preflight::{Context, Finding};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::retention::{AHEAD, CleanedTable, CleaningWay, Days};

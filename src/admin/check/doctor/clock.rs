@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::super::{Context, Finding};
+use crate::postgres::preflight::{Context, Finding};
 use crate::primitives::failure::Failure;
 
 const NOW: &str = "SELECT extract(epoch FROM clock_timestamp())::float8";
@@ -49,7 +49,7 @@ fn judge([before, theirs, after]: [f64; 3]) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::check::Level;
+    use crate::postgres::preflight::Level;
 
     #[track_caller]
     fn check(before: f64, theirs: f64, after: f64, severity: Level) -> String {

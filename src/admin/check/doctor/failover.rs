@@ -3,8 +3,8 @@
 
 use serde_json::json;
 
-use super::super::{Context, Finding};
 use crate::postgres::client::{Managed, Manager, Remedy, Settings};
+use crate::postgres::preflight::{Context, Finding};
 use crate::postgres::replication::slot::SlotInfo;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;

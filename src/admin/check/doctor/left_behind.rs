@@ -2,9 +2,9 @@
 
 use serde::Deserialize;
 
-use super::super::{Context, Finding};
 use crate::config::SourceMode;
-use crate::postgres::replication::marker::{self, TableState};
+use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::store::marker::{self, TableState};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 use crate::primitives::unit::show_bytes;
@@ -50,7 +50,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         let is_own = config.source.slot.as_ref() == Some(&it.slot);
         let finding =
             it.finding(if is_own { "this relay (now in polling mode)" } else { "another relay" });
-        let fix = finding.fix.as_ref().map(|fix| super::super::with_file(fix, file));
+        let fix = finding.fix.as_ref().map(|fix| crate::primitives::failure::with_file(fix, file));
         Finding { fix, ..finding }
     };
     Ok(found.iter().map(finding).collect())

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::super::{Context, Finding};
 use crate::postgres::client::Settings;
+use crate::postgres::preflight::{Context, Finding};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{show_duration, show_seconds};
 

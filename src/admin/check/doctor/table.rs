@@ -2,10 +2,11 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::super::{Context, Finding};
+use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::rows::Rows;
-use crate::postgres::replication::{marker, publication};
+use crate::postgres::store::marker;
 use crate::primitives::failure::Failure;
 
 // - Whether row security applies: the server knows owners, superusers and those who bypass it.

@@ -5,10 +5,10 @@
 use std::io;
 use std::path::Path;
 
-use super::super::{Context, Finding};
 use crate::config::WalVolume;
 use crate::postgres::client::Remedy;
 use crate::postgres::danger::Danger;
+use crate::postgres::preflight::{Context, Finding};
 use crate::postgres::replication::slot::SlotInfo;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{show_bytes, show_seconds};
@@ -129,7 +129,7 @@ fn not_seen(path: &Path, error: &io::Error) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::check::Level;
+    use crate::postgres::preflight::Level;
 
     #[track_caller]
     fn check(limit: f64, bytes: f64, seconds: f64, severity: Level) -> Finding {

@@ -4,7 +4,7 @@
 //! topic decides by it what it refuses or deletes for its age, and after an outage events are old when they
 //! arrive.
 
-use crate::admin::check::Level;
+use crate::postgres::preflight::Level;
 use crate::primitives::unit::show_seconds;
 use crate::sink::kafka::cluster::{FoundTopic, number, with_overhead};
 

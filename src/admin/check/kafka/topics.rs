@@ -1,8 +1,8 @@
 //! What `check` says about topics: one line for each fault, however many topics have it.
 
 use super::faults::{self, Fix, TopicFault};
-use crate::admin::check::Finding;
 use crate::config::CreateTopics;
+use crate::postgres::preflight::Finding;
 use crate::sink::kafka::cluster::{Cluster, FoundTopic};
 
 /// Topics that are named, of those with one fault.

@@ -6,8 +6,8 @@ use std::io::{self, BufRead, IsTerminal};
 use super::Init;
 use crate::cli::init::Existing;
 use crate::config::SourceMode;
-use crate::postgres::replication::marker;
-use crate::postgres::source::table::{PolledTable, PollingWay, Recovery};
+use crate::postgres::poll::{PolledTable, PollingWay, Recovery};
+use crate::postgres::store::marker;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::unit::counted;
 

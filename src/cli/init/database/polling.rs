@@ -4,11 +4,12 @@ use tokio_postgres::types::ToSql;
 
 use super::super::script::NOTIFY;
 use super::Init;
-use crate::admin::check::missing_index;
 use crate::config::SourceMode;
+use crate::postgres::poll::{PolledTable, PollingWay, WakeupTrigger, marked_tables};
+use crate::postgres::preflight::missing_index;
+use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::{marker, publication};
-use crate::postgres::source::table::{PolledTable, PollingWay, WakeupTrigger, marked_tables};
+use crate::postgres::store::marker;
 use crate::primitives::failure::Failure;
 
 const MAY_MARK: &str =

@@ -4,7 +4,7 @@ use tokio_postgres::error::SqlState;
 
 use super::{Init, alone};
 use crate::config::SourceMode;
-use crate::postgres::replication::marker::{self, StateFormat, TableState};
+use crate::postgres::store::marker::{self, StateFormat, TableState};
 use crate::primitives::failure::{Failure, with_file};
 
 impl Init<'_> {

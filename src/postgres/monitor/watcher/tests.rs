@@ -66,7 +66,7 @@ fn what_the_relay_has_not_read_counts_from_the_position_it_has_heard_of() {
     let mut scene = Scene::new(None);
     let unread = |report: SlotReport| report.unread_wal_bytes;
     assert_eq!(unread(scene.report(5, look(7 * MIB))), Some(7 * MIB), "nothing was read yet");
-    scene.relay.received = Lsn::new(START + 5 * MIB);
+    scene.relay.received = Lsn::new(START + 5 * MIB).into();
     assert_eq!(unread(scene.report(10, look(7 * MIB))), Some(2 * MIB));
 }
 

@@ -11,8 +11,8 @@ use self::found::Found;
 use super::{children, operations, waiting};
 use crate::config::{SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::marker;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::store::marker;
 use crate::primitives::failure::Failure;
 
 const PUBLICATION: &str = "\

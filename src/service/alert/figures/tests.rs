@@ -8,7 +8,7 @@ use crate::postgres::monitor::{HoldingTransaction, SlotReport, Walsender};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::state::{
+use crate::relay::report::state::{
     BlockedDestination, HoldsBack, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus,
 };
 
@@ -20,8 +20,8 @@ fn relay() -> RelayStatus {
     RelayStatus {
         state: State::Streaming,
         slot: Some("orders".to_owned()),
-        confirmed: Lsn::new(1000),
-        received: Lsn::new(1000),
+        confirmed: Lsn::new(1000).into(),
+        received: Lsn::new(1000).into(),
         sinks: vec![sink(7)],
         ..RelayStatus::default()
     }
@@ -98,7 +98,7 @@ fn nothing_delivered_is_measured_only_while_events_wait() {
 fn a_position_is_stuck_only_while_there_is_wal_past_it() {
     let (mut history, begin) = (History::default(), Moment::now());
     let mut at = |second, received| {
-        let relay = RelayStatus { received: Lsn::new(received), ..relay() };
+        let relay = RelayStatus { received: Lsn::new(received).into(), ..relay() };
         history.read(relay, report(), true, Vec::new(), after(begin, second))
     };
     check(&at(0.0, 1000), M::SecondsSinceConfirm, 0.0);

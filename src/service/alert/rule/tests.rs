@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::config::{AlertMetric, Bound};
 use crate::postgres::monitor::SlotReport;
-use crate::relay::state::{RelayStatus, State};
+use crate::relay::report::state::{RelayStatus, State};
 
 pub(in crate::service::alert) fn config() -> Config {
     let text =

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_bytes;
-use crate::relay::state::{ParkedStatus, RelayStatus};
+use crate::relay::report::state::{ParkedStatus, RelayStatus};
 use crate::service::status::{StatusAnswer, StatusLine, Tone};
 
 /// More causes than these are counted.

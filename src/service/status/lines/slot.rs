@@ -132,7 +132,7 @@ fn confirmed(status: &StatusAnswer) -> Option<Lsn> {
     let StatusAnswer { relay, monitor, .. } = status;
     let behind = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
     let seen = behind.and_then(|behind| monitor.wal_position.as_u64().checked_sub(behind));
-    Some(relay.confirmed).max(seen.map(Lsn::new)).filter(|lsn| *lsn != Lsn::ZERO)
+    Some(relay.confirmed.lsn()).max(seen.map(Lsn::new)).filter(|lsn| *lsn != Lsn::ZERO)
 }
 
 fn walsender(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {

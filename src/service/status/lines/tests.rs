@@ -9,7 +9,7 @@ use super::*;
 use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::state::{
+use crate::relay::report::state::{
     BlockedDestination, HoldsBack, LastError, ObstacleStatus, ParkedStatus, RelayStatus,
     SinkStatus, State,
 };
@@ -42,8 +42,8 @@ fn healthy() -> (RelayStatus, SlotReport) {
     let relay = RelayStatus {
         state: State::Streaming,
         slot: Some("orders".to_owned()),
-        confirmed: Lsn::new(0x16_B374_D848),
-        received: Lsn::new(0x16_B374_D848),
+        confirmed: Lsn::new(0x16_B374_D848).into(),
+        received: Lsn::new(0x16_B374_D848).into(),
         sinks: vec![SinkStatus {
             name: "events".to_owned(),
             connected: true,
@@ -108,7 +108,7 @@ fn a_relay_in_order() {
 #[test]
 fn a_relay_is_drained_once_it_has_confirmed_the_end_that_the_monitor_saw() {
     let (mut relay, mut monitor) = healthy();
-    monitor.wal_position = relay.confirmed;
+    monitor.wal_position = relay.confirmed.lsn();
     let unsettled = |relay: &RelayStatus, monitor: &SlotReport| {
         let shown = shown(&answer(relay, monitor), None);
         shown.lines().find(|line| line.starts_with("unsettled")).unwrap().to_owned()
@@ -386,7 +386,7 @@ fn one_event_and_one_reconnect_are_singular() {
 #[test]
 fn before_anything_was_confirmed_the_slots_own_position_is_shown() {
     let (mut relay, mut monitor) = healthy();
-    (relay.confirmed, relay.received) = (Lsn::ZERO, Lsn::ZERO);
+    (relay.confirmed, relay.received) = Default::default();
     relay.state = State::Standby { holder: "pid 7 (`pgoutbox:orders`)".to_owned() };
     let confirmed_up_to = |relay: &RelayStatus, monitor: &SlotReport, shows: &str| {
         let lines = shown(&answer(relay, monitor), None);
@@ -396,9 +396,9 @@ fn before_anything_was_confirmed_the_slots_own_position_is_shown() {
     confirmed_up_to(&relay, &monitor, "16/B374D848");
     confirmed_up_to(&relay, &SlotReport::default(), "unknown");
     // The relay knows of a confirmation before the monitor's next look, and of none while it stands by.
-    relay.confirmed = Lsn::new(0x16_B374_D900);
+    relay.confirmed = Lsn::new(0x16_B374_D900).into();
     confirmed_up_to(&relay, &monitor, "16/B374D900");
-    relay.confirmed = Lsn::new(0x16_0000_0000);
+    relay.confirmed = Lsn::new(0x16_0000_0000).into();
     confirmed_up_to(&relay, &monitor, "16/B374D848");
 }
 

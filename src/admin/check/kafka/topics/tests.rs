@@ -1,5 +1,5 @@
 use super::*;
-use crate::admin::check::Level;
+use crate::postgres::preflight::Level;
 use crate::sink::kafka::cluster::Site;
 
 const MIB: usize = 1024 * 1024;

@@ -1,0 +1,191 @@
+//! PostgreSQL as a backend of the relay: chooses between the slot and polling, waits in standby, and explains failures.
+
+mod source;
+mod lost;
+mod standby;
+mod streaming;
+mod polling;
+
+use tracing::warn;
+
+use self::lost::Lost;
+pub use self::source::PostgresSource;
+use self::standby::Standby;
+use crate::config::{Config, SourceMode};
+use crate::outbox::Position;
+use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::preflight::{Finding, Preflight, Reading, preflight};
+use crate::postgres::replication::publication;
+use crate::postgres::store::marker::{self, Decision, Mismatch, Unsent};
+use crate::postgres::store::parked::ParkingHolder;
+use crate::postgres::{resend, store};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::lsn::Lsn;
+use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Storage};
+use crate::relay::resend::Resender;
+use crate::relay::store::Store;
+
+#[derive(Debug)]
+pub struct Postgres {
+    pub settings: Settings,
+    /// How the last stream failed. Without it, the next one starts at the slot's position.
+    lost: Option<Lost>,
+    /// The last failure that was not transient, until a stream gets past it.
+    setback: Option<Lost>,
+    standby: Standby,
+}
+
+impl Backend for Postgres {
+    type Source = PostgresSource;
+
+    fn cursor_name(&self, config: &Config) -> Option<String> {
+        config.source.slot.clone().filter(|_| config.source.mode == SourceMode::Wal)
+    }
+
+    async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
+        let report = checked(config, &self.settings).await?;
+        let text = |finding: &Finding| format!("{}: {}", finding.subject, finding.message);
+        let warnings =
+            report.warnings().map(|it| Notice::Warning { message: text(it), fix: it.fix.clone() });
+        Ok(warnings.chain(report.restricted.iter().map(|it| Notice::Info(text(it)))).collect())
+    }
+
+    async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<PostgresSource>, Failure> {
+        self.setback.take_if(|_| !context.has_setback);
+        let report = self.checked_and_free(context).await?;
+        let polls = context.config.source.mode == SourceMode::Table
+            || matches!(report.decision, Some(Decision::RunFromTables));
+        let opened = match polls {
+            true => self.start_polling(context, &report).await?,
+            false => self.start_streaming(context, &report).await?,
+        };
+        if matches!(opened, Opened::Stream(_)) {
+            (self.lost, self.standby) = (None, Standby::default());
+        }
+        Ok(opened)
+    }
+
+    async fn closed(
+        &mut self,
+        config: &Config,
+        source: PostgresSource,
+        failure: Failure,
+        confirmed: Position,
+    ) -> (Failure, Option<Setback>) {
+        let mut lost = Lost { failure, position: confirmed, left: source.abandon().await };
+        let is_lasting = lost.failure.class() != Class::Transient;
+        let failure =
+            self.explain(config, &lost, is_lasting && lost.left.unsendable.is_some()).await;
+        if failure.class() != Class::Transient {
+            lost.failure = failure.clone();
+        }
+        let setback = is_lasting.then(|| {
+            self.setback = Some(lost.clone());
+            // Further polled rows at the same LSN are not past it.
+            Setback {
+                failure: lost.failure.clone(),
+                position: Position::new(lost.left.heard.as_u64(), u64::MAX),
+            }
+        });
+        self.lost = Some(lost);
+        (failure, setback)
+    }
+}
+
+impl Postgres {
+    /// Parses the connection string; connects to nothing.
+    pub fn new(config: &Config) -> Result<Self, Failure> {
+        Ok(Self {
+            settings: Settings::of(config)?,
+            lost: None,
+            setback: None,
+            standby: Standby::default(),
+        })
+    }
+
+    /// The same as [`checked`], once no other process holds the slot.
+    async fn checked_and_free(&mut self, context: OpenContext<'_>) -> Result<Preflight, Failure> {
+        loop {
+            let slot = context.config.source.slot.clone();
+            if let (Some(lost), Some(slot)) = (&self.lost, &slot) {
+                lost.raise_limit(&self.settings, slot).await;
+            }
+            let report = checked(context.config, &self.settings).await?;
+            let is_held = report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
+            match slot {
+                Some(slot) if is_held => {
+                    self.standby.wait_for_slot(context, &self.settings, &slot).await?
+                }
+                _ => return Ok(report),
+            }
+        }
+    }
+
+    /// Reads the parked events, which `holder` now owns, and starts the workers. `position` is where the source begins.
+    async fn open_store(
+        &self,
+        config: &Config,
+        session: &SqlSession,
+        holder: ParkingHolder,
+        position: Lsn,
+    ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
+        let content = store::worker::content(session, &holder.slot, position).await?;
+        let is_open = resend::read(session, &holder.slot).await?.is_some_and(|it| it.is_open());
+        let resender =
+            resend::worker::start(self.settings.clone(), config, holder.clone(), is_open);
+        let store = store::worker::start(
+            self.settings.clone(),
+            &config.name,
+            config.source.clone(),
+            holder,
+            position,
+        );
+        Ok((Storage::Ready(content), Some(store), Some(resender)))
+    }
+
+    /// What the end of a stream means, where the server's own words say less than the catalog; `is_row` if the
+    /// server could not send a row.
+    async fn explain(&self, config: &Config, lost: &Lost, is_row: bool) -> Failure {
+        let (source, failure) = (&config.source, &lost.failure);
+        let (Some(slot), true) = (&source.slot, is_row || publication::is_missing(failure)) else {
+            return failure.clone();
+        };
+        // The publication is gone, for one.
+        if let Err(found) = checked(config, &self.settings).await {
+            return found;
+        }
+        let explained = async {
+            let session = client::connect(&self.settings, "pgoutbox check").await?;
+            let marker = marker::read(&session, slot).await?;
+            let unsent = Unsent::count(&session, source, marker.as_ref()).await?;
+            if is_row {
+                return unsent.unsendable(&session, failure).await;
+            }
+            let (name, position) = (&source.publication, lost.position.lsn());
+            let explained = publication::made_after_slot(name, slot, position, &unsent);
+            Ok::<_, Failure>(explained.cause(failure.clone()))
+        };
+        explained.await.unwrap_or_else(|_| failure.clone())
+    }
+}
+
+/// Everything that `run` needs of PostgreSQL, or the first thing that is missing.
+async fn checked(config: &Config, settings: &Settings) -> Result<Preflight, Failure> {
+    let (report, _) = preflight(config, settings, Reading::Old).await?;
+    if let (Some(Decision::Stop(Mismatch::Gone, _)), Some(slot)) =
+        (&report.decision, &config.source.slot)
+        && report.marker.as_ref().is_some_and(|marker| marker.limit != Some(Lsn::ZERO))
+    {
+        let closed = async {
+            let session = client::connect(settings, "pgoutbox check").await?;
+            marker::close(&session, slot).await
+        };
+        if let Err(failure) = closed.await {
+            warn!(%slot, %failure, "cannot record the loss of the slot in `pgoutbox.relay`");
+        }
+    }
+    match report.first_error() {
+        Some(failure) => Err(failure),
+        None => Ok(report),
+    }
+}

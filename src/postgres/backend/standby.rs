@@ -1,0 +1,120 @@
+//! Waiting for a slot that another process holds.
+//!
+//! The waiting relay asks only who holds the slot, often and on one connection: so it takes over soon, and the server has
+//! neither much to do nor a failed try in its log. Everything else was checked before, and is checked again when the slot
+//! is free, or after a minute.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use crate::postgres::client;
+use crate::postgres::client::{Settings, renew_after};
+use crate::postgres::replication::slot::{self, Holder};
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::show_duration;
+use crate::relay::backend::OpenContext;
+use crate::relay::report::state::State;
+
+/// Between two looks at the slot: nothing flows from its holder's end to the next one.
+const LOOK: Duration = Duration::from_millis(500);
+/// A relay reports to its server at least every ten seconds. If one does not, it is gone, and the server
+/// has not noticed yet.
+const SILENT: Duration = Duration::from_secs(15);
+/// SQLSTATE of a slot that another process holds.
+pub const SLOT_ACTIVE: &str = "55006";
+
+const TIMEOUT: &str = "\
+SELECT (1000 * extract(epoch FROM current_setting('wal_sender_timeout')::interval))::bigint";
+
+/// What a relay that waits for its slot knows.
+#[derive(Debug, Default)]
+pub struct Standby {
+    /// Who was last seen to hold the slot (`None` had just let it go), and since when with the same report.
+    seen: Option<(Option<Holder>, Instant, Timestamp)>,
+    /// How long the server believes in a silent holder; zero for ever.
+    timeout: Option<Duration>,
+}
+
+impl Standby {
+    /// Follows who holds the slot, and returns once nobody does, or when everything should be checked again.
+    pub async fn wait_for_slot(
+        &mut self,
+        context: OpenContext<'_>,
+        settings: &Settings,
+        slot: &str,
+    ) -> Result<(), Failure> {
+        let config = context.config;
+        let session =
+            client::connect(settings, &format!("pgoutbox:{} standby", config.name)).await?;
+        let timeout = session.query_one("reading `wal_sender_timeout`", TIMEOUT, &[]).await?;
+        let timeout = Duration::from_millis(timeout.get::<_, i64>(0).unsigned_abs());
+        self.timeout = Some(config.source.wal_sender_timeout.unwrap_or(timeout));
+        // A server in smart shutdown waits for this session.
+        let renew_at = Instant::now() + renew_after(config.source.wal_sender_timeout);
+        while Instant::now() < renew_at {
+            let found = slot::describe(&session, slot).await?;
+            let Some(holder) = found.and_then(|slot| slot.holder) else { break };
+            context.waiting.send_replace(self.state(&config.name, slot, Some(holder)));
+            sleep(LOOK).await;
+        }
+        Ok(())
+    }
+
+    /// The state of the relay `name` while `holder` has `slot`. It is ready if that is another relay of this name,
+    /// because it would take over at once.
+    pub fn state(&mut self, name: &str, slot: &str, holder: Option<Holder>) -> State {
+        let text = text(holder.as_ref());
+        let last = self.seen.take();
+        if last.as_ref().is_none_or(|(last, ..)| self::text(last.as_ref()) != text) {
+            warn!(
+                slot,
+                holder = text,
+                sqlstate = SLOT_ACTIVE,
+                "the slot is held by another process; waiting for it"
+            );
+        }
+        let same = last.filter(|(last, ..)| *last == holder);
+        let (since, heard_at) =
+            same.map_or_else(|| (Instant::now(), Timestamp::now()), |(_, since, at)| (since, at));
+        self.seen = Some((holder.clone(), since, heard_at));
+
+        let held = format!("slot `{slot}` is held by {text}");
+        let Some(holder) = holder else { return State::Blocked { reason: held } };
+        let end = format!("terminate it: `SELECT pg_terminate_backend({})`", holder.pid);
+        let reason = if holder.application_name != Some(format!("pgoutbox:{name}")) {
+            format!(
+                "{held}, which is not a relay with this name: wait for it to disconnect, or {end}"
+            )
+        } else if since.elapsed() > SILENT && holder.reported.is_some() {
+            let silent = heard_at.second();
+            let ends = match self.timeout.unwrap_or_default() {
+                Duration::ZERO => "the server will not disconnect it without a".to_owned(),
+                timeout => {
+                    format!(
+                        "the server will disconnect it after {} of silence, per",
+                        show_duration(timeout)
+                    )
+                }
+            };
+            format!(
+                "{held}, a relay that has sent no status update since {silent}: {ends} \
+                 `wal_sender_timeout`; or {end}"
+            )
+        } else {
+            return State::Standby { holder: text };
+        };
+        State::Blocked { reason }
+    }
+}
+
+fn text(holder: Option<&Holder>) -> String {
+    match holder {
+        None => "a process that has just released it".to_owned(),
+        Some(Holder { pid, application_name, .. }) => {
+            format!("pid {pid} (`{}`)", application_name.as_deref().unwrap_or(""))
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! What `run` checks of PostgreSQL before it reads. `check` reports the same findings, and more.
+
+mod finding;
+pub mod server;
+pub mod table;
+mod slot;
+pub mod polling;
+
+pub use finding::{Finding, Level, command_by_line};
+pub use polling::missing_index;
+pub use server::suitable_server;
+pub use slot::{judge, passed_over, wrong_kind};
+pub use table::{Reading, columns, coverage, endangered};
+
+use std::collections::HashMap;
+
+use super::store::marker::{Decision, Marker};
+use crate::config::{Config, SourceMode};
+use crate::postgres::client::{self, Managed, Settings, SqlSession};
+use crate::postgres::replication::publication::Coverage;
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::slot::SlotInfo;
+use crate::primitives::failure::{Failure, with_file};
+use crate::routing::Router;
+
+/// What every question to PostgreSQL may use.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub config: &'a Config,
+    pub settings: &'a Settings,
+    pub session: &'a SqlSession,
+}
+
+/// What `run` knows of PostgreSQL before it starts.
+#[derive(Debug, Default)]
+pub struct Preflight {
+    /// One line each, in the order in which they were asked.
+    pub findings: Vec<Finding>,
+    /// Columns that each table must publish; tables are missing where an error keeps that from being known.
+    pub needed: HashMap<TableName, Vec<String>>,
+    /// What the publication gives; `None` where that could not be asked.
+    pub coverage: Option<Coverage>,
+    /// Those of the findings that say what is left out of a table on purpose.
+    pub restricted: Vec<Finding>,
+    /// The slot, where it is configured and exists.
+    pub slot: Option<SlotInfo>,
+    pub marker: Option<Marker>,
+    /// What slot and marker mean together; `None` without a configured slot, or where they could
+    /// not be read.
+    pub decision: Option<Decision>,
+}
+
+impl Preflight {
+    /// The first error, which keeps `run` from starting.
+    pub fn first_error(&self) -> Option<Failure> {
+        self.findings.iter().find(|it| it.severity == Level::Error).map(Finding::failure)
+    }
+
+    /// What `run` starts with all the same.
+    pub fn warnings(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(|finding| finding.severity == Level::Warning)
+    }
+
+    async fn ask(
+        &mut self,
+        context: &Context<'_>,
+        router: &Router,
+        reading: Reading,
+    ) -> Result<(), Failure> {
+        let mode = context.config.source.mode;
+        let server = suitable_server(context.session, context.settings, mode).await?;
+        let is_suitable = server.severity != Level::Error;
+        self.findings.push(server);
+        // Nothing below makes sense on a server that cannot serve a relay at all.
+        if !is_suitable {
+            return Ok(());
+        }
+        if mode == SourceMode::Table {
+            return polling::ask(context, router, self).await;
+        }
+        table::ask(context, router, reading, self).await?;
+        if let Some(name) = &context.config.source.slot {
+            slot::ask(context, name, self).await?;
+        }
+        self.findings.extend(server::settings(context, self.slot.as_ref()).await?);
+        Ok(())
+    }
+}
+
+/// Everything that `run` needs of PostgreSQL, asked over one ordinary session, which is given back for more
+/// questions. Fails only where a route cannot be compiled.
+pub async fn preflight(
+    config: &Config,
+    settings: &Settings,
+    reading: Reading,
+) -> Result<(Preflight, Option<SqlSession>), Failure> {
+    let (router, mut preflight) = (Router::new(config), Preflight::default());
+    // The name must not look like a relay's, which is how the holder of a slot is recognized.
+    let session = match client::connect(settings, "pgoutbox check").await {
+        Ok(session) => {
+            let context = Context { config, settings, session: &session };
+            if let Err(failure) = preflight.ask(&context, &router, reading).await {
+                preflight.findings.push(Finding::from_failure("server", &failure));
+            }
+            Some(session)
+        }
+        Err(failure) => {
+            preflight.findings.push(connection_failed(settings, &failure));
+            None
+        }
+    };
+    if let Some(session) = &session {
+        reword(&mut preflight.findings, session).await;
+    }
+    for finding in &mut preflight.findings {
+        finding.fix = finding.fix.take().map(|fix| with_file(&fix, config.file.as_deref()));
+    }
+    Ok((preflight, session))
+}
+
+/// Says each fix in the words of whoever manages the server.
+pub async fn reword(findings: &mut [Finding], session: &SqlSession) {
+    if findings.iter().all(|it| it.remedy.is_none()) {
+        return;
+    }
+    // Without an answer, the usual words have to do.
+    let Ok(Some(managed)) = Managed::find(session).await else { return };
+    for finding in findings {
+        if let Some(remedy) = finding.remedy.take() {
+            finding.fix = Some(remedy.render(Some(&managed)));
+        }
+    }
+}
+
+fn connection_failed(settings: &Settings, failure: &Failure) -> Finding {
+    let Settings { user, dbname, .. } = settings;
+    let finding = Finding::from_failure("connection", failure);
+    let fix = match failure.peer_code() {
+        _ if finding.fix.is_some() => return finding,
+        // No line of pg_hba.conf lets this role in; a replication connection to a database counts as
+        // one to the database.
+        Some("28000") => format!(
+            "add a line for database `{dbname}` and role `{user}` to `pg_hba.conf`, then `SELECT \
+             pg_reload_conf()`"
+        ),
+        Some("28P01") => format!("check the password of role `{user}`"),
+        Some("3D000") => format!("check the database name `{dbname}`"),
+        _ => return finding,
+    };
+    finding.fix(fix)
+}

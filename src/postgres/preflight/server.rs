@@ -1,0 +1,264 @@
+//! The server: version, role, and the settings that matter to every relay.
+
+use super::{Context, Finding};
+use crate::config::{Origin, SourceMode};
+use crate::postgres::client::{Remedy, Settings, SqlSession};
+use crate::postgres::danger::{Danger, name_standbys, release_standby};
+use crate::postgres::replication::slot::{self, SlotInfo};
+use crate::primitives::failure::{Class, Failure};
+
+/// The oldest server that pgoutput and our catalogue queries work on.
+const OLDEST: i32 = 140_000;
+/// The oldest version that its makers still support, and so do we.
+const OLDEST_SUPPORTED: i32 = 150_000;
+/// From here on pgoutput has the option `origin`.
+const ORIGINS: i32 = 160_000;
+/// The first version that this release was not tested with.
+const UNTRIED: i32 = 200_000;
+/// From here on `wal_level = replica`, the default, will do: the first logical slot makes the server write more.
+const LOGICAL_ON_DEMAND: i32 = 190_000;
+
+const SERVER: &str = "\
+SELECT current_setting('server_version_num')::integer,
+       current_setting('server_version'),
+       pg_is_in_recovery(),
+       current_setting('wal_level')";
+
+const SETTINGS: &str = "\
+SELECT current_setting('max_wal_senders')::bigint,
+       (SELECT count(*) FROM pg_stat_replication),
+       current_setting('max_replication_slots')::bigint,
+       (SELECT count(*) FROM pg_replication_slots),
+       current_setting('max_slot_wal_keep_size') = '-1',
+       coalesce(current_setting('idle_replication_slot_timeout', true), '0'),
+       current_setting('synchronous_standby_names'),
+       coalesce(current_setting('synchronized_standby_slots', true), ''),
+       current_setting('server_version_num')::integer";
+
+/// Whether a relay can work here at all; an error says why not.
+pub async fn suitable_server(
+    session: &SqlSession,
+    settings: &Settings,
+    mode: SourceMode,
+) -> Result<Finding, Failure> {
+    let row = session.query_one("reading the server's state", SERVER, &[]).await?;
+    let subject = format!("server `{settings}`");
+    Ok(suitability(row.get(0), row.get(1), row.get(2), row.get(3), mode, &subject))
+}
+
+fn suitability(
+    number: i32,
+    version: &str,
+    in_recovery: bool,
+    wal_level: &str,
+    mode: SourceMode,
+    subject: &str,
+) -> Finding {
+    if in_recovery {
+        // It may be about to be promoted: after a failover its address is often there first.
+        return Finding::error(
+            subject,
+            "is a standby (in recovery); the relay requires the primary",
+        )
+        .fix("connect to the primary")
+        .class(Class::Transient);
+    }
+    if number < OLDEST {
+        return Finding::error(subject, format!("PostgreSQL {version} is too old"))
+            .fix("upgrade to PostgreSQL 15 or newer")
+            .class(Class::Definite);
+    }
+    let needed = if number >= LOGICAL_ON_DEMAND { "replica" } else { "logical" };
+    if mode == SourceMode::Wal && ![needed, "logical"].contains(&wal_level) {
+        let message = format!("`wal_level` is `{wal_level}`; the relay requires `{needed}`");
+        // With `minimal` a server has no walsenders, and would not start with any.
+        let mut changes = vec![("wal_level", needed)];
+        changes.extend((wal_level == "minimal").then_some(("max_wal_senders", "10")));
+        return Finding::error(subject, message).remedy(Remedy::Restart(changes));
+    }
+    if number < OLDEST_SUPPORTED {
+        let message = format!("PostgreSQL {version} is out of support and not tested");
+        return Finding::warning(subject, message).fix("upgrade to PostgreSQL 15 or newer");
+    }
+    if number >= UNTRIED {
+        let message =
+            format!("PostgreSQL {version} is newer than the versions tested with this release");
+        return Finding::warning(subject, message);
+    }
+    Finding::ok(subject, format!("PostgreSQL {version}, wal_level {wal_level}"))
+}
+
+/// Room for one more walsender and slot, how long the server keeps WAL for a stopped relay, and whether
+/// the relay and the standbys hold each other up.
+pub async fn settings(
+    context: &Context<'_>,
+    slot: Option<&SlotInfo>,
+) -> Result<Vec<Finding>, Failure> {
+    let Context { config, session, .. } = context;
+    let row = session.query_one("reading the server's settings", SETTINGS, &[]).await?;
+    let mut findings = Vec::new();
+    // The holder of our own slot makes room when it goes.
+    if slot.is_none_or(|slot| slot.holder.is_none()) {
+        findings.extend(used_up("max_wal_senders", row.get(0), row.get(1), "pg_stat_replication"));
+    }
+    // A temporary slot, or one that `init` would create.
+    if slot.is_none() {
+        let (limit, used) = (row.get(2), row.get(3));
+        findings.extend(used_up("max_replication_slots", limit, used, "pg_replication_slots"));
+    }
+    if let Some(name) = &config.source.slot {
+        let timeout: &str = row.get(5);
+        if timeout != "0" {
+            let message =
+                format!("a relay that is stopped for longer than {timeout} loses its slot");
+            let remedy = Remedy::set("idle_replication_slot_timeout", "0", "");
+            let subject = "`idle_replication_slot_timeout`";
+            findings.push(Finding::warning(subject, message).remedy(remedy));
+        }
+        findings.extend(row.get::<_, bool>(4).then(|| Danger::unlimited(name).into()));
+    }
+    findings.extend(synchronous(row.get(6), &format!("pgoutbox:{}", config.name)));
+    findings.extend(without_origins(config.source.origin, row.get(8)));
+    if slot.is_some_and(|slot| slot.failover) {
+        for name in list(row.get(7)) {
+            let found = slot::describe(session, &name).await?;
+            findings.extend(standby_slot(&name, found.as_ref()));
+        }
+    }
+    Ok(findings)
+}
+
+/// A server that cannot do what `origin: none` says.
+fn without_origins(origin: Origin, version: i32) -> Option<Finding> {
+    let message =
+        "requires PostgreSQL 16 or newer: this server cannot filter out replicated changes";
+    let finding = Finding::error("`source.postgres.origin: none`", message);
+    let finding = finding.fix("upgrade the server, or remove `origin`");
+    (origin == Origin::None && version < ORIGINS).then(|| finding.class(Class::Definite))
+}
+
+fn used_up(setting: &str, limit: i64, used: i64, view: &str) -> Option<Finding> {
+    let fix = format!(
+        "review `SELECT * FROM {view}` and free unused entries, or increase `{setting}` and \
+         restart the server"
+    );
+    let finding = Finding::error(format!("`{setting}`"), format!("all {limit} are in use"));
+    (used >= limit).then(|| finding.fix(fix).class(Class::Transient))
+}
+
+/// A walsender of ours that counts as a synchronous standby makes every commit of the database wait
+/// for the broker.
+fn synchronous(setting: &str, application_name: &str) -> Option<Finding> {
+    let names = standby_names(setting);
+    let ours = |name: &&String| *name == "*" || name.eq_ignore_ascii_case(application_name);
+    let message = format!(
+        "`{}` in `{setting}` matches the relay's `{application_name}`: commits would wait for its \
+         confirmations",
+        names.iter().find(ours)?
+    );
+    Some(Finding::error("`synchronous_standby_names`", message).remedy(name_standbys()))
+}
+
+/// The names in `a, "B"`, `2 (a, b)`, `FIRST 2 (a, b)` or `ANY 2 (a, b)`.
+fn standby_names(setting: &str) -> Vec<String> {
+    // A quoted name may hold anything; the number and the word before the list may not.
+    let in_brackets = setting.split_once('(').filter(|(head, _)| !head.contains('"'));
+    list(in_brackets.map_or(setting, |(_, tail)| tail.trim_end().trim_end_matches(')')))
+}
+
+/// A list of identifiers: between commas, `"…"` around what is not a plain word, `""` for `"`.
+fn list(text: &str) -> Vec<String> {
+    let mut names = vec![String::new()];
+    let mut quoted = false;
+    for char in text.chars() {
+        match char {
+            '"' => quoted = !quoted,
+            ',' if !quoted => names.push(String::new()),
+            char => names.last_mut().into_iter().for_each(|name| name.push(char)),
+        }
+    }
+    names.iter().map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect()
+}
+
+/// The server holds a failover slot back until each of these standbys has what it would send.
+fn standby_slot(name: &str, found: Option<&SlotInfo>) -> Option<Finding> {
+    let (problem, class) = match found {
+        None => ("does not exist", Class::Fixable),
+        Some(slot) if slot.holder.is_none() => ("has no standby connected", Class::Transient),
+        Some(_) => return None,
+    };
+    let subject = format!("`synchronized_standby_slots` slot `{name}`");
+    let message = format!(
+        "{problem}; the server does not stream from a failover slot until that standby \
+                 has caught up"
+    );
+    Some(Finding::error(subject, message).remedy(release_standby("…")).class(class))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::postgres::preflight::Level;
+
+    #[track_caller]
+    fn check(number: i32, in_recovery: bool, wal_level: &str, severity: Level, part: &str) {
+        let mode = SourceMode::Wal;
+        let finding = suitability(number, "x.y", in_recovery, wal_level, mode, "server `db`");
+        assert_eq!(finding.severity, severity);
+        assert!(finding.message.contains(part), "{}", finding.message);
+    }
+
+    #[test]
+    fn old_servers_are_refused_and_new_ones_are_not() {
+        check(130_012, false, "logical", Level::Error, "too old");
+        check(140_023, false, "logical", Level::Warning, "out of support");
+        check(150_020, false, "logical", Level::Ok, "PostgreSQL x.y");
+        check(180_006, false, "logical", Level::Ok, "PostgreSQL x.y");
+        check(190_000, false, "logical", Level::Ok, "PostgreSQL x.y");
+        check(200_000, false, "logical", Level::Warning, "newer");
+    }
+
+    #[test]
+    fn a_standby_is_one_refusal_whatever_else_is_wrong() {
+        check(150_020, true, "replica", Level::Error, "standby");
+    }
+
+    #[test]
+    fn a_wal_level_that_has_no_slots_is_refused() {
+        check(180_006, false, "replica", Level::Error, "`wal_level` is `replica`");
+        check(190_000, false, "replica", Level::Ok, "wal_level replica");
+        check(190_000, false, "minimal", Level::Error, "the relay requires `replica`");
+    }
+
+    #[test]
+    fn every_form_of_the_setting_gives_its_names() {
+        for (setting, names) in [
+            ("", vec![]),
+            ("a, \"B c\"", vec!["a", "B c"]),
+            ("FIRST 2 (a, b)", vec!["a", "b"]),
+            ("any 1 (a,*)", vec!["a", "*"]),
+            ("2 (a, b)", vec!["a", "b"]),
+            ("\"pgoutbox:orders (eu)\"", vec!["pgoutbox:orders (eu)"]),
+        ] {
+            assert_eq!(standby_names(setting), names, "{setting}");
+        }
+    }
+
+    #[test]
+    fn only_names_that_match_ours_are_errors() {
+        assert!(synchronous("", "pgoutbox:orders").is_none());
+        assert!(synchronous("FIRST 1 (s1, s2)", "pgoutbox:orders").is_none());
+        assert!(synchronous("FIRST 1 (s1, *)", "pgoutbox:orders").is_some());
+        assert!(synchronous("\"PgOutbox:orders\"", "pgoutbox:orders").is_some());
+    }
+
+    #[test]
+    fn a_standby_slot_must_exist_and_be_in_use() {
+        let idle = SlotInfo::default();
+        let holder = slot::Holder { pid: 1, application_name: None, reported: None };
+        let busy = SlotInfo { holder: Some(holder), ..SlotInfo::default() };
+        assert_eq!(standby_slot("s", None).unwrap().class, Class::Fixable);
+        assert_eq!(standby_slot("s", Some(&idle)).unwrap().class, Class::Transient);
+        assert!(standby_slot("s", Some(&busy)).is_none());
+    }
+}

@@ -1,0 +1,205 @@
+//! The outbox tables: which columns they must have, and what the publication gives of them.
+
+use postgres_protocol::escape::escape_identifier;
+use tracing::warn;
+
+use super::{Context, Finding, Level, Preflight};
+use crate::config::{Config, SourceConfig, TableConfig};
+use crate::outbox::{Column, Shape, fixed_shape};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::publication::{self, Coverage};
+use crate::postgres::replication::quote::{TableName, qualified};
+use crate::primitives::failure::Failure;
+use crate::routing::Router;
+
+const COLUMNS: &str = "\
+SELECT attribute.attname::text, attribute.atttypid
+FROM pg_attribute AS attribute
+JOIN pg_class AS class ON class.oid = attribute.attrelid
+JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
+WHERE schema.nspname = $1::text::name
+  AND class.relname = $2::text::name
+  AND attribute.attnum > 0
+  AND NOT attribute.attisdropped
+ORDER BY attribute.attnum";
+
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+const UNDEFINED_TABLE: &str = "42P01";
+const INVALID_SCHEMA: &str = "3F000";
+
+/// Which rows are to be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reading {
+    /// Those that are written from now on.
+    New,
+    /// Older ones from the WAL too: that today's table lacks a column is a warning, and the first row
+    /// without it cannot be delivered.
+    Old,
+}
+
+/// Looks at every table, then at the publication. The coverage is not asked where a table's columns
+/// do not fit the configuration, so that it is not known what must be covered.
+pub async fn ask(
+    context: &Context<'_>,
+    router: &Router,
+    reading: Reading,
+    preflight: &mut Preflight,
+) -> Result<(), Failure> {
+    let Context { config, session, .. } = context;
+    let (source, findings) = (&config.source, &mut preflight.findings);
+    let (tables, mut columns_needed) = (publication::tables(session, source).await?, Vec::new());
+    for (index, table) in tables.iter().enumerate() {
+        match needed(router, table, columns(session, table).await?, reading) {
+            Ok(columns) => columns_needed.push(columns),
+            Err(failure) => findings.push(Finding::from_failure(subject(table), &failure)),
+        }
+        let denied = select_denied(context, table).await?;
+        // One tenant's missing grant keeps no relay from starting.
+        let severity = if index < source.tables.len() { Level::Error } else { Level::Warning };
+        findings.extend(denied.map(|denied| Finding { severity, ..denied }));
+    }
+    for shape in source.messages.iter().filter_map(fixed_shape) {
+        if let Err(error) = router.check_columns(&shape) {
+            let subject = format!("logical message `{}`", shape.table);
+            findings.push(Finding::from_failure(subject, &error.into()));
+        }
+    }
+    if columns_needed.len() == tables.len() {
+        let coverage = publication::coverage(session, source, &tables, &columns_needed).await?;
+        findings.extend(lines(source, &tables, &coverage));
+        preflight.restricted = coverage.restricted.iter().map(restricted).collect();
+        findings.extend(preflight.restricted.iter().cloned());
+        preflight.coverage = Some(coverage);
+    }
+    preflight.needed = tables.iter().map(TableName::from).zip(columns_needed).collect();
+    Ok(())
+}
+
+/// What the configured publication gives of what the configured tables need. Fails where a table lacks
+/// columns that the configuration refers to.
+pub async fn coverage(session: &SqlSession, config: &Config) -> Result<Coverage, Failure> {
+    let (router, mut published) = (Router::new(config), Vec::new());
+    let tables = publication::tables(session, &config.source).await?;
+    for table in &tables {
+        let columns = columns(session, table).await?;
+        published.push(needed(&router, table, columns, Reading::New)?);
+    }
+    publication::coverage(session, &config.source, &tables, &published).await
+}
+
+/// The table's columns; none where it does not exist.
+pub async fn columns(session: &SqlSession, table: &TableConfig) -> Result<Vec<Column>, Failure> {
+    let doing = format!("reading the columns of `{}`", TableName::from(table));
+    let rows = session.query(&doing, COLUMNS, &[&table.schema, &table.table]).await?;
+    Ok(rows.iter().map(|row| Column { name: row.get(0), type_oid: row.get(1) }).collect())
+}
+
+/// The `existing` columns that events are made from, and so must be published. None of a table that
+/// does not exist: the coverage reports that.
+fn needed(
+    router: &Router,
+    table: &TableConfig,
+    existing: Vec<Column>,
+    reading: Reading,
+) -> Result<Vec<String>, Failure> {
+    if existing.is_empty() {
+        return Ok(Vec::new());
+    }
+    let shape = match Shape::resolve(table, existing) {
+        Ok(shape) => shape,
+        Err(failure) if reading == Reading::Old => {
+            warn!(%failure, "new rows cannot be read");
+            return Ok(Vec::new());
+        }
+        Err(failure) => return Err(failure),
+    };
+    router.check_columns(&shape)?;
+    Ok(router.columns_needed(&shape))
+}
+
+fn lines(source: &SourceConfig, tables: &[TableConfig], coverage: &Coverage) -> Vec<Finding> {
+    let publication = &source.publication;
+    let mut lines: Vec<_> = coverage.gaps.iter().map(Finding::of).collect();
+    if lines.is_empty() {
+        let mut named: Vec<_> = source.tables.iter().map(subject).collect();
+        // There may be thousands of them.
+        named.extend(source.patterns.iter().map(|pattern| {
+            let fits = |it: &&TableConfig| pattern.fits(&it.schema, &it.table);
+            format!(
+                "every table matching `{}` (currently {})",
+                pattern.name(),
+                tables.iter().filter(fits).count()
+            )
+        }));
+        let message = match named.as_slice() {
+            [] => "exists; no tables are configured".to_owned(),
+            named => {
+                let which = if coverage.restricted.is_empty() { "every insert" } else { "inserts" };
+                format!("publishes {which} into {}", named.join(", "))
+            }
+        };
+        lines.push(Finding::ok(format!("publication `{publication}`"), message));
+    }
+    lines.extend(coverage.endangered.iter().map(|table| endangered(source, table)));
+    lines
+}
+
+/// Somebody wants it so.
+fn restricted((table, what): &(TableName, String)) -> Finding {
+    Finding::ok(format!("table `{table}`"), format!("is published {what}"))
+}
+
+/// A table whose application fails, not the relay, since the publication publishes more than inserts; with what
+/// of it lacks an identity.
+pub fn endangered(
+    source: &SourceConfig,
+    (table, keyless): &(TableName, Vec<TableName>),
+) -> Finding {
+    let publication = &source.publication;
+    let message = format!(
+        "has no primary key or replica identity, but publication `{publication}` publishes \
+         updates or deletes: the application's UPDATE or DELETE statements will fail"
+    );
+    let needed = publication::operations(source);
+    let fix = if needed.iter().any(|operation| ["update", "delete"].contains(operation)) {
+        let alter =
+            |table: &TableName| format!("`ALTER TABLE {} REPLICA IDENTITY FULL`", table.sql());
+        keyless.iter().map(alter).collect::<Vec<_>>().join(", ")
+    } else {
+        format!(
+            "`ALTER PUBLICATION {} SET (publish = '{}')`, if the publication has no other \
+             subscribers",
+            escape_identifier(publication),
+            needed.join(", ")
+        )
+    };
+    Finding::warning(format!("table `{table}`"), message).fix(fix)
+}
+
+/// Found by trying: roles are granted things in more ways than a catalogue query knows.
+pub async fn select_denied(
+    context: &Context<'_>,
+    table: &TableConfig,
+) -> Result<Option<Finding>, Failure> {
+    let name = qualified(table);
+    let sql = format!("SELECT FROM {name} LIMIT 0");
+    let Err(failure) = context.session.batch("reading the table", &sql).await else {
+        return Ok(None);
+    };
+    match failure.peer_code() {
+        // The coverage reports that.
+        Some(UNDEFINED_TABLE | INVALID_SCHEMA) => Ok(None),
+        Some(INSUFFICIENT_PRIVILEGE) => {
+            let role = escape_identifier(&context.settings.user);
+            let schema = escape_identifier(&table.schema);
+            Ok(Some(Finding::from_failure(subject(table), &failure).fix(format!(
+                "`GRANT USAGE ON SCHEMA {schema} TO {role}`, `GRANT SELECT ON {name} TO {role}`"
+            ))))
+        }
+        _ => Err(failure),
+    }
+}
+
+pub fn subject(table: &TableConfig) -> String {
+    format!("table `{}`", TableName::from(table))
+}

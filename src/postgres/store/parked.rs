@@ -1,0 +1,18 @@
+//! Events that could not be delivered, kept in `pgoutbox.parked` until they can be.
+//!
+//! What is kept is the row, not the message: a route that was corrected helps it. Only the relay that holds the
+//! slot writes here, except for `pgoutbox parked`, which asks it to.
+
+mod text;
+mod stored;
+mod holder;
+mod own_row;
+mod write;
+mod read;
+mod operator;
+
+pub use holder::{OTHER_HOLDER, ParkingHolder};
+pub use operator::{ParkedColumn, ParkedLine, ParkedRow, find, revive, show, skip};
+pub use own_row::{needed_rows, parked_ids};
+pub use read::{kept, kept_since, load, totals, units};
+pub use write::{ParkedWrite, bury, park, refuse, remove};

@@ -1,0 +1,254 @@
+//! What an operator sees of the parked events, and decides about them.
+
+use serde::{Deserialize, Serialize};
+use tokio_postgres::types::ToSql;
+
+use super::ParkingHolder;
+use super::text::TextColumn;
+use crate::outbox::Place;
+use crate::postgres::client::SqlSession;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::parked::{Fate, ParkedFilter};
+
+const DOING: &str = "reading `pgoutbox.parked`";
+
+/// The columns of a [`ParkedLine`]. Texts stay escaped: so they can be typed.
+const LINE: &str = "\
+id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
+table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
+last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, size AS bytes";
+
+/// One event without its values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParkedLine {
+    pub id: String,
+    pub fate: Fate,
+    pub sink: Option<String>,
+    pub destination: String,
+    /// The parts of the ordering key, joined with `/`.
+    pub key: Option<String>,
+    pub event_type: Option<String>,
+    pub schema: String,
+    pub table: String,
+    pub commit_lsn: Lsn,
+    pub ordinal: u32,
+    pub committed_at: Timestamp,
+    pub code: Option<String>,
+    pub reason: Option<String>,
+    pub fix: Option<String>,
+    pub attempts: u32,
+    pub first_tried_at: Option<Timestamp>,
+    pub last_tried_at: Option<Timestamp>,
+    pub parked_at: Timestamp,
+    pub skipped_at: Option<Timestamp>,
+    pub skipped_by: Option<String>,
+    pub skip_reason: Option<String>,
+    pub bytes: u64,
+}
+
+impl ParkedLine {
+    /// What [`find`] takes to go on after this one.
+    pub fn place(&self) -> Place {
+        Place { commit_lsn: self.commit_lsn, ordinal: self.ordinal }
+    }
+}
+
+/// One event with its values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParkedRow {
+    #[serde(flatten)]
+    pub line: ParkedLine,
+    pub columns: Vec<ParkedColumn>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParkedColumn {
+    pub name: String,
+    /// `None` for a NULL, and for a value that was too large to be kept.
+    pub value: Option<String>,
+    /// The length of such a value.
+    pub omitted_bytes: Option<u64>,
+}
+
+/// A filter as parameters of [`Sought::condition`]: each text as it is and as it is stored.
+struct Sought {
+    ids: Option<Vec<String>>,
+    key: Option<Vec<String>>,
+    to: Option<Vec<String>>,
+    cause: Option<Vec<String>>,
+}
+
+impl Sought {
+    /// `None` if nothing is meant.
+    fn new(filter: &ParkedFilter, column: TextColumn) -> Option<Self> {
+        let forms = |texts: &[String]| {
+            let plain = texts.iter().filter_map(|text| column.take(text.as_bytes()));
+            let stored = texts.iter().map(|text| column.escape(text.as_bytes()).into_owned());
+            (!texts.is_empty()).then(|| plain.map(str::to_owned).chain(stored).collect())
+        };
+        let ParkedFilter { ids, key, to, cause, all } = filter;
+        let [key, to, cause] = [key, to, cause].map(|text| forms(text.as_slice()));
+        let sought = Self { ids: forms(ids), key, to, cause };
+        let has_any =
+            [&sought.ids, &sought.key, &sought.to, &sought.cause].iter().any(|it| it.is_some());
+        (*all || has_any).then_some(sought)
+    }
+
+    fn parameters(&self) -> [&(dyn ToSql + Sync); 4] {
+        [&self.ids, &self.key, &self.to, &self.cause]
+    }
+
+    /// A condition in SQL on a parked event; its parameters begin with `$first`. Destinations read as
+    /// `routing::Destination::name` has them.
+    fn condition(first: usize) -> String {
+        let [ids, key, to, cause] = [0, 1, 2, 3].map(|offset| format!("${}", first + offset));
+        format!(
+            "({ids}::text[] IS NULL OR id = ANY ({ids}))
+             AND ({key}::text[] IS NULL OR aggregate_id = ANY ({key})
+                  OR array_to_string(key, '/', '') = ANY ({key}))
+             AND ({cause}::text[] IS NULL OR upper(code) IN (SELECT upper(cause) FROM unnest({cause}) AS cause))
+             AND ({to}::text[] IS NULL OR sink = ANY ({to}) OR destination = ANY ({to}) OR EXISTS (
+                      SELECT FROM unnest({to}) AS name
+                      WHERE destination = 'default exchange, routing key ' || name
+                         OR starts_with(destination, 'exchange ' || name || ', routing key ')
+                         OR starts_with(destination, 'exchange ')
+                        AND right(destination, length(name) + 14) = ', routing key ' || name))"
+        )
+    }
+}
+
+async fn text_column(session: &SqlSession) -> Result<TextColumn, Failure> {
+    let encoding =
+        session.query_one(DOING, "SELECT current_setting('server_encoding')", &[]).await?;
+    Ok(TextColumn::of(encoding.get(0)))
+}
+
+/// Events of these fates, oldest first.
+pub async fn find(
+    session: &SqlSession,
+    slot: &str,
+    filter: &ParkedFilter,
+    fates: &[Fate],
+    after: Option<Place>,
+    limit: usize,
+) -> Result<Vec<ParkedLine>, Failure> {
+    let Some(sought) = Sought::new(filter, text_column(session).await?) else {
+        return Ok(Vec::new());
+    };
+    let fates: Vec<&str> = fates.iter().map(|fate| fate.name()).collect();
+    let (position, ordinal) = match after {
+        Some(Place { commit_lsn, ordinal }) => (commit_lsn, i64::from(ordinal)),
+        None => (Lsn::ZERO, -1),
+    };
+    let sql = format!(
+        "SELECT {LINE} FROM pgoutbox.parked
+         WHERE slot = $1 AND fate = ANY ($2) AND (commit_lsn, ordinal) > ($3::text::pg_lsn, $4::bigint)
+           AND {}
+         ORDER BY commit_lsn, ordinal, id_hash LIMIT $5",
+        Sought::condition(6)
+    );
+    let (position, limit) = (position.to_string(), i64::try_from(limit).unwrap_or(i64::MAX));
+    let ours: [&(dyn ToSql + Sync); 5] = [&slot, &fates, &position, &ordinal, &limit];
+    session.read(DOING, &sql, &[&ours[..], &sought.parameters()].concat()).await
+}
+
+/// All events with this id: mostly one.
+pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<ParkedRow>, Failure> {
+    #[derive(Deserialize)]
+    struct Shown {
+        #[serde(flatten)]
+        line: ParkedLine,
+        column_names: Vec<String>,
+        column_values: Vec<Option<String>>,
+        column_lengths: Option<Vec<Option<u64>>>,
+    }
+    let column = text_column(session).await?;
+    let ids =
+        [column.take(id.as_bytes()).map(str::to_owned), Some(column.escape(id.as_bytes()).into())];
+    let sql = format!(
+        "SELECT {LINE}, column_names, column_values, column_lengths
+         FROM pgoutbox.parked WHERE slot = $1 AND id = ANY ($2) ORDER BY commit_lsn, ordinal"
+    );
+    let row = |Shown { line, column_names, column_values, column_lengths }| {
+        let lengths = column_lengths.unwrap_or_default().into_iter().chain(std::iter::repeat(None));
+        let values = column_names.into_iter().zip(column_values).zip(lengths);
+        let column = |((name, value), omitted_bytes)| ParkedColumn { name, value, omitted_bytes };
+        ParkedRow { line, columns: values.map(column).collect() }
+    };
+    let found = session.read(DOING, &sql, &[&slot, &&ids[..]]).await?;
+    Ok(found.into_iter().map(row).collect())
+}
+
+/// Gives these events up, whether parked, halted or dead. Their rows stay and say why, when and `by` whom. Gives their
+/// places.
+pub async fn skip(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    filter: &ParkedFilter,
+    reason: &str,
+    by: &str,
+) -> Result<Vec<Place>, Failure> {
+    let Some(sought) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
+    let sql = format!(
+        "UPDATE pgoutbox.parked AS kept
+         SET fate = 'skipped', skipped_at = now(), skip_reason = $3, skipped_by = $4
+         FROM holder WHERE kept.slot = holder.slot AND fate <> 'skipped' AND {}",
+        Sought::condition(5)
+    );
+    let (reason, by) = (holder.column.readable(reason), holder.column.readable(by));
+    let ours: [&(dyn ToSql + Sync); 2] = [&reason, &by];
+    let parameters = [&ours[..], &sought.parameters()].concat();
+    holder.change(session, "skipping parked events", &sql, &parameters).await
+}
+
+/// Parks dead and skipped events again, if they are named by their ids. Gives the first place of each unit that has an
+/// event that is meant.
+pub async fn revive(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    filter: &ParkedFilter,
+) -> Result<Vec<Place>, Failure> {
+    #[derive(Deserialize)]
+    struct First {
+        place: Place,
+    }
+    let Some(sought) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
+    if sought.ids.is_some() {
+        // The relay knows them by their places, which are not always theirs alone.
+        let sql = format!(
+            "UPDATE pgoutbox.parked AS kept
+             SET fate = 'parked', skipped_at = NULL, skip_reason = NULL, skipped_by = NULL
+             FROM holder
+             WHERE kept.slot = holder.slot AND fate IN ('dead', 'skipped') AND {}
+               AND NOT EXISTS (
+                   SELECT FROM pgoutbox.parked AS other
+                   WHERE other.slot = kept.slot AND other.commit_lsn = kept.commit_lsn
+                     AND other.ordinal = kept.ordinal AND other.fate IN ('parked', 'halted'))",
+            Sought::condition(3)
+        );
+        holder
+            .change(
+                session,
+                "requeuing skipped or dead-lettered events",
+                &sql,
+                &sought.parameters(),
+            )
+            .await?;
+    }
+    let sql = format!(
+        "SELECT concat('0/0'::pg_lsn + place[1]::numeric, ':', place[2]) AS place
+         FROM (SELECT min(ARRAY[(commit_lsn - '0/0'::pg_lsn)::bigint, ordinal]) AS place
+               FROM pgoutbox.parked
+               WHERE slot = $1 AND fate IN ('parked', 'halted')
+               GROUP BY unit_hash, sink, table_schema, table_name, key
+               HAVING bool_or({})) AS unit
+         ORDER BY unit.place",
+        Sought::condition(2)
+    );
+    let ours: [&(dyn ToSql + Sync); 1] = [&holder.slot];
+    let parameters = [&ours[..], &sought.parameters()].concat();
+    let units = session.read::<First>(DOING, &sql, &parameters).await?;
+    Ok(units.into_iter().map(|unit| unit.place).collect())
+}

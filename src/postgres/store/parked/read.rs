@@ -1,0 +1,285 @@
+//! What the relay reads.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use serde::Deserialize;
+use tokio_postgres::types::ToSql;
+
+use super::own_row;
+use super::stored::{COLUMNS, StoredEvent, StoredRefusal, key_of, text_of};
+use super::write::columns;
+use crate::config::SourceConfig;
+use crate::outbox::{Column, OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
+use crate::postgres::client::SqlSession;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedTotals, ParkedUnit};
+
+const DOING: &str = "reading `pgoutbox.parked`";
+/// Shapes that are compared with the next event's.
+const KNOWN_SHAPES: usize = 32;
+
+// An event without a key has a `unit_hash` of its own. The smallest array is that of the first place.
+const UNITS: &str = "\
+SELECT first.sink, first.table_schema, first.table_name, first.key, first.commit_lsn, first.ordinal,
+       first.destination, first.id, first.code, first.reason, first.fix, first.class, first.attempts,
+       first.first_tried_at, first.last_tried_at, unit.events
+FROM (SELECT min(ARRAY[(commit_lsn - '0/0'::pg_lsn)::bigint, ordinal]) AS place,
+             count(*) AS events
+      FROM pgoutbox.parked
+      WHERE slot = $1 AND fate = 'parked'
+      GROUP BY unit_hash, sink, table_schema, table_name, key) AS unit
+JOIN pgoutbox.parked AS first
+  ON first.slot = $1 AND first.fate = 'parked'
+ AND first.commit_lsn = '0/0'::pg_lsn + unit.place[1]::numeric AND first.ordinal = unit.place[2]
+ORDER BY first.commit_lsn, first.ordinal";
+
+#[derive(Deserialize)]
+struct UnitRow {
+    sink: Option<String>,
+    table_schema: String,
+    table_name: String,
+    key: Option<Vec<Option<Cow<'static, str>>>>,
+    commit_lsn: Lsn,
+    ordinal: u32,
+    destination: String,
+    id: String,
+    #[serde(flatten)]
+    refusal: StoredRefusal,
+    events: u64,
+}
+
+/// All units, oldest first.
+pub async fn units(session: &SqlSession, slot: &str) -> Result<Vec<ParkedUnit>, Failure> {
+    let found = session.read::<UnitRow>(DOING, UNITS, &[&slot]).await?;
+    let unit = |row: UnitRow| ParkedUnit {
+        sink: row.sink.as_deref().map(text_of),
+        schema: text_of(&row.table_schema),
+        table: text_of(&row.table_name),
+        key: key_of(row.key.as_deref()),
+        first: Place { commit_lsn: row.commit_lsn, ordinal: row.ordinal },
+        refusal: row.refusal.without_ambiguous_fix(&row.destination).refusal(),
+        destination: text_of(&row.destination),
+        id: text_of(&row.id),
+        events: row.events,
+    };
+    Ok(found.into_iter().map(unit).collect())
+}
+
+/// The events that are settled, though the slot may bring them again: those of this commit or a later one, with their
+/// ids, since an ordinal may be another event's after a change of the configuration.
+pub async fn kept_since(
+    session: &SqlSession,
+    slot: &str,
+    commit_lsn: Lsn,
+) -> Result<HashSet<(Place, String)>, Failure> {
+    #[derive(Deserialize)]
+    struct Kept {
+        commit_lsn: Lsn,
+        ordinal: u32,
+        id: String,
+    }
+    let sql = "SELECT commit_lsn, ordinal, id FROM pgoutbox.parked
+               WHERE slot = $1 AND commit_lsn >= $2::text::pg_lsn AND fate <> 'halted'";
+    let kept = session.read::<Kept>(DOING, sql, &[&slot, &commit_lsn.to_string()]).await?;
+    let place = |Kept { commit_lsn, ordinal, id }| (Place { commit_lsn, ordinal }, text_of(&id));
+    Ok(kept.into_iter().map(place).collect())
+}
+
+/// An event that is kept and does not hold the position, whether or not it will be sent.
+#[derive(Clone, Debug, Deserialize)]
+pub struct KeptEvent {
+    pub table_schema: String,
+    pub table_name: String,
+    pub id: String,
+    pub is_given_up: bool,
+}
+
+/// All of them.
+pub async fn kept(session: &SqlSession, slot: &str) -> Result<Vec<KeptEvent>, Failure> {
+    let sql = "SELECT table_schema, table_name, id, fate <> 'parked' AS is_given_up
+               FROM pgoutbox.parked WHERE slot = $1 AND fate <> 'halted'";
+    let found = session.read::<KeptEvent>(DOING, sql, &[&slot]).await?;
+    let readable = |it: KeptEvent| KeptEvent {
+        table_schema: text_of(&it.table_schema),
+        table_name: text_of(&it.table_name),
+        id: text_of(&it.id),
+        ..it
+    };
+    Ok(found.into_iter().map(readable).collect())
+}
+
+pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Failure> {
+    let sql = "SELECT count(*) AS events, coalesce(sum(size), 0)::bigint AS bytes
+               FROM pgoutbox.parked WHERE slot = $1 AND fate IN ('parked', 'dead')";
+    let found = session.read(DOING, sql, &[&slot]).await?;
+    Ok(found.into_iter().next().unwrap_or_default())
+}
+
+/// The first `rows` events of each unit, from one of `firsts` on, in the order of `firsts`, up to `bytes` in all, but at
+/// least one event. A unit without a page did not fit any more: ask again.
+///
+/// Columns get the roles that today's configuration gives them. If their table is no longer configured, they have none.
+pub async fn load(
+    session: &SqlSession,
+    slot: &str,
+    source: &SourceConfig,
+    firsts: &[Place],
+    rows: usize,
+    bytes: usize,
+) -> Result<Vec<ParkedPage>, Failure> {
+    let (positions, ordinals) = columns(firsts);
+    let limit = |number| i64::try_from(number).unwrap_or(i64::MAX);
+    // One more than is wanted says where the unit goes on.
+    let (rows, bytes) = (limit(rows).saturating_add(1), limit(bytes));
+    let parameters: [&(dyn ToSql + Sync); 5] = [&slot, &positions, &ordinals, &rows, &bytes];
+    let found = session.query(DOING, &next_events(), &parameters).await?;
+    let mut pages: Vec<ParkedPage> = Vec::new();
+    let mut shapes = Vec::new();
+    for row in &found {
+        let stored: StoredEvent<'_> = serde_json::from_str(row.get(2))
+            .map_err(|error| Failure::definite(DOING).cause(error))?;
+        let first = usize::try_from(row.get::<_, i64>(0)).ok().and_then(|nth| firsts.get(nth - 1));
+        let Some(first) = first.copied() else { continue };
+        let event = event(session, source, &stored, &mut shapes).await?;
+        let next = row.get::<_, Option<&str>>(1).and_then(|place| place.parse().ok());
+        match pages.last_mut().filter(|page| page.first == first) {
+            Some(page) => {
+                page.events.push(event);
+                page.next = next;
+            }
+            None => pages.push(ParkedPage { first, events: vec![event], next }),
+        }
+    }
+    Ok(with_gone(firsts, pages))
+}
+
+/// Finds the events first, without their values: only those that fit are read.
+fn next_events() -> String {
+    let event = COLUMNS.map(|(name, _)| format!("event.{name}")).join(", ");
+    format!(
+        "SELECT found.nth, found.next, (SELECT to_json(stored)::text FROM (SELECT {event}) AS stored)
+         FROM (
+             SELECT wanted.nth, unit.*,
+                    row_number() OVER its AS number,
+                    lead(concat(unit.commit_lsn, ':', unit.ordinal)) OVER its AS next,
+                    sum(unit.size) OVER (ORDER BY wanted.nth, unit.commit_lsn, unit.ordinal) AS total
+             FROM unnest($2::text[]::pg_lsn[], $3::bigint[]) WITH ORDINALITY
+                  AS wanted (commit_lsn, ordinal, nth)
+             CROSS JOIN LATERAL (
+                 SELECT * FROM pgoutbox.parked
+                 WHERE slot = $1 AND (commit_lsn, ordinal) = (wanted.commit_lsn, wanted.ordinal)
+                 ORDER BY fate = 'parked' DESC LIMIT 1) AS first
+             CROSS JOIN LATERAL (
+                 SELECT its.commit_lsn, its.ordinal, its.id_hash, its.size
+                 FROM pgoutbox.parked AS its
+                 WHERE its.slot = $1 AND its.fate = 'parked' AND its.unit_hash = first.unit_hash
+                   AND (its.commit_lsn, its.ordinal) >= (wanted.commit_lsn, wanted.ordinal)
+                   AND (its.sink, its.table_schema, its.table_name, its.key)
+                       IS NOT DISTINCT FROM (first.sink, first.table_schema, first.table_name, first.key)
+                 ORDER BY its.commit_lsn, its.ordinal LIMIT $4::bigint) AS unit
+             WINDOW its AS (PARTITION BY wanted.nth ORDER BY unit.commit_lsn, unit.ordinal)
+         ) AS found
+         JOIN pgoutbox.parked AS event
+           ON event.slot = $1 AND event.commit_lsn = found.commit_lsn AND event.ordinal = found.ordinal
+          AND event.id_hash = found.id_hash
+         WHERE found.number < $4::bigint AND (found.total <= $5::bigint OR found.total = found.size)
+         ORDER BY found.nth, found.commit_lsn, found.ordinal"
+    )
+}
+
+/// Adds empty pages for units that are not in the table any more. Others may be missing at the end, for lack of room.
+fn with_gone(firsts: &[Place], mut pages: Vec<ParkedPage>) -> Vec<ParkedPage> {
+    let last = pages.last().map(|page| page.first);
+    let before_last = firsts.iter().take_while(|first| Some(**first) != last);
+    let is_there = |first: &Place| pages.iter().any(|page| page.first == *first);
+    let gone: Vec<Place> = before_last.filter(|first| !is_there(first)).copied().collect();
+    pages.extend(gone.into_iter().map(|first| ParkedPage {
+        first,
+        events: Vec::new(),
+        next: None,
+    }));
+    pages
+}
+
+async fn event(
+    session: &SqlSession,
+    source: &SourceConfig,
+    stored: &StoredEvent<'_>,
+    shapes: &mut Vec<Arc<Shape>>,
+) -> Result<ParkedEvent, Failure> {
+    let shape = shape(source, stored, shapes);
+    let mut event = OutboxEvent { shape, tuple: tuple(stored, &[]) };
+    let id = text_of(&stored.id);
+    if let Some(lengths) = &stored.column_lengths {
+        let omitted = || lengths.iter().zip(&event.shape.columns).filter(|(it, _)| it.is_some());
+        let names: Vec<_> = omitted().map(|(_, column)| &*column.name).collect();
+        let left = source.max_event_size.saturating_sub(event.tuple.size());
+        let length = omitted().filter_map(|(length, _)| *length).map(u64::from).sum::<u64>();
+        if usize::try_from(length).is_ok_and(|length| length <= left)
+            && let Some(values) = own_row::values(session, &event, &id, &names, left).await?
+        {
+            event.tuple = tuple(stored, &values);
+        }
+    }
+    Ok(ParkedEvent {
+        place: stored.place(),
+        transaction: Transaction {
+            xid: stored.xid,
+            commit_lsn: stored.commit_lsn,
+            commit_time_micros: stored.committed_at.as_micros(),
+        },
+        event,
+        id,
+        sink: stored.sink.as_deref().map(text_of),
+        destination: text_of(&stored.destination),
+        key: key_of(stored.key.as_deref()),
+        refusal: stored.refusal.refusal(),
+        fate: stored.fate,
+    })
+}
+
+/// The row; `large` are the values that are not in the table, in order, if they could be read.
+fn tuple(stored: &StoredEvent<'_>, large: &[Vec<u8>]) -> Tuple {
+    let values: Vec<_> = (0..stored.column_values.len()).map(|index| stored.value(index)).collect();
+    let lengths = stored.column_lengths.iter().flatten().chain(std::iter::repeat(&None));
+    let mut large = large.iter();
+    Tuple::from_values(values.iter().zip(lengths).map(|(value, length)| match (value, length) {
+        (Some(value), _) => Value::Text(value),
+        (None, None) => Value::Null,
+        (None, Some(length)) => {
+            large.next().map_or(Value::Omitted(*length), |value| Value::Text(value))
+        }
+    }))
+}
+
+/// The form of the event's row with today's roles; rows that are alike share one.
+fn shape(
+    source: &SourceConfig,
+    stored: &StoredEvent<'_>,
+    shapes: &mut Vec<Arc<Shape>>,
+) -> Arc<Shape> {
+    let (schema, table) = (text_of(&stored.table_schema), text_of(&stored.table_name));
+    let typed = stored.column_names.iter().zip(&stored.column_types);
+    let column = |(name, type_oid): (&Cow<'_, str>, &u32)| Column {
+        name: text_of(name),
+        type_oid: *type_oid,
+    };
+    let columns: Vec<Column> = typed.map(column).collect();
+    let is_same =
+        |it: &&Arc<Shape>| it.schema == schema && it.table == table && it.columns == columns;
+    if let Some(known) = shapes.iter().rev().take(KNOWN_SHAPES).find(is_same) {
+        return Arc::clone(known);
+    }
+    let shape = Arc::new(match source.table(&schema, &table) {
+        Some(config) => Shape::of(&config, columns),
+        None => {
+            let roles = [const { RoleSource::Missing }; 5];
+            Shape { schema, table, columns, roles, created_at: None }
+        }
+    });
+    shapes.push(Arc::clone(&shape));
+    shape
+}

@@ -1,0 +1,168 @@
+//! What the relay writes.
+
+use std::collections::HashSet;
+
+use super::stored::{COLUMNS, REFUSAL, StoredEvent, StoredRefusal};
+use super::{ParkingHolder, own_row};
+use crate::outbox::Place;
+use crate::postgres::client::SqlSession;
+use crate::postgres::store::marker;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::relay::parked::{Fate, ParkedEvent, Refusal};
+
+/// What came of [`park`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ParkedWrite {
+    /// The end of the WAL after the write's commit: from here on the position may pass the events.
+    pub position: Lsn,
+    /// Events that could not be kept: a value was too large to be read, and its row is gone; or another event, of an
+    /// earlier configuration, has the place. They must stay where they are.
+    pub missing: Vec<Place>,
+}
+
+/// Keeps these events. One that is there stays as it is, but takes the newer refusal; it can become dead, and never
+/// comes back to life here.
+pub async fn park(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    events: &[ParkedEvent],
+) -> Result<ParkedWrite, Failure> {
+    let mut stored = Vec::with_capacity(events.len());
+    for event in events {
+        let row = StoredEvent::new(event, holder.column);
+        // What is not sent from here needs no value.
+        let is_whole = event.fate != Fate::Parked || !row.is_partial();
+        if is_whole || own_row::exists(session, &event.event, &event.id).await? {
+            stored.push(row);
+        }
+    }
+    let doing = "writing to `pgoutbox.parked`";
+    let rows =
+        serde_json::to_string(&stored).map_err(|error| Failure::definite(doing).cause(error))?;
+    drop(stored);
+    let written = holder.change(session, doing, &insert(), &[&rows]).await?;
+    let written: HashSet<Place> = written.into_iter().collect();
+    let places = events.iter().map(|event| event.place);
+    Ok(ParkedWrite {
+        position: position_after(session).await?,
+        missing: places.filter(|place| !written.contains(place)).collect(),
+    })
+}
+
+/// Takes the rows as one JSON array: values of any number, which no array of PostgreSQL's can have in each row.
+///
+/// The same place can be another event's after a change of the configuration. One of them has to wait for the other then,
+/// since the relay knows them by their places.
+fn insert() -> String {
+    let names = COLUMNS.map(|(name, _)| name).join(", ");
+    let given = COLUMNS.map(|(name, _)| format!("given.{name}")).join(", ");
+    let typed = COLUMNS.map(|(name, kind)| format!("{name} {kind}")).join(", ");
+    let refusal = REFUSAL.map(|name| {
+        format!(
+            "{name} = CASE WHEN excluded.reason IS NULL THEN kept.{name} ELSE excluded.{name} END"
+        )
+    });
+    format!(
+        "INSERT INTO pgoutbox.parked AS kept (slot, {names}, id_hash, unit_hash)
+         SELECT holder.slot, {given}, hashtextextended(given.id, 0), hashtextextended(
+                    ROW(given.sink, given.table_schema, given.table_name, given.key,
+                        CASE WHEN given.key IS NULL THEN (given.commit_lsn, given.ordinal) END)::text,
+                    0)
+         FROM holder CROSS JOIN json_to_recordset($3::text::json) AS given ({typed})
+         WHERE NOT EXISTS (
+             SELECT FROM pgoutbox.parked AS other
+             WHERE other.slot = holder.slot
+               AND (other.commit_lsn, other.ordinal) = (given.commit_lsn, given.ordinal)
+               AND other.id <> given.id
+               AND other.fate IN ('parked', 'halted'))
+         ON CONFLICT (slot, commit_lsn, ordinal, id_hash) DO UPDATE
+         SET fate = CASE
+                 WHEN kept.fate = 'halted' THEN excluded.fate
+                 WHEN kept.fate = 'parked' AND excluded.fate IN ('dead', 'skipped') THEN excluded.fate
+                 ELSE kept.fate
+             END,
+             {}",
+        refusal.join(", ")
+    )
+}
+
+/// Rows at the places in `$3` and `$4`.
+///
+/// Each is looked up by itself: before the table is analyzed for the first time, PostgreSQL would compare every row with
+/// every place.
+const AT_PLACES: &str = "\
+kept.slot = holder.slot AND kept.fate IN ('parked', 'halted') AND kept.ctid = ANY (ARRAY(
+    SELECT found.ctid
+    FROM unnest($3::text[]::pg_lsn[], $4::bigint[]) AS place (commit_lsn, ordinal)
+    CROSS JOIN LATERAL (
+        SELECT own.ctid FROM pgoutbox.parked AS own
+        WHERE own.slot = $1 AND own.commit_lsn = place.commit_lsn AND own.ordinal = place.ordinal
+        OFFSET 0
+    ) AS found))";
+
+/// The parameters of [`AT_PLACES`].
+pub(super) fn columns(places: &[Place]) -> (Vec<String>, Vec<i64>) {
+    places.iter().map(|place| (place.commit_lsn.to_string(), i64::from(place.ordinal))).unzip()
+}
+
+/// Forgets events that were delivered. Gives the end of the WAL after the commit.
+pub async fn remove(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    places: &[Place],
+) -> Result<Lsn, Failure> {
+    let (positions, ordinals) = columns(places);
+    let sql = format!("DELETE FROM pgoutbox.parked AS kept USING holder WHERE {AT_PLACES}");
+    let doing = "removing from `pgoutbox.parked`";
+    holder.change(session, doing, &sql, &[&positions, &ordinals]).await?;
+    position_after(session).await
+}
+
+/// The end of the WAL after a write. If that fails, no code may say that the write has failed.
+async fn position_after(session: &SqlSession) -> Result<Lsn, Failure> {
+    marker::wal_end(session).await.map_err(|failure| Failure::transient(failure.to_string()))
+}
+
+/// Notes that a parked event was refused again.
+pub async fn refuse(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    place: Place,
+    refusal: &Refusal,
+) -> Result<(), Failure> {
+    note(session, holder, place, refusal, "kept.fate").await
+}
+
+/// Notes that a parked event was refused for good: it stays, and its key goes on without it.
+pub async fn bury(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    place: Place,
+    refusal: &Refusal,
+) -> Result<(), Failure> {
+    note(session, holder, place, refusal, "'dead'").await
+}
+
+async fn note(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    place: Place,
+    refusal: &Refusal,
+    fate: &str,
+) -> Result<(), Failure> {
+    let doing = "updating `pgoutbox.parked`";
+    let (positions, ordinals) = columns(&[place]);
+    let refusal = serde_json::to_string(&StoredRefusal::new(Some(refusal), holder.column))
+        .map_err(|error| Failure::definite(doing).cause(error))?;
+    let names = REFUSAL.join(", ");
+    let typed = COLUMNS.into_iter().filter(|(name, _)| REFUSAL.contains(name));
+    let typed: Vec<_> = typed.map(|(name, kind)| format!("{name} {kind}")).collect();
+    let sql = format!(
+        "UPDATE pgoutbox.parked AS kept SET fate = {fate}, ({names}) = (
+             SELECT {names} FROM json_to_record($5::text::json) AS given ({}))
+         FROM holder WHERE {AT_PLACES}",
+        typed.join(", ")
+    );
+    holder.change(session, doing, &sql, &[&positions, &ordinals, &refusal]).await.map(drop)
+}

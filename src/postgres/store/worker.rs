@@ -1,0 +1,240 @@
+//! Reads and writes `pgoutbox.parked` for the relay, one job after the other, so that the relay never waits for it.
+//!
+//! The connection is opened when there is something to do, and does not stay: a server in smart shutdown waits for it.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, warn};
+
+use super::marker;
+use super::parked::{self, ParkedWrite, ParkingHolder};
+use crate::config::SourceConfig;
+use crate::outbox::Place;
+use crate::postgres::client::{self, Settings, SqlSession, renew_after};
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::sabotage::{self, Fault};
+use crate::relay::control::ParkedRequest;
+use crate::relay::parked::{ParkedEvent, Refusal};
+use crate::relay::store::{ParkReceipt, Store, StoreAnswer, StoreContent, StoreJob};
+
+/// How long the connection stays without a job.
+const IDLE: Duration = Duration::from_secs(5);
+/// Before a removal is tried again.
+const RETRY: Pauses =
+    Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(10) };
+/// `query_canceled`: what PostgreSQL says after `statement_timeout`.
+const CANCELED: &str = "57014";
+/// Most bytes of events that are read at once; one event may have more.
+const BYTES: usize = 4 << 20;
+
+/// Reads what a session needs to know at its start. `position` is where the source begins.
+pub async fn content(
+    session: &SqlSession,
+    slot: &str,
+    position: Lsn,
+) -> Result<StoreContent, Failure> {
+    Ok(StoreContent {
+        units: parked::units(session, slot).await?,
+        totals: parked::totals(session, slot).await?,
+        kept: parked::kept_since(session, slot, position).await?,
+        barrier: Some(marker::wal_end(session).await?.into()),
+    })
+}
+
+/// Starts the worker for the relay named `relay`.
+pub fn start(
+    settings: Settings,
+    relay: &str,
+    source: SourceConfig,
+    holder: ParkingHolder,
+    position: Lsn,
+) -> Store {
+    let name = format!("pgoutbox:{relay} parking");
+    let work = Work { settings, name, source, holder, position, session: None };
+    Store::spawn(|jobs, answers| work.run(jobs, answers))
+}
+
+struct Work {
+    settings: Settings,
+    name: String,
+    source: SourceConfig,
+    holder: ParkingHolder,
+    /// Where the slot was at the session's start.
+    position: Lsn,
+    session: Option<(SqlSession, Instant)>,
+}
+
+impl Work {
+    async fn run(mut self, mut jobs: mpsc::Receiver<StoreJob>, answers: mpsc::Sender<StoreAnswer>) {
+        loop {
+            let job = match timeout(IDLE, jobs.recv()).await {
+                Ok(Some(job)) => job,
+                Ok(None) => return,
+                Err(_) => {
+                    self.session = None;
+                    match jobs.recv().await {
+                        Some(job) => job,
+                        None => return,
+                    }
+                }
+            };
+            let Some(answer) = self.work(job).await else { continue };
+            if answers.send(answer).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn work(&mut self, job: StoreJob) -> Option<StoreAnswer> {
+        let answer = match job {
+            StoreJob::Park(events) => StoreAnswer::Parked(self.park(&events).await),
+            StoreJob::Load(firsts, rows) => {
+                let loaded = async {
+                    let (slot, source) = (self.holder.slot.clone(), self.source.clone());
+                    let session = self.session().await?;
+                    parked::load(session, &slot, &source, &firsts, rows, BYTES).await
+                };
+                StoreAnswer::Loaded(loaded.await)
+            }
+            StoreJob::Remove(places, dead) => return Some(self.remove(&places, &dead).await),
+            StoreJob::Refuse(place, refusal) => {
+                let holder = self.holder.clone();
+                let noted =
+                    async { parked::refuse(self.session().await?, &holder, place, &refusal).await };
+                if let Err(failure) = noted.await {
+                    debug!(%failure, "cannot record another rejection of a parked event");
+                }
+                return None;
+            }
+            StoreJob::Ask(request) => StoreAnswer::Asked(self.ask(request).await),
+        };
+        let (StoreAnswer::Parked(Err(failure))
+        | StoreAnswer::Loaded(Err(failure))
+        | StoreAnswer::Asked(Err(failure))) = &answer
+        else {
+            return Some(answer);
+        };
+        // What fails on this connection may fail on it again.
+        self.session = None;
+        if is_superseded(failure) {
+            return Some(StoreAnswer::Fenced(failure.clone()));
+        }
+        Some(answer)
+    }
+
+    /// Tries until it is certain whether they are in the table: if they were there without anybody's knowledge, a later
+    /// start would send them after newer ones.
+    async fn park(&mut self, events: &[ParkedEvent]) -> Result<ParkReceipt, Failure> {
+        sabotage::die_at(Fault::DieBeforeParking);
+        let mut tries = 0;
+        loop {
+            let holder = self.holder.clone();
+            let parked = async { parked::park(self.session().await?, &holder, events).await };
+            match parked.await {
+                Err(failure) if !is_certain(&failure) => {
+                    debug!(%failure, "the outcome of parking events is unknown; retrying");
+                    self.session = None;
+                    sleep(RETRY.after(tries)).await;
+                    tries += 1;
+                }
+                parked => {
+                    sabotage::die_at(Fault::DieAfterParking);
+                    return parked.map(|ParkedWrite { position, missing }| ParkReceipt {
+                        missing,
+                        barrier: Some(position.into()),
+                    });
+                }
+            }
+        }
+    }
+
+    /// Tries until it succeeds: what was delivered must not be sent again before what comes later, which waits for
+    /// this.
+    async fn remove(&mut self, places: &[Place], dead: &[(Place, Refusal)]) -> StoreAnswer {
+        let gone = places.len().saturating_sub(dead.len());
+        sabotage::die_at(Fault::DieBeforeReturn);
+        if sabotage::active(Fault::ReturnEarly) {
+            return StoreAnswer::Removed { events: gone, barrier: None };
+        }
+        let mut tries = 0;
+        loop {
+            let holder = self.holder.clone();
+            let removed = async {
+                let session = self.session().await?;
+                // First, since only what is still parked is removed.
+                for (place, refusal) in dead {
+                    parked::bury(session, &holder, *place, refusal).await?;
+                }
+                parked::remove(session, &holder, places).await
+            };
+            match removed.await {
+                Ok(position) => {
+                    sabotage::die_at(Fault::DieAfterReturn);
+                    return StoreAnswer::Removed { events: gone, barrier: Some(position.into()) };
+                }
+                Err(failure) if is_superseded(&failure) => {
+                    return StoreAnswer::Fenced(failure);
+                }
+                Err(failure) => {
+                    if tries == 0 {
+                        warn!(%failure, "cannot remove delivered events from `pgoutbox.parked`; retrying");
+                    }
+                    self.session = None;
+                    sleep(RETRY.after(tries)).await;
+                    tries += 1;
+                }
+            }
+        }
+    }
+
+    async fn ask(&mut self, request: ParkedRequest) -> Result<(Vec<Place>, StoreContent), Failure> {
+        let (holder, position) = (self.holder.clone(), self.position);
+        let session = self.session().await?;
+        let places = match request {
+            ParkedRequest::Refresh | ParkedRequest::Resend => Vec::new(),
+            ParkedRequest::Retry(filter) => parked::revive(session, &holder, &filter).await?,
+            ParkedRequest::Skip { filter, reason, by } => {
+                parked::skip(session, &holder, &filter, &reason, &by).await?
+            }
+        };
+        Ok((places, content(session, &holder.slot, position).await?))
+    }
+
+    async fn session(&mut self) -> Result<&SqlSession, Failure> {
+        let longest = renew_after(self.source.wal_sender_timeout);
+        let young = self.session.take().filter(|(_, since)| since.elapsed() < longest);
+        let session = match young {
+            Some(session) => session,
+            None => (client::connect(&self.settings, &self.name).await?, Instant::now()),
+        };
+        Ok(&self.session.insert(session).0)
+    }
+}
+
+/// Whether nothing was written for certain: the server has said so itself, and not since it ends the connection.
+fn is_certain(failure: &Failure) -> bool {
+    let ends_connection = |code: &str| code.starts_with("08") || code.starts_with("57");
+    // A statement that took too long was undone, and may take too long again: somebody has to know.
+    failure.peer_code().is_some_and(|code| code == CANCELED || !ends_connection(code))
+}
+
+fn is_superseded(failure: &Failure) -> bool {
+    failure.peer_code() == Some(parked::OTHER_HOLDER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_answer_of_the_server_says_that_nothing_was_written() {
+        let is_certain = |code| is_certain(&Failure::transient("no").code(code));
+        assert!(is_certain("53100") && is_certain("25006") && is_certain(CANCELED));
+        assert!(!is_certain("57P01") && !is_certain("08006"));
+        assert!(!super::is_certain(&Failure::transient("the connection is gone")));
+    }
+}

@@ -1,0 +1,261 @@
+//! The WAL source: a replication slot as a source of changes.
+//!
+//! ```text
+//!  reader (OS thread; owns the replication socket) ══ batches ══▶ relay
+//!     ▲     ▲                                                       │
+//!     │     └═══════════ watch of the confirmed position ═══════════┘
+//!     └── covered up to …; server is stopping ── guard (task; ordinary connection)
+//! ```
+//!
+//! The reader never waits for the relay without its timer running: a broker's outage does not cost
+//! the replication connection.
+
+mod feedback;
+mod watermarks;
+mod record;
+mod guard;
+mod relation;
+mod start;
+mod reader;
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+
+use self::guard::Guard;
+use self::reader::{Channels, Reader};
+pub use self::record::Written;
+use self::watermarks::Watermarks;
+use super::store::marker::{Marker, StateFormat};
+use crate::config::SourceConfig;
+use crate::outbox::Position;
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::replication::Identity;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::metrics::Metrics;
+use crate::primitives::window::Window;
+use crate::relay::source::{Batch, Health};
+
+/// Batches on their way to the relay. A few, since the window bounds what they hold; more would only
+/// let the reader run ahead of a relay that is busy.
+const BATCHES: usize = 32;
+
+/// What is read, and where.
+#[derive(Clone, Debug)]
+pub struct Subscription {
+    pub settings: Settings,
+    /// `pgoutbox:<relay>`.
+    pub application_name: String,
+    /// Without a slot, a temporary one is made.
+    pub source: SourceConfig,
+    /// The configuration, for commands in what is logged.
+    pub file: Option<PathBuf>,
+    /// The slot whose position the temporary one begins at; without it, that is the end of the WAL.
+    pub copied: Option<String>,
+    /// The columns that must stay published of each table that there was at the start. A later one shows by its rows
+    /// what it lacks.
+    pub needed: HashMap<TableName, Vec<String>>,
+    /// Partitions of the configured tables, with their table.
+    pub partitions: HashMap<TableName, TableName>,
+    /// How often the catalogue is looked at while nothing requires it.
+    pub interval: Duration,
+    pub format: StateFormat,
+}
+
+impl Subscription {
+    /// The slot, if its progress is stored in `pgoutbox.relay`.
+    fn checkpointed_slot(&self) -> Option<&str> {
+        self.source.slot.as_deref().filter(|_| self.format != StateFormat::V0)
+    }
+
+    /// Opens an ordinary connection. Its name must differ from that of the one that holds the slot.
+    async fn connect(&self) -> Result<SqlSession, Failure> {
+        connect(&self.settings, &format!("{} guard", self.application_name)).await
+    }
+}
+
+/// How the reader ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    /// Report the confirmed position for the last time, end the stream, and close.
+    Finish,
+    /// Let the connection go as it is.
+    Abandon,
+}
+
+/// What a session leaves to the next one.
+#[derive(Clone, Debug)]
+pub struct Remains {
+    /// The server that it read from.
+    pub server: Identity,
+    /// What the slot's marker has.
+    pub written: Written,
+    /// The newest position that it had heard of.
+    pub heard: Lsn,
+    /// End of the newest transaction with events that it read.
+    pub eventful: Lsn,
+    /// Commit of the transaction with a row that the server cannot send, if that ended it.
+    pub unsendable: Option<Lsn>,
+}
+
+/// A slot that is being read. Its changes come through a channel of their own.
+#[derive(Debug)]
+pub struct Wal {
+    /// Where the stream began.
+    pub start: Position,
+    subscription: Arc<Subscription>,
+    server: Identity,
+    marks: Arc<Watermarks>,
+    /// And what accompanies it. Empty before [`Wal::watch`], and once that has ended.
+    guard: JoinSet<()>,
+    confirmed: watch::Sender<Position>,
+    ending: watch::Sender<Option<Ending>>,
+    /// `None` once the outcome was taken.
+    ended: Option<oneshot::Receiver<Result<(), Failure>>>,
+}
+
+impl Wal {
+    /// Connects and starts streaming from `resume`, or from the slot's own position if that is later or
+    /// `resume` is of another server. A failure with 55006 means that another client holds the slot.
+    pub async fn start(
+        subscription: Subscription,
+        resume: Option<(Identity, Position)>,
+        window: Window,
+        metrics: Arc<Metrics>,
+    ) -> Result<(Self, mpsc::Receiver<Batch>), Failure> {
+        let subscription = Arc::new(subscription);
+        let (changes_to, changes) = mpsc::channel(BATCHES);
+        let (confirmed, confirmed_seen) = watch::channel(Position::default());
+        let (ending, ending_seen) = watch::channel(None);
+        let (started_to, started) = oneshot::channel();
+        let (ended_to, ended) = oneshot::channel();
+        let marks = Arc::new(Watermarks::default());
+        if subscription.checkpointed_slot().is_none() {
+            marks.lift_limit();
+        }
+        let channels = Channels {
+            changes: changes_to,
+            confirmed: confirmed_seen,
+            ending: ending_seen,
+            marks: Arc::clone(&marks),
+            runtime: tokio::runtime::Handle::current(),
+        };
+        let ours = Arc::clone(&subscription);
+        let read = move || {
+            let (server, start, stream) =
+                match start::start(&ours, resume, &window, &channels.runtime) {
+                    Ok(started) => started,
+                    Err(failure) => return drop(started_to.send(Err(failure))),
+                };
+            channels.marks.heard.raise(start.lsn());
+            let timeout = server.wal_sender_timeout;
+            // If the start was given up, there is nothing to read for.
+            if started_to.send(Ok((server, start))).is_ok() {
+                let reader = Reader::new(stream, ours, timeout, window, metrics, channels);
+                drop(ended_to.send(reader.run()));
+            }
+        };
+        let thread = thread::Builder::new().name("replication".to_owned()).spawn(read);
+        thread.map_err(|error| Failure::transient("cannot start a thread").cause(error))?;
+        let stopped = |_| Failure::transient("the replication thread stopped");
+        let (server, start) = started.await.map_err(stopped)??;
+        confirmed.send_replace(start);
+        let source = Self {
+            start,
+            subscription,
+            server,
+            marks,
+            guard: JoinSet::new(),
+            confirmed,
+            ending,
+            ended: Some(ended),
+        };
+        Ok((source, changes))
+    }
+
+    /// Watches the publication and the server on `session`, and keeps the slot's marker, which is `marker`
+    /// now.
+    pub fn watch(&mut self, session: SqlSession, marker: Option<&Marker>) {
+        if let Some(marker) = marker {
+            self.marks.note(|written| *written = Written::of(marker));
+        }
+        let (subscription, marks) = (Arc::clone(&self.subscription), Arc::clone(&self.marks));
+        self.guard.spawn(Guard::new(subscription, marks, self.server.walsender).run(session));
+    }
+
+    /// Runs a task for as long as the slot is read, and tells it whenever more rows are known to be published.
+    pub fn accompany<T>(&mut self, task: impl FnOnce(Arc<Notify>) -> T)
+    where
+        T: Future<Output = ()> + Send + 'static,
+    {
+        self.guard.spawn(task(Arc::clone(&self.marks.published)));
+    }
+
+    /// The server that it reads from.
+    pub fn server(&self) -> &Identity {
+        &self.server
+    }
+
+    pub fn confirm(&self, position: Position) {
+        self.confirmed.send_if_modified(|confirmed| {
+            let is_news = *confirmed < position;
+            *confirmed = position.max(*confirmed);
+            is_news
+        });
+    }
+
+    pub fn health(&self) -> Health {
+        Health {
+            heard: self.marks.heard.get().into(),
+            gap: self.marks.gap(),
+            needs_reopen: self.marks.is_migrated.load(Ordering::Relaxed),
+            turns: self.marks.turns.load(Ordering::Relaxed),
+        }
+    }
+
+    pub async fn server_stops(&self, grace: Duration) {
+        self.marks.server_stops(grace).await;
+    }
+
+    pub async fn ended(&mut self) -> Failure {
+        match self.outcome().await {
+            Err(failure) => failure,
+            Ok(()) => Failure::transient("the replication stream ended"),
+        }
+    }
+
+    pub async fn close(&mut self) -> Option<Position> {
+        self.guard.shutdown().await;
+        guard::finish(&self.subscription, &self.marks).await
+    }
+
+    pub async fn finish(mut self) -> Result<(), Failure> {
+        self.ending.send_replace(Some(Ending::Finish));
+        self.outcome().await
+    }
+
+    pub async fn abandon(mut self) -> Remains {
+        let (written, heard) = (self.marks.written(), self.marks.heard.get());
+        let eventful = self.marks.eventful.get();
+        self.ending.send_replace(Some(Ending::Abandon));
+        // It was given up: how it ended changes nothing.
+        drop(self.outcome().await);
+        let unsendable = Some(self.marks.unsendable.get()).filter(|commit| *commit != Lsn::ZERO);
+        Remains { server: self.server, written, heard, eventful, unsendable }
+    }
+
+    async fn outcome(&mut self) -> Result<(), Failure> {
+        let Some(ended) = &mut self.ended else { return Ok(()) };
+        let outcome = ended.await.unwrap_or(Ok(()));
+        self.ended = None;
+        outcome
+    }
+}

@@ -1,0 +1,331 @@
+//! The thread that owns the replication socket.
+//!
+//! It reads frames, decodes them, and hands batches of changes to the relay. Wherever it has to wait
+//! (for bytes, for room in the window, for the relay to take a batch) it wakes for its timer, which
+//! reports the confirmed position and so keeps the connection.
+
+mod messages;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tracing::info;
+
+use super::feedback::{Due, Feedback};
+use super::relation::Relations;
+use super::watermarks::Watermarks;
+use super::{Ending, Subscription};
+use crate::outbox::{LogicalMessages, Position, Transaction};
+use crate::postgres::client::{INTERNAL, is_lasting};
+use crate::postgres::pgoutput::Message;
+use crate::postgres::replication::{Filled, Frame, Gathering, Stream, publication};
+use crate::primitives::failure::Failure;
+use crate::primitives::log_limit::LogLimit;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::metrics::Metrics;
+use crate::primitives::window::Window;
+use crate::relay::source::{Batch, Change};
+
+/// The timer's grain: how late a report can be, and how soon an ending is seen.
+const TICK: Duration = Duration::from_millis(100);
+/// What was sent before the end of a connection is still read, if there is room for it so soon; and how often
+/// that end is looked for.
+const DEAF: Duration = Duration::from_secs(1);
+/// How long the server may take to answer the end of the stream.
+const FINISH_BOUND: Duration = Duration::from_secs(5);
+/// The relay is behind while the last commit it read is older than this.
+const BEHIND: Duration = Duration::from_millis(50);
+/// So many changes of a transaction do not wait for its commit.
+const WAITING: usize = 16;
+/// For how many ticks the relay is offered changes that were read before the stream broke.
+const LAST_OFFERS: u32 = 10;
+
+/// The reader's ends of its channels.
+#[derive(Debug)]
+pub(super) struct Channels {
+    pub(super) changes: mpsc::Sender<Batch>,
+    pub(super) confirmed: watch::Receiver<Position>,
+    pub(super) ending: watch::Receiver<Option<Ending>>,
+    pub(super) marks: Arc<Watermarks>,
+    pub(super) runtime: Handle,
+}
+
+#[derive(Debug)]
+pub(super) struct Reader {
+    subscription: Arc<Subscription>,
+    stream: Stream,
+    relations: Relations,
+    logical: LogicalMessages,
+    window: Window,
+    metrics: Arc<Metrics>,
+    channels: Channels,
+    feedback: Feedback,
+    /// Commit time of the last transaction, if no keepalive has come since.
+    last_commit_micros: Option<i64>,
+    /// The server has asked for a report since the last one.
+    asked: bool,
+    transaction: Option<Open>,
+    changes: Vec<Change>,
+    /// For what is no event, by relation (0 for logical messages) and operation.
+    warnings: HashMap<(u32, &'static str), LogLimit>,
+    /// Set once what comes next cannot be read.
+    halted: bool,
+    /// Since when nothing is read, for lack of room or because of a halt.
+    deaf_since: Option<Instant>,
+}
+
+/// The transaction whose rows are coming.
+#[derive(Clone, Copy, Debug)]
+struct Open {
+    transaction: Transaction,
+    /// Whether the relay knows of it: it hears only of those that have events.
+    announced: bool,
+}
+
+impl Reader {
+    pub(super) fn new(
+        stream: Stream,
+        subscription: Arc<Subscription>,
+        wal_sender_timeout: Duration,
+        window: Window,
+        metrics: Arc<Metrics>,
+        channels: Channels,
+    ) -> Self {
+        Self {
+            relations: Relations::new(Arc::clone(&subscription)),
+            logical: LogicalMessages::new(&subscription.source.messages),
+            subscription,
+            stream,
+            window,
+            metrics,
+            channels,
+            feedback: Feedback::new(wal_sender_timeout, Instant::now()),
+            last_commit_micros: None,
+            asked: false,
+            transaction: None,
+            changes: Vec::new(),
+            warnings: HashMap::new(),
+            halted: false,
+            deaf_since: None,
+        }
+    }
+
+    /// Reads until the source ends it or the stream breaks.
+    pub(super) fn run(mut self) -> Result<(), Failure> {
+        match self.read() {
+            Ok(Ending::Finish) => {
+                let confirmed = self.confirmable();
+                info!(%confirmed, "ending the replication stream");
+                self.stream.finish(confirmed, FINISH_BOUND)
+            }
+            Ok(Ending::Abandon) => Ok(()),
+            Err(failure) => {
+                self.hand_over_the_rest();
+                Err(failure)
+            }
+        }
+    }
+
+    /// What the server's own error means depends on where it came. Within a transaction it is about one of its rows,
+    /// and the next session would fail there too; between two of them the server cannot decode its WAL.
+    fn explain(&self, failure: Failure) -> Failure {
+        let is_internal = failure.peer_code().is_some_and(|code| code.starts_with(INTERNAL));
+        match self.transaction {
+            Some(open) if is_lasting(&failure) && !publication::is_missing(&failure) => {
+                let commit = open.transaction.commit_lsn;
+                self.channels.marks.unsendable.set(commit);
+                let row = "a row of the transaction that committed at";
+                Failure::definite(format!("the server cannot send {row} {commit}")).cause(failure)
+            }
+            None if is_internal => {
+                Failure::fixable("the server cannot decode its WAL").cause(failure).fix(
+                    "upgrade to the latest PostgreSQL minor release; no events are lost as long \
+                     as the slot remains valid",
+                )
+            }
+            _ => failure,
+        }
+    }
+
+    fn read(&mut self) -> Result<Ending, Failure> {
+        self.stream.set_read_timeout(TICK)?;
+        // The first messages may have come in one piece with the server's consent to stream.
+        self.read_frames()?;
+        let mut waits_for_more = false;
+        loop {
+            // A source that was dropped as it was can no longer say how to end.
+            if self.channels.ending.has_changed().is_err() {
+                return Ok(Ending::Abandon);
+            }
+            self.channels.marks.turns.fetch_add(1, Ordering::Relaxed);
+            if let Some(ending) = *self.channels.ending.borrow() {
+                return Ok(ending);
+            }
+            self.report_if_due()?;
+            self.progress_if_covered();
+            if !self.changes.is_empty() && !waits_for_more && !self.hand_over() {
+                self.deaf()?;
+                continue;
+            }
+            if self.halted {
+                self.deaf()?;
+                self.stand_still();
+                continue;
+            }
+            waits_for_more = false;
+            match self.stream.fill()? {
+                Filled::Some => {
+                    self.read_frames()?;
+                    waits_for_more = self.waits_for_more();
+                }
+                Filled::Nothing => {}
+                Filled::NoRoom(bytes) => {
+                    self.deaf()?;
+                    let window = self.window.clone();
+                    self.wait(window.has_room(bytes));
+                }
+            }
+        }
+    }
+
+    /// Whether what was read is better handed over with what follows it at once: the server sends a
+    /// small transaction's commit by itself, right after its rows, and each batch wakes the relay.
+    fn waits_for_more(&self) -> bool {
+        let is_open = self.transaction.is_some() && !self.halted;
+        is_open && self.changes.len() < WAITING && self.stream.keeps_chunk()
+    }
+
+    /// Nothing is read for now, so no answer can be heard, nor the end of the connection: that is looked for
+    /// once this lasts.
+    fn deaf(&mut self) -> Result<(), Failure> {
+        self.feedback.deaf();
+        let since = *self.deaf_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < DEAF {
+            return Ok(());
+        }
+        if self.stream.is_closed()? {
+            return Err(Failure::transient("the server closed the replication connection"));
+        }
+        // The end waits behind what is not read; the server's system answers a write at once.
+        self.deaf_since = Some(Instant::now());
+        self.report(false)
+    }
+
+    fn read_frames(&mut self) -> Result<(), Failure> {
+        self.feedback.heard(Instant::now());
+        self.deaf_since = None;
+        while !self.halted
+            && let Some(frame) =
+                self.stream.next_frame().map_err(|failure| self.explain(failure))?
+        {
+            match frame {
+                Frame::Data(bytes) => {
+                    let message = Message::decode(bytes);
+                    let message = message.map_err(|error| {
+                        Failure::transient("cannot decode a pgoutput message").cause(error)
+                    })?;
+                    self.message(message)?;
+                }
+                Frame::Keepalive { wal_end, reply_requested } => {
+                    self.keepalive(wal_end, reply_requested);
+                }
+                Frame::Notice(failure) => self.notice(failure)?,
+                Frame::End => return Err(Failure::transient("the server ended the stream")),
+                Frame::Other => {}
+            }
+        }
+        let gathering = match self.transaction {
+            _ if self.is_behind() => Gathering::Backlog,
+            Some(_) => Gathering::Rest,
+            None => Gathering::Often(self.subscription.source.gather),
+        };
+        self.stream.set_gathering(gathering);
+        Ok(())
+    }
+
+    fn progress_if_covered(&mut self) {
+        if self.transaction.is_none()
+            && !self.halted
+            && let Some(position) = self.channels.marks.take_covered()
+        {
+            self.changes.push(Change::Progress(position.into()));
+        }
+    }
+
+    /// Gives the gathered changes to the relay; `false` if it has no room within a tick, or no longer takes
+    /// anything, in which case the ending is on its way.
+    fn hand_over(&mut self) -> bool {
+        let permit = match self.channels.changes.try_reserve() {
+            Ok(permit) => Some(permit),
+            Err(mpsc::error::TrySendError::Closed(())) => None,
+            Err(mpsc::error::TrySendError::Full(())) => {
+                let reserve = self.channels.changes.reserve();
+                let timed = async { tokio::time::timeout(TICK, reserve).await };
+                self.channels.runtime.block_on(timed).ok().and_then(Result::ok)
+            }
+        };
+        let Some(permit) = permit else { return false };
+        let changes = std::mem::take(&mut self.changes);
+        permit.send(Batch { changes, share: self.stream.share.clone() });
+        true
+    }
+
+    /// Changes from before the end of the stream are as good as any. Were they dropped, a stream that
+    /// always breaks soon after them would never deliver them.
+    fn hand_over_the_rest(&mut self) {
+        for _ in 0..LAST_OFFERS {
+            if self.changes.is_empty() || self.channels.ending.borrow().is_some() {
+                return;
+            }
+            self.hand_over();
+        }
+    }
+
+    /// Waits for `ready`, a tick at most.
+    fn wait(&self, ready: impl Future<Output = ()>) {
+        let timed = async { tokio::time::timeout(TICK, ready).await };
+        // Whether it was ready or not, the loop looks again.
+        drop(self.channels.runtime.block_on(timed));
+    }
+
+    /// Reads nothing more, and keeps the connection.
+    fn stand_still(&mut self) {
+        let mut ending = self.channels.ending.clone();
+        self.wait(async move { drop(ending.changed().await) });
+    }
+
+    fn report_if_due(&mut self) -> Result<(), Failure> {
+        let news = self.asked || self.confirmable() > self.channels.marks.reported.get();
+        match self.feedback.due(news, Instant::now()) {
+            Due::Nothing => Ok(()),
+            Due::Report(ask) => self.report(ask),
+            Due::Dead => Err(Failure::transient("the server stopped responding")),
+        }
+    }
+
+    fn report(&mut self, ask: bool) -> Result<(), Failure> {
+        let confirmed = self.confirmable();
+        self.stream.send_status(confirmed, ask)?;
+        self.channels.marks.reported.raise(confirmed);
+        self.asked = false;
+        self.feedback.reported(ask, Instant::now());
+        Ok(())
+    }
+
+    fn confirmable(&self) -> Lsn {
+        let confirmed = self.channels.confirmed.borrow().lsn();
+        self.channels.marks.reportable(confirmed)
+    }
+
+    fn is_behind(&self) -> bool {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let committed = self.last_commit_micros.and_then(|micros| u64::try_from(micros).ok());
+        committed
+            .is_some_and(|committed| now.saturating_sub(Duration::from_micros(committed)) > BEHIND)
+    }
+}

@@ -1,0 +1,200 @@
+//! What the server's messages do.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::super::relation::{TableKind, table_name};
+use super::{Open, Reader};
+use crate::config::{OnOperation, Operation};
+use crate::outbox::{LogicalMessage, OutboxEvent, Position, Tuple};
+use crate::postgres::pgoutput::{Message, Relation};
+use crate::postgres::replication::publication::{self, Stranger};
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+use crate::primitives::log_limit::LogLimit;
+use crate::primitives::lsn::Lsn;
+use crate::relay::source::Change;
+
+/// For a question about an unknown table.
+const ASKING: Duration = Duration::from_secs(5);
+/// Between two warnings about the same kind of change of the same table.
+const WARNING_EVERY: Duration = Duration::from_secs(60);
+
+impl Reader {
+    pub(super) fn message(&mut self, message: Message) -> Result<(), Failure> {
+        match message {
+            Message::Insert { relation_id, columns, row } => {
+                self.insert(relation_id, columns, row)?;
+            }
+            Message::Begin(transaction) => {
+                self.transaction = Some(Open { transaction, announced: false });
+            }
+            Message::Commit { end_lsn } => self.commit(end_lsn),
+            Message::Relation(relation) => {
+                self.relations.set(relation);
+                // The table may have changed what the publication covers of it.
+                self.channels.marks.look_wanted.notify_one();
+            }
+            Message::Type { id, schema, name } => self.relations.set_type(id, &schema, &name),
+            Message::Update { relation_id } => self.no_event(Operation::Update, relation_id),
+            Message::Delete { relation_id } => self.no_event(Operation::Delete, relation_id),
+            Message::Truncate { relation_ids } => {
+                relation_ids.into_iter().for_each(|id| self.no_event(Operation::Truncate, id));
+            }
+            Message::Logical(message) => self.logical(&message)?,
+            Message::Other => {}
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, relation_id: u32, columns: u16, row: Bytes) -> Result<(), Failure> {
+        let shape = match self.relations.get(relation_id) {
+            Some(TableKind::Outbox(shape)) => Arc::clone(shape),
+            Some(TableKind::Other) => return Ok(()),
+            Some(TableKind::Stranger(relation)) => {
+                let relation = relation.clone();
+                let stranger = self.ask_about(&relation)?;
+                self.relations.settle(relation, stranger);
+                return self.insert(relation_id, columns, row);
+            }
+            Some(TableKind::Unusable(failure)) => {
+                self.changes.push(Change::Halt(failure.clone()));
+                self.halted = true;
+                return Ok(());
+            }
+            None => return Err(Failure::transient("received a row before its Relation message")),
+        };
+        let tuple = Tuple::parse(row, usize::from(columns)).map_err(|error| {
+            Failure::transient("cannot decode a row from the server").cause(error)
+        })?;
+        if usize::from(columns) != shape.columns.len() {
+            return Err(Failure::transient(
+                "a row's column count does not match its Relation message",
+            ));
+        }
+        self.event(OutboxEvent { shape, tuple })
+    }
+
+    /// Messages of other prefixes come too, and are nobody's concern.
+    fn logical(&mut self, message: &LogicalMessage) -> Result<(), Failure> {
+        let transaction = self.transaction.map(|open| open.transaction).unwrap_or_default();
+        let Some(event) = self.logical.event(message, &transaction) else { return Ok(()) };
+        if message.is_transactional {
+            return self.event(event);
+        }
+        // It comes even if its transaction is rolled back, and no commit could confirm it.
+        self.metrics.changes_ignored.with_label_values(&["message"]).inc();
+        if let Some(held_back) = self.warn_limit(0, "message").admit(Instant::now()) {
+            let prefix = &event.shape.table;
+            warn!(
+                prefix,
+                held_back,
+                "ignoring a non-transactional logical message; write events with \
+                 `pg_logical_emit_message(true, …)`"
+            );
+        }
+        Ok(())
+    }
+
+    fn event(&mut self, event: OutboxEvent) -> Result<(), Failure> {
+        let open = self.transaction.as_mut();
+        let open =
+            open.ok_or_else(|| Failure::transient("received a row outside a transaction"))?;
+        if !open.announced {
+            open.announced = true;
+            self.changes.push(Change::Begin(open.transaction, 0));
+        }
+        self.changes.push(Change::Event(event));
+        Ok(())
+    }
+
+    /// Waits for the catalogue's answer: a partition that is newer than the stream must not be skipped.
+    /// This happens once for a table, and the server waits longer than that.
+    fn ask_about(&self, relation: &Relation) -> Result<Stranger, Failure> {
+        let name = table_name(relation);
+        let asked = async {
+            let session = self.subscription.connect().await?;
+            let source = &self.subscription.source;
+            publication::stranger(&session, source, relation.id, &name).await
+        };
+        let asked = async { tokio::time::timeout(ASKING, asked).await };
+        self.channels.runtime.block_on(asked).unwrap_or_else(|_| {
+            Err(Failure::transient(format!("timed out looking up table `{name}`")))
+        })
+    }
+
+    fn commit(&mut self, end: Lsn) {
+        let marks = &self.channels.marks;
+        marks.heard.raise(end);
+        marks.given.raise(end);
+        if let Some(open) = self.transaction.take() {
+            if open.announced {
+                marks.transactions.fetch_add(1, Ordering::AcqRel);
+                marks.eventful.raise(end);
+            }
+            self.last_commit_micros = Some(open.transaction.commit_time_micros);
+        }
+        self.changes.push(Change::Commit(Position::from(end)));
+    }
+
+    /// A change of an outbox table that is no insert. A publication may have other tables too, of which nothing is
+    /// expected.
+    fn no_event(&mut self, operation: Operation, relation_id: u32) {
+        let Some(config) = self.relations.table(relation_id) else { return };
+        let (table, on, operation) =
+            (TableName::from(config), config.on(operation), operation.name());
+        if on == OnOperation::Halt {
+            self.changes.push(Change::Halt(halted_by(operation, &table)));
+            self.halted = true;
+            return;
+        }
+        let counter = self.metrics.changes_ignored.with_label_values(&[operation]);
+        counter.inc();
+        // Rows that are deleted once they are old are as they should be; updates are a mistake.
+        let is_first_update = operation == "update" && counter.get() == 1;
+        if on == OnOperation::Ignore && !is_first_update {
+            return;
+        }
+        if let Some(held_back) = self.warn_limit(relation_id, operation).admit(Instant::now()) {
+            warn!(%table, operation, held_back, "only inserts are events; this change is ignored");
+        }
+    }
+
+    fn warn_limit(&mut self, relation_id: u32, what: &'static str) -> &mut LogLimit {
+        self.warnings.entry((relation_id, what)).or_insert(LogLimit::new(WARNING_EVERY))
+    }
+
+    pub(super) fn keepalive(&mut self, wal_end: Lsn, reply_requested: bool) {
+        self.channels.marks.heard.raise(wal_end);
+        if self.transaction.is_none() {
+            self.last_commit_micros = None;
+            self.channels.marks.hear_idle(wal_end);
+        }
+        // Left to the timer's pace: a server that shuts down asks again as soon as it is answered.
+        self.asked |= reply_requested;
+    }
+
+    /// PostgreSQL 18's warning that it skips a publication ends the stream, as an error does on older servers:
+    /// nothing that comes after it is read, and so nothing confirmed.
+    pub(super) fn notice(&self, failure: Failure) -> Result<(), Failure> {
+        warn!(%failure, "warning from PostgreSQL");
+        self.channels.marks.look_wanted.notify_one();
+        if failure.peer_code() == Some(publication::SKIPPED) { Err(failure) } else { Ok(()) }
+    }
+}
+
+/// Nothing that comes after the change is read before an operator has decided.
+fn halted_by(operation: &str, table: &TableName) -> Failure {
+    Failure::fixable(format!(
+        "unexpected {operation} on table `{table}`, and `on_{operation}` is `halt`"
+    ))
+    .fix(format!(
+        "set `on_{operation}: warn` for `{table}` and reload the relay; restore `halt` after the \
+         relay has passed this change"
+    ))
+}

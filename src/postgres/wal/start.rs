@@ -1,0 +1,133 @@
+//! From a connection to a stream of the slot's changes.
+
+use std::time::Duration;
+
+use postgres_protocol::escape::escape_identifier;
+use tokio::runtime::Handle;
+use tracing::{info, warn};
+
+use super::Subscription;
+use crate::config::{Origin, SourceConfig};
+use crate::outbox::Position;
+use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::slot::{PLUGIN, create_on};
+use crate::postgres::replication::{Connection, Identity, Stream};
+use crate::primitives::failure::Failure;
+use crate::primitives::window::Window;
+
+/// A server may have much WAL to read before it answers START_REPLICATION.
+const START_BOUND: Duration = Duration::from_secs(60);
+
+/// Blocks until the server streams. Gives the position from which it does.
+pub(super) fn start(
+    subscription: &Subscription,
+    resume: Option<(Identity, Position)>,
+    window: &Window,
+    runtime: &Handle,
+) -> Result<(Identity, Position, Stream), Failure> {
+    let Subscription { settings, application_name, source, .. } = subscription;
+    let mut connection =
+        Connection::connect(settings, application_name, source.wal_sender_timeout)?;
+    let server = connection.identify()?;
+    let slot = match &source.slot {
+        Some(slot) => slot.clone(),
+        None => {
+            if resume.is_some() {
+                warn!(
+                    "events committed while disconnected are not captured because `slot` is not \
+                     set"
+                );
+            }
+            create_temporary_slot(&mut connection, subscription, runtime)?
+        }
+    };
+    let start = resume_at(resume, &server);
+    let sql = start_replication(&slot, start, source);
+    let max_message = source.max_event_size;
+    let stream = Stream::start(connection, &sql, START_BOUND, window.clone(), max_message)?;
+    info!(%slot, from = %start, timeline = server.timeline, "replication started");
+    Ok((server, start, stream))
+}
+
+/// Where to go on: what this process knows to be settled, if it knows that of this very server.
+/// The server takes any position and skips what is before it in silence, so a position beyond its
+/// own WAL (after a failover that lost some) must not be sent.
+fn resume_at(resume: Option<(Identity, Position)>, server: &Identity) -> Position {
+    resume
+        .filter(|(known, position)| {
+            known.system_identifier == server.system_identifier
+                && known.timeline == server.timeline
+                && position.lsn() <= server.xlogpos
+        })
+        .map(|(_, position)| position)
+        .unwrap_or_default()
+}
+
+fn start_replication(slot: &str, start: Position, source: &SourceConfig) -> String {
+    // A list of identifiers inside a literal.
+    let publications = literal(&escape_identifier(&source.publication));
+    // Options that a server of an earlier version would refuse are left out.
+    let origin = if source.origin == Origin::None { ", origin 'none'" } else { "" };
+    let messages = if source.messages.is_empty() { "" } else { ", messages 'true'" };
+    format!(
+        "START_REPLICATION SLOT {} LOGICAL {start} \
+         (proto_version '1', publication_names {publications}{origin}{messages})",
+        escape_identifier(slot),
+    )
+}
+
+/// Makes a slot that ends with the connection. It begins now, or where the slot `copied` is.
+fn create_temporary_slot(
+    connection: &mut Connection,
+    subscription: &Subscription,
+    runtime: &Handle,
+) -> Result<String, Failure> {
+    let Subscription { settings, application_name, copied, .. } = subscription;
+    let slot = format!("pgoutbox_{:08x}", rand::random::<u32>());
+    let sql = match copied {
+        Some(copied) => format!(
+            "SELECT pg_catalog.pg_copy_logical_replication_slot({}, '{slot}', true)",
+            literal(copied)
+        ),
+        None => format!("CREATE_REPLICATION_SLOT {slot} TEMPORARY LOGICAL {PLUGIN}"),
+    };
+    create_on(connection, &slot, &sql, (settings, &format!("{application_name} slot"), runtime))?;
+    connection.query("reset a setting", "RESET lock_timeout")?;
+    info!(%slot, "reading through a temporary slot, which retains WAL until the process exits");
+    Ok(slot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::primitives::lsn::Lsn;
+
+    #[test]
+    fn names_are_quoted_for_the_parser_they_meet() {
+        let text = r#"source: {postgres: {url: x, publication: "it's \"mine\"", origin: none}}"#;
+        let source = Config::parse(text, None, &|_| None).unwrap().source;
+        let sql = start_replication("s", Position::from(Lsn::new(1)), &source);
+        assert_eq!(
+            sql,
+            "START_REPLICATION SLOT \"s\" LOGICAL 0/1 \
+             (proto_version '1', publication_names '\"it''s \"\"mine\"\"\"', origin 'none')"
+        );
+    }
+
+    #[test]
+    fn a_position_of_another_server_or_beyond_its_wal_is_not_used() {
+        let identity = |timeline, xlogpos| Identity {
+            system_identifier: "7".to_owned(),
+            timeline,
+            xlogpos: Lsn::new(xlogpos),
+            ..Identity::default()
+        };
+        let position = Position::from(Lsn::new(50));
+        let resume = |timeline| Some((identity(timeline, 60), position));
+        assert_eq!(resume_at(resume(1), &identity(1, 60)), position);
+        assert_eq!(resume_at(resume(1), &identity(2, 60)), Position::default());
+        assert_eq!(resume_at(resume(1), &identity(1, 40)), Position::default());
+        assert_eq!(resume_at(None, &identity(1, 60)), Position::default());
+    }
+}

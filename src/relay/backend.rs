@@ -1,0 +1,100 @@
+//! The contract between the relay and a database.
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, watch};
+
+use super::report::journal::Journal;
+use super::report::state::State;
+use super::resend::Resender;
+use super::source::{Batch, Source};
+use super::store::{Store, StoreContent};
+use crate::config::Config;
+use crate::outbox::Position;
+use crate::primitives::failure::Failure;
+use crate::primitives::metrics::Metrics;
+use crate::primitives::window::Window;
+
+/// A database that provides one ordered stream of events to one relay at a time.
+pub trait Backend {
+    type Source: Source;
+
+    /// The name of the server-side cursor that the status shows, if there is one.
+    fn cursor_name(&self, config: &Config) -> Option<String>;
+
+    /// Checks everything that [`Backend::open`] needs. Returns the findings that do not prevent a start.
+    async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure>;
+
+    /// Takes ownership of the stream and fences the previous owner. May wait for it; safe to cancel.
+    async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<Self::Source>, Failure>;
+
+    /// Disposes of a source that failed with everything up to `confirmed` settled. Returns the best explanation of the
+    /// failure, and a setback if it is likely to recur at the same position.
+    async fn closed(
+        &mut self,
+        config: &Config,
+        source: Self::Source,
+        failure: Failure,
+        confirmed: Position,
+    ) -> (Failure, Option<Setback>);
+}
+
+/// A preflight finding that the relay logs once at startup.
+#[derive(Clone, Debug)]
+pub enum Notice {
+    Info(String),
+    Warning { message: String, fix: Option<String> },
+}
+
+/// What the relay lends to [`Backend::open`].
+#[derive(Clone, Copy, Debug)]
+pub struct OpenContext<'a> {
+    pub config: &'a Config,
+    /// The source reserves memory here before it reads.
+    pub window: &'a Window,
+    pub metrics: &'a Arc<Metrics>,
+    pub journal: &'a Journal,
+    /// Whether the last [`Setback`] still stands.
+    pub has_setback: bool,
+    /// Takes the relay's state while `open` waits for another process to release the stream.
+    pub waiting: &'a watch::Sender<State>,
+}
+
+#[derive(Debug)]
+pub enum Opened<S> {
+    Stream(Box<Stream<S>>),
+    /// Another process owns the stream. The relay shows this state and retries.
+    Standby(State),
+}
+
+/// An open stream. Its handles are channels, so there is no dynamic call per event.
+#[derive(Debug)]
+pub struct Stream<S> {
+    pub source: S,
+    /// Closes when the source fails; [`Source::ended`] then returns the reason.
+    pub batches: mpsc::Receiver<Batch>,
+    /// Everything up to here is settled.
+    pub start: Position,
+    /// Present if `storage` is [`Storage::Ready`].
+    pub store: Option<Store>,
+    pub storage: Storage,
+    pub resender: Option<Resender>,
+}
+
+/// Whether a stream can park events.
+#[derive(Debug)]
+pub enum Storage {
+    Ready(StoreContent),
+    /// The stream ends with the process, so nothing stored could be found again. Rejected events wait in memory. The
+    /// failure answers operator requests.
+    Ephemeral(Failure),
+    /// The stream is durable, but its store cannot be used until an operator acts. Rejected events halt the relay.
+    Unavailable(Failure),
+}
+
+/// A failure that keeps the relay `halted` across reconnects, until a stream gets past the position where it occurred.
+#[derive(Clone, Debug)]
+pub struct Setback {
+    pub failure: Failure,
+    pub position: Position,
+}

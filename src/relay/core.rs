@@ -1,0 +1,274 @@
+//! The relay's state machine for one session over one ordered stream.
+//!
+//! [`Core::step`] takes the time and one [`Input`], and records in [`Effects`] what the driver has to do. Nothing here
+//! waits, reads a clock or uses unseeded randomness, so the same inputs always give the same effects. Sink calls, counters
+//! and logs never block, and are made directly.
+//!
+//! | part | owns |
+//! |---|---|
+//! | [`intake`] | the open transaction; numbers and routes new events |
+//! | [`dispatch`] | events queued for a sink or in flight, in [`order`] per lane |
+//! | [`parking`] | events that must wait, in [`queues`]; store jobs and operator requests |
+//! | [`resend`] | pages being resent, and live events that wait for them |
+//! | [`shutdown`] | the phase of the session and its deadline |
+//! | [`ack`] | which position may be confirmed |
+
+mod ack;
+mod order;
+mod queues;
+mod unsettled;
+mod interface;
+mod dispatch;
+mod resending;
+mod pipeline;
+mod shutdown;
+mod context;
+mod parking;
+mod resend;
+mod saboteur;
+mod intake;
+mod status;
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::info;
+
+use self::context::Context;
+pub(super) use self::dispatch::Dispatch;
+use self::dispatch::Outcomes;
+use self::intake::Intake;
+pub(super) use self::interface::{Effects, End, Input, Now};
+use self::parking::Parker;
+pub(super) use self::pipeline::Pipeline;
+use self::shutdown::Drain;
+use self::status::StatusView;
+use super::backend::Storage;
+use super::report::state::State;
+use super::source::{Batch, Health};
+use super::store::StoreAnswer;
+use crate::config::OnHalt;
+use crate::outbox::Position;
+use crate::primitives::failure::Failure;
+use crate::primitives::sabotage::{self, Fault};
+
+/// The interval at which the driver must send [`Input::Tick`].
+pub(super) const TICK: Duration = Duration::from_millis(250);
+/// The interval between sweeps while the window is more than half full.
+const SWEEP_UNDER_PRESSURE: Duration = Duration::from_millis(20);
+/// How long to wait for acknowledgements after the source is lost. Each one avoids a duplicate.
+const LOST_SOURCE_GRACE: Duration = Duration::from_secs(2);
+/// How long to wait for acknowledgements before reopening. All other events wait too.
+const REOPEN_GRACE: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Core<'a> {
+    cx: Context<'a>,
+    intake: Intake,
+    parker: Parker,
+    /// As of the last tick.
+    health: Health,
+    /// A reused buffer.
+    outcomes: Outcomes,
+    swept_at: Instant,
+}
+
+impl<'a> Core<'a> {
+    /// Starts a session on a stream in which everything up to `start` is settled.
+    pub(super) fn new(
+        pipeline: &'a mut Pipeline,
+        start: Position,
+        storage: Storage,
+        now: Now,
+    ) -> Self {
+        pipeline.dispatch.begin_session();
+        pipeline.set_active(true);
+        let cx = Context::new(pipeline, start, now);
+        Self {
+            parker: Parker::new(&cx, storage),
+            cx,
+            intake: Intake::default(),
+            health: Health::default(),
+            outcomes: Outcomes::default(),
+            swept_at: now.instant,
+        }
+    }
+
+    pub(super) fn step(&mut self, now: Now, input: Input<'_>, effects: &mut Effects) {
+        self.cx.now = now;
+        match input {
+            Input::SinkReports => self.on_sink_reports(),
+            Input::Store(StoreAnswer::Fenced(failure)) => {
+                // No operator has to act: the next `open` finds the new owner and stands by.
+                self.disconnect(Failure::transient(failure.to_string()));
+            }
+            Input::Store(answer) => self.parker.on_store_answer(&mut self.cx, answer, effects),
+            Input::Resend(order) => resend::execute(&mut self.cx, &mut self.parker, order),
+            Input::Request(request) => self.parker.on_request(&mut self.cx, request, effects),
+            Input::Batches(batches) => self.on_batches(batches),
+            Input::Tick(health) => self.on_tick(health, effects),
+            Input::Wake => {}
+            Input::Stop => self.drain(Drain::Stop, self.cx.pipeline.limits.grace_period, effects),
+            Input::SourceEnded(failure) => {
+                self.cx.pipeline.set_active(false);
+                self.drain(Drain::SourceLost(failure), LOST_SOURCE_GRACE, effects);
+            }
+            Input::Disconnect(failure) => self.disconnect(failure),
+            Input::FinalBatch(batch) => {
+                self.intake.accept_positions(&mut self.cx, batch);
+                return self.confirm(effects);
+            }
+        }
+        self.advance(effects);
+    }
+
+    pub(super) fn accepts_batch(&self) -> bool {
+        self.intake.wants_changes(&self.cx)
+            && self.unsettled() < self.cx.pipeline.limits.window_events
+    }
+
+    pub(super) fn accepts_request(&self) -> bool {
+        !self.parker.has_request()
+    }
+
+    pub(super) fn accepts_stop(&self) -> bool {
+        self.is_connected() && !self.cx.shutdown.is_stopping()
+    }
+
+    /// Whether the session has not begun to drain.
+    pub(super) fn is_running(&self) -> bool {
+        self.cx.shutdown.is_running()
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.cx.shutdown.is_connected()
+    }
+
+    pub(super) fn in_transaction(&self) -> bool {
+        self.cx.marks.in_transaction()
+    }
+
+    /// Events held in memory.
+    pub(super) fn unsettled(&self) -> usize {
+        self.parker.unsettled(&self.cx)
+    }
+
+    /// How many events a restart would read again.
+    pub(super) fn redeliveries(&self) -> u64 {
+        self.cx.marks.again()
+    }
+
+    /// Whether everything that the source has sent so far is settled.
+    pub(super) fn is_idle(&self) -> bool {
+        self.redeliveries() == 0 && !self.intake.has_discarded()
+    }
+
+    fn on_batches(&mut self, batches: &mut dyn Iterator<Item = Batch>) {
+        while self.accepts_batch()
+            && let Some(batch) = batches.next()
+        {
+            self.intake.accept(&mut self.cx, &mut self.parker, batch);
+        }
+    }
+
+    fn on_sink_reports(&mut self) {
+        let Self { cx, parker, outcomes, .. } = self;
+        outcomes.counts_refusals = parker.queues().counts_refusals();
+        cx.pipeline.dispatch.collect_reports(outcomes, cx.now);
+        outcomes.settled.drain(..).for_each(|number| cx.marks.settle(number));
+        outcomes.again.drain(..).for_each(|page| cx.resending.settle(page, None, cx.now.instant));
+        parker.on_outcomes(cx, outcomes);
+    }
+
+    fn on_tick(&mut self, health: Health, effects: &mut Effects) {
+        self.health = health;
+        self.sweep();
+        effects.status = Some(self.status().snapshot());
+        self.cx.pipeline.dispatch.publish_traffic(self.cx.now.instant);
+        if self.is_running()
+            && (self.health.needs_reopen || self.cx.pipeline.dispatch.has_new_lanes())
+        {
+            self.drain(Drain::Reopen, REOPEN_GRACE, effects);
+        }
+    }
+
+    /// Handles the timeouts of events that wait.
+    fn sweep(&mut self) {
+        self.swept_at = self.cx.now.instant;
+        self.parker.sweep(&mut self.cx);
+        let overdue = self.cx.resending.let_go(Some(self.cx.now.instant));
+        self.parker.release_live(&mut self.cx, overdue);
+    }
+
+    /// Stops reading, and gives events in flight up to `grace` to be acknowledged.
+    fn drain(&mut self, reason: Drain, grace: Duration, effects: &mut Effects) {
+        let held = self.cx.resending.let_go(None);
+        self.parker.release_live(&mut self.cx, held);
+        let unsettled = self.unsettled();
+        if unsettled > 0 {
+            info!(unsettled, ?grace, "waiting for acknowledgements");
+        }
+        self.cx.shutdown.begin(reason, self.cx.now.instant + grace);
+        effects.status = Some(self.status().snapshot());
+    }
+
+    fn disconnect(&mut self, failure: Failure) {
+        self.cx.shutdown.begin(Drain::SourceLost(failure), self.cx.now.instant);
+    }
+
+    /// The work that follows every input.
+    fn advance(&mut self, effects: &mut Effects) {
+        let now = self.cx.now.instant;
+        if now >= self.swept_at + SWEEP_UNDER_PRESSURE && self.parker.is_under_pressure(&self.cx) {
+            self.sweep();
+        }
+        self.parker.retry_due(&mut self.cx);
+        self.parker.take_jobs(&mut effects.store_jobs);
+        // Once the source is lost, the next session reads again what has not been sent.
+        effects.wake_at =
+            if self.is_connected() { self.cx.pipeline.dispatch.flush(now) } else { None };
+        self.confirm(effects);
+        effects.end = self
+            .cx
+            .shutdown
+            .end(now, || self.is_drained())
+            .or_else(|| self.exit_reason().map(End::Exit));
+        if effects.end.is_some() {
+            self.cx.pipeline.set_active(false);
+        }
+    }
+
+    fn confirm(&mut self, effects: &mut Effects) {
+        self.cx.marks.advance();
+        effects.confirm = match sabotage::active(Fault::ConfirmEarly) {
+            true => self.cx.marks.received(),
+            false => self.cx.marks.confirmed(),
+        };
+    }
+
+    fn is_drained(&self) -> bool {
+        let is_reading = self.intake.wants_changes(&self.cx);
+        let is_writing = self.cx.shutdown.is_stopping() && self.parker.has_pending_writes(&self.cx);
+        !is_reading && !is_writing && self.cx.pipeline.dispatch.unsettled() == 0
+    }
+
+    fn exit_reason(&self) -> Option<Failure> {
+        if self.cx.pipeline.limits.on_halt != OnHalt::Exit {
+            return None;
+        }
+        if let Some(failure) = self.intake.halt() {
+            return Some(failure.clone());
+        }
+        let State::Halted { reason, fix } = self.status().state() else { return None };
+        Some(fix.into_iter().fold(Failure::definite(reason), Failure::fix))
+    }
+
+    fn status(&self) -> StatusView<'_> {
+        StatusView {
+            cx: &self.cx,
+            parker: &self.parker,
+            health: &self.health,
+            source_halt: self.intake.halt(),
+        }
+    }
+}

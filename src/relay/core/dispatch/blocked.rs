@@ -1,0 +1,149 @@
+//! What one sink reports as blocked: destinations, or itself as a whole.
+//!
+//! Only this remembers, compares and logs it: a sink reports it as often as it likes. What a broker gives back
+//! event by event is not here: it is among the [obstacles](crate::relay::core::queues).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::log_limit::LogLimit;
+use crate::relay::report::state::{BlockedDestination, State};
+
+/// More blocked destinations than these are not listed in the status.
+const LISTED: usize = 100;
+/// While the same cause is reported again and again, it is logged this often.
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// The blocked destinations of one sink; `None` is the whole sink.
+#[derive(Debug)]
+pub struct Blocked {
+    sink: String,
+    destinations: BTreeMap<Option<String>, Block>,
+}
+
+#[derive(Debug)]
+struct Block {
+    failure: Failure,
+    lines: LogLimit,
+}
+
+impl Blocked {
+    pub fn new(sink: String) -> Self {
+        Self { sink, destinations: BTreeMap::new() }
+    }
+
+    /// The destination is blocked. Replaces an earlier failure of the same one.
+    pub fn add(&mut self, destination: Option<String>, failure: Failure, now: Instant) {
+        let name = destination.clone().unwrap_or_default();
+        let block = self
+            .destinations
+            .entry(destination)
+            .or_insert_with(|| Block { failure: failure.clone(), lines: LogLimit::new(LOG_EVERY) });
+        if !is_same_cause(&block.failure, &failure) {
+            block.lines = LogLimit::new(LOG_EVERY);
+        }
+        if block.lines.admit(now).is_some() {
+            let (sink, fix) = (&self.sink, failure.known_fix().unwrap_or(""));
+            warn!(sink, destination = name, %failure, fix, "blocked");
+        }
+        block.failure = failure;
+    }
+
+    /// The destination is free again.
+    pub fn remove(&mut self, destination: &Option<String>) {
+        if self.destinations.remove(destination).is_some() {
+            let name = destination.as_deref().unwrap_or("");
+            info!(sink = self.sink, destination = name, "no longer blocked");
+        }
+    }
+
+    /// Why the sink as a whole takes nothing.
+    pub fn whole(&self) -> Option<&Failure> {
+        self.destinations.get(&None).map(|block| &block.failure)
+    }
+
+    /// Why this destination takes nothing, if only it does.
+    pub fn failure(&self, destination: &str) -> Option<&Failure> {
+        // The map's key has no borrowed form, and only few destinations are ever in it.
+        let of = |(name, _): &(&Option<String>, &Block)| name.as_deref() == Some(destination);
+        self.destinations.iter().find(of).map(|(_, block)| &block.failure)
+    }
+
+    pub fn has_destinations(&self) -> bool {
+        self.destinations.keys().any(Option::is_some)
+    }
+
+    /// Why an event to `destination` waits.
+    pub fn reason(&self, destination: &str) -> Option<String> {
+        self.whole().or_else(|| self.failure(destination)).map(Failure::to_string)
+    }
+
+    /// The relay's state if the whole sink takes nothing.
+    pub fn state(&self) -> Option<State> {
+        let failure = self.whole()?;
+        let reason = format!("sink `{}`: {failure}", self.sink);
+        let fix = failure.known_fix().map(str::to_owned);
+        Some(match failure.class() {
+            Class::Transient => State::Blocked { reason },
+            _ => State::Halted { reason, fix },
+        })
+    }
+
+    /// The destinations for the status.
+    pub fn list(&self) -> Vec<BlockedDestination> {
+        let listed = self.destinations.iter().take(LISTED).map(|(destination, block)| {
+            let reason = block.failure.to_string();
+            BlockedDestination { destination: destination.clone(), reason }
+        });
+        listed.collect()
+    }
+}
+
+/// Texts differ in details (an event, a port), so they only count if there is no code.
+fn is_same_cause(one: &Failure, other: &Failure) -> bool {
+    let is_same = match (one.peer_code(), other.peer_code()) {
+        (None, None) => one.to_string() == other.to_string(),
+        (one, other) => one == other,
+    };
+    is_same && one.class() == other.class()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The sink has reported it.
+    fn add(blocked: &mut Blocked, destination: Option<&str>, failure: Failure) {
+        blocked.add(destination.map(str::to_owned), failure, Instant::now());
+    }
+
+    #[test]
+    fn a_destination_alone_does_not_block_the_sink() {
+        let mut blocked = Blocked::new("tasks".to_owned());
+        add(&mut blocked, Some("a"), Failure::fixable("not allowed"));
+        assert!(blocked.state().is_none() && blocked.has_destinations());
+        assert_eq!(blocked.reason("a").as_deref(), Some("not allowed"));
+        assert_eq!(blocked.reason("b"), None);
+
+        add(&mut blocked, None, Failure::transient("no connection"));
+        let reason = "sink `tasks`: no connection".to_owned();
+        assert_eq!(blocked.state(), Some(State::Blocked { reason }));
+        assert_eq!(blocked.reason("b").as_deref(), Some("no connection"));
+        assert_eq!(blocked.list().len(), 2);
+        blocked.remove(&None);
+        blocked.remove(&Some("a".to_owned()));
+        assert!(blocked.state().is_none() && blocked.list().is_empty());
+    }
+
+    #[test]
+    fn a_cause_is_the_same_until_its_code_changes() {
+        let nack = |text: &str, code: &str| Failure::transient(text).code(code);
+        assert!(is_same_cause(&nack("event 1", "312"), &nack("event 2", "312")));
+        assert!(!is_same_cause(&nack("event 1", "312"), &nack("event 1", "404")));
+        assert!(!is_same_cause(&Failure::transient("no login"), &Failure::transient("no host")));
+    }
+}

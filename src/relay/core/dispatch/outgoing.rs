@@ -1,0 +1,399 @@
+//! One sink as the relay sees it: the events on their way to it, and what it reports.
+
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+use tokio::time::Instant;
+use tracing::{Level, enabled, info, trace, warn};
+
+use super::blocked::Blocked;
+use super::rate::Rate;
+use super::returned;
+use crate::outbox::Place;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::log_limit::LogLimit;
+use crate::primitives::metrics::SinkMetrics;
+use crate::primitives::sabotage::{self, Fault};
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::core::interface::Now;
+use crate::relay::core::order::{Delivery, Order};
+use crate::relay::core::queues::Tried;
+use crate::relay::core::unsettled::Unsettled;
+use crate::relay::report::board::Board;
+use crate::relay::report::journal::Traffic;
+use crate::relay::report::state::{HoldsBack, SinkStatus, State};
+use crate::routing::{Destination, SinkIndex};
+use crate::sink::{DeliveryId, Lane, Mailbox, Outcome, Pace, Report, Sink};
+
+/// A queue that stays full may refuse a thousand aggregates at once.
+const REFUSALS_EVERY: Duration = Duration::from_secs(1);
+
+/// Nothing is wrong, but it may take long.
+const LIMITED: &str = "in flight, or throttled by the `max_rate` rate limit";
+
+/// A sink and what the relay keeps for it. It outlives a session of the source.
+#[derive(Debug)]
+pub struct Outgoing {
+    pub index: SinkIndex,
+    pub name: String,
+    pub sink: Sink,
+    pub metrics: SinkMetrics,
+    mailbox: Mailbox,
+    reports: Vec<Report>,
+    order: Order<Unsettled>,
+    /// The sink took less than it was given, and has not reported since that it has room.
+    is_full: bool,
+    /// `max_rate`.
+    rate: Option<Rate>,
+    /// The rate holds something back.
+    is_limited: bool,
+    blocked: Blocked,
+    /// Its events were taken since it was away, and it still is.
+    is_emptied: bool,
+    /// Lines about events that were refused and are sent again.
+    refusals: LogLimit,
+    board: Board,
+}
+
+/// What the reports of a sink mean for the rest of the relay.
+#[derive(Debug, Default)]
+pub struct Outcomes {
+    /// Numbers of events that need nothing more.
+    pub settled: Vec<u64>,
+    /// The page of each event that was sent again.
+    pub again: Vec<u32>,
+    /// Events that had waited before, and have been delivered now; whether the position waited for them.
+    pub delivered: Vec<(Tried, Place, bool)>,
+    /// Destinations that have taken something, if anybody wants to know.
+    pub took: Vec<(SinkIndex, Destination)>,
+    pub counts_refusals: bool,
+    /// Events that the broker does not take, each with how often it was tried.
+    pub refused: Vec<(Unsettled, Failure, u32)>,
+    /// Later events of a refused one may be back.
+    pub has_returns: bool,
+    /// Destinations that are free again; an empty name is the whole sink.
+    pub freed: Vec<(SinkIndex, String)>,
+}
+
+impl Outgoing {
+    pub fn new(
+        index: SinkIndex,
+        name: String,
+        sink: Sink,
+        mailbox: Mailbox,
+        metrics: SinkMetrics,
+        rate: Option<Rate>,
+        board: Board,
+    ) -> Self {
+        Self {
+            order: Order::new(sink.lanes()),
+            blocked: Blocked::new(name.clone()),
+            index,
+            name,
+            sink,
+            metrics,
+            mailbox,
+            reports: Vec::new(),
+            is_full: false,
+            rate,
+            is_limited: false,
+            is_emptied: false,
+            refusals: LogLimit::new(REFUSALS_EVERY),
+            board,
+        }
+    }
+
+    /// A new session: no event of an earlier one is sent any more, and reports about them are ignored.
+    pub fn begin_session(&mut self) {
+        self.order.clear();
+    }
+
+    /// Takes the next event.
+    pub fn push(&mut self, event: Unsettled, now: Instant) {
+        let (lane, is_open) = self.sink.lane(&event.event);
+        self.metrics.resent.inc_by(event.refusal.is_some().into());
+        self.order.push(event, lane, is_open, now);
+    }
+
+    /// Takes out what is not with the sink and has to wait: what `waits` says it of, and what is for a destination that
+    /// takes nothing; the latter with the reason.
+    pub fn take_waiting(
+        &mut self,
+        waits: impl Fn(&Unsettled) -> bool,
+        now: Instant,
+    ) -> Vec<(Unsettled, Option<Failure>)> {
+        let Self { order, blocked, .. } = self;
+        let is_stuck = |event: &Unsettled, is_closed| {
+            let destination = event.event.destination.name();
+            is_closed && blocked.failure(&destination).is_some()
+        };
+        let taken =
+            order.take_if(now, |event, is_closed| waits(event) || is_stuck(event, is_closed));
+        let with_reason = |event: Unsettled| {
+            let reason =
+                blocked.failure(&event.event.destination.name()).filter(|_| !waits(&event));
+            let reason = reason.cloned();
+            (event, reason)
+        };
+        taken.into_iter().map(with_reason).collect()
+    }
+
+    /// The same for everything, since the sink as a whole takes nothing, for the reason that is given.
+    pub fn take_all(&mut self, now: Instant) -> Option<(Vec<Unsettled>, Failure)> {
+        let failure = self.blocked.whole()?.clone();
+        self.sink.give_back();
+        self.is_emptied = true;
+        Some((self.order.take_if(now, |_, _| true), failure))
+    }
+
+    /// Whether an event is on its way to this destination.
+    pub fn has_out(&self, destination: &Destination) -> bool {
+        self.order.is_any_out(|event| event.event.destination == *destination)
+    }
+
+    /// Whether it has events that nothing is known to stop. One that was refused before is no sign of that.
+    pub fn is_moving(&self) -> bool {
+        let may_go = |event: &Unsettled| {
+            let destination = event.event.destination.name();
+            event.tried.is_none() && self.blocked.reason(&destination).is_none()
+        };
+        self.order.events().any(may_go)
+    }
+
+    /// Whether a destination of the sink takes nothing.
+    pub fn has_blocked(&self) -> bool {
+        self.blocked.has_destinations()
+    }
+
+    /// Whether its events were taken since it was away, and it still is. Those that were on their way come back only
+    /// now, and would hold the position up.
+    pub fn is_emptied(&self) -> bool {
+        self.is_emptied
+    }
+
+    /// Whether the sink as a whole takes nothing.
+    pub fn is_away(&self) -> bool {
+        self.blocked.whole().is_some()
+    }
+
+    /// When something that came back, or that the rate holds back, may be handed over.
+    pub fn next_due(&self) -> Option<Instant> {
+        let limited = self.rate.as_ref().filter(|_| self.is_limited).map(Rate::due);
+        self.order.next_due().into_iter().chain(limited).min()
+    }
+
+    pub fn unsettled(&self) -> usize {
+        self.order.unsettled()
+    }
+
+    /// Hands over all that may be, as far as the sink has room.
+    pub fn dispatch(&mut self, now: Instant) {
+        self.order.wake(now);
+        if let Some(events) = self.refusals.rest(now) {
+            warn!(sink = self.name, events, "more events were rejected and will be retried");
+        }
+        if self.is_full {
+            return;
+        }
+        self.is_limited = false;
+        let mut handed_over = false;
+        while let Some((id, lane, Unsettled { event, .. })) = self.order.next() {
+            self.is_limited = self.rate.as_mut().is_some_and(|rate| !rate.take(now));
+            if self.is_limited {
+                break;
+            }
+            if !self.sink.enqueue(id, lane, event) {
+                self.is_full = true;
+                self.rate.iter_mut().for_each(Rate::give_back);
+                break;
+            }
+            handed_over = true;
+            self.order.sent();
+        }
+        if handed_over {
+            self.sink.seal();
+        }
+    }
+
+    /// Acts on what the sink has reported, and adds to `outcomes` what is for others to do.
+    pub fn take_reports(&mut self, outcomes: &mut Outcomes, now: Now, jitter: &mut SmallRng) {
+        let mut reports = std::mem::take(&mut self.reports);
+        self.mailbox.take(&mut reports);
+        for report in reports.drain(..) {
+            match report {
+                Report::Outcome(id, Outcome::Acknowledged) => self.acknowledged(id, outcomes, now),
+                Report::Outcome(id, Outcome::Rejected(failure)) => {
+                    self.metrics.failed(failure.peer_code().unwrap_or("rejected"));
+                    self.refused(id, failure, outcomes, now);
+                }
+                Report::Outcome(id, Outcome::Returned(failure)) => {
+                    self.metrics.failed(failure.peer_code().unwrap_or("returned"));
+                    self.returned(id, failure, outcomes, now, jitter);
+                }
+                Report::Reset(pace) => self.reset(pace, outcomes, now),
+                Report::Room => self.is_full = false,
+                Report::Relane(lane) => self.relane(lane, now.instant),
+                Report::Blocked { destination, failure } => {
+                    self.blocked.add(destination, failure, now.instant);
+                }
+                Report::Unblocked { destination } => {
+                    self.blocked.remove(&destination);
+                    self.is_emptied &= destination.is_some();
+                    outcomes.freed.push((self.index, destination.unwrap_or_default()));
+                }
+            }
+        }
+        self.reports = reports;
+    }
+
+    fn acknowledged(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) {
+        let Some(delivery) = self.order.settle(id, true, now.instant) else { return };
+        let Unsettled { number, place, event, tried, again, .. } = delivery.event;
+        outcomes.settled.extend(number);
+        outcomes.again.extend(again);
+        outcomes.delivered.extend(tried.map(|tried| (tried, place, number.is_some())));
+        if outcomes.counts_refusals {
+            outcomes.took.push((self.index, event.destination.clone()));
+        }
+        let (acknowledged, metrics) = (now.wall, &self.metrics);
+        let since = |micros| acknowledged.seconds_since(Timestamp::from_micros(micros));
+        let delay = since(event.transaction.commit_time_micros);
+        metrics.delivered.inc();
+        // How long it took at first says nothing now.
+        if again.is_some() {
+            return;
+        }
+        metrics.delivery_seconds.observe(delay);
+        if let Some(created) = event.event.created_at_micros() {
+            metrics.created_delivery_seconds.observe(since(created));
+        }
+        self.board.acknowledged(&event, delay);
+        if enabled!(Level::TRACE) {
+            let (id, destination) = (String::from_utf8_lossy(&event.id), event.destination.name());
+            let event_type = String::from_utf8_lossy(event.event_type().unwrap_or_default());
+            trace!(event = %id, %event_type, %destination, delay, "published");
+        }
+    }
+
+    /// The broker does not take the event, and another try at once would change nothing.
+    fn refused(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
+        if let Some(Delivery { event, returns, .. }) = self.order.settle(id, false, now.instant) {
+            self.board.failed(&event.event.destination, &failure);
+            outcomes.refused.push((event, failure, u32::from(returns) + 1));
+        }
+    }
+
+    fn returned(
+        &mut self,
+        id: DeliveryId,
+        failure: Failure,
+        outcomes: &mut Outcomes,
+        now: Now,
+        jitter: &mut SmallRng,
+    ) {
+        let Some(Delivery { event, returns, .. }) = self.order.get(id) else { return };
+        self.board.failed(&event.event.destination, &failure);
+        let (event, returns) = (event.event.id.clone(), returns.saturating_add(1));
+        if sabotage::IS_POSSIBLE && self.sabotage_returned(id, &failure, outcomes, now) {
+            return;
+        }
+        if returned::is_lasting(&failure, returns) {
+            return self.refused(id, failure, outcomes, now);
+        }
+        let pause = returned::pause_after(returns, jitter);
+        if returned::is_worth_a_line(returns)
+            && let Some(suppressed) = self.refusals.admit(now.instant)
+        {
+            let event = String::from_utf8_lossy(&event);
+            warn!(
+                sink = self.name, %event, attempt = returns, ?pause, %failure,
+                fix = failure.known_fix().unwrap_or(""), suppressed, "event rejected; retrying with backoff"
+            );
+        }
+        if self.order.give_back(id, now.instant + pause) {
+            self.metrics.resent.inc();
+            outcomes.has_returns = true;
+        }
+    }
+
+    /// Commits the faults that concern a delivery which came back. Whether one was committed.
+    fn sabotage_returned(
+        &mut self,
+        id: DeliveryId,
+        failure: &Failure,
+        outcomes: &mut Outcomes,
+        now: Now,
+    ) -> bool {
+        let ignored = match failure.class() {
+            Class::Transient => Fault::AcceptNack,
+            _ => Fault::IgnoreReturn,
+        };
+        if sabotage::active(ignored) {
+            self.acknowledged(id, outcomes, now);
+            return true;
+        }
+        if sabotage::active(Fault::ResendLate)
+            && let Some(delivery) = self.order.settle(id, false, now.instant)
+        {
+            self.push(delivery.event, now.instant);
+            return true;
+        }
+        false
+    }
+
+    fn reset(&mut self, pace: Pace, outcomes: &mut Outcomes, now: Now) {
+        if sabotage::active(Fault::SkipResend) {
+            self.order.out().into_iter().for_each(|id| self.acknowledged(id, outcomes, now));
+        }
+        outcomes.has_returns = true;
+        let again = self.order.reset(pace, now.instant);
+        self.is_full = false;
+        self.metrics.resent.inc_by(again);
+        info!(sink = self.name, again, ?pace, "retrying unacknowledged events");
+    }
+
+    fn relane(&mut self, lane: Lane, now: Instant) {
+        let sink = &mut self.sink;
+        self.order.relane(lane, now, |event| sink.lane(&event.event));
+    }
+
+    /// The relay's state if the sink as a whole takes nothing.
+    pub fn state(&self) -> Option<State> {
+        self.blocked.state()
+    }
+
+    pub fn status(&self) -> SinkStatus {
+        SinkStatus {
+            name: self.name.clone(),
+            connected: self.mailbox.is_connected(),
+            blocked: self.blocked.list(),
+            delivered: self.metrics.delivered.get(),
+            changed_topics: self.sink.changed_topics(),
+        }
+    }
+
+    /// What goes to its destinations, for those who look at the page.
+    pub fn traffic(&mut self, now: Instant) -> Vec<Traffic> {
+        self.board.traffic(&self.name, self.order.events().map(|it| &it.event), now)
+    }
+
+    /// Nobody looks at the page.
+    pub fn is_unwatched(&mut self) {
+        self.board.rest();
+    }
+
+    /// What is known of the event with this number, if the sink has it.
+    pub fn holds_back(&self, number: u64) -> Option<HoldsBack> {
+        let Unsettled { event, .. } =
+            self.order.events().find(|event| event.number == Some(number))?;
+        let destination = event.destination.name();
+        let reason = self.blocked.reason(&destination);
+        Some(HoldsBack {
+            event: String::from_utf8_lossy(&event.id).into_owned(),
+            sink: self.name.clone(),
+            reason: reason.or_else(|| self.is_limited.then(|| LIMITED.to_owned())),
+            destination: destination.into_owned(),
+            committed_at: Timestamp::from_micros(event.transaction.commit_time_micros),
+        })
+    }
+}

@@ -1,0 +1,154 @@
+//! Takes the source's changes in order: numbers each event, routes it, and passes it on.
+
+use tracing::error;
+
+use super::context::Context;
+use super::parking::Parker;
+use super::saboteur::Saboteur;
+use super::unsettled::Unsettled;
+use crate::outbox::{OutboxEvent, Place, Position, Transaction};
+use crate::primitives::failure::Failure;
+use crate::primitives::sabotage;
+use crate::primitives::window::Share;
+use crate::relay::report::journal::SeenOutcome;
+use crate::relay::source::{Batch, Change};
+use crate::routing::{Routed, RoutedEvent};
+
+#[derive(Debug, Default)]
+pub(super) struct Intake {
+    /// The open transaction, and the ordinal of its next event.
+    transaction: Transaction,
+    ordinal: u32,
+    /// Why the source cannot read any further.
+    halt: Option<Failure>,
+    /// Changes were left for the next session, so no later position may be confirmed.
+    has_discarded: bool,
+    saboteur: Saboteur,
+}
+
+impl Intake {
+    pub(super) fn halt(&self) -> Option<&Failure> {
+        self.halt.as_ref()
+    }
+
+    pub(super) fn has_discarded(&self) -> bool {
+        self.has_discarded
+    }
+
+    /// A draining session reads the open transaction to its end: once confirmed, that is not redelivered.
+    pub(super) fn wants_changes(&self, cx: &Context<'_>) -> bool {
+        let finishes_transaction = cx.shutdown.is_connected() && cx.marks.in_transaction();
+        self.halt.is_none() && (cx.shutdown.is_running() || finishes_transaction)
+    }
+
+    pub(super) fn accept(&mut self, cx: &mut Context<'_>, parker: &mut Parker, batch: Batch) {
+        for change in batch.changes {
+            if !self.wants_changes(cx) {
+                self.has_discarded = true;
+                return;
+            }
+            match change {
+                Change::Begin(transaction, ordinal) => {
+                    (self.transaction, self.ordinal) = (transaction, ordinal);
+                    cx.resending.meet(transaction.id());
+                    cx.marks.begin();
+                }
+                Change::Event(event) => self.route(cx, parker, event, &batch.share),
+                Change::Commit(position) => {
+                    cx.marks.commit(position);
+                    reached(cx, parker, position);
+                }
+                Change::Progress(position) => {
+                    cx.marks.progress(position);
+                    reached(cx, parker, position);
+                }
+                Change::Halt(failure) => {
+                    let fix = failure.known_fix().unwrap_or("");
+                    error!(%failure, fix, "halted: cannot read the next change");
+                    self.halt = Some(failure);
+                }
+            }
+        }
+    }
+
+    /// Takes only the positions before the next event.
+    pub(super) fn accept_positions(&mut self, cx: &mut Context<'_>, batch: Batch) {
+        for change in batch.changes {
+            match change {
+                Change::Progress(position) | Change::Commit(position)
+                    if !self.has_discarded && !cx.marks.in_transaction() =>
+                {
+                    cx.marks.progress(position);
+                }
+                _ => self.has_discarded = true,
+            }
+        }
+    }
+
+    fn route(
+        &mut self,
+        cx: &mut Context<'_>,
+        parker: &mut Parker,
+        event: OutboxEvent,
+        share: &Share,
+    ) {
+        let pipeline = &mut *cx.pipeline;
+        pipeline.metrics.events_received.inc();
+        let place = Place::new(&self.transaction, self.ordinal);
+        self.ordinal += 1;
+        match pipeline.router.route(event, &self.transaction) {
+            Routed::Deliver(event) if sabotage::IS_POSSIBLE => {
+                for event in self.saboteur.instead_of(event) {
+                    deliver(cx, parker, event, place, share);
+                }
+            }
+            Routed::Deliver(event) => deliver(cx, parker, event, place, share),
+            Routed::Dropped(event) => {
+                pipeline.metrics.events_dropped.inc();
+                settle_dropped(cx, &event, "by its route");
+            }
+            Routed::Unmatched(event) => {
+                pipeline.metrics.events_unmatched.inc();
+                settle_dropped(cx, &event, "no route matches it");
+            }
+            Routed::Undeliverable(event) => {
+                let number = cx.marks.event();
+                if !parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
+                    parker.on_unroutable(cx, event, self.transaction, number, place, share);
+                }
+            }
+        }
+    }
+}
+
+/// The stream is complete up to `position`.
+fn reached(cx: &mut Context<'_>, parker: &mut Parker, position: Position) {
+    cx.pipeline.setback.take_if(|setback| setback.position < position);
+    parker.on_position(position);
+}
+
+fn deliver(
+    cx: &mut Context<'_>,
+    parker: &mut Parker,
+    event: RoutedEvent,
+    place: Place,
+    share: &Share,
+) {
+    let number = cx.marks.event();
+    if parker.settle_if_stored(cx, number, place, &event.id) {
+        return;
+    }
+    let event = Unsettled::new(event, place, Some(number), share.clone());
+    if let Some(queue) = parker.blocking_queue(&event.event, place) {
+        cx.resending.note(&event.event);
+        parker.wait_in(cx, queue, event, number);
+    } else if let Some(event) = cx.resending.pass(event) {
+        cx.send(event);
+    }
+}
+
+fn settle_dropped(cx: &mut Context<'_>, event: &OutboxEvent, why: &str) {
+    cx.pipeline.journal.see(event, "", SeenOutcome::Dropped, why);
+    let number = cx.marks.event();
+    cx.marks.settle(number);
+}

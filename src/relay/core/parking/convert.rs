@@ -1,0 +1,128 @@
+//! Conversions between the forms of a waiting event: with a sink, held in memory, and stored.
+
+use crate::outbox::{OutboxEvent, Place, Transaction, Value};
+use crate::primitives::failure::Failure;
+use crate::primitives::window::Share;
+use crate::relay::core::context::Context;
+use crate::relay::core::queues::{Cause, HeldEvent, Parking, QueueId, StoredQueue, Tried, behind};
+use crate::relay::core::unsettled::Unsettled;
+use crate::relay::parked::{Fate, ParkedEvent, ParkedUnit, Refusal};
+use crate::relay::store::StoreContent;
+use crate::routing::{RoutedEvent, ordering_hash};
+
+/// An event that leaves its sink in order to wait in memory.
+pub(super) fn held(
+    cx: &Context<'_>,
+    event: Unsettled,
+    number: u64,
+    refusal: Option<Refusal>,
+    fate: Fate,
+) -> HeldEvent {
+    let Unsettled { place, event, share, tried, .. } = event;
+    HeldEvent {
+        id: String::from_utf8_lossy(&event.id).into_owned(),
+        destination: event.destination.name().into_owned(),
+        is_copied: tried.is_some_and(Tried::is_stored),
+        refusal,
+        fate,
+        ..held_row(cx, event.event, event.transaction, number, place, &share)
+    }
+}
+
+/// Copies the row if the budget allows, so that it does not pin the buffer that it was read with.
+pub(super) fn held_row(
+    cx: &Context<'_>,
+    row: OutboxEvent,
+    transaction: Transaction,
+    number: u64,
+    place: Place,
+    share: &Share,
+) -> HeldEvent {
+    let is_partial = row.tuple.values().any(|value| matches!(value, Value::Omitted(_)));
+    let (event, share) = match cx.pipeline.held_window.try_take(row.tuple.size()) {
+        Some(own) => (row.copied(), own),
+        None => (row, share.clone()),
+    };
+    HeldEvent {
+        number,
+        place,
+        event,
+        transaction,
+        id: String::new(),
+        destination: String::new(),
+        refusal: None,
+        fate: Fate::Parked,
+        is_copied: false,
+        is_partial,
+        since: cx.now.instant,
+        share,
+    }
+}
+
+pub(super) fn parked(
+    cx: &mut Context<'_>,
+    queue: QueueId,
+    event: &HeldEvent,
+    fate: Fate,
+) -> ParkedEvent {
+    ParkedEvent {
+        place: event.place,
+        transaction: event.transaction,
+        event: event.event.clone(),
+        id: event.id.clone(),
+        sink: queue.sink().and_then(|sink| cx.pipeline.dispatch.name(sink)),
+        destination: event.destination.clone(),
+        // The key of a dead letter has continued, and must not wait for it after a restart either.
+        key: match fate {
+            Fate::Parked if queue.is_of_one(event.place) => None,
+            _ => cx.pipeline.router.key_parts(&event.event, &event.transaction),
+        },
+        refusal: event.refusal.clone(),
+        fate,
+    }
+}
+
+/// The queues that the store holds.
+pub(super) fn queues(cx: &Context<'_>, content: StoreContent) -> Parking {
+    let StoreContent { units, totals, kept, barrier } = content;
+    let stored = units.into_iter().map(|unit| stored_queue(cx, unit)).collect();
+    Parking::new(
+        cx.pipeline.limits.parked,
+        totals,
+        stored,
+        (kept, barrier.unwrap_or_default()),
+        cx.now.instant,
+    )
+}
+
+fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {
+    let ParkedUnit { sink, schema, table, key, first, refusal, destination, id, events } = unit;
+    // A sink that is no longer configured counts as none: the key waits in every sink until its events have a route.
+    let sink =
+        cx.pipeline.dispatch.sinks().find(|it| Some(&it.name) == sink.as_ref()).map(|it| it.index);
+    let key = key.map(|parts| ordering_hash(&schema, &table, &parts));
+    let (failure, since) =
+        refusal.map_or_else(|| (behind(), cx.now.wall), |it| (it.failure, it.first_at));
+    let cause = Cause { sink, destination, failure, event: id, since };
+    StoredQueue { id: QueueId::new(sink, key, first), first, events, cause }
+}
+
+pub(super) fn cause(cx: &Context<'_>, event: &RoutedEvent, failure: Failure) -> Cause {
+    Cause {
+        sink: Some(event.sink),
+        destination: event.destination.name().into_owned(),
+        failure,
+        event: String::from_utf8_lossy(&event.id).into_owned(),
+        since: cx.now.wall,
+    }
+}
+
+/// Adds a new rejection to the `earlier` ones of the same event.
+pub(super) fn refusal(earlier: Option<&Refusal>, cause: &Cause, attempts: u32) -> Refusal {
+    Refusal {
+        failure: cause.failure.clone(),
+        attempts: earlier.map_or(0, |it| it.attempts).saturating_add(attempts),
+        first_at: earlier.map_or(cause.since, |it| it.first_at),
+        last_at: cause.since,
+    }
+}

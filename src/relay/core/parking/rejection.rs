@@ -1,0 +1,229 @@
+//! Applies a route's `refused` policy to an event that a sink rejected or that cannot be routed.
+
+use tracing::{error, warn};
+
+use super::{Parker, convert};
+use crate::config::Refused;
+use crate::outbox::{Place, Transaction};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::window::Share;
+use crate::relay::backend::Storage;
+use crate::relay::core::context::Context;
+use crate::relay::core::queues::{Cause, HeldEvent, QueueId, Tried, Waits};
+use crate::relay::core::unsettled::Unsettled;
+use crate::relay::parked::{Fate, Refusal};
+use crate::relay::report::journal::SeenOutcome;
+use crate::relay::store::StoreJob;
+use crate::routing::{RouteIndex, Undeliverable, ordering_hash};
+
+impl Parker {
+    /// `attempts` is how often the broker rejected this very event; `None` if its destination or sink is blocked.
+    pub(super) fn on_rejected(
+        &mut self,
+        cx: &mut Context<'_>,
+        event: Unsettled,
+        failure: Failure,
+        attempts: Option<u32>,
+    ) {
+        if let Some(page) = event.again {
+            return match failure.is_of_event() {
+                true => cx.resending.skip(page, &event.event.id, &failure, cx.now.instant),
+                false => cx.resending.fail(page, failure),
+            };
+        }
+        let cause = convert::cause(cx, &event.event, failure);
+        cx.pipeline.journal.see(
+            &event.event.event,
+            &cause.destination,
+            SeenOutcome::Refused,
+            &cause.failure.to_string(),
+        );
+        if let Some(number) = event.number {
+            if let Some(tried) = event.tried {
+                self.queues.called_back(tried, event.place, true);
+            }
+            // An operator skipped the event while it was in flight.
+            if self.settle_if_stored(cx, number, event.place, &event.event.id) {
+                return;
+            }
+        }
+        let refusal = convert::refusal(event.refusal.as_deref(), &cause, attempts.unwrap_or(1));
+        let fate = self.decide(cx, Some(event.event.route), &cause, cause.failure.is_of_event());
+        if fate == Some(Fate::Dead) {
+            warn!(event = cause.event, reason = %cause.failure, "event permanently rejected; dead-lettering it");
+            if let Some(letter) =
+                cx.pipeline.router.dead_letter(&event.event, &cause.failure, refusal.attempts)
+            {
+                // A stored event leaves the store once its dead letter is acknowledged.
+                let tried = event.tried.filter(|_| event.number.is_none());
+                return cx.send(Unsettled { event: letter, tried, refusal: None, ..event });
+            }
+        }
+        let Some(number) = event.number else {
+            let Some(tried) = event.tried else { return };
+            return self.reject_stored(cx, tried, event.place, fate, cause, refusal);
+        };
+        let Some(fate) = fate else { return cx.marks.settle(number) };
+        let (sink, destination, queue) =
+            (event.event.sink, event.event.destination.clone(), event.queue());
+        // An event that may be at fault itself says nothing about its destination.
+        let blames_destination = attempts.is_some()
+            && !cause.failure.is_of_event()
+            && cause.failure.peer_code() != Some("maybe_too_large");
+        self.hold(cx, queue, convert::held(cx, event, number, Some(refusal), fate), cause);
+        if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_out(&destination) {
+            self.queues.refuses(queue, destination);
+        }
+    }
+
+    /// A live event cannot be routed.
+    pub(in crate::relay::core) fn on_unroutable(
+        &mut self,
+        cx: &mut Context<'_>,
+        event: Undeliverable,
+        transaction: Transaction,
+        number: u64,
+        place: Place,
+        share: &Share,
+    ) {
+        let cause = count_unroutable(cx, &event);
+        let Undeliverable {
+            id, event: row, route, sink, destination, ordering_key, is_unread, ..
+        } = event;
+        cx.pipeline.journal.see(
+            &row,
+            &destination,
+            SeenOutcome::Refused,
+            &cause.failure.to_string(),
+        );
+        let Some(fate) = self.decide(cx, route, &cause, true) else {
+            return cx.marks.settle(number);
+        };
+        let key = if is_unread {
+            Some(ordering_hash(&row.shape.schema, &row.shape.table, &[]))
+        } else {
+            ordering_key
+        };
+        let refusal = Some(convert::refusal(None, &cause, 1));
+        let held = convert::held_row(cx, row, transaction, number, place, share);
+        self.hold(
+            cx,
+            QueueId::new(sink, key, place),
+            HeldEvent { id, destination, refusal, fate, ..held },
+            cause,
+        );
+    }
+
+    /// A stored event cannot be routed.
+    pub(super) fn on_stored_unroutable(
+        &mut self,
+        cx: &mut Context<'_>,
+        event: &Undeliverable,
+        tried: Tried,
+        place: Place,
+        earlier: Option<&Refusal>,
+    ) {
+        let cause = count_unroutable(cx, event);
+        let (fate, refusal) =
+            (self.decide(cx, event.route, &cause, true), convert::refusal(earlier, &cause, 1));
+        self.reject_stored(cx, tried, place, fate, cause, refusal);
+    }
+
+    /// Decides an event's fate and counts it. `None` discards the event, as the configuration or `run --skip` demands.
+    fn decide(
+        &self,
+        cx: &Context<'_>,
+        route: Option<RouteIndex>,
+        cause: &Cause,
+        is_skippable: bool,
+    ) -> Option<Fate> {
+        let (Cause { event, destination, failure, .. }, metrics) = (cause, &cx.pipeline.metrics);
+        if is_skippable && cx.pipeline.skip.contains(event) {
+            warn!(event, destination, reason = %failure, "skipped an undeliverable event named by `--skip`");
+            metrics.events_skipped.inc();
+            return None;
+        }
+        let policy = cx.pipeline.router.refused(route);
+        match (policy, policy.gives_up(failure)) {
+            (Refused::Drop, true) => {
+                warn!(event, reason = %failure, "event permanently rejected; dropped as configured by its route");
+                metrics.events_refused.inc();
+                None
+            }
+            _ if matches!(self.storage, Storage::Unavailable(_)) => Some(Fate::Halted),
+            (Refused::DeadLetter(_), true) => {
+                metrics.events_dead.inc_by((route != Some(RouteIndex::DEAD_LETTER)).into());
+                Some(Fate::Dead)
+            }
+            (Refused::Halt, _) => Some(Fate::Halted),
+            _ => Some(Fate::Parked),
+        }
+    }
+
+    /// Keeps a rejected live event in memory. Unless it is dead, later events of its `queue` wait behind it.
+    fn hold(&mut self, cx: &mut Context<'_>, queue: QueueId, event: HeldEvent, cause: Cause) {
+        match event.fate {
+            Fate::Dead if self.has_store() => {
+                self.queues.join(Waits::In(QueueId::new(None, None, event.place)), event)
+            }
+            Fate::Dead => {
+                warn!(
+                    event = event.id,
+                    "event dropped: storing dead letters requires `source.postgres.slot`"
+                );
+                cx.marks.settle(event.number);
+            }
+            fate => {
+                // A blocked destination is logged once, elsewhere.
+                if fate == Fate::Halted && cause.failure.class() == Class::Poison {
+                    let Cause { destination, failure: reason, event, .. } = &cause;
+                    let fix = reason.known_fix().unwrap_or("");
+                    error!(event, destination, %reason, fix, "halted by an event that cannot be delivered");
+                }
+                self.queues.hold(queue, event, cause, cx.now.instant);
+            }
+        }
+    }
+
+    fn reject_stored(
+        &mut self,
+        cx: &Context<'_>,
+        tried: Tried,
+        place: Place,
+        fate: Option<Fate>,
+        cause: Cause,
+        refusal: Refusal,
+    ) {
+        match fate {
+            None => self.queues.delivered(tried, place, false),
+            Some(Fate::Dead) => {
+                self.dead.push((place, refusal));
+                self.queues.delivered(tried, place, false);
+            }
+            Some(_) => {
+                self.jobs.push(StoreJob::Refuse(place, refusal));
+                self.queues.put_back(tried, place, cause, cx.now.instant);
+            }
+        }
+    }
+}
+
+/// Counts a routing failure and returns it as a cause.
+fn count_unroutable(cx: &mut Context<'_>, event: &Undeliverable) -> Cause {
+    let Undeliverable { id, reason, word, sink, destination, .. } = event;
+    match sink {
+        Some(sink) => cx.pipeline.dispatch.sink_mut(*sink).metrics.failed(word),
+        None => cx.pipeline.metrics.failed_unrouted(word),
+    }
+    let failure = match reason.peer_code() {
+        Some(_) => reason.clone(),
+        None => reason.clone().code(*word),
+    };
+    Cause {
+        sink: *sink,
+        destination: destination.clone(),
+        failure,
+        event: id.clone(),
+        since: cx.now.wall,
+    }
+}

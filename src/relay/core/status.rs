@@ -1,0 +1,124 @@
+//! Derives the relay's state and status from the parts of the core. Changes nothing.
+
+use tracing::debug;
+
+use super::context::Context;
+use super::dispatch::Outgoing;
+use super::parking::Parker;
+use super::shutdown::Drain;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::report::snapshot::SessionSnapshot;
+use crate::relay::report::state::{HoldsBack, PublicationGap, SinkStatus, State, combine};
+use crate::relay::source::Health;
+
+pub(super) struct StatusView<'a> {
+    pub(super) cx: &'a Context<'a>,
+    pub(super) parker: &'a Parker,
+    pub(super) health: &'a Health,
+    pub(super) source_halt: Option<&'a Failure>,
+}
+
+impl StatusView<'_> {
+    pub(super) fn state(&self) -> State {
+        let dispatch = &self.cx.pipeline.dispatch;
+        let setback = self.cx.pipeline.setback.as_ref().map(|setback| &setback.failure);
+        let halts = [self.source_halt, setback, self.health.gap.as_ref()].into_iter().flatten();
+        // An unreachable sink determines the state only if no other sink is reachable.
+        let sinks =
+            dispatch.sinks().filter_map(Outgoing::state).filter(|_| !dispatch.is_any_reachable());
+        let own = self.draining().into_iter().chain(halts.map(State::halted));
+        combine(own.chain(self.parker.queues().state()).chain(self.window_stalled()).chain(sinks))
+    }
+
+    pub(super) fn snapshot(&self) -> SessionSnapshot {
+        let (pipeline, queues) = (&self.cx.pipeline, self.parker.queues());
+        let (unsettled, confirmed) = (self.parker.unsettled(self.cx), self.cx.marks.confirmed());
+        debug!(unsettled, %confirmed, "tick");
+        let gap = |gap: &Failure| {
+            PublicationGap::new(gap.to_string(), gap.known_fix().map(str::to_owned))
+        };
+        SessionSnapshot {
+            state: self.state(),
+            confirmed,
+            received: self.health.heard.max(confirmed),
+            window_events: unsettled as u64,
+            window_bytes: pipeline.window().held() as u64,
+            window_full: self.window_stalled().is_some(),
+            blocked_by: self.oldest_unsettled(),
+            sinks: pipeline.dispatch.sinks().map(|sink| self.sink_status(sink)).collect(),
+            parked: queues.report(|sink| pipeline.dispatch.name(sink).unwrap_or_default()),
+            halted_events: queues.halted_events(),
+            publication_gap: self.health.gap.as_ref().map(gap),
+        }
+    }
+
+    fn draining(&self) -> Option<State> {
+        match self.cx.shutdown.reason()? {
+            // The relay streams again in a moment.
+            Drain::Reopen => None,
+            Drain::SourceLost(failure) => Some(State::Starting { reason: failure.to_string() }),
+            Drain::Stop => {
+                let reason = match self.parker.unsettled(self.cx) {
+                    0 if self.cx.marks.in_transaction() => {
+                        "reading the rest of the current transaction".to_owned()
+                    }
+                    0 => "confirming acknowledged events".to_owned(),
+                    1 => "waiting for 1 event to be acknowledged".to_owned(),
+                    events => format!("waiting for {events} events to be acknowledged"),
+                };
+                Some(State::Stopping { reason })
+            }
+        }
+    }
+
+    fn sink_status(&self, sink: &Outgoing) -> SinkStatus {
+        let mut status = sink.status();
+        for blocked in self.parker.queues().blocked(sink.index) {
+            if !status.blocked.iter().any(|it| it.destination == blocked.destination) {
+                status.blocked.push(blocked);
+            }
+        }
+        status
+    }
+
+    /// The state if the window is full of events that can be neither sent nor parked.
+    fn window_stalled(&self) -> Option<State> {
+        let (pipeline, queues) = (&self.cx.pipeline, self.parker.queues());
+        let limits = &pipeline.limits;
+        // The last eighth may be smaller than one buffer.
+        let has_room = self.parker.unsettled(self.cx) < limits.window_events
+            && pipeline.window().held() < limits.window_bytes - limits.window_bytes / 8;
+        if has_room || queues.waiting() == 0 {
+            return None;
+        }
+        let why = queues.why_not_written();
+        let can_park = why.is_none() && self.parker.has_store() && queues.state().is_none();
+        if can_park || pipeline.dispatch.sinks().any(Outgoing::is_moving) {
+            return None;
+        }
+        let why = why.map_or_else(String::new, |why| format!("; cannot park more events: {why}"));
+        let blocker = self.oldest_unsettled().map_or_else(String::new, |event| {
+            let reason = event.reason.map_or_else(String::new, |reason| format!(", {reason}"));
+            format!(": delivery is blocked by event `{}`{reason}", event.event)
+        });
+        Some(State::Blocked {
+            reason: format!("the window is full of events that cannot be delivered{blocker}{why}"),
+        })
+    }
+
+    fn oldest_unsettled(&self) -> Option<HoldsBack> {
+        let (number, dispatch) = (self.cx.marks.oldest()?, &self.cx.pipeline.dispatch);
+        if let Some(event) = dispatch.sinks().find_map(|sink| sink.holds_back(number)) {
+            return Some(event);
+        }
+        let (event, sink, reason) = self.parker.queues().holds_back(number)?;
+        Some(HoldsBack {
+            event: event.id.clone(),
+            sink: sink.and_then(|sink| dispatch.name(sink)).unwrap_or_default(),
+            destination: event.destination.clone(),
+            committed_at: Timestamp::from_micros(event.transaction.commit_time_micros),
+            reason: Some(reason),
+        })
+    }
+}

@@ -1,0 +1,243 @@
+//! Runs one session: turns channels and timers into inputs of the core, and carries out its effects.
+
+use std::iter;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::yield_now;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tracing::{info, warn};
+
+use super::backend::Stream;
+use super::control::{Asks, ParkedAnswer};
+use super::core::{Core, Effects, End, Input, Now, Pipeline, TICK};
+use super::report::liveness::Liveness;
+use super::report::publisher::Publisher;
+use super::resend::Resender;
+use super::source::{Batch, Source};
+use super::stop::Stop;
+use super::store::Store;
+use crate::outbox::Position;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+
+/// How long a server that is shutting down may keep streaming before the relay disconnects.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
+/// How long a stopping relay waits for the source's last idle position.
+const FINAL_POSITION_TIMEOUT: Duration = Duration::from_millis(500);
+/// Batches that one step may take before sink reports get their turn.
+const BATCHES_PER_STEP: usize = 8;
+
+/// The channels of a relay that outlive a session.
+#[derive(Debug)]
+pub(super) struct Ports<'a> {
+    /// Notified by the mailbox of every sink.
+    pub(super) sink_reports: &'a Notify,
+    pub(super) requests: &'a mut Asks,
+    pub(super) stop: &'a mut Stop,
+    pub(super) publisher: &'a Publisher,
+    pub(super) liveness: &'a Liveness,
+}
+
+#[derive(Debug)]
+pub(super) enum SessionEnd<S> {
+    Stopped,
+    /// Stopped in order to reopen immediately.
+    Reopen,
+    SourceLost {
+        source: S,
+        failure: Failure,
+        confirmed: Position,
+    },
+    Exit(Failure),
+}
+
+#[derive(Debug)]
+pub(super) struct Driver<'a, S> {
+    core: Core<'a>,
+    effects: Effects,
+    ports: Ports<'a>,
+    source: S,
+    batches: mpsc::Receiver<Batch>,
+    store: Option<Store>,
+    resender: Option<Resender>,
+    /// The operator who waits for [`Effects::reply`].
+    requester: Option<oneshot::Sender<Result<ParkedAnswer, Failure>>>,
+}
+
+impl<'a, S: Source> Driver<'a, S> {
+    pub(super) fn new(pipeline: &'a mut Pipeline, ports: Ports<'a>, stream: Stream<S>) -> Self {
+        let Stream { source, batches, start, store, storage, resender } = stream;
+        let core = Core::new(pipeline, start, storage, now());
+        Self {
+            core,
+            effects: Effects::default(),
+            ports,
+            source,
+            batches,
+            store,
+            resender,
+            requester: None,
+        }
+    }
+
+    pub(super) async fn run(mut self) -> SessionEnd<S> {
+        let end = match self.run_core().await {
+            End::Stopped => SessionEnd::Stopped,
+            End::Reopen => SessionEnd::Reopen,
+            End::SourceLost(failure) => {
+                return SessionEnd::SourceLost {
+                    source: self.source,
+                    failure,
+                    confirmed: self.effects.confirm,
+                };
+            }
+            End::Exit(failure) => {
+                drop(self.batches);
+                self.source.abort().await;
+                return SessionEnd::Exit(failure);
+            }
+        };
+        self.finish().await;
+        end
+    }
+
+    async fn run_core(&mut self) -> End {
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let wake_at = self.effects.wake_at;
+            // In this order: what frees memory comes before what takes it.
+            tokio::select! {
+                biased;
+                () = self.ports.sink_reports.notified() => self.step(Input::SinkReports),
+                Some(answer) = async { self.store.as_mut()?.answer().await } => self.step(Input::Store(answer)),
+                Some(order) = async { self.resender.as_mut()?.order().await } => self.step(Input::Resend(order)),
+                () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => self.step(Input::Wake),
+                () = self.ports.stop.requested(), if self.core.accepts_stop() => self.step(Input::Stop),
+                failure = self.source.server_stops(SHUTDOWN_GRACE), if self.core.is_connected() => {
+                    warn!("the server is shutting down; closing the connection");
+                    self.step(Input::Disconnect(failure));
+                }
+                Some(ask) = self.ports.requests.recv(), if self.core.accepts_request() => {
+                    self.requester = Some(ask.answer);
+                    self.step(Input::Request(ask.request));
+                }
+                _ = tick.tick() => self.tick().await,
+                batch = self.batches.recv(), if self.core.accepts_batch() => match batch {
+                    Some(batch) => self.read(batch).await,
+                    None => self.source_ended().await,
+                },
+            }
+            if let Some(end) = self.effects.end.take() {
+                return end;
+            }
+        }
+    }
+
+    async fn tick(&mut self) {
+        let health = self.source.health();
+        self.ports.liveness.beat_with(health.turns);
+        self.step(Input::Tick(health));
+        // Batches that the window has no room for are read again by the next session.
+        let has_more = !self.batches.is_empty() && self.core.accepts_batch();
+        if self.batches.is_closed()
+            && !has_more
+            && self.core.is_connected()
+            && self.effects.end.is_none()
+        {
+            self.source_ended().await;
+        }
+    }
+
+    async fn read(&mut self, first: Batch) {
+        let ready = iter::from_fn(|| self.batches.try_recv().ok());
+        let mut batches = iter::once(first).chain(ready).take(BATCHES_PER_STEP);
+        self.core.step(now(), Input::Batches(&mut batches), &mut self.effects);
+        self.apply_effects();
+        // Signals are handled by the same task, which a backlog would otherwise never release.
+        if !self.batches.is_empty() {
+            yield_now().await;
+        }
+    }
+
+    async fn source_ended(&mut self) {
+        let failure = self.source.ended().await;
+        self.step(Input::SourceEnded(failure));
+    }
+
+    fn step(&mut self, input: Input<'_>) {
+        self.core.step(now(), input, &mut self.effects);
+        self.apply_effects();
+    }
+
+    fn apply_effects(&mut self) {
+        let effects = &mut self.effects;
+        self.source.confirm(effects.confirm);
+        if let Some(store) = &self.store
+            && let Err(failure) = effects.store_jobs.drain(..).try_for_each(|job| store.submit(job))
+        {
+            effects.end = Some(End::SourceLost(failure));
+        }
+        if let Some(reply) = effects.reply.take()
+            && let Some(requester) = self.requester.take()
+        {
+            // The request may have timed out.
+            drop(requester.send(reply));
+        }
+        if std::mem::take(&mut effects.wake_resender) {
+            self.resender.iter().for_each(Resender::wake);
+        }
+        if !self.core.is_running() {
+            // The next session resumes the job.
+            self.resender = None;
+        }
+        if let Some(snapshot) = effects.status.take() {
+            self.ports.publisher.update(|status| snapshot.apply_to(status));
+        }
+    }
+
+    /// Confirms the final position and closes the source.
+    async fn finish(mut self) {
+        let has_gap = self.source.health().gap.is_some();
+        let (again, is_idle) = (self.core.redeliveries(), self.core.is_idle());
+        if let Some(last) = self.source.close().await {
+            drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(last)).await);
+        }
+        drop(self.batches);
+        let confirmed = self.effects.confirm;
+        match self.source.finish().await {
+            Ok(()) if self.core.in_transaction() => {
+                warn!(%confirmed, "stopped within a transaction; its events will be redelivered");
+            }
+            Ok(()) if has_gap => {
+                warn!(
+                    "stopped with a gap in the publication; events since the gap will be redelivered"
+                );
+            }
+            Ok(()) if is_idle => info!(%confirmed, "stopped, everything confirmed"),
+            Ok(()) if again == 0 => {
+                info!(%confirmed, "stopped, everything confirmed that was read; later events remain for the next start");
+            }
+            Ok(()) => {
+                warn!(%confirmed, again, "stopped; unacknowledged events will be redelivered");
+            }
+            Err(failure) => {
+                warn!(%failure, "the last confirmed position may not have reached the server");
+            }
+        }
+    }
+
+    async fn confirm_up_to(&mut self, last: Position) {
+        while self.effects.confirm < last
+            && self.core.is_idle()
+            && let Some(batch) = self.batches.recv().await
+        {
+            self.step(Input::FinalBatch(batch));
+        }
+    }
+}
+
+fn now() -> Now {
+    Now { instant: Instant::now(), wall: Timestamp::now() }
+}

@@ -1,0 +1,72 @@
+//! Publishes what the relay is doing. Gauges are worked out from that when they are asked for.
+
+use tokio::sync::watch;
+use tracing::info;
+
+use super::journal::{Journal, Tone};
+use super::state::{LastError, RelayStatus, SinkStatus, State};
+use crate::primitives::timestamp::Timestamp;
+
+/// The only writer of a relay's status.
+#[derive(Debug)]
+pub struct Publisher {
+    status: watch::Sender<RelayStatus>,
+    journal: Journal,
+}
+
+impl Publisher {
+    pub fn new(slot: Option<String>, journal: Journal) -> Self {
+        let now = Timestamp::now();
+        let status =
+            RelayStatus { slot, started_at: now, state_since: now, ..RelayStatus::default() };
+        Self { status: watch::Sender::new(status), journal }
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<RelayStatus> {
+        self.status.subscribe()
+    }
+
+    /// Changes the state and leaves the rest.
+    pub fn state(&self, state: State) {
+        self.update(|status| status.state = state);
+    }
+
+    pub fn update(&self, change: impl FnOnce(&mut RelayStatus)) {
+        self.status.send_modify(|status| {
+            let (before, sinks) = (status.state.clone(), status.sinks.clone());
+            change(status);
+            self.note_sinks(&sinks, &status.sinks);
+            if status.state == before {
+                return;
+            }
+            let (name, reason) = (status.state.name(), status.state.reason().unwrap_or(""));
+            let reason = reason.to_owned();
+            info!(state = name, reason, "state");
+            let colon = if reason.is_empty() { "" } else { ": " };
+            self.journal.note(status.state.tone(), format!("{name}{colon}{reason}"));
+            if name != before.name() {
+                status.state_since = Timestamp::now();
+            }
+            let is_trouble = matches!(
+                status.state,
+                State::Starting { .. } | State::Blocked { .. } | State::Halted { .. }
+            );
+            if is_trouble && !reason.is_empty() {
+                status.last_error = Some(LastError { at: Timestamp::now(), reason });
+            }
+        });
+    }
+
+    /// A broker that was lost, or is back.
+    fn note_sinks(&self, before: &[SinkStatus], now: &[SinkStatus]) {
+        for (before, now) in before.iter().zip(now).filter(|(a, b)| a.connected != b.connected) {
+            let (tone, verb) = match now.connected {
+                true => (Tone::Good, "is connected"),
+                false => (Tone::Warning, "lost its connection"),
+            };
+            if before.name == now.name {
+                self.journal.note(tone, format!("sink `{}` {verb}", now.name));
+            }
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! What a relay is doing, in the words that operators see.
+//!
+//! Several things can be reported at once: a sink that is blocked, an event that halts the relay, a stop
+//! that was asked for. [`combine`] makes one state of them. [`RelayStatus`] is what the relay publishes (by
+//! `tokio::sync::watch`) for the HTTP endpoint, the slot's monitor and the alerts.
+
+mod parked;
+
+use serde::{Deserialize, Serialize};
+
+use super::journal::Tone;
+use crate::outbox::Position;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+
+pub use parked::{ObstacleStatus, ParkedStatus, decide};
+
+/// The state of one relay.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(tag = "state", rename_all = "lowercase")]
+pub enum State {
+    /// Not streaming yet, or not again since a connection was lost.
+    Starting { reason: String },
+    /// Everything but the slot was checked; another relay holds it, as PostgreSQL shows it.
+    Standby { holder: String },
+    /// Events flow, or would if there were any. Some may be parked, or wait behind one that was refused.
+    Streaming,
+    /// Nothing flows until a broker takes events again, or the position waits for an event with `refused: halt` that it
+    /// may still take.
+    Blocked { reason: String },
+    /// An operator must act; nothing past the cause is confirmed.
+    Halted {
+        reason: String,
+        /// What to type.
+        fix: Option<String>,
+    },
+    /// A stop was asked for, or a reload; acknowledgements are waited for.
+    Stopping { reason: String },
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self::Starting { reason: "connecting to PostgreSQL and the brokers".to_owned() }
+    }
+}
+
+impl State {
+    /// The names of all states, in rising rank: see [`combine`].
+    pub const NAMES: [&'static str; 6] =
+        ["streaming", "starting", "standby", "blocked", "halted", "stopping"];
+
+    /// An operator must act on this.
+    pub fn halted(failure: &Failure) -> Self {
+        let fix = failure.known_fix().map(str::to_owned);
+        Self::Halted { reason: failure.to_string(), fix }
+    }
+
+    /// As in metrics, logs and `/status`.
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Starting { .. } => "starting",
+            Self::Standby { .. } => "standby",
+            Self::Streaming => "streaming",
+            Self::Blocked { .. } => "blocked",
+            Self::Halted { .. } => "halted",
+            Self::Stopping { .. } => "stopping",
+        }
+    }
+
+    pub const fn tone(&self) -> Tone {
+        match self {
+            Self::Streaming | Self::Standby { .. } => Tone::Good,
+            Self::Halted { .. } => Tone::Bad,
+            Self::Starting { .. } | Self::Blocked { .. } | Self::Stopping { .. } => Tone::Warning,
+        }
+    }
+
+    /// Whether `/readyz` answers 200.
+    pub const fn is_ready(&self) -> bool {
+        matches!(self, Self::Streaming | Self::Standby { .. })
+    }
+
+    /// Why the relay does not stream, if there is more to say than the state's name.
+    pub fn reason(&self) -> Option<&str> {
+        match self {
+            Self::Standby { holder } => Some(holder),
+            Self::Starting { reason }
+            | Self::Blocked { reason }
+            | Self::Halted { reason, .. }
+            | Self::Stopping { reason } => Some(reason),
+            Self::Streaming => None,
+        }
+    }
+
+    /// The higher rank is shown.
+    fn rank(&self) -> Option<usize> {
+        Self::NAMES.iter().position(|name| *name == self.name())
+    }
+
+    /// One state for two: the higher rank; of one rank, both reasons.
+    fn merge(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Blocked { reason: one }, Self::Blocked { reason: other }) => {
+                Self::Blocked { reason: join(one, &other) }
+            }
+            (Self::Halted { reason: one, fix }, Self::Halted { reason: other, fix: next }) => {
+                let fix = match (fix, next) {
+                    (Some(one), Some(other)) => Some(join(one, &other)),
+                    (one, other) => one.or(other),
+                };
+                Self::Halted { reason: join(one, &other), fix }
+            }
+            (one, other) if other.rank() > one.rank() => other,
+            (one, _) => one,
+        }
+    }
+}
+
+/// One state for everything that the parts of a relay report: the one of the highest rank, with all its
+/// reasons. If there is nothing to report, the relay is streaming.
+pub fn combine(states: impl IntoIterator<Item = State>) -> State {
+    states.into_iter().fold(State::Streaming, State::merge)
+}
+
+fn join(mut one: String, other: &str) -> String {
+    // Two destinations can be blocked by one cause; it is named once.
+    if !one.split("; ").any(|reason| reason == other) {
+        one.push_str("; ");
+        one.push_str(other);
+    }
+    one
+}
+
+/// What a relay reports about itself; the JSON of `/status` shows it as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct RelayStatus {
+    #[serde(flatten)]
+    pub state: State,
+    pub state_since: Timestamp,
+    /// The slot; `None` before a temporary one has its name.
+    pub slot: Option<String>,
+    /// The position last confirmed to the server.
+    pub confirmed: Position,
+    /// The end of the server's WAL, as last heard from it.
+    pub received: Position,
+    /// Unsettled events.
+    pub window_events: u64,
+    /// Bytes of source buffers that unsettled events hold.
+    pub window_bytes: u64,
+    /// The window is full of events that cannot be delivered: until `blocked_by` is settled or parked, nothing more is
+    /// read. A window that is full while events flow is none of this.
+    pub window_full: bool,
+    /// Commit time of the oldest unsettled event.
+    pub oldest_unacknowledged: Option<Timestamp>,
+    /// The event that holds back the confirmed position; `None` if nothing is unsettled.
+    pub blocked_by: Option<HoldsBack>,
+    /// In the configuration's order.
+    pub sinks: Vec<SinkStatus>,
+    /// What could not be delivered, and why.
+    pub parked: ParkedStatus,
+    /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
+    pub halted_events: Vec<HaltedEvent>,
+    /// What the publication leaves out: while it does, idle positions are not confirmed.
+    pub publication_gap: Option<PublicationGap>,
+    /// What last went wrong; it stays when that is over.
+    pub last_error: Option<LastError>,
+    /// When it began with the configuration in force.
+    pub started_at: Timestamp,
+    /// How often the replication connection was made again.
+    pub reconnects: u64,
+}
+
+impl RelayStatus {
+    /// WAL bytes that the slot still keeps for this relay, as far as it has heard from the server.
+    pub const fn confirmed_lag_bytes(&self) -> u64 {
+        self.received.distance_from(self.confirmed)
+    }
+
+    /// Why the relay does not stream; of one in standby, who does.
+    pub fn reason(&self) -> String {
+        let slot =
+            self.slot.as_ref().map_or("the slot".to_owned(), |slot| format!("slot `{slot}`"));
+        match &self.state {
+            State::Standby { holder } => format!("{slot} is held by {holder}"),
+            state => state.reason().unwrap_or_default().to_owned(),
+        }
+    }
+
+    /// Whether this sink, or a destination of it, takes nothing: as it reports itself, or since a refused event holds the
+    /// position that the broker may still take.
+    pub fn is_blocked(&self, sink: &SinkStatus) -> bool {
+        !sink.blocked.is_empty() || self.holding(sink).next().is_some()
+    }
+
+    /// What keeps events with `refused: halt` from this sink, while that may go away by itself.
+    pub fn holding(&self, sink: &SinkStatus) -> impl Iterator<Item = &ObstacleStatus> {
+        let is_blocked = matches!(self.state, State::Blocked { .. });
+        let name = &sink.name;
+        let obstacles = self.parked.obstacles.iter();
+        obstacles.filter(move |obstacle| is_blocked && obstacle.halts && obstacle.sink == *name)
+    }
+}
+
+/// The oldest event that is not settled: nothing past it is confirmed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct HoldsBack {
+    /// The row's id as text.
+    pub event: String,
+    /// The sink it goes to; empty if it has none.
+    pub sink: String,
+    /// Within the sink.
+    pub destination: String,
+    pub committed_at: Timestamp,
+    /// Why it is not settled, if there is more to say than that it is under way.
+    pub reason: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct LastError {
+    pub at: Timestamp,
+    pub reason: String,
+}
+
+/// One sink as `/status` shows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct SinkStatus {
+    pub name: String,
+    /// Whether its broker is connected.
+    pub connected: bool,
+    /// What is blocked; a bounded number of it.
+    pub blocked: Vec<BlockedDestination>,
+    /// Events that it acknowledged since the relay began.
+    pub delivered: u64,
+    /// Topics whose number of partitions changed within the last ten minutes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changed_topics: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct BlockedDestination {
+    /// `None` is the whole sink.
+    pub destination: Option<String>,
+    pub reason: String,
+}
+
+/// A publication that does not publish every event.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct PublicationGap {
+    /// What it leaves out.
+    pub reason: String,
+    /// What to type.
+    pub fix: Option<String>,
+    /// Deprecated alias of `fix`.
+    pub hint: Option<String>,
+}
+
+impl PublicationGap {
+    pub fn new(reason: String, fix: Option<String>) -> Self {
+        Self { reason, hint: fix.clone(), fix }
+    }
+}
+
+/// An undeliverable event that holds back the confirmed position.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct HaltedEvent {
+    pub id: String,
+    pub destination: String,
+    pub reason: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn blocked(reason: &str) -> State {
+        State::Blocked { reason: reason.to_owned() }
+    }
+
+    fn halted(reason: &str, fix: Option<&str>) -> State {
+        State::Halted { reason: reason.to_owned(), fix: fix.map(str::to_owned) }
+    }
+
+    fn stopping() -> State {
+        State::Stopping { reason: "1 event".to_owned() }
+    }
+
+    fn standby() -> State {
+        State::Standby { holder: "pid 7".to_owned() }
+    }
+
+    #[test]
+    fn the_weightiest_state_wins_whatever_the_order() {
+        let by_weight = [
+            State::Streaming,
+            State::default(),
+            standby(),
+            blocked("topic `a`"),
+            halted("event `1`", None),
+            stopping(),
+        ];
+        for (index, heavier) in by_weight.iter().enumerate() {
+            for lighter in &by_weight[..index] {
+                assert_eq!(&combine([lighter.clone(), heavier.clone()]), heavier);
+                assert_eq!(&combine([heavier.clone(), lighter.clone()]), heavier);
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_to_report_is_streaming() {
+        assert_eq!(combine([]), State::Streaming);
+    }
+
+    #[test]
+    fn every_reason_of_the_state_in_force_is_named_once() {
+        let states = [blocked("topic `a`"), blocked("topic `b`"), blocked("topic `a`")];
+        assert_eq!(combine(states), blocked("topic `a`; topic `b`"));
+        let states = [halted("event `1`", None), halted("no grant", Some("GRANT …"))];
+        assert_eq!(combine(states), halted("event `1`; no grant", Some("GRANT …")));
+    }
+
+    #[test]
+    fn only_streaming_and_standby_are_ready() {
+        assert!(State::Streaming.is_ready() && standby().is_ready());
+        for state in [State::default(), blocked("x"), halted("x", None), stopping()] {
+            assert!(!state.is_ready(), "{}", state.name());
+        }
+    }
+
+    #[test]
+    fn status_shows_positions_and_times_as_text() {
+        let status = RelayStatus {
+            state: halted("event `1` is too large", Some("parked skip --id 1")),
+            confirmed: Position::new(0x16_B374_D848, 0),
+            started_at: Timestamp::from_micros(1_767_323_045_000_000),
+            ..RelayStatus::default()
+        };
+        let json = serde_json::to_value(status).unwrap();
+        assert_eq!(json["state"], "halted");
+        assert_eq!(json["reason"], "event `1` is too large");
+        assert_eq!(json["fix"], "parked skip --id 1");
+        assert_eq!(json["confirmed"], "16/B374D848");
+        assert_eq!(json["started_at"], "2026-01-02T03:04:05.000000Z");
+    }
+}

@@ -1,0 +1,293 @@
+//! One relay from start to stop: starts the sinks, then opens the backend and runs sessions with backoff between them.
+//!
+//! Before the first session, a failure that needs an operator ends the process. Afterwards it is a state, and the relay
+//! resumes automatically once it is fixed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+use tracing::{error, info, warn};
+
+use super::backend::{Backend, Notice, OpenContext, Opened, Stream};
+use super::control::{Asks, Desk};
+use super::core::{Dispatch, Pipeline};
+use super::driver::{Driver, Ports, SessionEnd};
+use super::report::journal::Journal;
+use super::report::liveness::Liveness;
+use super::report::publisher::Publisher;
+use super::report::state::{BlockedDestination, RelayStatus, SinkStatus, State};
+use super::standby::Readiness;
+use super::stop::Stop;
+use crate::config::{Config, OnHalt};
+use crate::net::registry;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::{Class, Failure, with_file};
+use crate::primitives::metrics::Metrics;
+use crate::sink::{Mailbox, start};
+
+/// Backoff after a transient failure and in standby. Short, because it delays recovery from a failover.
+const RETRY: Pauses = Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
+/// Backoff while an operator has to act.
+const HALTED: Pauses = Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(30) };
+/// A session that lasted this long resets the backoff.
+const STABLE: Duration = Duration::from_secs(10);
+/// Timeout for closing a sink's connections.
+const CLOSE_GRACE: Duration = Duration::from_secs(2);
+
+/// Settings of a run that are not in its configuration.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The relay replaces a running one, so a failure at startup is a state and not an exit.
+    pub is_reload: bool,
+    /// The history of earlier relays in this process.
+    pub journal: Journal,
+    /// IDs of events to skip if they are undeliverable (`run --skip`).
+    pub skip: Vec<String>,
+}
+
+#[derive(Debug)]
+pub struct Relay<B> {
+    pub config: Config,
+    pub backend: B,
+    pub metrics: Arc<Metrics>,
+    pub liveness: Liveness,
+    pub journal: Journal,
+    /// See [`Options::skip`].
+    pub skip: Vec<String>,
+    publisher: Publisher,
+    /// Notified by the mailbox of every sink.
+    sink_reports: Arc<Notify>,
+    has_streamed: bool,
+    readiness: Readiness,
+    desk: Desk,
+    requests: Asks,
+}
+
+impl<B: Backend> Relay<B> {
+    /// Connects to nothing.
+    pub fn new(config: Config, backend: B, options: Options) -> Result<Self, Failure> {
+        let names = config.sinks.iter().map(|(name, _)| name.as_str());
+        let metrics = Metrics::new(&config.name, names).map_err(|error| {
+            Failure::configuration("cannot register the sinks' metrics").cause(error)
+        })?;
+        let (desk, requests) = Desk::new();
+        Ok(Self {
+            publisher: Publisher::new(backend.cursor_name(&config), options.journal.clone()),
+            config,
+            backend,
+            metrics: Arc::new(metrics),
+            liveness: Liveness::new(),
+            journal: options.journal,
+            skip: options.skip,
+            sink_reports: Arc::default(),
+            has_streamed: options.is_reload,
+            readiness: Readiness::default(),
+            desk,
+            requests,
+        })
+    }
+
+    pub fn status(&self) -> watch::Receiver<RelayStatus> {
+        self.publisher.subscribe()
+    }
+
+    /// The handle for operator requests.
+    pub fn desk(&self) -> Desk {
+        self.desk.clone()
+    }
+
+    /// Tests the backend, each sink and the schemas before a reload.
+    ///
+    /// # Errors
+    ///
+    /// The first fault, except a sink's fault that the `running` configuration has too: that must not block an unrelated fix.
+    pub async fn try_start(&self, running: &Config) -> Result<(), Failure> {
+        self.backend.preflight(&self.config).await?;
+        let found = start::faults(&self.config).await?;
+        if !found.is_empty() {
+            let known = start::faults(running).await?;
+            let new = found.into_iter().find(|fault| !known.iter().any(|it| it.is_same_as(fault)));
+            new.map_or(Ok(()), |fault| Err(fault.failure))?;
+        }
+        registry::ask(&mut self.config.routes.clone()).await
+    }
+
+    /// Runs until `stop` is requested.
+    ///
+    /// # Errors
+    ///
+    /// What prevented the start; or, with `on_halt: exit`, what halted the relay.
+    pub async fn run(mut self, mut stop: Stop) -> Result<(), Failure> {
+        let (mut attempts, liveness) = (0, self.liveness.clone());
+        let mut pipeline = loop {
+            let started = tokio::select! {
+                () = stop.requested() => return Ok(()),
+                started = liveness.while_waiting(self.start_pipeline()) => started,
+            };
+            match started {
+                Ok(pipeline) => break pipeline,
+                Err(failure) => {
+                    self.back_off(self.report(failure, false)?, &mut attempts, &mut stop).await
+                }
+            }
+        };
+        let result = Box::pin(self.run_sessions(&mut pipeline, stop)).await;
+        for sink in pipeline.dispatch.into_sinks() {
+            // The session has waited for acknowledgements; this only closes the connections.
+            sink.stop(CLOSE_GRACE).await;
+        }
+        result
+    }
+
+    async fn start_pipeline(&mut self) -> Result<Pipeline, Failure> {
+        // The backend comes first, so that a relay that cannot run connects to no broker.
+        let notices = self.backend.preflight(&self.config).await;
+        for notice in
+            notices.inspect_err(|_| self.publisher.update(|status| status.sinks.clear()))?
+        {
+            match notice {
+                Notice::Info(message) => info!("{message}"),
+                Notice::Warning { message, fix } => {
+                    warn!(fix = fix.unwrap_or_default(), "{message}")
+                }
+            }
+        }
+        let mut routes = self.config.routes.clone();
+        registry::ask(&mut routes).await?;
+        let mut dispatch =
+            Dispatch::new(self.config.max_rate, self.journal.clone(), rand::random());
+        for (index, (name, _)) in self.config.sinks.iter().enumerate() {
+            let mailbox = Mailbox::new(Arc::clone(&self.sink_reports));
+            let metrics = self.metrics.sink(name).cloned();
+            let metrics = metrics.ok_or_else(|| Failure::configuration("a sink has no metrics"))?;
+            let sink = start::start(&self.config, index, &mailbox, &metrics, false).await;
+            let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;
+            dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
+        }
+        self.config.routes = routes;
+        Ok(Pipeline::new(
+            &self.config,
+            dispatch,
+            Arc::clone(&self.metrics),
+            self.journal.clone(),
+            self.skip.clone(),
+        ))
+    }
+
+    fn publish_failed_sink(&self, sink: &str, failure: &Failure) {
+        let blocked = vec![BlockedDestination { destination: None, reason: failure.to_string() }];
+        let sink = SinkStatus { name: sink.to_owned(), blocked, ..SinkStatus::default() };
+        self.publisher.update(|status| status.sinks = vec![sink]);
+    }
+
+    async fn run_sessions(
+        &mut self,
+        pipeline: &mut Pipeline,
+        mut stop: Stop,
+    ) -> Result<(), Failure> {
+        let (mut attempts, liveness) = (0, self.liveness.clone());
+        loop {
+            let opened = tokio::select! {
+                () = stop.requested() => return Ok(()),
+                opened = liveness.while_waiting(self.open(pipeline)) => opened,
+            };
+            let opened_at = Instant::now();
+            let backoff = match opened {
+                Ok(Opened::Stream(stream)) => {
+                    match self.run_session(pipeline, *stream, &mut stop).await {
+                        SessionEnd::Stopped => return Ok(()),
+                        SessionEnd::Exit(failure) => return Err(failure),
+                        SessionEnd::Reopen => {
+                            // The next stream starts at the stored position, so each new lane gets all its events in order.
+                            pipeline.dispatch.take_new_lanes();
+                            continue;
+                        }
+                        SessionEnd::SourceLost { source, failure, confirmed } => {
+                            if opened_at.elapsed() >= STABLE {
+                                attempts = 0;
+                            }
+                            self.metrics.reconnects.with_label_values(&["source"]).inc();
+                            self.publisher.update(|status| status.reconnects += 1);
+                            let closed =
+                                self.backend.closed(&self.config, source, failure, confirmed);
+                            let (failure, setback) = liveness.while_waiting(closed).await;
+                            pipeline.setback = setback.or(pipeline.setback.take());
+                            self.report(failure, pipeline.setback.is_some())?
+                        }
+                    }
+                }
+                Ok(Opened::Standby(state)) => {
+                    self.publisher.state(state);
+                    RETRY
+                }
+                Err(failure) => self.report(failure, pipeline.setback.is_some())?,
+            };
+            self.publisher.update(|status| status.sinks = pipeline.dispatch.statuses());
+            self.back_off(backoff, &mut attempts, &mut stop).await;
+        }
+    }
+
+    async fn open(&mut self, pipeline: &Pipeline) -> Result<Opened<B::Source>, Failure> {
+        if self.has_streamed {
+            self.readiness = Readiness::proven();
+        }
+        let Self { config, backend, metrics, journal, publisher, readiness, .. } = self;
+        let (waiting, states) = watch::channel(State::default());
+        let (window, has_setback) = (pipeline.window(), pipeline.setback.is_some());
+        let context =
+            OpenContext { config, window, metrics, journal, has_setback, waiting: &waiting };
+        let publish = |state: State| {
+            publisher.update(|status| {
+                (status.state, status.sinks) = (state, pipeline.dispatch.statuses())
+            });
+        };
+        tokio::select! {
+            opened = backend.open(context) => opened,
+            never = readiness.report(config, states, publish) => match never {},
+        }
+    }
+
+    async fn run_session(
+        &mut self,
+        pipeline: &mut Pipeline,
+        stream: Stream<B::Source>,
+        stop: &mut Stop,
+    ) -> SessionEnd<B::Source> {
+        self.has_streamed = true;
+        let Self { sink_reports, requests, publisher, liveness, .. } = self;
+        Driver::new(pipeline, Ports { sink_reports, requests, stop, publisher, liveness }, stream)
+            .run()
+            .await
+    }
+
+    /// Logs and publishes a failure. Returns the backoff before the next attempt, or the failure if the relay must exit.
+    fn report(&self, failure: Failure, stays_halted: bool) -> Result<Pauses, Failure> {
+        if failure.class() == Class::Transient {
+            warn!(%failure, "cannot stream; retrying");
+            if !stays_halted {
+                self.publisher.state(State::Starting { reason: failure.to_string() });
+            }
+            return Ok(RETRY);
+        }
+        let failure =
+            match failure.known_fix().map(|fix| with_file(fix, self.config.file.as_deref())) {
+                Some(fix) => failure.fix(fix),
+                None => failure,
+            };
+        if !self.has_streamed || self.config.on_halt == OnHalt::Exit {
+            return Err(failure);
+        }
+        error!(%failure, fix = failure.known_fix().unwrap_or(""), "halted");
+        self.publisher.state(State::halted(&failure));
+        Ok(HALTED)
+    }
+
+    /// Waits before the next attempt, or until a stop is requested.
+    async fn back_off(&self, backoff: Pauses, attempts: &mut u32, stop: &mut Stop) {
+        let pause = timeout(backoff.after(*attempts), stop.requested());
+        *attempts += 1;
+        drop(self.liveness.while_waiting(pause).await);
+    }
+}
