@@ -143,7 +143,7 @@ mod tests {
             ("{rabbitmq: {url: amqp://h, create: {queue_type: quorun}}}", "did you mean `quorum`"),
             (
                 "{rabbitmq: {url: amqp://h, create: {queues: {\"${id}\": \"#\"}}}}",
-                "knows `${exchange}` alone",
+                "the only supported placeholder is `${exchange}`",
             ),
         ] {
             let found = sink(wrong).unwrap_err();

@@ -207,9 +207,9 @@ mod tests {
     #[test]
     fn a_placeholder_outside_a_template_is_not_repeated_in_the_error() {
         let error = expand("pa${ss}word").unwrap_err();
-        assert!(error.starts_with("1:4: here `${…}` can only be"), "{error}");
+        assert!(error.starts_with("1:4: only `${env:NAME}`, "), "{error}");
         assert!(!error.contains("ss}"), "{error}");
-        assert_eq!(expand("pa${ss").unwrap_err(), "1:4: `${` without its `}`");
+        assert_eq!(expand("pa${ss").unwrap_err(), "1:4: `${` has no closing `}`");
     }
 
     #[test]

@@ -44,7 +44,7 @@ mod tests {
         assert!(!config.shown.contains("s3cret"), "{}", config.shown);
         assert!(config.shown.contains("listen: 127.0.0.1:7432"), "{}", config.shown);
         let error = read("http: {token: s3 cret}").unwrap_err().to_string();
-        assert!(error.contains("`http.token` must be of visible ASCII"), "{error}");
+        assert!(error.contains("`http.token` must contain only visible ASCII"), "{error}");
         assert!(!error.contains("s3"), "{error}");
     }
 }

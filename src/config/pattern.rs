@@ -202,14 +202,14 @@ mod tests {
         ];
         let error = |(regex, replace)| rename(regex, replace, "").unwrap_err().to_string();
         insta::assert_snapshot!(cases.map(error).join("\n"), @"
-        2:27: `routes[0].topic.regex` looks ahead or behind, which is not supported: let an earlier route take what must not match
-        2:27: `routes[0].topic.regex` refers back to a group, which is not supported: write out what the group can match
+        2:27: `routes[0].topic.regex` uses lookahead or lookbehind, which is not supported: match the events to exclude in an earlier route
+        2:27: `routes[0].topic.regex` uses a backreference, which is not supported: list the alternatives explicitly
         2:27: `routes[0].topic.regex` has an atomic group, which is not supported: write `(?:…)`
-        2:27: `routes[0].topic.regex` is no regular expression: unclosed group
-        2:51: `routes[0].topic.replace` names the group `kid`, which `regex` does not have, did you mean `kind`?
-        2:44: `routes[0].topic.replace` names the group `$2`, which `regex` does not have
+        2:27: `routes[0].topic.regex` is not a valid regular expression: unclosed group
+        2:51: `routes[0].topic.replace` refers to group `kid`, which `regex` does not define, did you mean `kind`?
+        2:44: `routes[0].topic.replace` refers to group `$2`, which `regex` does not define
         2:44: `routes[0].topic.replace` has a `$` without a group: write `$1`, or `${name}` for `(?<name>…)`
-        2:18: a topic's name cannot have ' '
+        2:18: a topic name cannot contain ' '
         ");
     }
 }

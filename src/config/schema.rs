@@ -79,12 +79,15 @@ mod tests {
     fn what_is_wrong_with_a_schema_is_named() {
         for (wrong, error) in [
             ("{subject: s}", "`routes[0].schema.registry` is missing"),
-            ("{registry: r, subject: s}", "must be like `http://registry:8081`"),
+            ("{registry: r, subject: s}", "must be a URL such as `http://registry:8081`"),
             (
                 "{registry: 'http://r', subject: s, version: new}",
-                "must be `latest` or a version's number",
+                "must be `latest` or a version number",
             ),
-            ("{registry: 'http://r', subject: s, message_index: Order}", "from 0, as in `2`"),
+            (
+                "{registry: 'http://r', subject: s, message_index: Order}",
+                "Protobuf file, as in `2`",
+            ),
         ] {
             let found = parse(wrong).unwrap_err();
             assert!(found.contains(error), "{wrong}: {found}");

@@ -278,10 +278,7 @@ mod tests {
     #[test]
     fn a_name_that_sql_would_change_needs_quotes() {
         let error = parse_names("public.OutBox").unwrap_err();
-        assert_eq!(
-            error,
-            "must have double quotes around `OutBox`, as SQL would need: `\"OutBox\"`"
-        );
+        assert_eq!(error, "must have double quotes around `OutBox`, as in SQL: `\"OutBox\"`");
         for wrong in ["", "a.", ".a", "\"a", "\"a\"b", "a b.c", "a\"b\""] {
             assert!(parse_names(wrong).is_err(), "{wrong}");
         }

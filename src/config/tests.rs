@@ -205,38 +205,38 @@ fn a_usual_mistake_is_told_with_its_place_and_what_to_write() {
     errors.sort();
     insta::assert_snapshot!(errors.join("\n"), @r#"
     tests/wrong/alert_metric.yaml:7:7: unknown metric `slot_lag`, did you mean `slot_lag_seconds`?
-    tests/wrong/amqp_password.yaml:7:21: `sinks.tasks.rabbitmq.url` has an `@` after its host: in user and password write `/` as `%2F`, `?` as `%3F`
+    tests/wrong/amqp_password.yaml:7:21: `sinks.tasks.rabbitmq.url` has an `@` after the host: in the username and password, encode `/` as `%2F` and `?` as `%3F`
     tests/wrong/broker_without_port.yaml:8:16: `sinks.events.kafka.brokers` must be `host:port`, not `kafka`
-    tests/wrong/broker_without_slot.yaml:5:3: sink `events` needs `source.postgres.slot`: without a slot that stays, events written while the relay is away would be lost
+    tests/wrong/broker_without_slot.yaml:5:3: sink `events` needs `source.postgres.slot`: without a persistent slot, events written while the relay is stopped would be lost
     tests/wrong/camel_case.yaml:4:5: unknown key `maxEventSize`, did you mean `max_event_size`?
-    tests/wrong/column_as_placeholder.yaml:9:16: `routes[0].partition` is the name of a column: write `partition_no`
+    tests/wrong/column_as_placeholder.yaml:9:16: `routes[0].partition` takes a column name, not a placeholder: write `partition_no`
     tests/wrong/column_role.yaml:7:19: unknown key `aggregatetype`, did you mean `aggregate_type`?
     tests/wrong/create_topics.yaml:9:23: unknown key `replication`, did you mean `replication_factor`?
     tests/wrong/dead_letter_as_text.yaml:9:18: `routes[0].dead_letter` must be a map, not a single value
-    tests/wrong/dead_letter_for_rabbitmq.yaml:10:19: `topic` means nothing to the sink `tasks`: it takes `exchange` and `routing_key`
+    tests/wrong/dead_letter_for_rabbitmq.yaml:10:19: `topic` does not apply to sink `tasks`, which takes `exchange` and `routing_key`
     tests/wrong/debezium_option.yaml:5:5: unknown key `publication.name`, did you mean `publication`?
-    tests/wrong/drop_with_topic.yaml:11:5: `topic` means nothing here: with `drop: true`, events go nowhere
+    tests/wrong/drop_with_topic.yaml:11:5: `topic` cannot be combined with `drop: true`
     tests/wrong/duration_without_unit.yaml:5:15: `grace_period` must be a duration, as in `30s`, `250ms` or `5m`
-    tests/wrong/indentation.yaml:3:3: unknown key `url`, known here: `postgres`
-    tests/wrong/look_ahead.yaml:9:33: `routes[0].match.event_type.regex` looks ahead or behind, which is not supported: let an earlier route take what must not match
-    tests/wrong/mark_with_policy.yaml:6:63: `source.postgres.tables[0].on_update` must be `ignore` with a `mark`: the relay itself updates rows
-    tests/wrong/partition_for_rabbitmq.yaml:9:5: `partition` means nothing to the sink `tasks`: it takes `exchange` and `routing_key`
+    tests/wrong/indentation.yaml:3:3: unknown key `url`, expected one of: `postgres`
+    tests/wrong/look_ahead.yaml:9:33: `routes[0].match.event_type.regex` uses lookahead or lookbehind, which is not supported: match the events to exclude in an earlier route
+    tests/wrong/mark_with_policy.yaml:6:63: `source.postgres.tables[0].on_update` must be `ignore` when `mark` is set, because the relay updates the status column
+    tests/wrong/partition_for_rabbitmq.yaml:9:5: `partition` does not apply to sink `tasks`, which takes `exchange` and `routing_key`
     tests/wrong/placeholder.yaml:9:19: unknown placeholder `@tabel`, did you mean `@table`?
     tests/wrong/placeholder_in_braces.yaml:9:41: not valid YAML: while parsing a flow mapping, did not find expected ',' or '}' (inside `[…]` and `{…}`, put `"…"` around `${…}`)
     tests/wrong/policy.yaml:6:43: `source.postgres.tables[0].on_update` must be `ignore`, `warn` or `halt`
     tests/wrong/property_of_the_relay.yaml:9:20: `acks` cannot be set: all in-sync replicas must acknowledge an event
     tests/wrong/refused.yaml:9:14: unknown value of `routes[0].refused` `parked`, did you mean `park`?
-    tests/wrong/refused_with_dead_letter.yaml:10:5: `dead_letter` contradicts `refused: drop`: leave one out
-    tests/wrong/retention_with_policy.yaml:8:9: `retention` deletes rows, so `on_delete` has to be `ignore`
-    tests/wrong/route_never_reached.yaml:10:5: `routes[1]` is never reached: the route in line 9 matches every event
-    tests/wrong/routes_missing.yaml:1:1: `routes` is missing: it says which events go to which sink
+    tests/wrong/refused_with_dead_letter.yaml:10:5: `dead_letter` conflicts with `refused: drop`: remove one of them
+    tests/wrong/retention_with_policy.yaml:8:9: `retention` deletes rows, so `on_delete` must be `ignore`
+    tests/wrong/route_never_reached.yaml:10:5: `routes[1]` is unreachable: the route on line 9 matches every event
+    tests/wrong/routes_missing.yaml:1:1: `routes` is missing: it is required to assign events to sinks
     tests/wrong/sink_misspelled.yaml:11:11: unknown sink `event`, did you mean `events`?
     tests/wrong/size.yaml:5:21: `source.postgres.window.bytes` must be a size, as in `8MiB` or `16MB`
     tests/wrong/tab.yaml:2:2: not valid YAML: tabs disallowed within this context (block indentation)
-    tests/wrong/table_name.yaml:5:14: `source.postgres.tables[0]` must have double quotes around `OutBox`, as SQL would need: `"OutBox"`
+    tests/wrong/table_name.yaml:5:14: `source.postgres.tables[0]` must have double quotes around `OutBox`, as in SQL: `"OutBox"`
     tests/wrong/timestamp.yaml:9:16: `routes[0].timestamp` must be `commit`, `broker` or `{column: NAME}`
-    tests/wrong/topic_for_rabbitmq.yaml:9:5: `topic` means nothing to the sink `tasks`: it takes `exchange` and `routing_key`
-    tests/wrong/twice.yaml:10:1: `on_halt` is here twice, first in line 8
+    tests/wrong/topic_for_rabbitmq.yaml:9:5: `topic` does not apply to sink `tasks`, which takes `exchange` and `routing_key`
+    tests/wrong/twice.yaml:10:1: duplicate key `on_halt`, first defined on line 8
     tests/wrong/variable.yaml:5:15: environment variable `PGOUTBOX_NOT_SET` is not set
     tests/wrong/word.yaml:5:15: unknown value of `on_unmatched` `dropp`, did you mean `drop`?
     "#);
@@ -256,18 +256,21 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ("source: [\n".into(), "1:9: not valid YAML: unclosed bracket '['"),
         (
             "source: {}\n---\nsource: {}\n".into(),
-            "3:1: the file holds a second document; one relay has one",
+            "3:1: the file must contain only one YAML document",
         ),
-        ("name: !secret x\n".into(), "1:7: the tag `!secret` means nothing here"),
+        ("name: !secret x\n".into(), "1:7: unsupported YAML tag `!secret`"),
         ("source: {postgres: {password: x}}".into(), "1:20: `source.postgres.url` is missing"),
         // Keys.
         (with("    slotname: x\n", ""), "4:5: unknown key `slotname`, did you mean `slot`?"),
         (with("", "sink: x\n"), "4:1: unknown key `sink`, did you mean `sinks`?"),
         (with("", "colour: x\n"), "4:1: unknown key `colour`"),
-        (with("    slot: a\n    slot: b\n", ""), "5:5: `slot` is here twice, first in line 4"),
+        (
+            with("    slot: a\n    slot: b\n", ""),
+            "5:5: duplicate key `slot`, first defined on line 4",
+        ),
         (
             with(SLOT, "sinks:\n  a: {stdout: {}}\n  a: {stdout: {}}\n"),
-            "7:3: `a` is here twice, first in line 6",
+            "7:3: duplicate key `a`, first defined on line 6",
         ),
         (
             with(
@@ -280,7 +283,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         (with("", "delivery: {}\n"), "4:1: `delivery` is not supported yet"),
         (
             routes("  - sink: [events, tasks]"),
-            "8:11: an event goes to one sink: for another one, run a second relay with a slot of its own",
+            "8:11: a route can have only one sink: to deliver to another, run a second relay with its own slot",
         ),
         (
             with(SLOT, "sinks: {e: {kafka: {brokers: h:1, delivery: exactly_once}}}\n"),
@@ -300,7 +303,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ),
         (
             with("    tables: []\n", ""),
-            "4:13: `source.postgres.tables` must list a table, unless there are `messages`",
+            "4:13: `source.postgres.tables` must list at least one table unless `messages` is set",
         ),
         (
             with("    window: {bytes: 512KiB}\n", ""),
@@ -308,7 +311,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ),
         (
             with("    window: {events: 0}\n", ""),
-            "4:22: `source.postgres.window.events` must be a whole number above 0",
+            "4:22: `source.postgres.window.events` must be a positive integer",
         ),
         (
             with("    wal_sender_timeout: 30\n", ""),
@@ -326,12 +329,12 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         (with("", "on_halt: 7\n"), "4:10: `on_halt` must be `stay` or `exit`"),
         (
             with("", "http: {listen: localhost}\n"),
-            "4:16: `http.listen` must be `off` or an address with its port, as in `127.0.0.1:7432`",
+            "4:16: `http.listen` must be `off` or an address and port, as in `127.0.0.1:7432`",
         ),
         // Tables.
         (
             with("    tables: [outbox]\n", ""),
-            "4:14: `source.postgres.tables[0]` needs its schema, as in `public.outbox`",
+            "4:14: `source.postgres.tables[0]` must be schema-qualified, as in `public.outbox`",
         ),
         (
             with("    tables: [public.a, '\"public\".\"a\"']\n", ""),
@@ -339,7 +342,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ),
         (
             with("    tables: [{table: a.b, columns: {id: {value: x}}}]\n", ""),
-            "4:41: `source.postgres.tables[0].columns.id` must be a column: each event has its own",
+            "4:41: `source.postgres.tables[0].columns.id` must be a column, not a constant",
         ),
         // Expansion.
         (
@@ -352,24 +355,24 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ),
         (
             with("    publication: a${b}\n", ""),
-            "4:19: here `${…}` can only be `${env:NAME}`, `${env:NAME:-default}` or `${file:PATH}`; a text with `${` in it can come from one of those",
+            "4:19: only `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` are allowed here; use one of them to supply a value that contains a literal `${`",
         ),
-        (with("    publication: a${b\n", ""), "4:19: `${` without its `}`"),
-        (routes("  - topic: a.${}"), "8:14: `${}` names no column"),
-        (routes("  - topic: a.${b"), "8:14: `${` without its `}`"),
+        (with("    publication: a${b\n", ""), "4:19: `${` has no closing `}`"),
+        (routes("  - topic: a.${}"), "8:14: `${}` has no column name"),
+        (routes("  - topic: a.${b"), "8:14: `${` has no closing `}`"),
         // What must agree.
         (
             with(SLOT, "sinks: {a: {stdout: }, b: {stdout: }}\nroutes:\n  - topic: x\n"),
             "7:5: `routes[0].sink` is missing",
         ),
-        (routes("  []"), "8:3: `routes` must have a route"),
+        (routes("  []"), "8:3: `routes` must contain at least one route"),
         (
             routes("  - match: {}"),
-            "8:12: `routes[0].match` must name a column; without `match`, a route takes every event",
+            "8:12: `routes[0].match` must name a column; without `match`, a route matches every event",
         ),
         (
             routes("  - match: {event_type: {regex: 'a)|(b'}}"),
-            "8:33: `routes[0].match.event_type.regex` is no regular expression: unopened group",
+            "8:33: `routes[0].match.event_type.regex` is not a valid regular expression: unopened group",
         ),
         (
             routes("  - match: {event_type: {regexp: x}}"),
@@ -377,13 +380,13 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ),
         (
             routes("  - match: {event_type: []}"),
-            "8:25: `routes[0].match.event_type` must list a value",
+            "8:25: `routes[0].match.event_type` must list at least one value",
         ),
         // Sinks.
-        (with(SLOT, "sinks: {}\n"), "5:8: `sinks` must name a sink"),
+        (with(SLOT, "sinks: {}\n"), "5:8: `sinks` must define at least one sink"),
         (
             with(SLOT, "sinks: {a b: {stdout: {}}}\n"),
-            "5:9: a sink's name is of letters, digits, `_`, `-` and `.`, unlike `a b`",
+            "5:9: invalid sink name `a b`: use only letters, digits, `_`, `-` and `.`",
         ),
         (
             with(SLOT, "sinks: {a: {}}\n"),
@@ -396,7 +399,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         (with(SLOT, "sinks: {a: {kafka: {}}}\n"), "5:20: `sinks.a.kafka.brokers` is missing"),
         (
             kafka("message.timeout.ms: 1"),
-            "10:9: `message.timeout.ms` cannot be set: an event is sent until it is acknowledged",
+            "10:9: `message.timeout.ms` cannot be set: the relay retries each event until it is acknowledged",
         ),
         (
             kafka("bootstrap.servers: h:1"),
@@ -404,15 +407,15 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ),
         (
             kafka("sasl.mechanism: GSSAPI"),
-            "10:25: `sinks.events.kafka.properties.sasl.mechanism` cannot be GSSAPI: it is not built in",
+            "10:25: `sinks.events.kafka.properties.sasl.mechanism` cannot be GSSAPI, which is not supported",
         ),
         (
             kafka("sasl.mechanisms: OAUTHBEARER"),
-            "8:7: `sinks.events.kafka` logs in by OAUTHBEARER, and needs a `token_command` or the property `sasl.oauthbearer.method: oidc`",
+            "8:7: `sinks.events.kafka` uses OAUTHBEARER, which requires a `token_command` or the property `sasl.oauthbearer.method: oidc`",
         ),
         (
             kafka("security.protocol: SASL_SSL"),
-            "10:9: `sinks.events.kafka.properties` needs a `sasl.mechanism` beside its `security.protocol`",
+            "10:9: `sinks.events.kafka.properties` needs `sasl.mechanism` when `security.protocol` uses SASL",
         ),
     ];
     for (text, expected) in cases {
@@ -551,8 +554,7 @@ fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
     for (text, expected) in [
         (
             with("", "sinks: {tasks: {rabbitmq: {url: amqp://h}}}\n"),
-            "4:9: sink `tasks` needs `source.postgres.slot`: without a slot that stays, events written \
-          while the relay is away would be lost",
+            "4:9: sink `tasks` needs `source.postgres.slot`: without a persistent slot, events written while the relay is stopped would be lost",
         ),
         (sink(""), "7:15: `sinks.tasks.rabbitmq.url` is missing"),
         (
@@ -561,8 +563,7 @@ fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
         ),
         (
             url("amqp://u:s3cret@h/a/b"),
-            "7:21: `sinks.tasks.rabbitmq.url` has a `/` in its virtual \
-          host, or in user or password: write it as `%2F`; the virtual host `/` itself is `/%2F`",
+            "7:21: `sinks.tasks.rabbitmq.url` has a `/` in the virtual host, username or password: encode it as `%2F` (the path for the default virtual host is `/%2F`)",
         ),
         (
             sink("url: [amqp://a, http://b]"),
@@ -585,8 +586,7 @@ fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
         ),
         (
             tls("sasl: external"),
-            "7:38: `sinks.tasks.rabbitmq.sasl` is by the client certificate: it \
-          needs `tls.cert_file` and `tls.key_file`",
+            "7:38: `sinks.tasks.rabbitmq.sasl` uses client certificate authentication, which requires `tls.cert_file` and `tls.key_file`",
         ),
         (
             tls("sasl: plian"),
@@ -600,8 +600,7 @@ fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
         ),
         (
             tls("max_unsettled_per_key: 0"),
-            "7:55: `sinks.tasks.rabbitmq.max_unsettled_per_key` must be \
-          a whole number above 0",
+            "7:55: `sinks.tasks.rabbitmq.max_unsettled_per_key` must be a positive integer",
         ),
         (
             tls("max_message_size: 1GiB"),
@@ -610,34 +609,27 @@ fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
         ),
         (
             tls("management: {url: \"http://u:s3cret@h\"}"),
-            "7:50: \
-          `sinks.tasks.rabbitmq.management.url` has an `@`: user and password are `username` and \
-          `password`",
+            "7:50: `sinks.tasks.rabbitmq.management.url` must not contain `@`: set credentials with `username` and `password`",
         ),
         (
             tls("management: {url: h:15672}"),
-            "7:50: `sinks.tasks.rabbitmq.management.url` must be like \
-          `http://localhost:15672`",
+            "7:50: `sinks.tasks.rabbitmq.management.url` must be a URL such as `http://localhost:15672`",
         ),
         (
             route("sink: tasks, topic: x"),
-            "7:19: `topic` means nothing to the sink `tasks`: \
-          it takes `exchange` and `routing_key`",
+            "7:19: `topic` does not apply to sink `tasks`, which takes `exchange` and `routing_key`",
         ),
         (
             route("sink: tasks, exchange: x, key: x"),
-            "7:32: `key` means nothing to the sink \
-          `tasks`: it takes `exchange` and `routing_key`",
+            "7:32: `key` does not apply to sink `tasks`, which takes `exchange` and `routing_key`",
         ),
         (
             route("sink: events, exchange: x"),
-            "7:20: `exchange` means nothing to the sink \
-          `events`: it takes `topic` and `key`",
+            "7:20: `exchange` does not apply to sink `events`, which takes `topic` and `key`",
         ),
         (
             route("sink: events, routing_key: x"),
-            "7:20: `routing_key` means nothing to the sink \
-          `events`: it takes `topic` and `key`",
+            "7:20: `routing_key` does not apply to sink `events`, which takes `topic` and `key`",
         ),
         (
             route("sink: tasks, exchnage: x"),
@@ -645,8 +637,7 @@ fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
         ),
         (
             route("sink: tasks, exchange: \"\""),
-            "7:29: `routes[0].exchange` is the default exchange, \
-          whose `routing_key` is the name of a queue: add it",
+            "7:29: `routes[0].exchange` is the default exchange, which requires a queue name as `routing_key`",
         ),
     ] {
         let error = parse(&text).unwrap_err();

@@ -129,17 +129,17 @@ fn a_broken_connector_gets_one_error_with_its_place() {
     errors.extend(wrong.map(|option| with(&[option]).unwrap_err()));
     insta::assert_snapshot!(errors.join("\n"), @r"
     c.json:3:3: not valid JSON: expected `,` or `}`
-    c.json:1:1: `connector.class` is missing: this is no configuration of Debezium
-    c.json:4:22: `connector.class` is `io.debezium.connector.mysql.MySqlConnector`: pgoutbox reads PostgreSQL, `io.debezium.connector.postgresql.PostgresConnector`
-    c.json:4:17: `transforms` has no `io.debezium.transforms.outbox.EventRouter`: the connector sends rows as they change, and pgoutbox sends the events of an outbox table
-    c.json:5:42: `transforms.outbox.route.topic.regex` looks ahead or behind, which is not supported: let an earlier route take what must not match
-    c.json:5:42: `transforms.outbox.route.topic.regex` is no regular expression: unopened group
+    c.json:1:1: `connector.class` is missing: this is not a Debezium configuration
+    c.json:4:22: `connector.class` is `io.debezium.connector.mysql.MySqlConnector`: only the PostgreSQL connector `io.debezium.connector.postgresql.PostgresConnector` is supported
+    c.json:4:17: `transforms` has no `io.debezium.transforms.outbox.EventRouter`: the connector does general change data capture (CDC), but pgoutbox publishes only outbox events
+    c.json:5:42: `transforms.outbox.route.topic.regex` uses lookahead or lookbehind, which is not supported: match the events to exclude in an earlier route
+    c.json:5:42: `transforms.outbox.route.topic.regex` is not a valid regular expression: unopened group
     c.json:5:48: unknown group in `transforms.outbox.route.topic.replacement`: `routeByValue`, did you mean `routedByValue`?
     c.json:5:58: unknown placement in `transforms.outbox.table.fields.additional.placement`: `headr`, did you mean `header`?
-    c.json:5:58: `transforms.outbox.table.fields.additional.placement` must be of entries like `type:header:eventType`, not `type`
-    c.json:5:25: `table.include.list` must name the outbox tables, as in `public.outbox`, not by `public.out[bB]ox`
-    c.json:5:16: `sink.type` is `kinesis`: pgoutbox sends to `kafka` and `rabbitmq`
-    c.json:5:39: `producer.override.sasl.mechanism` is `GSSAPI`: pgoutbox knows PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, AWS_MSK_IAM
+    c.json:5:58: `transforms.outbox.table.fields.additional.placement` must list entries such as `type:header:eventType`, not `type`
+    c.json:5:25: `table.include.list` must name the outbox tables, as in `public.outbox`, instead of the pattern `public.out[bB]ox`
+    c.json:5:16: `sink.type` is `kinesis`: pgoutbox supports only `kafka` and `rabbitmq`
+    c.json:5:39: `producer.override.sasl.mechanism` is `GSSAPI`: pgoutbox supports PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, AWS_MSK_IAM
     ");
 }
 

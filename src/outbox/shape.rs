@@ -112,7 +112,7 @@ mod tests {
         let failure = Shape::resolve(&table(&[]), columns(&["id", "pay_load"])).unwrap_err();
         insta::assert_snapshot!(failure, @"table `public.outbox` has no column `payload` for the role `payload`, did you mean `pay_load`?");
         assert_eq!(failure.class(), Class::Fixable);
-        insta::assert_snapshot!(failure.known_fix().unwrap(), @"add the column, or name the right one: `columns: {payload: …}` of `public.outbox`");
+        insta::assert_snapshot!(failure.known_fix().unwrap(), @"add the column, or map an existing one with `columns: {payload: …}` for `public.outbox`");
     }
 
     #[test]

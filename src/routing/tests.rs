@@ -201,7 +201,7 @@ fn a_value_that_was_too_large_to_read_is_poison_with_its_size() {
     let poison = poison(&mut router(""), row.clone());
     assert_eq!(without_type.reason.to_string(), poison.reason.to_string());
     assert_eq!(poison.id, "e1");
-    insta::assert_snapshot!(poison.reason, @"table `public.outbox`: `payload` has 100000000 bytes, too many for `max_event_size` (16777216)");
+    insta::assert_snapshot!(poison.reason, @"table `public.outbox`: `payload` is 100000000 bytes, which puts the event over `max_event_size` (16777216)");
     insta::assert_snapshot!(poison.reason.known_fix().unwrap(), @"raise `source.postgres.max_event_size`");
 
     let mut drops = router("on_unmatched: drop\nroutes: [{match: {tenant: t9}}]");
@@ -425,14 +425,17 @@ fn more_topics_and_shapes_than_are_kept_are_no_harm() {
 #[test]
 fn a_template_that_cannot_work_is_an_error_with_its_place() {
     let cases = [
-        ("topic: 'a b'", "2:18: a topic's name cannot have ' '"),
-        ("topic: 'a/${id}'", "2:18: a topic's name cannot have '/'"),
+        ("topic: 'a b'", "2:18: a topic name cannot contain ' '"),
+        ("topic: 'a/${id}'", "2:18: a topic name cannot contain '/'"),
         ("topic: '..'", "2:18: `..` is not a legal topic name"),
         ("topic: ''", "2:18: `` is not a legal topic name"),
-        ("topic: 'a${@lsn}'", "2:18: a topic's name cannot have `${@lsn}`, which has a `/`"),
+        (
+            "topic: 'a${@lsn}'",
+            "2:18: a topic name cannot contain `${@lsn}`, which expands to text with `/`",
+        ),
         (
             "topic: 'a${@commit_time}'",
-            "2:18: a topic's name cannot have `${@commit_time}`, which has a `:`",
+            "2:18: a topic name cannot contain `${@commit_time}`, which expands to text with `:`",
         ),
         (
             "key: '${@commitime}'",
@@ -580,7 +583,7 @@ fn a_name_that_amqp_cannot_carry_is_poison() {
     let long = "a".repeat(300);
     let long = poison(&mut router, order(|values| values[5] = Some(&long)));
     assert_eq!(long.word, "too_long");
-    insta::assert_snapshot!(long.reason, @"table `public.outbox`: its routing key has 308 bytes, more than the 255 that AMQP can carry");
+    insta::assert_snapshot!(long.reason, @"table `public.outbox`: its routing key is 308 bytes long; the AMQP limit is 255");
     let null = poison(&mut router, order(|values| values[5] = None));
     insta::assert_snapshot!(null.reason, @"table `public.outbox`: `tenant` is NULL, and the routing key needs it");
     let just = "a".repeat(247);
@@ -602,7 +605,7 @@ fn bytes_that_are_no_text_make_no_routing_key() {
 #[test]
 fn an_exchange_that_is_too_long_is_a_configuration_error() {
     let error = to_exchange(&format!("exchange: {}", "x".repeat(256))).unwrap_err();
-    insta::assert_snapshot!(error, @"pgoutbox.yaml:3:21: this exchange has 256 bytes; AMQP can carry 255");
+    insta::assert_snapshot!(error, @"pgoutbox.yaml:3:21: this exchange is 256 bytes long; the AMQP limit is 255");
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(super) struct Seen<'a> {
 /// Why no sink gets an event, and what becomes of it, if that is not the same.
 struct Withheld {
     reason: Failure,
-    then: Option<&'static str>,
+    then: Option<(&'static str, &'static str)>,
 }
 
 impl<'a> Seen<'a> {
@@ -89,7 +89,7 @@ impl<'a> Seen<'a> {
             }
             Err(Withheld { reason, then }) => {
                 lines.push(StatusLine::new("not sent", reason.to_string()).tone(Tone::Bad));
-                lines.extend(then.map(|then| StatusLine::new("outcome", then)));
+                lines.extend(then.map(|(_, text)| StatusLine::new("outcome", text)));
                 lines.extend(reason.known_fix().map(|fix| StatusLine::new("fix", fix)));
                 let payload = beginning(self.row.text(Role::Payload));
                 lines.push(StatusLine::new("payload", payload));
@@ -105,7 +105,7 @@ impl<'a> Seen<'a> {
             Ok((sink, event)) => serde_json::to_string(&Sent { sink, event: Line(event) }),
             Err(Withheld { reason, then }) => serde_json::to_string(&UnsentLine {
                 not_sent: reason.to_string(),
-                then: *then,
+                then: then.map(|(value, _)| value),
                 fix: reason.known_fix(),
                 id: of(Role::Id),
                 aggregate_type: of(Role::AggregateType),
@@ -162,14 +162,21 @@ fn unwanted(reason: &str) -> Withheld {
 }
 
 /// What the relay does with an event that it cannot deliver.
-fn becomes(refused: &Refused, reason: &Failure) -> &'static str {
+/// Returns the value of `then` in `--json`, which scripts may match and must not change, and the text for a terminal.
+fn becomes(refused: &Refused, reason: &Failure) -> (&'static str, &'static str) {
     match refused {
-        Refused::Halt => "the relay halts, and the later events of its ordering key wait",
-        Refused::Drop if refused.gives_up(reason) => "the event is dropped",
+        Refused::Halt => (
+            "the relay halts, and the later events of its ordering key wait",
+            "the relay halts; later events with the same ordering key wait",
+        ),
+        Refused::Drop if refused.gives_up(reason) => ("it is given up", "dropped"),
         Refused::DeadLetter(_) if refused.gives_up(reason) => {
-            "the event is sent to the dead-letter destination"
+            ("it is kept as a dead letter", "dead-lettered")
         }
-        _ => "the event is parked, with the later events of its ordering key",
+        _ => (
+            "it is parked, with the later events of its ordering key",
+            "parked, along with later events with the same ordering key",
+        ),
     }
 }
 

@@ -159,7 +159,7 @@ fn a_wrong_rule_is_an_error_with_its_place() {
     );
     check(
         "  rules: [window_events: {above: 5, clear: 6}]",
-        "3:37: `alerts.rules[0].window_events.clear` must not be above `above`: the alert would never end",
+        "3:37: `alerts.rules[0].window_events.clear` must not be above `above`: the alert would never resolve",
     );
     check(
         "  rules: [slot_lag_seconds: {above: 5}]",
@@ -175,7 +175,7 @@ fn a_wrong_rule_is_an_error_with_its_place() {
     );
     check(
         "  rules: [window_events: {above: 5}, window_events: {above: 9}]",
-        "3:38: two rules have the name `PgoutboxBacklog`: give one another `name`",
+        "3:38: duplicate rule name `PgoutboxBacklog`: set a different `name` on one of the rules",
     );
     check(
         "  rules: [window_events: {above: 5, name: PgoutboxHalted}]",
@@ -183,18 +183,18 @@ fn a_wrong_rule_is_an_error_with_its_place() {
     );
     check(
         "  rules: [window_bytes: {enabled: false}]",
-        "3:25: `alerts.rules[0].window_bytes` is switched off, and there is no default rule like it",
+        "3:25: `alerts.rules[0].window_bytes` is disabled, but matches no default rule",
     );
-    check("  labels: {severity: x}", "3:12: every alert has its own label `severity`");
     check(
-        "  labels: {a-b: x}",
-        "3:12: a label's name has only letters, digits and `_`, unlike `a-b`",
+        "  labels: {severity: x}",
+        "3:12: label `severity` is reserved: the relay sets it on every alert",
     );
+    check("  labels: {a-b: x}", "3:12: invalid label name `a-b`: use only letters, digits and `_`");
 }
 
 #[test]
 fn a_wrong_receiver_is_an_error_without_its_secrets() {
-    let must = "must be like `http://alertmanager:9093`";
+    let must = "must be a URL such as `http://alertmanager:9093`";
     for url in [
         "hush:9093",
         "ftp://hush",
@@ -207,11 +207,11 @@ fn a_wrong_receiver_is_an_error_without_its_secrets() {
     }
     check(
         "  webhook: http://hush@host/",
-        "3:12: `alerts.webhook` has a login that is not `user:password` in percent-encoding",
+        "3:12: `alerts.webhook` has credentials that are not a percent-encoded `user:password`",
     );
     check(
         "  webhook: {url: http://host, bearer_token: \"hush hush\"}",
-        "3:45: `alerts.webhook.bearer_token` must be of visible ASCII characters",
+        "3:45: `alerts.webhook.bearer_token` must contain only visible ASCII characters",
     );
     check(
         "  webhook: {url: http://host, username: me}",

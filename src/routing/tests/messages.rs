@@ -78,7 +78,7 @@ fn a_value_can_be_the_payload_as_a_string_or_text_as_json() {
     );
     let expanded = "value: {p: '${payload|json}'}";
     assert_eq!(value(expanded, (TEXT, Some("[1, 2.0]")), (TEXT, None)), r#"{"p":[1, 2.0]}"#);
-    insta::assert_snapshot!(refused(expanded, (TEXT, Some("{")), (TEXT, None)), @"table `public.outbox`: `payload` is nothing that `|json` can take");
+    insta::assert_snapshot!(refused(expanded, (TEXT, Some("{")), (TEXT, None)), @"table `public.outbox`: `payload` is not valid input for the filter `|json`");
 }
 
 #[test]
@@ -137,9 +137,9 @@ fn a_column_that_has_no_time_is_an_error_at_the_start() {
     assert_eq!(check("", TIMESTAMPTZ), Ok(()));
     assert_eq!(check(", unit: ms", INT8), Ok(()));
     assert_eq!(check("", 20_000), Ok(()), "perhaps a domain");
-    insta::assert_snapshot!(check("", INT8).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is a number: say what it counts since 1970, as in `unit: ms`");
-    insta::assert_snapshot!(check(", unit: s", TIMESTAMPTZ).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is no number: leave out `unit`");
-    insta::assert_snapshot!(check("", TEXT).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` has no time: its type must be `timestamptz`, `timestamp` or `bigint`");
+    insta::assert_snapshot!(check("", INT8).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is numeric: specify its Unix time unit, as in `unit: ms`");
+    insta::assert_snapshot!(check(", unit: s", TIMESTAMPTZ).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is not numeric: remove `unit`");
+    insta::assert_snapshot!(check("", TEXT).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is not a timestamp: its type must be `timestamptz`, `timestamp` or `bigint`");
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_partition_is_the_columns_or_left_to_the_key() {
     assert_eq!((partition(Some("7")), partition(None)), (Some(7), None));
     for wrong in ["-1", "2147483648", "x", ""] {
         let reason = refused("partition: x", (TEXT, None), (TEXT, Some(wrong)));
-        assert_eq!(reason, "table `public.outbox`: `x` is not the number of a partition");
+        assert_eq!(reason, "table `public.outbox`: `x` is not a valid partition number");
     }
 }
 
@@ -220,7 +220,7 @@ fn an_event_without_a_needed_attribute_is_no_cloudevent() {
     let route = "cloudevents: {source: /shop, type: '${x}'}";
     for none in [None, Some("")] {
         insta::allow_duplicates! {
-            insta::assert_snapshot!(refused(route, (TEXT, None), (TEXT, none)), @"table `public.outbox`: it has no `type`, which every CloudEvent needs");
+            insta::assert_snapshot!(refused(route, (TEXT, None), (TEXT, none)), @"table `public.outbox`: the required CloudEvents attribute `type` is empty");
         }
     }
 }
@@ -228,7 +228,10 @@ fn an_event_without_a_needed_attribute_is_no_cloudevent() {
 #[test]
 fn what_a_message_cannot_be_is_an_error_in_the_file() {
     for (route, expected) in [
-        ("partition: '${p}'", "2:32: `routes[0].partition` is the name of a column: write `p`"),
+        (
+            "partition: '${p}'",
+            "2:32: `routes[0].partition` takes a column name, not a placeholder: write `p`",
+        ),
         ("partition: '@xid'", "2:32: `routes[0].partition` must be the name of a column"),
         (
             "timestamp: created_at",
@@ -245,16 +248,16 @@ fn what_a_message_cannot_be_is_an_error_in_the_file() {
         ("value: [a]", "2:28: `routes[0].value` must be a single value, not a list"),
         (
             "cloudevents: {source: s, mode: structured}, schema: {registry: 'http://r', subject: s}",
-            "2:73: `routes[0].schema` cannot stand beside `cloudevents: {mode: structured}`, whose value is JSON from its first byte",
+            "2:73: `routes[0].schema` cannot be combined with `cloudevents: {mode: structured}`, whose value must be plain JSON",
         ),
         ("cloudevents: {}", "2:34: `routes[0].cloudevents.source` is missing"),
         (
             "cloudevents: {source: s, extensions: {Tenant: a}}",
-            "2:59: `Tenant` is no name for an attribute: CloudEvents has only lower-case letters and digits in them",
+            "2:59: `Tenant` is not a valid CloudEvents attribute name: use only lower-case letters and digits",
         ),
         (
             "cloudevents: {source: s, extensions: {time: a}}",
-            "2:59: `time` is an attribute of its own, not an extension",
+            "2:59: `time` is a core attribute, not an extension",
         ),
     ] {
         let error = parse(&format!("routes: [{{topic: t, {route}}}]")).unwrap_err();

@@ -30,8 +30,8 @@ routes:
     let Routed::Deliver(null) = route(None) else { panic!() };
     assert_eq!(headers(&null)[1..], [("written", None), ("at", None)]);
     let Routed::Undeliverable(refused) = route(Some("infinity")) else { panic!() };
-    insta::assert_snapshot!(refused.reason, @"table `public.outbox`: `created_at` is nothing that `|epoch_ms` can take");
-    insta::assert_snapshot!(refused.reason.known_fix().unwrap(), @"take `|epoch_ms` off `created_at` in the route, or route the event elsewhere");
+    insta::assert_snapshot!(refused.reason, @"table `public.outbox`: `created_at` is not valid input for the filter `|epoch_ms`");
+    insta::assert_snapshot!(refused.reason.known_fix().unwrap(), @"remove `|epoch_ms` from `created_at` in the route, or route the event elsewhere");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn the_members_of_a_column_are_headers() {
         let Routed::Undeliverable(refused) = route(Some(wrong)) else { panic!("{wrong}") };
         assert_eq!(
             refused.reason.to_string(),
-            "table `public.outbox`: `tenant` is not a JSON object whose members can be headers"
+            "table `public.outbox`: `tenant` is not a JSON object of valid headers"
         );
     }
 }

@@ -50,7 +50,7 @@ impl Handover {
     pub(super) fn make(polling: &Polling, since: Instant) -> Self {
         let Polling { settings, application_name, source } = polling.clone();
         let name = source.slot.unwrap_or_default();
-        info!(slot = %name, "creating the slot");
+        info!(slot = %name, "slot creation started");
         let task = tokio::spawn(async move {
             create_exported(&settings, &format!("{application_name} slot"), &name).await
         });
@@ -66,7 +66,7 @@ impl Handover {
         let stopped = |_| Err(Failure::transient("slot creation was canceled"));
         match task.await.unwrap_or_else(stopped) {
             Ok(start) => {
-                info!(position = %start.position, snapshot = start.snapshot, "slot created");
+                info!(position = %start.position, snapshot = start.snapshot, "slot creation finished");
                 *self = Self::Reading(start);
                 Ok(())
             }
