@@ -6,6 +6,7 @@ mod destinations;
 mod routes;
 mod commands;
 mod page;
+mod summary;
 mod limits;
 mod brokers;
 mod restarts;

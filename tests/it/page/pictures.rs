@@ -10,7 +10,9 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::address;
-use crate::support::{Browser, Database, Relay, Server, Settings, Topics, kafka_brokers};
+use crate::support::{
+    Browser, Database, PrivatePostgres, Relay, Server, Settings, Topics, kafka_brokers,
+};
 
 /// So that the charts have something to show.
 const MINUTES: u64 = 3;
@@ -23,15 +25,20 @@ const ORDERS: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, pa
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "makes docs/page.png and docs/status.png anew"]
 async fn pictures_are_made_anew() {
-    let database = Database::create(Server::Newest, "pictures").await;
+    // On a private server, the slot can have an ordinary name and no other test's WAL shows.
+    let server =
+        PrivatePostgres::start(Server::Newest, &[("max_slot_wal_keep_size", "1024")]).await;
+    let database = Database::create_on(&server.cluster(), "pictures").await;
     database.create_outbox().await;
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
-    let topics = Topics::new(&kafka_brokers(), "pictures");
+    let topics = Topics::named(&kafka_brokers(), "shop.events.");
     for word in ["order", "payment"] {
         topics.create(word, 1, 1, &[]).await;
     }
     let settings = Settings::new(&database, &topics)
-        .with("monitor", json!({"interval": "1s", "wal_volume_size": "1GiB"}));
+        .with("source.postgres.slot", "pgoutbox_orders")
+        .with("source.postgres.publication", "pgoutbox_orders")
+        .with("monitor", json!({"interval": "1s"}));
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
     let is_done = AtomicBool::new(false);
@@ -51,7 +58,8 @@ async fn pictures_are_made_anew() {
         save("page.png", &browser.picture().await);
 
         let terminal = terminal(&settings);
-        let height = 36 + 19 * u32::try_from(terminal.lines().count()).unwrap();
+        assert!(!terminal.contains(database.name()), "{terminal}");
+        let height = 36 + 19 * u32::try_from(terminal.lines().count() + 1).unwrap();
         browser.resize(1000, height).await;
         browser.open("about:blank").await;
         browser.evaluate(&format!("document.write({})", json!(html(&terminal)))).await;

@@ -1,0 +1,142 @@
+//! What an operator sees first when events are parked: the total, the causes, and commands that are safe to paste.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{Scene, TAKES_SMALL};
+use crate::support::{Browser, Relay, Server, Settings, listed, wait_until};
+
+const COMMANDS: &str =
+    "[...document.querySelectorAll('.command code')].map((it) => it.textContent)";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
+    let scene = Scene::new(Server::Newest, "summary").await;
+    let settings = &scene.settings;
+    scene.topics.configure("order", &TAKES_SMALL).await;
+    let _relay = Relay::streaming(settings).await;
+    scene.write("gift `touch ran` card", "g", 1..=1).await;
+    scene.write_big("order", "a", 2).await;
+    scene.write("order", "a", 3..=27).await;
+    wait_listed(settings, 27).await;
+    let big = scene.database.id(2).await;
+
+    let table = on_terminal(settings, "pgoutbox parked list -c orders.yaml");
+    assert!(table.starts_with("27 parked events, 2 ordering keys\n"), "{table}");
+    assert!(table.lines().count() < 20, "{table}");
+    assert_line(&table, &["order/a", "MSG_SIZE_TOO_LARGE", " 26 ", &big]);
+    assert_line(&table, &["card/g", "illegal_topic", " 1 ", &scene.database.id(1).await]);
+    assert_line(&table, &["fix", "`kafka-configs.sh "]);
+    let list =
+        |options| on_terminal(settings, &format!("pgoutbox parked list -c orders.yaml {options}"));
+    assert_line(&list("--cause msg_size_too_large"), &["26 parked events, 1 ordering key"]);
+    assert_line(&list("-n 1"), &["and 1 more"]);
+    for (options, start) in [("--events", "event "), ("| cat", "event "), ("--json", "{\"id\":")] {
+        assert_eq!(
+            list(options).lines().filter(|it| it.starts_with(start)).count(),
+            27,
+            "{options}"
+        );
+    }
+
+    let mut browser = open(settings).await;
+    let headline = "27 events are parked: 26 due to MSG_SIZE_TOO_LARGE, 1 due to illegal_topic";
+    browser.wait_for("#sentence", &[headline]).await;
+    browser.wait_for("#now + #parked", &[&big, "touch ran"]).await;
+    let commands = browser.evaluate(COMMANDS).await;
+    let [Value::String(command)] = &commands.as_array().unwrap()[..] else { panic!("{commands}") };
+    assert!(command.starts_with("kafka-configs.sh "), "{command}");
+    assert_eq!(copy_without_clipboard_api(&mut browser).await, *command);
+
+    let status = on_terminal(settings, "pgoutbox status -c orders.yaml");
+    assert_line(&status, &["27 events are parked"]);
+    assert_line(&status, &["26 events", &big, "exceeds"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
+    let scene = Scene::new(Server::Newest, "blame").await;
+    scene.topics.configure("order", &TAKES_SMALL).await;
+    // The table is full after the first event, so the second one keeps holding the position.
+    let settings = scene.settings.clone().with("parking", json!({"max_events": 1}));
+    let mut relay = Relay::streaming(&settings).await;
+    scene.write_big("order", "a", 1).await;
+    wait_listed(&settings, 1).await;
+    scene.write("order", "a", 2..=2).await;
+    let (big, small) = (scene.database.id(1).await, scene.database.id(2).await);
+    relay.wait_status("the small event to wait", |it| it["blocked_by"]["event"] == *small).await;
+    let status = on_terminal(&settings, "pgoutbox status -c orders.yaml");
+    assert_line(&status, &["held by", &small, "waiting", &format!("`{big}`: an event of")]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_id_with_backticks_stays_one_argument() {
+    let scene = Scene::new(Server::Newest, "backticks").await;
+    let (settings, sql) = (scene.settings.clone().halting(), scene.database.sql());
+    sql.run("ALTER TABLE outbox ALTER id TYPE text").await;
+    let _relay = Relay::streaming(&settings).await;
+    let insert = r#"INSERT INTO outbox VALUES
+        ('a`echo b`', 'no topic', '1', 't', '{"n": 1}'), ('aecho b', 'no topic', '2', 't', '{"n": 2}')"#;
+    sql.run(insert).await;
+    wait_listed(&settings, 2).await;
+
+    let mut browser = open(&settings).await;
+    browser.wait_for("#fix", &["pgoutbox parked skip", "Copy"]).await;
+    for command in browser.evaluate(COMMANDS).await.as_array().unwrap() {
+        assert!(command.as_str().unwrap().starts_with("pgoutbox parked "), "{command}");
+    }
+    // If a fix does quote a backtick, no part of it can be copied.
+    for fix in ["`SELECT 'a``echo b``'`", "rename a`echo b"] {
+        let tags =
+            format!("import('./dom.js').then((dom) => dom.fix({fix:?}).map((it) => it.outerHTML))");
+        assert_eq!(browser.evaluate(&tags).await, json!([format!("<span>{fix}</span>")]));
+    }
+
+    let shown = on_terminal(&settings, "pgoutbox parked show -c orders.yaml 'a`echo b`'");
+    let skip = shown.lines().find(|line| line.starts_with("  pgoutbox parked skip")).unwrap();
+    on_terminal(&settings, &skip.replace("WHY", "a test"));
+    assert_eq!(scene.database.parked("skipped").await, [1]);
+}
+
+async fn wait_listed(settings: &Settings, count: usize) {
+    wait_until("parked events", async || (listed(settings, &[]).len() == count).then_some(()))
+        .await;
+}
+
+async fn open(settings: &Settings) -> Browser {
+    let mut browser = Browser::start().await;
+    browser.open(&format!("http://127.0.0.1:{}/", settings.http_port())).await;
+    browser
+}
+
+/// Clicks the first copy button as on plain HTTP, which has the API only on loopback, and returns what is then pasted.
+async fn copy_without_clipboard_api(browser: &mut Browser) -> Value {
+    let click =
+        "delete Navigator.prototype.clipboard; document.querySelector('.command button').click()";
+    browser.call("Runtime.evaluate", json!({"expression": click, "userGesture": true})).await;
+    browser.evaluate("document.querySelector('#filter').focus()").await;
+    browser.call("Input.dispatchKeyEvent", json!({"type": "keyDown", "commands": ["paste"]})).await;
+    browser.evaluate("document.querySelector('#filter').value").await
+}
+
+/// Runs a shell line on a terminal, in a directory that has the configuration as `orders.yaml`.
+fn on_terminal(settings: &Settings, line: &str) -> String {
+    let dir = TempDir::new().unwrap();
+    fs::write(dir.path().join("orders.yaml"), settings.text()).unwrap();
+    let line = format!("pgoutbox() {{ \"$PROGRAM\" \"$@\"; }}; {line}");
+    let mut script = Command::new("script");
+    script.args(["-qec", &line, "/dev/null"]).current_dir(&dir).stdin(Stdio::null());
+    script.env("PROGRAM", &settings.program).env("SHELL", "/bin/sh").env("NO_COLOR", "1");
+    let output = tokio::task::block_in_place(|| script.output().unwrap());
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap().replace('\r', "")
+}
+
+#[track_caller]
+fn assert_line(text: &str, words: &[&str]) {
+    let has_all = |line: &str| words.iter().all(|word| line.contains(word));
+    assert!(text.lines().any(has_all), "no line with {words:?} in:\n{text}");
+}
