@@ -118,6 +118,8 @@ log.dirs=$3
 auto.create.topics.enable=true
 num.partitions=6
 log.retention.ms=-1
+# The default of 128 MiB would occupy a quarter of the heap.
+log.cleaner.dedupe.buffer.size=4194304
 
 # Kafka's own topics: as many copies as there are brokers, few partitions, no waiting for members of a group.
 offsets.topic.replication.factor=1

@@ -81,7 +81,8 @@ launch() (
 
 start_failed() {
     local name=$1 why=$2 log=$STATE/$1/log
-    tail -n 15 "$log" >&2
+    # Java stack frames would displace the exception.
+    sed '/^\tat /d' "$log" | tail -n 15 >&2
     rm -f "$STATE/$name/pid"
     if grep -qi 'address already in use' "$log"; then
         die "$name: another program took its port in the meantime. Run 'dev/services up' again: it picks another one."

@@ -1,6 +1,7 @@
 //! The tools themselves, where no case would show that they are broken.
 
 mod rabbit;
+mod failures;
 
 use std::time::Duration;
 

@@ -40,14 +40,14 @@ pub(crate) use cluster::{Cluster, Sql};
 pub(crate) use database::Database;
 pub(crate) use kafka_connect::KafkaConnect;
 pub(crate) use parked::{listed, parked, run_parked, skip};
-pub(crate) use pool::Lent;
+pub(crate) use pool::{Lent, Pool};
 pub(crate) use private_alertmanager::{PASSWORD, PrivateAlertmanager, USER};
 pub(crate) use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka, TokenCheck};
 pub(crate) use private_pooler::PrivatePooler;
 pub(crate) use private_postgres::PrivatePostgres;
 pub(crate) use private_rabbit::PrivateRabbit;
 pub(crate) use private_registry::PrivateRegistry;
-pub(crate) use process::{Process, children_of, run as run_to_end};
+pub(crate) use process::{Process, children_of, log, run as run_to_end};
 pub(crate) use proxy::Proxy;
 pub(crate) use rabbit::{EXCHANGE, QueueKind, Rabbit};
 pub(crate) use rabbit_message::Message;
@@ -71,6 +71,7 @@ macro_rules! on_postgres {
             #[tokio::test(flavor = "multi_thread")]
             async fn postgres() {
                 for server in crate::support::versions_of(stringify!($name), crate::support::Server::BOTH) {
+                    let server = server.or_fallback();
                     eprintln!("on {server:?}");
                     super::$name(server).await;
                 }
@@ -108,7 +109,7 @@ macro_rules! on_each_postgres {
 
             #[tokio::test(flavor = "multi_thread")]
             async fn newest() {
-                super::$name(Server::Newest).await;
+                super::$name(Server::Newest.or_fallback()).await;
             }
         })+
     };

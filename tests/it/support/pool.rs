@@ -32,12 +32,23 @@ impl<T> Pool<T> {
         }
     }
 
-    /// Waits for a place, and starts a server where none is idle.
-    pub(crate) async fn lend(&'static self, start: impl AsyncFnOnce() -> T) -> Lent<T> {
+    /// Waits for a place and lends an idle server after `heal` has undone the last test's faults.
+    /// Starts a new server if none is idle or `heal` fails.
+    pub(crate) async fn lend(
+        &'static self,
+        start: impl AsyncFnOnce() -> T,
+        heal: impl AsyncFnOnce(&mut T) -> Result<(), String>,
+    ) -> Lent<T> {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let place = self.places.acquire().await.unwrap();
         self.waiting.fetch_sub(1, Ordering::SeqCst);
-        let idle = self.idle.lock().unwrap().pop();
+        let mut idle = self.idle.lock().unwrap().pop();
+        if let Some(server) = &mut idle
+            && let Err(error) = heal(server).await
+        {
+            eprintln!("replacing a pooled server: {error}");
+            idle = None;
+        }
         let server = match idle {
             Some(server) => server,
             None => start().await,

@@ -137,26 +137,35 @@ impl PrivateKafka {
         Self::lend(&POOL, true).await
     }
 
-    async fn lend(pool: &'static Pool<Self>, two_brokers: bool) -> Lent<Self> {
+    /// Lends a cluster from `pool`.
+    pub(crate) async fn lend(pool: &'static Pool<Self>, two_brokers: bool) -> Lent<Self> {
         let properties = [
             ("leader.imbalance.check.interval.seconds", "1"),
             ("leader.imbalance.per.broker.percentage", "0"),
         ];
         let properties = properties.map(|(name, value)| (name, value.to_owned())).to_vec();
         let options = KafkaOptions { two_brokers, acls: true, properties, ..Default::default() };
-        let mut kafka = pool.lend(async || Self::start(&options).await).await;
-        kafka.heal().await;
-        kafka
+        pool.lend(async || Self::start(&options).await, Self::heal).await
     }
 
     /// Undoes what a test did to the brokers.
-    async fn heal(&mut self) {
-        for broker in 0..self.brokers.len() {
-            if self.brokers[broker].process.ended().is_some() {
-                self.start_again(broker).await;
+    async fn heal(&mut self) -> Result<(), String> {
+        for broker in &mut self.brokers {
+            if broker.process.ended().is_some() {
+                broker.process = launch(broker.dir.path());
             }
-            self.signal(broker, "CONT");
+            broker.process.signal("CONT");
         }
+        self.wait_started().await
+    }
+
+    /// Waits until every broker has joined the cluster; fails if one exits during startup.
+    async fn wait_started(&mut self) -> Result<(), String> {
+        for broker in &mut self.brokers {
+            broker.process.try_ready(async |log| log.contains("Kafka Server started")).await?;
+        }
+        self.wait_ready(self.brokers.len()).await;
+        Ok(())
     }
 
     /// Starts the cluster; topics are created by hand only.
@@ -166,8 +175,8 @@ impl PrivateKafka {
             let controller = brokers.first().map_or_else(free_port, |first| first.controller);
             brokers.push(Broker::start(node, controller, options));
         }
-        let this = Self { brokers };
-        this.wait_ready(this.brokers.len()).await;
+        let mut this = Self { brokers };
+        this.wait_started().await.unwrap_or_else(|error| panic!("{error}"));
         this
     }
 
@@ -193,6 +202,11 @@ impl PrivateKafka {
     /// Where [`KafkaListener::Elsewhere`] of the first broker is advertised.
     pub(crate) fn elsewhere(&self) -> String {
         format!("127.0.0.1:{}", self.brokers[0].elsewhere)
+    }
+
+    /// A broker's `log.dirs`.
+    pub(crate) fn data_directory(&self, broker: usize) -> PathBuf {
+        self.brokers[broker].dir.path().join("data")
     }
 
     /// librdkafka's properties of the user `relay`.
@@ -233,7 +247,7 @@ impl PrivateKafka {
     pub(crate) async fn start_again(&mut self, broker: usize) {
         let killed = &mut self.brokers[broker];
         killed.process = launch(killed.dir.path());
-        self.wait_ready(self.brokers.len()).await;
+        self.wait_started().await.unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Waits until the cluster says that it has this many brokers.
@@ -347,6 +361,9 @@ fn properties(
         ("auto.create.topics.enable", "false".to_owned()),
         // Events of a test may be as old as they like.
         ("log.retention.ms", "-1".to_owned()),
+        // `LogManager.startup` allocates this as one array. The default of 128 MiB does not always fit
+        // into the old generation of the heap (171 MiB), and the broker exits with `OutOfMemoryError`.
+        ("log.cleaner.dedupe.buffer.size", (4 << 20).to_string()),
         ("offsets.topic.replication.factor", "1".to_owned()),
         ("offsets.topic.num.partitions", "1".to_owned()),
         ("transaction.state.log.replication.factor", "1".to_owned()),

@@ -201,7 +201,7 @@ fn configure(dir: &Path, port: u16, server: Server, settings: &[(&str, &str)]) {
     );
     text.push_str("fsync = off\nshared_buffers = 32MB\n");
     // From 19 on a server's default will do.
-    if server != Server::Newest {
+    if server.or_fallback() != Server::Newest {
         text.push_str("wal_level = logical\n");
     }
     for (name, value) in settings {

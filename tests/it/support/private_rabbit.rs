@@ -33,12 +33,16 @@ impl PrivateRabbit {
             RabbitVersion::Oldest => &OLDEST,
             RabbitVersion::Newest => &NEWEST,
         };
-        let mut node = pool.lend(async || Self::start(version, &[]).await).await;
-        if node.process.ended().is_some() {
-            node.start_again().await;
+        pool.lend(async || Self::start(version, &[]).await, Self::heal).await
+    }
+
+    /// Restarts or resumes a node that the last test killed or froze.
+    async fn heal(&mut self) -> Result<(), String> {
+        if self.process.ended().is_some() {
+            self.process = launch(self.dir.path());
         }
-        node.signal("CONT");
-        node
+        self.signal("CONT");
+        self.process.try_ready(has_started).await
     }
 
     /// Starts a fresh node with further lines of `rabbitmq.conf`.
@@ -111,8 +115,12 @@ impl PrivateRabbit {
     }
 
     async fn wait_ready(&mut self) {
-        self.process.wait_ready(async |log| log.contains("Server startup complete")).await;
+        self.process.wait_ready(has_started).await;
     }
+}
+
+async fn has_started(log: &str) -> bool {
+    log.contains("Server startup complete")
 }
 
 fn launch(dir: &Path) -> Process {

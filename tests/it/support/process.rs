@@ -1,5 +1,7 @@
 //! Processes that a test starts, and ends by their pids.
 
+pub(crate) mod log;
+
 use std::env;
 use std::ffi::OsStr;
 use std::fs;
@@ -26,19 +28,22 @@ pub(crate) struct Process {
     child: Child,
     /// Where its output goes, if that is a file.
     log: Option<PathBuf>,
+    /// Length of the log at the start: a restarted server appends to the same file.
+    log_start: usize,
 }
 
 impl Process {
     /// Starts a [`server_command`] with output and errors into a file.
     pub(crate) fn start(mut command: Command, log: &Path) -> Self {
-        let output = File::create(log).unwrap();
+        let log_start = log::read(log).len();
+        let output = File::options().create(true).append(true).open(log).unwrap();
         command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
-        Self { child: spawn(command), log: Some(log.to_owned()) }
+        Self { child: spawn(command), log: Some(log.to_owned()), log_start }
     }
 
     /// Takes over a child that was started elsewhere.
     pub(crate) fn new(child: Child) -> Self {
-        Self { child, log: None }
+        Self { child, log: None, log_start: 0 }
     }
 
     /// Types `text`; its standard input, a pipe, stays open.
@@ -83,16 +88,32 @@ impl Process {
     /// # Panics
     ///
     /// Where it ends instead.
-    pub(crate) async fn wait_ready(&mut self, mut is_ready: impl AsyncFnMut(&str) -> bool) {
-        let log = self.log.clone().expect("a server with a log");
-        wait_while_moving(&format!("the server of {}", log.display()), async || {
-            let text = fs::read_to_string(&log).unwrap();
-            if let Some(status) = self.ended() {
-                panic!("the server of {} has ended: {status}\n{text}", log.display());
+    pub(crate) async fn wait_ready(&mut self, is_ready: impl AsyncFnMut(&str) -> bool) {
+        self.try_ready(is_ready).await.unwrap_or_else(|error| panic!("{error}"));
+    }
+
+    /// Like [`Process::wait_ready`], but saves the log and returns an error if the server exits.
+    pub(crate) async fn try_ready(
+        &mut self,
+        mut is_ready: impl AsyncFnMut(&str) -> bool,
+    ) -> Result<(), String> {
+        let path = self.log.clone().expect("a server with a log");
+        wait_while_moving(&format!("the server of {}", path.display()), async || {
+            let ended = self.ended();
+            let whole = log::read(&path);
+            let text = &whole[self.log_start..];
+            if let Some(status) = ended {
+                self.save_log(&whole);
+                let excerpt = log::excerpt(text);
+                return Ok(Err(format!("a server exited during startup ({status}):\n{excerpt}")));
             }
-            if is_ready(&text).await { Ok(()) } else { Err((text.len(), self.work())) }
+            if is_ready(text).await { Ok(Ok(())) } else { Err((text.len(), self.work())) }
         })
-        .await;
+        .await
+    }
+
+    fn save_log(&self, text: &str) {
+        log::save(&format!("server-{}", self.pid()), text);
     }
 
     /// Seconds of processor time so far: what is new in them was work. One that only waits takes many
@@ -120,12 +141,11 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if let Some(log) = self.log.clone().filter(|_| thread::panicking()) {
-            let text = fs::read_to_string(&log).unwrap_or_default();
-            let lines: Vec<_> = text.lines().rev().take(10).collect();
-            let lines = lines.into_iter().rev().collect::<Vec<_>>().join("\n");
-            let state = self.state();
-            eprintln!("{}, in state {state:?}, says last:\n{lines}", log.display());
+        if let Some(path) = self.log.as_ref().filter(|_| thread::panicking()) {
+            let (text, state) = (log::read(path), self.state());
+            let excerpt = log::excerpt(&text);
+            eprintln!("server {} (state {state:?}), errors and last lines:\n{excerpt}", self.pid());
+            self.save_log(&text);
         }
         self.kill();
     }

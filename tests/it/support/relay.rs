@@ -11,7 +11,7 @@ use std::{env, fs};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::process::Process;
+use super::process::{Process, log};
 use super::{Settings, http, wait_while_moving};
 
 /// A running `pgoutbox run`; dropping it kills it.
@@ -283,6 +283,7 @@ impl Drop for Relay {
             let lines = self.lines.lock().unwrap();
             let from = lines.len().saturating_sub(100);
             eprintln!("the relay's last lines:\n{}", lines[from..].join("\n"));
+            log::save(&format!("relay-{}", self.pid()), &lines.join("\n"));
         }
     }
 }

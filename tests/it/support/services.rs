@@ -21,6 +21,12 @@ pub(crate) enum Server {
 impl Server {
     pub(crate) const BOTH: [Self; 2] = [Self::Oldest, Self::Newest];
 
+    /// The version whose behaviour a test can expect: the oldest one if `dev/services` could not
+    /// download the newest.
+    pub(crate) fn or_fallback(self) -> Self {
+        if env::var_os("POSTGRES_FALLBACK").is_some() { Self::Oldest } else { self }
+    }
+
     /// The shared server of this version.
     pub(crate) fn cluster(self) -> Cluster {
         Cluster::new(&variable(match self {
@@ -75,7 +81,7 @@ impl RabbitVersion {
     pub(crate) fn postgres(self) -> Server {
         match self {
             Self::Oldest => Server::Oldest,
-            Self::Newest => Server::Newest,
+            Self::Newest => Server::Newest.or_fallback(),
         }
     }
 

@@ -1,0 +1,60 @@
+//! What the harness does when a server or a test fails.
+
+use std::process::Command;
+use std::{fs, panic};
+
+use crate::support::{Pool, PrivateKafka, Process, Topics, log};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pooled_kafka_that_cannot_restart_is_replaced() {
+    static POOL: Pool<PrivateKafka> = Pool::new(1);
+    let mut broken = PrivateKafka::lend(&POOL, false).await;
+    let address = broken.brokers();
+    broken.kill(0);
+    fs::remove_file(broken.data_directory(0).join("meta.properties")).unwrap();
+
+    // The pool keeps a returned server only while another test waits for one.
+    let (next, ()) = tokio::join!(biased; PrivateKafka::lend(&POOL, false), async { drop(broken) });
+    assert_ne!(next.brokers(), address);
+    Topics::new(&next.brokers(), "replaced").create("order", 1, 1, &[]).await;
+    let shown = log::excerpt(&take_saved_logs());
+    assert!(shown.contains("No readable meta.properties"), "{shown}");
+}
+
+#[tokio::test]
+async fn a_failed_test_saves_the_log_of_every_start_of_a_server() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = async |text: &str| {
+        let mut command = Command::new("echo");
+        command.arg(text);
+        let mut process = Process::start(command, &dir.path().join("log"));
+        process.wait().await;
+        process
+    };
+    drop(run("first start").await);
+    let process = run("second start").await;
+    let failing_test = move || {
+        let _process = process;
+        panic::resume_unwind(Box::new(()));
+    };
+    panic::catch_unwind(failing_test).unwrap_err();
+    drop(dir);
+    assert_eq!(take_saved_logs(), "first start\nsecond start\n");
+}
+
+#[test]
+fn an_excerpt_shows_the_exception_above_a_long_stack_trace() {
+    let exception = "java.lang.OutOfMemoryError: Java heap space\n";
+    let frames = "\tat kafka.log.LogManager.startup\n".repeat(30);
+    let warnings = |count| vec!["WARN disconnected"; count].join("\n");
+    let shown = log::excerpt(&format!("INFO starting\n{exception}{frames}{}", warnings(30)));
+    assert_eq!(shown, format!("{exception}{}", warnings(10)));
+}
+
+/// Reads and removes this test's saved logs, so that they are not mistaken for a failure.
+fn take_saved_logs() -> String {
+    let files = fs::read_dir(log::directory()).unwrap();
+    let text = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();
+    fs::remove_dir_all(log::directory()).unwrap();
+    text
+}
