@@ -1,11 +1,14 @@
 # PostgreSQL: the oldest supported version from Debian 12, and the newest, with its clients, from wherever Debian has it by
-# now. That one is not installed but unpacked, with the libraries it was built for.
+# now. That one is not installed but unpacked, with the libraries it was built for. If it cannot be downloaded, the
+# distribution's version takes its place.
 # shellcheck shell=bash
 
 readonly POSTGRES_NEWEST=19 POSTGRES_OLDEST=15
 readonly POSTGRES_NEWEST_HOME=$DIST/postgresql-$POSTGRES_NEWEST
 readonly POSTGRES_NEWEST_BIN=$POSTGRES_NEWEST_HOME/lib/postgresql/$POSTGRES_NEWEST/bin
 readonly POSTGRES_OLDEST_BIN=/usr/lib/postgresql/$POSTGRES_OLDEST/bin
+# A link to the distribution's version. It stays until it is deleted, so that existing data directories remain readable.
+readonly POSTGRES_FALLBACK_HOME=$DIST/postgresql-fallback
 readonly POSTGRES_PASSWORD_FILE=$STATE/postgres.password
 
 # What the caller's shell means for its own databases is not for these.
@@ -13,17 +16,56 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSFILE PGSERVICE PGSSLMODE 
 
 postgres_servers() { echo postgres; if wants_oldest; then echo postgres-oldest; fi; }
 
-postgres_bin() { if [[ $1 == postgres ]]; then echo "$POSTGRES_NEWEST_BIN"; else echo "$POSTGRES_OLDEST_BIN"; fi; }
+postgres_bin() {
+    if [[ $1 != postgres ]]; then
+        echo "$POSTGRES_OLDEST_BIN"
+    elif postgres_is_fallback; then
+        realpath "$POSTGRES_FALLBACK_HOME/bin"
+    else
+        echo "$POSTGRES_NEWEST_BIN"
+    fi
+}
+
+postgres_is_fallback() { [[ ! -d $POSTGRES_NEWEST_HOME && -x $POSTGRES_FALLBACK_HOME/bin/postgres ]]; }
+
+postgres_fallback_version() { basename "$(readlink "$POSTGRES_FALLBACK_HOME")"; }
 
 postgres_packages() {
     if wants_oldest; then want_command "postgresql-$POSTGRES_OLDEST" test -x "$POSTGRES_OLDEST_BIN/postgres"; fi
-    [[ -d $POSTGRES_NEWEST_HOME ]] && return
+    [[ -d $(postgres_bin postgres) ]] && return
     want_debian "PostgreSQL $POSTGRES_NEWEST"
     want_command patchelf command -v patchelf
 }
 
 postgres_install() {
-    install_once "PostgreSQL $POSTGRES_NEWEST" "$POSTGRES_NEWEST_HOME" postgres_download
+    if ! postgres_is_fallback; then
+        # A background job, because `if` would turn off `set -e` inside a function or subshell.
+        install_once "PostgreSQL $POSTGRES_NEWEST" "$POSTGRES_NEWEST_HOME" postgres_download &
+        if wait $!; then return; fi
+        postgres_fall_back
+    fi
+    say "warning: PostgreSQL $POSTGRES_NEWEST could not be downloaded; using the distribution's PostgreSQL" \
+        "$(postgres_fallback_version). To retry the download, delete $POSTGRES_FALLBACK_HOME."
+}
+
+postgres_fall_back() {
+    local home
+    want_command postgresql postgres_installed_home
+    install_packages
+    home=$(postgres_installed_home) || die "the distribution has no PostgreSQL $POSTGRES_OLDEST or newer"
+    ln -sfn "$home" "$POSTGRES_FALLBACK_HOME"
+}
+
+# Prints the directory of the newest supported server that is installed from a package.
+postgres_installed_home() {
+    local version
+    for ((version = POSTGRES_NEWEST; version >= POSTGRES_OLDEST; version--)); do
+        if [[ -x /usr/lib/postgresql/$version/bin/postgres ]]; then
+            echo "/usr/lib/postgresql/$version"
+            return
+        fi
+    done
+    return 1
 }
 
 # Its programs find their files from where they are themselves: HOME stands for Debian's /usr, but has all libraries in `lib`.
@@ -138,7 +180,7 @@ unix_socket_directories = '$sockets'
 max_connections = 400
 
 # From 19 on the default will do.
-$([[ $server == postgres ]] || echo 'wal_level = logical')
+$([[ $(postgres_bin "$server") == "$POSTGRES_NEWEST_BIN" ]] || echo 'wal_level = logical')
 max_replication_slots = 40
 max_wal_senders = 40
 max_prepared_transactions = 10
@@ -168,7 +210,7 @@ postgres_sockets() {
 
 postgres_ready() {
     local server=$1
-    "$POSTGRES_NEWEST_BIN/psql" -XAtq -d "$(postgres_url "$server")" -c 'SELECT 1'
+    "$(postgres_bin postgres)/psql" -XAtq -d "$(postgres_url "$server")" -c 'SELECT 1'
 }
 
 postgres_url() {
@@ -176,7 +218,8 @@ postgres_url() {
 }
 
 postgres_env() {
-    if [[ -d $POSTGRES_NEWEST_BIN ]]; then export_line POSTGRES_BIN "$POSTGRES_NEWEST_BIN"; fi
+    if [[ -d $(postgres_bin postgres) ]]; then export_line POSTGRES_BIN "$(postgres_bin postgres)"; fi
+    if postgres_is_fallback; then export_line POSTGRES_FALLBACK "$(postgres_fallback_version)"; fi
     if [[ -d $POSTGRES_OLDEST_BIN ]]; then export_line POSTGRES_OLDEST_BIN "$POSTGRES_OLDEST_BIN"; fi
     postgres_server_env postgres POSTGRES
     postgres_server_env postgres-oldest POSTGRES_OLDEST
