@@ -7,7 +7,7 @@ maven_libraries() {
     shift
     maven_pom "$@" >"$dir/pom.xml"
     (
-        cd "$dir"
+        cd "$dir" || exit
         mvn -q -B -C -Dstyle.color=never org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
             -DoutputDirectory=libs
     )
