@@ -1,11 +1,12 @@
-# The relay in a small image: docker build -t pgoutbox .
+# Builds the pgoutbox image (requires BuildKit): docker build -t pgoutbox .
 #
-# It has what the image of `make dist` has: a static binary, root certificates and a user, and no shell.
+# Like the image from `make dist`, it contains a static binary, CA certificates and an unprivileged user. It has no shell.
 
 FROM rust:1-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-# What cargo downloads and compiles outlives a change of the source.
+# dev/dist installs the build tools that the base image lacks. The cache mounts keep downloaded and compiled
+# dependencies between builds.
 RUN --mount=type=cache,id=pgoutbox-registry,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,id=pgoutbox-target,target=/src/target,sharing=locked \
     dev/dist root /image
@@ -13,7 +14,7 @@ RUN --mount=type=cache,id=pgoutbox-registry,target=/usr/local/cargo/registry,sha
 FROM scratch
 COPY --from=build /image /
 ENV PATH=/usr/bin
-# The number, so that Kubernetes' runAsNonRoot can tell.
+# Kubernetes can verify runAsNonRoot only for a numeric user ID.
 USER 10001
 EXPOSE 7432
 ENTRYPOINT ["pgoutbox"]

@@ -7,7 +7,8 @@ readonly DIST_TARGET
 
 dist_packages() {
     local package
-    for package in gcc make perl binutils musl-tools ca-certificates; do
+    # librdkafka's configure script fails without a C++ compiler, although only its C library is linked.
+    for package in gcc g++ make perl binutils musl-tools ca-certificates; do
         want_package "$package"
     done
 }
