@@ -1,14 +1,19 @@
-# PostgreSQL, Kafka, RabbitMQ and the relay between them, to try things out: docker compose up --build
+# A local environment for trying pgoutbox with PostgreSQL, Kafka and RabbitMQ: docker compose up --build
 #
-# Write an event, and read it: payments go to RabbitMQ's queue `payments`, all others to Kafka.
-#   docker compose exec postgres psql -U postgres
+# Write an event:
+#   docker compose exec postgres psql -U postgres -c \
+#     "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('order', '1', 'Created', '{}')"
+#
+# Read it from Kafka:
 #   docker compose exec kafka /opt/kafka/bin/kafka-console-consumer.sh --bootstrap-server kafka:9092 \
 #     --include 'outbox\.event\..*' --from-beginning
-#   http://localhost:15672 (relay, relay), "Queues and Streams", `payments`, "Get messages"
 #
-# See how the relay is: http://localhost:7432
+# Events with the aggregate type `payment` go to RabbitMQ instead. To read them, log in at http://localhost:15672 (user
+# and password `relay`) and select "Queues and Streams", `payments`, "Get messages".
 #
-# Nothing is kept: `docker compose down` forgets all of it.
+# The relay's web UI is at http://localhost:7432.
+#
+# `docker compose down --volumes` removes the containers and all their data.
 
 services:
   postgres:
@@ -18,7 +23,7 @@ services:
       POSTGRES_PASSWORD: postgres
     ports: ["127.0.0.1:5432:5432"]
     healthcheck:
-      # By TCP: while the image initialises the database, its server listens on the socket only.
+      # Check over TCP: the temporary server that initializes the database listens only on the Unix socket.
       test: [CMD, pg_isready, -h, 127.0.0.1, -U, postgres]
       interval: 2s
       timeout: 5s
@@ -32,7 +37,7 @@ services:
       KAFKA_CONTROLLER_QUORUM_VOTERS: 1@localhost:9093
       KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
       KAFKA_LISTENERS: CONTROLLER://:9093,INTERNAL://:9092,HOST://:29092
-      # Containers find the broker at kafka:9092, programs on the host at localhost:29092.
+      # Containers connect to kafka:9092; clients on the host connect to localhost:29092.
       KAFKA_ADVERTISED_LISTENERS: INTERNAL://kafka:9092,HOST://localhost:29092
       KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: CONTROLLER:PLAINTEXT,INTERNAL:PLAINTEXT,HOST:PLAINTEXT
       KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
@@ -52,6 +57,8 @@ services:
 
   rabbitmq:
     image: rabbitmq:4.0-management
+    # A health check that runs as root can create the Erlang cookie first, and the server then cannot read it.
+    user: rabbitmq
     environment:
       RABBITMQ_DEFAULT_USER: relay
       RABBITMQ_DEFAULT_PASS: relay
@@ -62,7 +69,7 @@ services:
       timeout: 10s
       retries: 20
 
-  # The relay declares nothing: who owns the queues says what they are. This declares them once, and ends.
+  # Declares the exchange, the queue and the binding, then exits. By default, the relay does not declare them.
   queues:
     image: curlimages/curl:8.11.1
     command:
@@ -82,8 +89,8 @@ services:
   pgoutbox:
     build: .
     image: pgoutbox
-    # `--init` creates the table, the publication and the slot.
-    command: [run, --init, -c, /etc/pgoutbox/pgoutbox.yaml]
+    # Creates the outbox table, the publication and the slot if they do not exist.
+    command: [run, --init, --create-table, -c, /etc/pgoutbox/pgoutbox.yaml]
     environment:
       DATABASE_URL: postgres://postgres:postgres@postgres:5432/postgres
       KAFKA_BROKERS: kafka:9092
@@ -100,7 +107,7 @@ services:
     restart: on-failure
     stop_grace_period: 40s
     healthcheck:
-      # Ready, or not: what the relay itself says.
+      # `pgoutbox status` exits with 0 when the relay is ready.
       test: [CMD, pgoutbox, status, -c, /etc/pgoutbox/pgoutbox.yaml]
       interval: 5s
       timeout: 5s

@@ -1,5 +1,6 @@
-# Every event as a CloudEvent 1.0: its attributes are headers (`ce_id`, `ce_type`, `ce_subject`, …), and its
-# payload is the value. With `mode: structured` all of it is one JSON object.
+# Publishes each event to Kafka as a CloudEvent 1.0 in binary mode: the attributes are headers (`ce_id`, `ce_type`,
+# `ce_subject` and so on), and the payload is the record value. With `mode: structured`, the value is one JSON object
+# that contains both.
 name: orders
 
 source:

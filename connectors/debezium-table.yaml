@@ -1,15 +1,14 @@
-# An outbox table as Debezium's documentation has it (id, aggregatetype, aggregateid, type, payload),
-# routed as its EventRouter does by default. Nothing names the columns: a table's own are found under
-# Debezium's names as under pgoutbox's.
+# Reads the outbox table from the Debezium documentation (id, aggregatetype, aggregateid, type, payload) and uses
+# EventRouter's default routing. No column mapping is needed: pgoutbox recognizes Debezium's column names.
 #
-# Its twin is debezium/debezium-table.json. EventRouter shows the type nowhere unless it is asked to;
-# here it is the header `eventType`.
+# Equivalent Debezium connector: debezium/debezium-table.json. pgoutbox sends the event type in the `eventType` header
+# by default; EventRouter must be configured to send it.
 name: shop
 
 source:
   postgres:
     url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
-    slot: ${env:SLOT:-debezium}     # an existing slot goes on from where its last reader confirmed
+    slot: ${env:SLOT:-debezium}     # an existing slot resumes from its last confirmed position
     publication: ${env:PUBLICATION:-dbz_publication}
     tables:
       - table: public.outboxevent

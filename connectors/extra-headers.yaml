@@ -1,13 +1,13 @@
-# An outbox whose consumers want to know when an event was written: the column `created_at` is a header too.
+# Sends the `created_at` column as an extra Kafka header, so that consumers know when each event was written.
 #
-# Its Debezium twin is debezium/extra-headers.json; from that, `pgoutbox import debezium` makes this
-# configuration. EventRouter sends the event's type only if it is told to, hence `eventType: null`.
+# Equivalent Debezium connector: debezium/extra-headers.json, which `pgoutbox import debezium` converts to this
+# configuration. `eventType: null` removes that header, because EventRouter does not send it by default.
 name: orders
 
 source:
   postgres:
     url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
-    slot: outbox_slot               # Debezium's own: the relay goes on from where it has confirmed
+    slot: outbox_slot               # Debezium's slot; the relay resumes from its last confirmed position
     publication: dbz_publication
 
 sinks:

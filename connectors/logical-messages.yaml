@@ -1,10 +1,10 @@
-# An outbox without a table: the service writes each event straight to the WAL.
+# An outbox without a table: the application writes each event to the WAL as a logical decoding message.
 #
 #   SELECT pg_logical_emit_message(true, 'outbox', json_build_object(
 #       'aggregate_type', 'order', 'aggregate_id', 'ord-17', 'event_type', 'OrderPaid',
 #       'payload', json_build_object('cents', 4200))::text);
 #
-# Its Debezium twin is debezium/logical-messages.json.
+# Equivalent Debezium connector: debezium/logical-messages.json.
 name: orders
 
 source:

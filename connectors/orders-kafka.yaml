@@ -1,39 +1,39 @@
-# Orders and payments from public.outbox to Kafka: one topic for each aggregate type
-# (outbox.event.order, outbox.event.payment), keyed by aggregate id.
+# Publishes events from public.outbox to Kafka, with one topic per aggregate type
+# (outbox.event.order, outbox.event.payment), keyed by aggregate ID.
 #
-#   pgoutbox init -c connectors/orders-kafka.yaml     # once: publication and slot
+#   pgoutbox init -c connectors/orders-kafka.yaml     # run once: creates the publication and the slot
 #   pgoutbox run  -c connectors/orders-kafka.yaml
 #
-# Its Debezium twin is debezium/orders-kafka.json.
+# Equivalent Debezium connector: debezium/orders-kafka.json.
 name: orders
 
 source:
   postgres:
-    # A password is better kept out of the URL: `password: ${file:/run/secrets/relay}`.
+    # To keep the password out of the URL, add `password: ${file:/run/secrets/relay}`.
     url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
     slot: orders
     publication: pgoutbox
     tables:
-      - table: public.outbox        # made by migrations/, or any with these columns
-    window: {bytes: 16MiB}          # at most this much is read ahead of Kafka's acks
+      - table: public.outbox        # the table from migrations/, or one with the same columns
+    window: {bytes: 16MiB}          # limit on data read but not yet acknowledged by Kafka
 
 sinks:
   events:
     kafka:
       brokers: ${env:KAFKA_BROKERS:-localhost:9092}
-      # librdkafka's own properties, but for those that order and delivery rest on.
+      # librdkafka properties. Those that the ordering and delivery guarantees depend on cannot be changed.
       properties:
         compression.type: zstd
         linger.ms: 5
 
-# This is what would happen without `routes`, written out.
+# This route shows the defaults; omitting `routes` has the same effect.
 routes:
   - sink: events
     topic: outbox.event.${aggregate_type}
     key: ${aggregate_id}
-    headers:                        # `id` and `eventType` are there by default
+    headers:                        # `id` and `eventType` are sent by default
       id: ${id}
       eventType: ${event_type}
-    refused: park                   # what Kafka refuses waits in a table, with later events of its order
+    refused: park                   # store a rejected event in a table, with later events of its ordering key
 
 http: {listen: '${env:HTTP_LISTEN:-127.0.0.1:7432}'}   # /metrics, /readyz, /status

@@ -1,30 +1,30 @@
-# Payments from public.outbox to RabbitMQ: the topic exchange `payments`, with the event's type as routing
-# key. The exchange, and a durable queue bound to it with `#`, must be there (or see `create` in docs/rabbitmq.md).
+# Publishes payment events from public.outbox to the RabbitMQ topic exchange `payments`, with the event type as the
+# routing key. The exchange and a durable queue bound to it with `#` must exist (or see `create` in docs/rabbitmq.md).
 #
-#   pgoutbox init  -c connectors/payments-rabbitmq.yaml    # once: publication and slot
-#   pgoutbox check -c connectors/payments-rabbitmq.yaml    # is anything bound, and would it keep events?
+#   pgoutbox init  -c connectors/payments-rabbitmq.yaml    # run once: creates the publication and the slot
+#   pgoutbox check -c connectors/payments-rabbitmq.yaml    # checks the bindings and the queue settings
 #   pgoutbox run   -c connectors/payments-rabbitmq.yaml
 name: payments
 
 source:
   postgres:
-    # A password is better kept out of the URL: `password: ${file:/run/secrets/relay}`.
+    # To keep the password out of the URL, add `password: ${file:/run/secrets/relay}`.
     url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
     slot: payments
     publication: pgoutbox
     tables:
-      - table: public.outbox        # made by migrations/, or any with these columns
+      - table: public.outbox        # the table from migrations/, or one with the same columns
 
 sinks:
   tasks:
     rabbitmq:
-      # `/%2f` is the virtual host `/`. A list of URLs names the nodes of a cluster, tried in turn; with
-      # `amqps://` come `tls: {ca_file: …, cert_file: …, key_file: …}` and `sasl: external`.
+      # `/%2f` is the virtual host `/`. For a cluster, list one URL per node; the relay tries them in turn.
+      # With `amqps://`, you can also set `tls: {ca_file: …, cert_file: …, key_file: …}` and `sasl: external`.
       url: ${env:AMQP_URL:-amqp://guest:guest@localhost:5672/%2f}
-      # Events of one payment wait for each other's confirm. More is faster for few keys, and gives up
-      # their order where the broker refuses or returns one.
+      # Each event waits for the publisher confirm of the previous event with the same ordering key. A higher value
+      # increases throughput when there are few keys, but can reorder events if the broker rejects or returns one.
       max_unsettled_per_key: 1
-      # Only `check` asks it; its user has the tag `management`.
+      # Only `pgoutbox check` uses the management API. The user needs the `management` tag.
       management: {url: "${env:AMQP_MANAGEMENT_URL:-http://localhost:15672}"}
 
 routes:
@@ -32,9 +32,9 @@ routes:
     sink: tasks
     exchange: payments
     routing_key: ${event_type}
-    headers:                        # `id` and `eventType` are there by default
-      aggregateId: ${aggregate_id}  # a message of RabbitMQ has no key of its own
+    headers:                        # `id` and `eventType` are sent by default
+      aggregateId: ${aggregate_id}  # RabbitMQ messages have no equivalent of Kafka's record key
 
-on_unmatched: drop                  # other events are not for this relay; they are counted
+on_unmatched: drop                  # events that match no route are dropped and counted in the metrics
 
 http: {listen: '${env:HTTP_LISTEN:-127.0.0.1:7432}'}   # /metrics, /readyz, /status

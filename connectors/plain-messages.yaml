@@ -1,10 +1,10 @@
-# A table of messages without aggregates, to RabbitMQ:
+# Publishes to RabbitMQ from a table that has no aggregate columns:
 #
 #   outbox_messages(id uuid, type text, payload jsonb, created_at timestamptz, processed_at timestamptz)
 #
-# The topic exchange `messages` gets them with their type as routing key. The message id is the row's id, by
-# which an inbox knows what comes twice (docs/inbox.md). `processed_at` is set once RabbitMQ has confirmed a message;
-# leave `mark` out if nobody looks at it.
+# Messages go to the topic exchange `messages`, with `type` as the routing key. The exchange and a queue bound to it
+# must exist. The message ID is the row's `id`, which consumers can use to deduplicate (docs/inbox.md). The relay sets
+# `processed_at` after RabbitMQ confirms the message; omit `mark` if nothing reads that column.
 name: messages
 
 source:
@@ -15,7 +15,7 @@ source:
       - table: public.outbox_messages
         columns: {aggregate_type: {value: message}}
         mark: processed_at
-        order_by: [type]            # messages of a type stay in order, those of different types need not
+        order_by: [type]            # order is preserved within each type, but not across types
 
 sinks:
   tasks:

@@ -1,14 +1,14 @@
-# The table of extra-headers.yaml where the write-ahead log is out of reach (`wal_level = replica`):
+# Polls the table from extra-headers.yaml, for servers without logical replication (`wal_level = replica`):
 #
 #   outbox(id uuid, aggregate_type, aggregate_id, event_type, payload jsonb, created_at, processed_at, version int)
 #
-# Rows without `processed_at` are sent, and get it once they are delivered.
+# The relay publishes rows whose `processed_at` is NULL, and sets the column after delivery.
 name: orders
 
 source:
   postgres:
     url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
-    slot: orders                    # no slot is made: this is the relay's name in `pgoutbox.relay`
+    slot: orders                    # polling creates no slot; this identifies the relay in `pgoutbox.relay`
     mode: table
     poll_interval: 500ms
 

@@ -1,17 +1,17 @@
-# An outbox that is only ever inserted into, in partitions by day, where the write-ahead log is out of reach:
+# Polls an append-only outbox table that is partitioned by day, for servers without logical replication:
 #
 #   kafka_outbox(event_id uuid, topic, key, payload jsonb, headers jsonb, created_at, "offset" bigserial,
 #                transaction_id xid8 DEFAULT pg_current_xact_id()) PARTITION BY RANGE (created_at)
 #
-# Nothing names the last two columns: the relay finds the one that counts up and the one with the writer's transaction by their
-# defaults. It needs no `offsets` table, and a transaction that stays open holds back nobody else's events.
+# The relay detects the serial column and the transaction ID column from their defaults, so they need no configuration.
+# No `offsets` table is required, and a long-running transaction does not delay events from other transactions.
 name: outbox
 
 source:
   postgres:
     url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
-    slot: outbox                    # no slot is made: this is the relay's name in `pgoutbox.relay`
-    mode: table                     # `wal` instead is all that the way to the write-ahead log takes
+    slot: outbox                    # polling creates no slot; this identifies the relay in `pgoutbox.relay`
+    mode: table                     # change to `wal` to use logical replication
     tables:
       - table: public.kafka_outbox
         columns: {id: event_id, aggregate_type: topic, aggregate_id: key}

@@ -1,7 +1,8 @@
-# One outbox, one relay, two brokers: payments to RabbitMQ, everything else to Kafka. `make demo` runs this
-# file. A transaction is confirmed once both brokers have acknowledged its events.
+# Publishes from one outbox table to two brokers: payment events to RabbitMQ, and all other events to Kafka. The relay
+# confirms a transaction to PostgreSQL once each of its events has been acknowledged by its broker or parked.
+# `make demo` and docker-compose.yml use this file.
 #
-#   pgoutbox init -c connectors/shop.yaml     # once: publication and slot
+#   pgoutbox init -c connectors/shop.yaml     # run once: creates the publication and the slot
 #   pgoutbox run  -c connectors/shop.yaml
 name: shop
 
@@ -12,7 +13,7 @@ source:
     publication: pgoutbox
     tables:
       - table: public.outbox
-    # For both sinks together: while one broker is away, the other goes on as far as this reaches.
+    # Shared by both sinks. If one broker is unreachable, delivery to the other continues until the window is full.
     window: {bytes: 16MiB}
 
 sinks:
@@ -28,7 +29,7 @@ sinks:
 routes:                             # the first match wins
   - match: {aggregate_type: payment}
     sink: tasks
-    exchange: payments              # a topic exchange, with a durable queue bound to it
+    exchange: payments              # an existing topic exchange with a durable queue bound to it
     routing_key: ${event_type}
     headers: {aggregateId: "${aggregate_id}"}
   - sink: events

@@ -1,9 +1,9 @@
-# A table whose rows say where they go, and whether they are sent:
+# Reads a table in which each row has a Kafka topic and a delivery status:
 #
 #   kafka_outbox(id bigserial, event_id uuid, topic, key, payload jsonb, headers jsonb, created_at, status, updated_at)
 #
-# The relay reads the write-ahead log, and sets `status` once an event is delivered, for reports and alerts that look at
-# it. That writes each row once more: without `mark`, the column stays as it is, and the relay needs only to read.
+# The relay reads the WAL and updates `status` after delivery, for reports and alerts that use the column. This costs
+# one extra write per row. Without `mark`, the relay leaves the column unchanged and needs no UPDATE privilege on it.
 name: outbox
 
 source:

@@ -1,8 +1,9 @@
-# A look at an outbox: one JSON line an event on stdout, from now on. Without `slot` the relay uses a
-# temporary one, which is gone when it stops and holds no WAL after that.
+# Prints each new event in public.outbox to standard output as one line of JSON. Because `slot` is not set, the relay
+# uses a temporary replication slot. PostgreSQL drops that slot when the relay stops, so no WAL is retained afterwards.
 #
-#   pgoutbox run -c connectors/stdout.yaml | jq .payload
+#   pgoutbox init -c connectors/stdout.yaml     # run once: creates the publication
+#   pgoutbox run  -c connectors/stdout.yaml | jq -r .payload
 source:
   postgres:
-    url: ${env:DATABASE_URL:-postgres://localhost:5432/shop}
+    url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
 http: off

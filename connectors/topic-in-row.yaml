@@ -1,9 +1,9 @@
-# A table whose rows say themselves where they go:
+# Reads a table in which each row specifies its Kafka topic, key and headers:
 #
 #   kafka_outbox(id bigserial, event_id uuid, topic, key, payload jsonb, headers jsonb, created_at)
 #
-# Each member of the column `headers` becomes a header, which its Debezium twin, debezium/topic-in-row.json,
-# cannot do.
+# Each field of the JSON object in `headers` becomes a Kafka header. The Debezium connector in
+# debezium/topic-in-row.json is equivalent, except that it cannot expand that column into headers.
 name: outbox
 
 source:
