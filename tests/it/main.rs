@@ -50,5 +50,7 @@ mod page;
 mod tail;
 mod deploy;
 mod installed;
+mod upgrade;
+mod surface;
 mod recorded;
 mod layering;

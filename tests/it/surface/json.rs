@@ -1,0 +1,167 @@
+//! JSON fields of HTTP responses, webhook requests, `--json` output and records on standard output.
+
+use serde_json::{Deserializer, Value, json};
+use tokio::task::block_in_place;
+
+use super::list::{Entries, assert_listed, captured, listed, paths, source};
+use crate::support::{
+    Database, Rabbit, RabbitVersion, Reader, Relay, Server, Settings, Topics, Webhook,
+    kafka_brokers, wait_until,
+};
+
+/// Objects whose keys are data, or depend on the other slots of the server.
+const MAPS: [&str; 4] = [".other_slots[].decoding.", ".annotations.", ".labels.", ".not_read."];
+
+/// Fields that the scenarios below do not produce in every run.
+const CONDITIONAL: &str = "json-conditional.txt";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_fields_match_the_list() {
+    let mut fields = Fields::default();
+    observe_kafka_relay(&mut fields).await;
+    observe_stdout_relay(&mut fields).await;
+    assert_listed("json.txt", &(&fields.0 - &listed(CONDITIONAL)));
+}
+
+#[test]
+fn conditional_fields_are_still_declared() {
+    let structs = captured(r"(?s)Serialize[^\n]*\)\]\n(.*?)\n\}", &source(&["src"]));
+    let declared = captured(r"(\w+): ", &String::from_iter(structs));
+    let mut observed = listed(CONDITIONAL);
+    observed.retain(|path| declared.contains(path.rsplit('.').next().unwrap()));
+    assert_listed(CONDITIONAL, &observed);
+}
+
+/// Takes a relay through parking, a reconnect, a standby, a halt and a publication gap.
+async fn observe_kafka_relay(fields: &mut Fields) {
+    let database = outbox().await;
+    let (sql, name) = (database.sql(), database.name());
+    let topics = Topics::new(&kafka_brokers(), "surface");
+    topics.create("order", 1, 1, &[]).await;
+    let webhook = Webhook::start().await;
+    let settings = Settings::new(&database, &topics)
+        .with("alerts.webhook", format!("http://127.0.0.1:{}", webhook.port()))
+        .with("routes.0.match", json!({"aggregate_type": ["order", "invalid topic"]}))
+        .with("routes.0.refused", "halt")
+        .with("monitor", json!({"interval": "200ms", "all_slots": true, "wal_volume_path": "/"}))
+        .with("alerts.rules", json!([{"parked_events": {"above": 0, "for": "0s"}}]));
+    Relay::init(&settings, &database.admin_url());
+    sql.run(&format!("GRANT pg_monitor TO {name}; GRANT DELETE ON outbox TO {name}")).await;
+    database.create_witness().await;
+    fields.command(&settings, "check", &[]);
+
+    database.insert("order", "a", 1).await;
+    database.insert("unmatched", "b", 2).await;
+    fields.command(&settings, "tail", &["--unconfirmed", "-n", "2"]);
+    let rabbit = Rabbit::create(RabbitVersion::Newest, "surface");
+    fields.command(&Settings::rabbit(&database, &rabbit), "tail", &["--unconfirmed", "-n", "1"]);
+    let mut relay = Relay::streaming(&settings).await;
+    database.wait_parked([2]).await;
+    Reader::new(&topics).read_count(1);
+    for part in [
+        "/parked/obstacles/0",
+        "/alerts/0",
+        "/monitor/walsender",
+        "/monitor/slot/decoding",
+        "/monitor/other_slots/0",
+    ] {
+        fields.status(&mut relay, part).await;
+    }
+    fields.add("/alerts", &serde_json::from_str(&relay.get("/alerts").await.unwrap().1).unwrap());
+    fields.add("webhook", &wait_until("an alert", async || webhook.requests().pop()).await.body);
+    fields.command(&settings, "alerts list", &[]);
+    fields.command(&settings, "parked list", &[]);
+    fields.command(&settings, "parked show", &[&database.id(2).await]);
+    fields.command(&settings, "verify", &[]);
+    sql.run("UPDATE outbox SET created_at = now() - interval '1 day'").await;
+    fields.command(&settings, "clean", &["--keep", "1h", "--dry-run"]);
+
+    let walsender = database.walsender().await.unwrap().pid;
+    sql.run(&format!("SELECT pg_terminate_backend({walsender})")).await;
+    fields.status(&mut relay, "/last_error").await;
+    relay.wait_state("streaming").await;
+    fields.status(&mut Relay::start(&settings.clone().with_free_http_port()), "/holder").await;
+
+    database.insert("invalid topic", "c", 3).await;
+    relay.wait_state("halted").await;
+    fields.status(&mut relay, "/halted_events/0").await;
+    let status = fields.status(&mut relay, "/blocked_by").await;
+    // `status --json` prints the document of `/status`, so the list has its fields only once.
+    let keys = |it: &Value| Vec::from_iter(it.as_object().unwrap().keys().cloned());
+    assert_eq!(keys(&run(&settings, "status", &[])[0]), keys(&status));
+
+    sql.run(&format!("ALTER PUBLICATION {name} DROP TABLE outbox")).await;
+    fields.status(&mut relay, "/publication_gap").await;
+
+    let line: Value = serde_json::from_str(&relay.wait_for_log(&[r#""fix":""#]).await).unwrap();
+    assert_eq!(line["hint"], line["fix"], "the deprecated log field");
+}
+
+/// Polls a table, and prints a record with the default fields and one with the optional ones.
+async fn observe_stdout_relay(fields: &mut Fields) {
+    let database = outbox().await;
+    let sql = database.sql();
+    sql.run(r"ALTER TABLE outbox ADD bytes bytea DEFAULT '\xff', ADD part int DEFAULT 0").await;
+    let routes = json!([
+        {"match": {"aggregate_type": "text"}, "value": {"n": "${part}"}},
+        {"key": "${bytes}", "partition": "part", "timestamp": "broker"},
+    ]);
+    let settings = Settings::stdout(&database)
+        .with("source.postgres.mode", "table")
+        .with(
+            "source.postgres.tables",
+            json!([{"table": "public.outbox", "columns": {"payload": "bytes"}}]),
+        )
+        .with("monitor.interval", "200ms")
+        .with("routes", routes);
+    Relay::init(&settings, &database.admin_url());
+    database.insert("text", "a", 1).await;
+    database.insert("binary", "a", 2).await;
+    let mut relay = Relay::start(&settings);
+    for record in relay.wait_printed(2).await {
+        fields.add("stdout", &record);
+    }
+    fields.status(&mut relay, "/monitor/unsent_events").await;
+}
+
+#[derive(Default)]
+struct Fields(Entries);
+
+impl Fields {
+    fn add(&mut self, origin: &str, document: &Value) {
+        let paths = paths(&format!("{origin} "), document).into_iter();
+        self.0.extend(paths.filter(|path| !MAPS.iter().any(|map| path.contains(map))));
+    }
+
+    /// Adds `/status` once it has a value at a JSON pointer.
+    async fn status(&mut self, relay: &mut Relay, pointer: &str) -> Value {
+        let has_value = |status: &Value| status.pointer(pointer).is_some_and(|it| !it.is_null());
+        let status = relay.wait_status(&format!("{pointer} in /status"), has_value).await;
+        self.add("/status", &status);
+        status
+    }
+
+    fn command(&mut self, settings: &Settings, command: &str, arguments: &[&str]) {
+        for document in run(settings, command, arguments) {
+            self.add(command, &document);
+        }
+    }
+}
+
+/// The documents that a command prints with `--json`.
+fn run(settings: &Settings, command: &str, arguments: &[&str]) -> Vec<Value> {
+    let words: Vec<_> =
+        command.split(' ').chain(arguments.iter().copied()).chain(["--json"]).collect();
+    let output = block_in_place(|| Relay::subcommand(settings, words[0], &words[1..]));
+    assert!(!output.stdout.is_empty(), "{command}: {output:?}");
+    Deserializer::from_slice(&output.stdout).into_iter().map(Result::unwrap).collect()
+}
+
+async fn outbox() -> Database {
+    let database = Database::create(Server::Newest, "surface").await;
+    database.create_outbox().await;
+    let columns = "ALTER TABLE outbox ADD seq bigint GENERATED BY DEFAULT AS IDENTITY,
+                                      ADD xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
+    database.sql().run(columns).await;
+    database
+}

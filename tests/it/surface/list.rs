@@ -1,0 +1,71 @@
+//! Reads a list in `tests/surface` and compares it with what a test observed.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use regex::Regex;
+use serde_json::Value;
+
+pub(super) type Entries = BTreeSet<String>;
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+pub(super) fn listed(file: &str) -> Entries {
+    let text = fs::read_to_string(format!("{ROOT}/tests/surface/{file}")).unwrap();
+    let entries = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    entries.map(str::to_owned).collect()
+}
+
+#[track_caller]
+pub(super) fn assert_listed(file: &str, observed: &Entries) {
+    let listed = listed(file);
+    let mut problems = String::new();
+    for (advice, entries) in [
+        ("Gone. Restore these, as deprecated aliases if necessary", &listed - observed),
+        ("New. Add these lines; once released, they must stay", observed - &listed),
+    ] {
+        if !entries.is_empty() {
+            let lines = Vec::from_iter(entries).join("\n");
+            problems += &format!("tests/surface/{file}: {advice}:\n{lines}\n\n");
+        }
+    }
+    assert!(problems.is_empty(), "{problems}");
+}
+
+/// The path of every object member in `value`, such as `.sinks[].name`, after `prefix`.
+pub(super) fn paths(prefix: &str, value: &Value) -> Entries {
+    match value {
+        Value::Array(items) => {
+            items.iter().flat_map(|it| paths(&format!("{prefix}[]"), it)).collect()
+        }
+        Value::Object(members) => members
+            .iter()
+            .flat_map(|(key, member)| {
+                let path = format!("{prefix}.{key}");
+                paths(&path, member).into_iter().chain([path])
+            })
+            .collect(),
+        _ => Entries::new(),
+    }
+}
+
+/// The first group of each match of `pattern`.
+pub(super) fn captured(pattern: &str, text: &str) -> Entries {
+    Regex::new(pattern).unwrap().captures_iter(text).map(|found| found[1].to_owned()).collect()
+}
+
+/// The Rust code in these files and directories, without unit tests. For what the program cannot enumerate.
+pub(super) fn source(places: &[&str]) -> String {
+    places.iter().map(|place| code(&Path::new(ROOT).join(place))).collect()
+}
+
+fn code(path: &Path) -> String {
+    if path.is_dir() {
+        return fs::read_dir(path).unwrap().map(|entry| code(&entry.unwrap().path())).collect();
+    }
+    if path.ends_with("tests.rs") || path.extension().is_none_or(|it| it != "rs") {
+        return String::new();
+    }
+    fs::read_to_string(path).unwrap().split("mod tests {").next().unwrap().to_owned()
+}

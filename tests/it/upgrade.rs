@@ -1,0 +1,11 @@
+//! Upgrades from each commit in `tests/upgrade/releases.txt`.
+//!
+//! `live` runs the released binaries (`make test-upgrade`). `stored` needs neither them nor git history: it starts
+//! from the schema and state that they wrote, which `dev/test-upgrade record` saves in `tests/upgrade`.
+
+mod release;
+mod deployment;
+mod fixture;
+mod live;
+mod stored;
+mod record;

@@ -1,0 +1,66 @@
+//! Upgrade, migration, rollback and a second upgrade with the released binaries, while writers keep committing.
+
+use super::deployment::{Deployment, SHIPMENTS, stop};
+use super::release::{Mode, Release};
+use crate::checker::Workload;
+use crate::support::{Relay, Server};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binaries: make test-upgrade"]
+async fn wal_relays_survive_upgrade_and_rollback() {
+    for release in Release::with(Mode::Wal) {
+        upgrade_and_roll_back(release, Mode::Wal).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binaries: make test-upgrade"]
+async fn polling_relays_survive_upgrade_and_rollback() {
+    for release in Release::with(Mode::Polling) {
+        upgrade_and_roll_back(release, Mode::Polling).await;
+    }
+}
+
+async fn upgrade_and_roll_back(release: Release, mode: Mode) {
+    // The first release requires `wal_level = logical`, which the newest server does not set.
+    let deployment = Deployment::new(Server::Oldest, release, mode).await;
+    let database = &deployment.database;
+    let relay = deployment.install_release().await;
+    let mut history = deployment.seeded().await;
+    let load = Workload { types: &["order"], ..Workload::endless() }.start(database).await;
+    deployment.stop_release(relay, "3").await;
+
+    eprintln!("replacing only the binary");
+    history.merge(Deployment::workload(100).run(database).await);
+    let relay = deployment.start_current().await;
+    deployment.wait_for_orders(&history);
+
+    eprintln!("migrating beside the running relay");
+    deployment.migrate();
+    history.merge(Deployment::workload(20).run(database).await);
+    deployment.wait_for_orders(&history);
+    stop(relay).await;
+
+    eprintln!("restarting on the migrated schema");
+    history.merge(Deployment::workload(20).run(database).await);
+    let relay = deployment.start_current().await;
+    deployment.wait_for_orders(&history);
+    stop(relay).await;
+
+    eprintln!("rolling back");
+    history.merge(Deployment::workload(100).run(database).await);
+    let relay = Relay::streaming(&deployment.released()).await;
+    deployment.wait_for_orders(&history);
+    stop(relay).await;
+
+    eprintln!("upgrading again");
+    history.merge(Deployment::workload(20).run(database).await);
+    let relay = deployment.start_current().await;
+    deployment.drain().await;
+    history.merge(load.stop().await);
+    deployment.assert_delivered(&history);
+    if release.parks_and_resends() {
+        assert_eq!(deployment.resent().await.len(), SHIPMENTS);
+    }
+    stop(relay).await;
+}

@@ -1,0 +1,20 @@
+//! Rewrites the fixtures with the released binaries.
+
+use super::deployment::Deployment;
+use super::fixture;
+use super::release::{Mode, Release};
+use crate::support::Server;
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes to tests/upgrade: dev/test-upgrade record"]
+async fn fixtures_are_recorded() {
+    for mode in [Mode::Wal, Mode::Polling] {
+        for release in Release::with(mode) {
+            // Every supported server can load a dump of the oldest.
+            let deployment = Deployment::new(Server::Oldest, release, mode).await;
+            let relay = deployment.install_release().await;
+            deployment.stop_release(relay, "25").await;
+            fixture::save(&deployment, Server::Oldest).await;
+        }
+    }
+}

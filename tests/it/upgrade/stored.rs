@@ -1,0 +1,117 @@
+//! Upgrades from the recorded schema and state of each release.
+
+use serde_json::Value;
+
+use super::deployment::{Deployment, SHIPMENTS, stop};
+use super::fixture;
+use super::release::{Mode, Release};
+use crate::support::{Database, Relay, Server, wait_until};
+
+on_postgres!(
+    wal_relays_resume_from_released_state,
+    polling_relays_resume_from_released_state,
+    a_rollback_to_the_first_release_is_not_mistaken_for_a_replaced_slot,
+    a_newer_state_format_is_refused,
+);
+
+async fn wal_relays_resume_from_released_state(server: Server) {
+    for release in Release::with(Mode::Wal) {
+        resume(server, release, Mode::Wal).await;
+    }
+}
+
+async fn polling_relays_resume_from_released_state(server: Server) {
+    for release in Release::with(Mode::Polling) {
+        resume(server, release, Mode::Polling).await;
+    }
+}
+
+/// Replays what the first release does to the database after a rollback. `live` runs the real binary.
+async fn a_rollback_to_the_first_release_is_not_mistaken_for_a_replaced_slot(server: Server) {
+    let deployment = Deployment::new(server, Release::FIRST, Mode::Wal).await;
+    let database = &deployment.database;
+    fixture::load(&deployment).await;
+    deployment.migrate();
+    stop(deployment.start_current().await).await;
+
+    advance_slot_past_limit(database).await;
+    database.sql().run("UPDATE pgoutbox.relay SET timeline = 1, updated_at = now()").await;
+    let history = Deployment::workload(5).run(database).await;
+    let relay = deployment.start_current().await;
+    deployment.assert_delivered(&history);
+    stop(relay).await;
+
+    // Without that release's update, some other client has consumed the slot.
+    advance_slot_past_limit(database).await;
+    assert_eq!(Relay::start(&deployment.current).wait_exit().await.code(), Some(1));
+}
+
+async fn a_newer_state_format_is_refused(server: Server) {
+    for mode in [Mode::Wal, Mode::Polling] {
+        let deployment = Deployment::new(server, Release::with(mode).last().unwrap(), mode).await;
+        let (database, settings) = (&deployment.database, &deployment.current);
+        fixture::load(&deployment).await;
+        deployment.migrate();
+        database.sql().run("UPDATE pgoutbox.relay SET format = format + 1").await;
+        let state = async || {
+            (database.sql().rows("TABLE pgoutbox.relay").await, database.confirmed().await)
+        };
+        let before = state().await;
+
+        assert_eq!(Relay::start(settings).wait_exit().await.code(), Some(1));
+        let init = Relay::command(settings, "init", &["--url", &database.admin_url()]);
+        assert_eq!(init.status.code(), Some(1), "{init:?}");
+        assert_eq!(state().await, before);
+    }
+}
+
+async fn advance_slot_past_limit(database: &Database) {
+    let advance = "SELECT (pg_replication_slot_advance(slot_name, pg_current_wal_lsn())).end_lsn > slot_limit
+                   FROM pgoutbox.relay JOIN pg_replication_slots ON slot_name = slot WHERE NOT active";
+    wait_until("the slot to pass its limit", async || {
+        database
+            .sql()
+            .run("SELECT pg_logical_emit_message(true, 'filler', repeat('x', 100000))")
+            .await;
+        database.sql().value(advance).await.filter(|is_past| is_past == "t")
+    })
+    .await;
+}
+
+async fn resume(server: Server, release: Release, mode: Mode) {
+    let deployment = Deployment::new(server, release, mode).await;
+    let resent_before = fixture::load(&deployment).await;
+    let write = async || Deployment::workload(5).run(&deployment.database).await;
+
+    // Only the binary is replaced. Events that the release delivered are not in the history and must not arrive.
+    let mut history = write().await;
+    let relay = deployment.start_current().await;
+    deployment.wait_for_orders(&history);
+    deployment.drain().await;
+    if release.parks_and_resends() {
+        history.merge(deployment.seeded().await.of_type("payment"));
+        let resent = deployment.resent().await;
+        assert_eq!(resent.union(&resent_before).count(), SHIPMENTS);
+        assert!(resent.len() < SHIPMENTS, "the resend restarted from the beginning");
+    }
+
+    deployment.migrate();
+    history.merge(write().await);
+    deployment.wait_for_orders(&history);
+    let warnings = stop_with_init_warnings(relay).await;
+    assert_eq!(warnings.len(), usize::from(release == Release::FIRST), "{warnings:#?}");
+
+    history.merge(write().await);
+    let relay = deployment.start_current().await;
+    deployment.assert_delivered(&history);
+    assert_eq!(stop_with_init_warnings(relay).await, [""; 0]);
+}
+
+/// Stops the relay, and returns its warnings that name `pgoutbox init`.
+async fn stop_with_init_warnings(mut relay: Relay) -> Vec<String> {
+    assert_eq!(relay.terminate().await.code(), Some(0));
+    let is_warning = |line: &str| serde_json::from_str::<Value>(line).unwrap()["level"] == "WARN";
+    let log = relay.whole_log();
+    let warnings = log.lines().filter(|line| line.contains("pgoutbox init") && is_warning(line));
+    warnings.map(str::to_owned).collect()
+}

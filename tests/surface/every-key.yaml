@@ -1,0 +1,153 @@
+# Configurations that together use every key in yaml.txt. They are parsed, never run. `example` stands for a name that the user chooses.
+name: example
+source:
+  postgres:
+    url: postgres://relay@127.0.0.1/example
+    password: secret
+    mode: wal
+    slot: example
+    publication: example
+    origin: none
+    window: {bytes: 16MiB, events: 1000}
+    max_event_size: 1MiB
+    gather: 5ms
+    wal_sender_timeout: 30s
+    tables:
+      - table: public.outbox
+        columns: &columns {id: a, aggregate_type: {value: b}, aggregate_id: {value: c}, event_type: {value: d}, payload: e}
+        order_by: [a]
+        retention: {keep: 3d, column: created_at}
+        on_update: warn
+        on_delete: ignore
+        on_truncate: ignore
+    messages:
+      - {prefix: example, content: columns, columns: *columns, order_by: [a]}
+sinks:
+  example:
+    kafka:
+      brokers: ["127.0.0.1:9092"]
+      properties: {security.protocol: sasl_ssl, sasl.mechanism: OAUTHBEARER}
+      token_command: echo token
+      create_topics: {partitions: 1, replication_factor: 1, config: {}}
+routes:
+  - {match: {example: {regex: "a.*"}}, drop: true}
+  - match: {example: b}
+    sink: example
+    topic: {from: "${aggregate_type}", regex: "(.*)", replace: "$1"}
+    key: "${id}"
+    headers: {example: a}
+    headers_from: a
+    value: {example: "${payload}"}
+    empty_payload: tombstone
+    timestamp: {column: a, unit: ms}
+    partition: a
+    refused: dead_letter
+    dead_letter: {topic: dead}
+  - match: {example: c}
+    cloudevents: {mode: binary, source: a, type: b, subject: c, datacontenttype: text/plain, dataschema: d, extensions: {example: e}}
+  - match: {example: d}
+    schema:
+      registry: &basic
+        url: https://127.0.0.1
+        username: relay
+        password: secret
+        tls: {ca_file: ca.pem, cert_file: cert.pem, key_file: key.pem}
+      subject: a
+      version: 1
+      message_index: [0]
+  - schema: {registry: &bearer {url: "https://127.0.0.1:2", bearer_token: secret}, subject: a}
+on_unmatched: halt
+parking: {max_events: 1000, max_bytes: 1GiB}
+on_halt: exit
+grace_period: 25s
+max_rate: 1000
+http: {listen: "127.0.0.1:7432", token: secret, show_payloads: true}
+monitor: {interval: 5s, all_slots: true, wal_volume_size: 10GiB}
+alerts: {alertmanager: [*basic, *bearer], webhook: *basic}
+---
+source:
+  postgres:
+    url: postgres://relay@127.0.0.1/example
+    password_command: echo secret
+    mode: table
+    poll_interval: 1s
+    slot: example
+    tables:
+      - {table: public.outbox, mark: {column: status, unsent: new, sent: done}}
+sinks:
+  example:
+    rabbitmq:
+      url: amqps://127.0.0.1
+      username: relay
+      password: secret
+      tls: {ca_file: ca.pem, cert_file: cert.pem, key_file: key.pem}
+      sasl: plain
+      heartbeat: 10s
+      confirm_timeout: 30s
+      max_unsettled_per_key: 1
+      max_message_size: 16MiB
+      management: {url: "https://127.0.0.1", username: relay, password: secret}
+      create: {exchange_type: topic, queue_type: quorum, queues: {example: "#"}}
+routes:
+  - exchange: &rewrite {from: "${aggregate_type}", regex: "(.*)", replace: "$1"}
+    routing_key: *rewrite
+    refused: dead_letter
+    dead_letter: {exchange: dead, routing_key: dead}
+monitor: {wal_volume_path: /}
+alerts: {alertmanager: "https://127.0.0.1", webhook: {url: "https://127.0.0.1", bearer_token: secret}}
+---
+source: {postgres: {url: "postgres://relay@127.0.0.1/example", slot: example}}
+sinks:
+  example:
+    rabbitmq:
+      url: amqp://relay@127.0.0.1
+      password_command: echo secret
+      management: {url: "http://127.0.0.1", username: relay, password_command: echo secret}
+---
+source: {postgres: {url: "postgres://relay@127.0.0.1/example", slot: example}}
+sinks: {example: {"null": {}}}
+---
+source: {postgres: {url: "postgres://relay@127.0.0.1/example"}}
+sinks: {example: {stdout: {}}}
+alerts:
+  repeat: 1m
+  labels: {example: a}
+  runbooks: docs/runbooks
+  defaults: "off"
+  rules:
+    - window_events:
+        {name: Example, below: 1, clear: 2, for: 1m, clear_after: 1m, severity: info, labels: {example: a}, runbook_url: a, enabled: true}
+    - window_events: {above: 1}
+    - window_bytes: {above: 1MiB}
+    - window_full: {above: 0}
+    - parked_events: {above: 1}
+    - parked_bytes: {above: 1MiB}
+    - parked_keys: {above: 1}
+    - parked_share: {above: 0.5}
+    - waiting_events: {above: 1}
+    - oldest_unacknowledged_seconds: {above: 1m}
+    - slot_confirmed_lag_bytes: {above: 1MiB}
+    - slot_retained_wal_bytes: {above: 1MiB}
+    - slot_unlimited_wal_bytes: {above: 1MiB}
+    - slot_unread_wal_bytes: {above: 1MiB}
+    - slot_lag_seconds: {above: 1m}
+    - unsent_events: {above: 1}
+    - slot_safe_wal_bytes: {above: 1MiB}
+    - slot_seconds_to_exhaustion: {above: 1m}
+    - slot_seconds_to_full_disk: {above: 1m}
+    - slot_catalog_xmin_age: {above: 1}
+    - slot_wal_status: {above: reserved}
+    - slot_active: {above: 0}
+    - relay_active: {above: 0}
+    - seconds_since_delivery: {above: 1m}
+    - seconds_since_confirm: {above: 1m}
+    - sinks_disconnected: {above: 1}
+    - sinks_blocked: {above: 1}
+    - failures_per_minute: {above: 1}
+    - partitions_changed: {above: 1}
+    - missing_partitions: {above: 1}
+    - halted: {above: 0}
+    - walsender_synchronous: {above: 0}
+    - publication_gap: {above: 0}
+    - holding_transaction_seconds: {above: 1m}
+    - monitor_up: {above: 0}
