@@ -1,7 +1,7 @@
 //! A transactional outbox relay for PostgreSQL.
 //!
 //! ```text
-//!  PostgreSQL                                                              Kafka / stdout
+//!  PostgreSQL                                                   Kafka / RabbitMQ / stdout
 //!      │ XLogData                                                               ▲
 //!      ▼                                                                        │ enqueue
 //!  replication ─▶ pgoutput ─▶ outbox ─▶ source ═════▶ relay ─▶ routing ─▶ sink ─┘
@@ -18,7 +18,6 @@ mod unit;
 mod terminal;
 mod shell;
 mod failure;
-mod danger;
 mod backoff;
 mod log_limit;
 mod window;
@@ -31,6 +30,7 @@ mod password;
 mod registry;
 mod sabotage;
 mod postgres;
+mod danger;
 mod pgoutput;
 mod outbox;
 mod replication;

@@ -128,7 +128,7 @@ impl Relay {
         let router = Router::new(&config);
         let names = config.sinks.iter().map(|(name, _)| name.as_str());
         let metrics = Metrics::new(&config.name, names).map_err(|error| {
-            Failure::configuration("two sinks cannot share their metrics").cause(error)
+            Failure::configuration("cannot register the sinks' metrics").cause(error)
         })?;
         let metrics = Arc::new(metrics);
         let (desk, asks) = Desk::new();
@@ -176,14 +176,11 @@ impl Relay {
     /// relay lives with must not keep another fault's cure out.
     pub async fn try_start(&self, running: &Config) -> Result<(), Failure> {
         checked(&self.config, &self.settings).await?;
-        let faults =
-            |trials: Vec<start::Trial>| trials.into_iter().filter_map(|it| it.outcome.err());
-        let mut found = faults(start::try_sinks(&self.config).await?).peekable();
-        if found.peek().is_some() {
-            let known: Vec<_> = faults(start::try_sinks(running).await?).collect();
-            let is_new =
-                |fault: &Failure| known.iter().all(|it| it.to_string() != fault.to_string());
-            found.find(is_new).map_or(Ok(()), Err)?;
+        let found = start::faults(&self.config).await?;
+        if !found.is_empty() {
+            let known = start::faults(running).await?;
+            let new = found.into_iter().find(|fault| !known.iter().any(|it| it.is_same_as(fault)));
+            new.map_or(Ok(()), |fault| Err(fault.failure))?;
         }
         registry::ask(&mut self.config.routes.clone()).await
     }
@@ -258,7 +255,7 @@ impl Relay {
     /// has to end.
     fn failed(&self, failure: Failure) -> Result<Pauses, Failure> {
         if failure.class() == Class::Transient {
-            warn!(%failure, "cannot stream at present; trying again");
+            warn!(%failure, "cannot stream; retrying");
             if self.setback.is_none() {
                 self.publisher.state(State::Starting { reason: failure.to_string() });
             }

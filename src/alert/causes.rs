@@ -2,7 +2,9 @@
 
 use super::readings::Readings;
 use crate::config::AlertMetric;
+use crate::danger::release_standby;
 use crate::metrics::FailureCount;
+use crate::postgres::Managed;
 use crate::relay::state::{HoldsBack, SinkStatus, State};
 use crate::slot_monitor::{HoldingTransaction, SlotFigures, Walsender};
 
@@ -31,7 +33,9 @@ impl Readings {
     /// Why the confirmed position does not advance.
     pub(super) fn why_not_confirmed(&self) -> Vec<AlertCause> {
         let mut causes = self.why_not_streaming();
-        causes.extend(self.slot.walsender.as_ref().and_then(standby));
+        causes.extend(
+            self.slot.walsender.as_ref().and_then(|it| standby(it, self.slot.managed.as_ref())),
+        );
         causes.extend(self.relay.blocked_by.as_ref().map(|event| (blocking(event), None)));
         causes
     }
@@ -41,7 +45,9 @@ impl Readings {
         let state = &self.relay.state;
         let cause = match state {
             State::Streaming => return each(self.disconnected(), blocked),
-            State::Standby { holder } => format!("the relay is on standby: {holder} has the slot"),
+            State::Standby { holder } => {
+                format!("the relay is on standby: {holder} holds the slot")
+            }
             _ => format!("the relay is {}: {}", state.name(), state.reason().unwrap_or_default()),
         };
         vec![(cause, self.fix_of_halt())]
@@ -87,7 +93,7 @@ pub(super) fn blocked(sink: &SinkStatus) -> String {
 pub(super) fn failed(FailureCount { sink, reason, total }: &FailureCount) -> String {
     match sink.as_str() {
         "" => format!("{total} without a route: {reason}"),
-        sink => format!("{total} of sink `{sink}`: {reason}"),
+        sink => format!("{total} in sink `{sink}`: {reason}"),
     }
 }
 
@@ -98,8 +104,12 @@ pub(super) fn holding(transaction: &HoldingTransaction) -> AlertCause {
     let place = database.as_ref().map_or_else(String::new, |it| format!(" in database `{it}`"));
     let (name, fix) = match (gid, pid) {
         (Some(gid), _) => {
-            let quoted = gid.replace('\'', "''");
-            let fix = format!("`ROLLBACK PREPARED '{quoted}'` (or `COMMIT PREPARED`){place}");
+            let mut quoted = format!("'{}'", gid.replace('\'', "''"));
+            if gid.contains('`') {
+                // A backtick would end the statement's code span.
+                quoted = format!("E{}", quoted.replace('\\', r"\\").replace('`', r"\140"));
+            }
+            let fix = format!("`ROLLBACK PREPARED {quoted}` (or `COMMIT PREPARED`){place}");
             (format!("the prepared transaction `{gid}`"), Some(fix))
         }
         (None, Some(pid)) => {
@@ -112,20 +122,24 @@ pub(super) fn holding(transaction: &HoldingTransaction) -> AlertCause {
     (format!("{name}{place}, {age} old, holds the slot back"), fix)
 }
 
-fn standby(Walsender { pid, wait_event, .. }: &Walsender) -> Option<AlertCause> {
+fn standby(
+    Walsender { pid, wait_event, .. }: &Walsender,
+    managed: Option<&Managed>,
+) -> Option<AlertCause> {
     let text = format!(
         "walsender {pid} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`"
     );
-    let fix = "bring that standby back, or remove it: `ALTER SYSTEM SET synchronized_standby_slots = \
-               ''`, `SELECT pg_reload_conf()`";
-    (wait_event.as_deref() == Some(STANDBY_WAIT)).then(|| (text, Some(fix.to_owned())))
+    let fix = release_standby("").render(managed);
+    (wait_event.as_deref() == Some(STANDBY_WAIT)).then_some((text, Some(fix)))
 }
 
 /// The event that nothing is confirmed past.
 fn blocking(HoldsBack { event, sink, destination, .. }: &HoldsBack) -> String {
     match sink.as_str() {
-        "" => format!("event `{event}` holds the position"),
-        sink => format!("event `{event}` to `{destination}` of sink `{sink}` holds the position"),
+        "" => format!("event `{event}` holds back the confirmed position"),
+        sink => format!(
+            "event `{event}` to `{destination}` of sink `{sink}` holds back the confirmed position"
+        ),
     }
 }
 

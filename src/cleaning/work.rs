@@ -13,10 +13,7 @@ use crate::failure::Failure;
 use crate::parked::needed_rows;
 use crate::postgres::SqlSession;
 use crate::replication::quote::literal;
-
-const BLOCKS: &str = "\
-SELECT coalesce(max(pg_relation_size(relid)), 0) / current_setting('block_size')::bigint
-FROM (SELECT to_regclass($1) AS relid UNION SELECT relid FROM pg_partition_tree(to_regclass($1))) AS leaf";
+use crate::replication::rows::block_count;
 
 /// SQLSTATE of a lock that others have.
 const LOCKED: &str = "55P03";
@@ -89,7 +86,8 @@ impl Cleaning {
                 Leaf::past(session, name, seconds).await?.into_iter().map(part).collect()
             }
             CleaningWay::Delete => {
-                let size = session.query_one("asking for its size", BLOCKS, &[&name.sql()]).await?;
+                let size =
+                    session.query_one("reading the table size", &block_count(name), &[]).await?;
                 let sweep = Sweep::new(&table, &readers, "true", size.get(0));
                 [CleaningPart { sweep, leaf: None, found: OldRows::default() }].into()
             }
@@ -144,14 +142,14 @@ impl Cleaning {
             table.sql(),
             literal(&leaf),
             seen.join(", "),
-            needed_rows(table),
+            needed_rows(&self.table.rows),
         );
         let answer = session.texts(&format!("dropping partition `{leaf}`"), &sql).await;
         let answer = match answer {
             Err(failure) if failure.peer_code() == Some(LOCKED) => None,
             answer => answer?.first().and_then(|row| row.get(0).map(str::to_owned)),
         };
-        debug!(partition = leaf, answer, "a partition past its time");
+        debug!(partition = leaf, answer, "tried to drop an expired partition");
         match answer.as_deref() {
             Some("dropped") => self.report.partitions.push(leaf),
             // Somebody has written into it just now.
@@ -168,7 +166,7 @@ impl Cleaning {
         self.report.held_back = by_relays.map(|(reader, rows)| reader.holds_back(*rows)).collect();
         let parked = needed.get(self.readers.len()).copied().unwrap_or(0);
         self.report.held_back.extend((parked > 0).then(|| HeldBack {
-            by: "parked events, whose values are only there".to_owned(),
+            by: "parked events whose values are stored only in those rows".to_owned(),
             rows: parked,
             fix: "`pgoutbox parked list`".to_owned(),
             is_relay: false,

@@ -8,6 +8,7 @@ use tracing::warn;
 
 use super::settings::{Host, Settings};
 use crate::config::Secret;
+use crate::shell;
 
 /// Where a server of the list has its socket unless somebody says otherwise; the file calls that `localhost`.
 const USUAL_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
@@ -21,8 +22,8 @@ pub(super) fn password(settings: &Settings) -> Option<Secret> {
         Ok(text) => find(&text, settings),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
-            let fix = format!("`chmod 0600 {}`", path.display());
-            warn!(path = %path.display(), %error, fix, "the password file is not used");
+            let fix = format!("`{}`", shell::command(["chmod", "0600", &path.to_string_lossy()]));
+            warn!(path = %path.display(), %error, fix, "ignoring the password file");
             None
         }
     }
@@ -31,10 +32,13 @@ pub(super) fn password(settings: &Settings) -> Option<Secret> {
 fn read(path: &Path) -> io::Result<String> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() {
-        return Err(io::Error::other("it is not a file"));
+        return Err(io::Error::other("not a regular file"));
     }
     if metadata.permissions().mode() & 0o077 != 0 {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "others may read or write it"));
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the file has group or world access",
+        ));
     }
     fs::read_to_string(path)
 }

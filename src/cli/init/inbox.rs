@@ -8,8 +8,9 @@ use super::database::{APPLICATION_NAME, alone};
 use super::write;
 use crate::check::{Level, suitable_server};
 use crate::config::SourceMode;
-use crate::failure::{Failure, shell_word};
+use crate::failure::Failure;
 use crate::postgres::{self, Settings};
+use crate::shell;
 
 const INBOX: &str = include_str!("../../../migrations/0008_inbox.sql");
 
@@ -18,7 +19,7 @@ const IS_THERE: &str = "SELECT to_regprocedure('pgoutbox.clean_inbox(interval)')
 
 /// The inbox as a migration of the service's own, which may run it twice.
 pub(super) fn script(role: Option<&str>) -> String {
-    let grants = role.map(|role| format!("\n-- What `{role}` needs.\n{}", grants(role)));
+    let grants = role.map(|role| format!("\n-- Privileges for `{role}`.\n{}", grants(role)));
     format!("{INBOX}{}", grants.unwrap_or_default())
 }
 
@@ -34,10 +35,10 @@ pub(super) async fn create(
     }
     let explained = |failure: Failure| match failure.peer_code() {
         Some("42501") => {
-            let role = shell_word(role.unwrap_or(&settings.user));
-            failure.fix(format!(
-                "do it as an administrator: `pgoutbox init --inbox --url ADMIN --role {role}`"
-            ))
+            let role = role.unwrap_or(&settings.user);
+            let init =
+                shell::command(["pgoutbox", "init", "--inbox", "--url", "ADMIN", "--role", role]);
+            failure.fix(format!("connect as an administrator: `{init}`"))
         }
         _ => failure,
     };
@@ -53,7 +54,7 @@ pub(super) async fn create(
     let place = format!("table pgoutbox.inbox in database {}", settings.dbname);
     write(out, &format!("{verb:8} {place}\n"))?;
     match role {
-        Some(role) => write(out, &format!("{:8} its use to {role}\n", "granted")),
+        Some(role) => write(out, &format!("{:8} inbox access to {role}\n", "granted")),
         None => Ok(()),
     }
 }

@@ -38,7 +38,7 @@ pub(in crate::relay) struct Cause {
 
 /// Why an event waits that was not refused itself, if nothing more is known.
 pub(in crate::relay) fn behind() -> Failure {
-    Failure::transient("an earlier event of its key was refused").code("behind")
+    Failure::transient("an earlier event with the same ordering key was rejected").code("behind")
 }
 
 /// One destination that does not take events for one reason, and the queues that wait for it.
@@ -98,7 +98,7 @@ impl Obstacles {
             let fix = failure.known_fix().unwrap_or("");
             warn!(
                 event, destination, reason = %failure, fix,
-                "an event cannot be delivered, and the later ones of its key wait"
+                "an event cannot be delivered; later events with the same ordering key will wait"
             );
         }
         self.know(cause, now)
@@ -110,10 +110,15 @@ impl Obstacles {
             && let Some(obstacle) = self.all.get_mut(&id)
         {
             obstacle.cause.since = obstacle.cause.since.min(cause.since);
-            if obstacle.queues.is_empty() {
-                obstacle.cause.event = cause.event;
+            // An event's own failure, such as its size, must stay with that event's id.
+            let is_of_other = cause.failure.is_of_event()
+                && obstacle.is_of_events()
+                && obstacle.cause.event != cause.event;
+            if obstacle.queues.is_empty() || is_of_other && obstacle.is_open {
+                (obstacle.cause.event, obstacle.cause.failure) = (cause.event, cause.failure);
+            } else if !is_of_other {
+                obstacle.cause.failure = cause.failure;
             }
-            obstacle.cause.failure = cause.failure;
             if obstacle.is_open || obstacle.due <= now {
                 obstacle.failed(now);
             }
@@ -266,7 +271,7 @@ impl Obstacles {
             let stands = obstacle.trying > 0 || !obstacle.queues.is_empty();
             if !stands {
                 let Cause { destination, failure, .. } = &obstacle.cause;
-                info!(destination, was = %failure, "nothing waits there any more");
+                info!(destination, was = %failure, "no events are waiting on this failure any more");
             }
             stands
         });

@@ -7,6 +7,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use super::failures::is_size;
 use crate::failure::{Class, Failure};
+use crate::shell;
 
 pub(super) fn code(error: &KafkaError) -> Code {
     error.rdkafka_error_code().unwrap_or(Code::Unknown)
@@ -55,18 +56,18 @@ pub(super) fn creation(error: &KafkaError) -> Failure {
             Failure::configuration(format!("kafka property `{key}`: {reason}"))
         }
         KafkaError::ClientCreation(reason) => {
-            Failure::fixable(format!("the Kafka client cannot be made: {reason}"))
+            Failure::fixable(format!("cannot create the Kafka client: {reason}"))
         }
-        other => Failure::transient(format!("the Kafka client cannot be made: {other}")),
+        other => Failure::transient(format!("cannot create the Kafka client: {other}")),
     }
 }
 
 /// An event that the client itself does not take.
 pub(super) fn too_large_for_client(size: usize) -> Failure {
-    let message = format!("an event of {size} bytes is larger than any that the relay sends");
+    let message = format!("an event of {size} bytes exceeds the Kafka producer's size limit");
     Failure::new(Class::Poison, message)
         .code(name(Code::MessageSizeTooLarge))
-        .fix("a higher `source.postgres.max_event_size`, from which the limit follows")
+        .fix("raise `source.postgres.max_event_size`, which determines that limit")
 }
 
 /// Where an operator's commands connect to, and who we are there.
@@ -91,25 +92,29 @@ impl Site {
 
     /// The command that changes a topic's `settings` (`NAME=VALUE`, separated by commas).
     pub fn configure(&self, topic: &str, settings: &str) -> String {
-        format!(
-            "kafka-configs.sh --bootstrap-server {} --alter --entity-type topics --entity-name {topic} \
-             --add-config {settings}",
-            self.brokers
-        )
+        let entity = ["--alter", "--entity-type", "topics", "--entity-name", topic];
+        self.command("kafka-configs.sh", &[&entity[..], &["--add-config", settings]].concat())
     }
 
     /// The command that creates a topic.
     pub fn create(&self, topic: &str) -> String {
-        format!("kafka-topics.sh --bootstrap-server {} --create --topic {topic}", self.brokers)
+        self.command("kafka-topics.sh", &["--create", "--topic", topic])
     }
 
-    /// The command that allows us something: `--operation … --topic …`.
-    pub fn allow(&self, what: &str) -> String {
-        let user = self.user.as_deref().unwrap_or("<principal>");
-        format!(
-            "kafka-acls.sh --bootstrap-server {} --add --allow-principal User:{user} {what}",
-            self.brokers
-        )
+    /// The command that allows our principal these operations on a topic.
+    pub fn allow_on(&self, topic: &str, operations: &[&str]) -> String {
+        let operations = operations.iter().flat_map(|operation| ["--operation", operation]);
+        self.add_acl(&operations.chain(["--topic", topic]).collect::<Vec<_>>())
+    }
+
+    fn add_acl(&self, arguments: &[&str]) -> String {
+        let principal = format!("User:{}", self.user.as_deref().unwrap_or("<principal>"));
+        let add = ["--add", "--allow-principal", &principal];
+        self.command("kafka-acls.sh", &[&add[..], arguments].concat())
+    }
+
+    fn command(&self, tool: &str, arguments: &[&str]) -> String {
+        shell::command([tool, "--bootstrap-server", &self.brokers].iter().chain(arguments))
     }
 
     /// An event of `size` bytes that its topic, whose limit may be known, never takes.
@@ -121,25 +126,27 @@ impl Site {
         limit: Option<u32>,
     ) -> Failure {
         if !is_size(code) {
-            let message = format!("topic `{topic}` refuses the event: {code}");
+            let message = format!("topic `{topic}` rejected the event: {code}");
             return Failure::new(Class::Poison, message).code(name(code));
         }
         let limit = limit.map_or_else(String::new, |limit| format!(" of {limit} bytes"));
         let message =
-            format!("an event of {size} bytes exceeds the limit{limit} of topic `{topic}`");
+            format!("an event of {size} bytes exceeds the size limit{limit} for topic `{topic}`");
+        let raise = self.configure(topic, &format!("max.message.bytes={}", with_overhead(size)));
         Failure::new(Class::Poison, message)
             .code(name(Code::MessageSizeTooLarge))
-            .fix(self.configure(topic, &format!("max.message.bytes={}", with_overhead(size))))
+            .fix(format!("`{raise}`"))
     }
 
     /// A topic that refuses one event after the other, whatever their size.
     pub(super) fn refuses_all(&self, topic: &str, code: Code) -> Failure {
-        let failure = Failure::fixable(format!("topic `{topic}` refuses all events: {code}"));
+        let failure = Failure::fixable(format!("topic `{topic}` rejects all events: {code}"));
         match code {
             Code::InvalidRecord => {
                 let settings = "cleanup.policy=delete";
                 let change = self.configure(topic, settings);
-                failure.fix(format!("a compacted topic takes events with a `key` only: {change}"))
+                failure
+                    .fix(format!("a compacted topic requires a `key`; set one, or run `{change}`"))
             }
             _ => failure,
         }
@@ -150,28 +157,30 @@ impl Site {
     /// be smaller.
     pub(super) fn unsure(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
-            "an event of {size} bytes may exceed the limit of topic `{topic}`, which has just refused another"
+            "an event of {size} bytes may exceed the size limit for topic `{topic}`, which just \
+             rejected another event as too large"
         ))
         .code("maybe_too_large")
     }
 
     /// An event for a partition that its topic does not have.
     pub(super) fn partition(&self, topic: &str, partition: u32, partitions: usize) -> Failure {
-        let (brokers, needed) = (&self.brokers, u64::from(partition) + 1);
+        let needed = (u64::from(partition) + 1).to_string();
+        let alter = self
+            .command("kafka-topics.sh", &["--alter", "--topic", topic, "--partitions", &needed]);
         let message = format!(
-            "the event is for partition {partition}, and topic `{topic}` has only {partitions}, counted from 0"
+            "the event is routed to partition {partition}, but topic `{topic}` has only \
+             {partitions} (numbered from 0)"
         );
-        Failure::new(Class::Poison, message).code("no_partition").fix(format!(
-            "kafka-topics.sh --bootstrap-server {brokers} --alter --topic {topic} --partitions {needed}"
-        ))
+        Failure::new(Class::Poison, message).code("no_partition").fix(format!("`{alter}`"))
     }
 
     /// A topic that takes nothing.
     pub(super) fn topic(&self, topic: &str, code: Code) -> Failure {
         let (message, fix) = match code {
             Code::TopicAuthorizationFailed => (
-                format!("writing to topic `{topic}` is not allowed"),
-                self.allow(&format!("--operation Write --operation Describe --topic {topic}")),
+                format!("not authorized to write to topic `{topic}`"),
+                self.allow_on(topic, &["Write", "Describe"]),
             ),
             _ if is_missing(code) => {
                 (format!("topic `{topic}` does not exist"), self.create(topic))
@@ -182,17 +191,19 @@ impl Site {
                     ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms");
                 let most = i64::MAX;
                 (
-                    format!("topic `{topic}` refuses events of that time (`{before}`, `{after}`)"),
+                    format!(
+                        "topic `{topic}` rejected the event's timestamp (`{before}`, `{after}`)"
+                    ),
                     self.configure(topic, &format!("{before}={most},{after}={most}")),
                 )
             }
             _ => {
-                let message = format!("topic `{topic}` takes nothing: {code}");
+                let message = format!("cannot write to topic `{topic}`: {code}");
                 return Failure::fixable(message).code(name(code));
             }
         };
         let code = if is_missing(code) { Code::UnknownTopicOrPartition } else { code };
-        Failure::fixable(message).fix(fix).code(name(code))
+        Failure::fixable(message).fix(format!("`{fix}`")).code(name(code))
     }
 
     /// Something that the client noticed about its connections; `reason` is librdkafka's text.
@@ -201,35 +212,39 @@ impl Site {
         let fixable = |what: &str, fix: &str| {
             Failure::fixable(format!("brokers `{brokers}` {what}: {reason}")).fix(fix)
         };
-        let transient = || Failure::transient(format!("brokers `{brokers}` fail: {reason}"));
+        let transient =
+            || Failure::transient(format!("connection to brokers `{brokers}` failed: {reason}"));
         match code {
             Code::Authentication | Code::SaslAuthenticationFailed if self.has_token => fixable(
-                "refuse our token",
-                "look at the broker's log, which says why: the token's audience, its issuer or its time, or the \
-                 role's permissions",
+                "rejected the token",
+                "check the broker's log for the cause: the token's audience, issuer or expiry, \
+                 or the role's permissions",
             ),
             Code::Authentication | Code::SaslAuthenticationFailed => fixable(
-                "refuse our login",
+                "rejected the credentials",
                 "check `sasl.mechanism`, `sasl.username` and `sasl.password`",
             ),
             Code::UnsupportedSASLMechanism => {
-                fixable("do not offer our SASL mechanism", "check `sasl.mechanism`")
+                fixable("do not support the configured SASL mechanism", "check `sasl.mechanism`")
             }
-            Code::SSL => fixable("fail at TLS", "check `security.protocol` and `ssl.ca.location`"),
+            Code::SSL => fixable(
+                "failed the TLS handshake",
+                "check `security.protocol` and `ssl.ca.location`",
+            ),
             Code::BrokerTransportFailure if asks_for_certificate(reason) => fixable(
-                "refuse our certificate, or the lack of one",
+                "require a valid client certificate",
                 "check `ssl.certificate.location` and `ssl.key.location`",
             ),
             Code::ClusterAuthorizationFailed => {
-                Failure::fixable("idempotent writing is not allowed")
-                    .fix(self.allow("--operation IdempotentWrite --cluster"))
+                let allow = self.add_acl(&["--operation", "IdempotentWrite", "--cluster"]);
+                Failure::fixable("not authorized for idempotent writes").fix(format!("`{allow}`"))
             }
             Code::AllBrokersDown => {
-                Failure::transient(format!("no broker of `{brokers}` can be reached"))
+                Failure::transient(format!("all brokers of `{brokers}` are unreachable"))
             }
             // A broker that restarts ends connections in these states too.
             Code::BrokerTransportFailure if speaks_otherwise(reason) => {
-                transient().fix("if it goes on, check the port and `security.protocol`")
+                transient().fix("if this persists, check the port and `security.protocol`")
             }
             _ => transient(),
         }
@@ -260,6 +275,34 @@ fn speaks_otherwise(reason: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sink::pasted::{AWKWARD_NAMES, paste};
+
+    #[test]
+    fn pasted_fixes_pass_each_name_as_one_argument() {
+        for name in AWKWARD_NAMES {
+            let site =
+                Site { brokers: name.to_owned(), user: Some(name.to_owned()), has_token: false };
+            let runs = |failure: Failure, tool: &str, arguments: &str| {
+                let line = format!("kafka-{tool}.sh --bootstrap-server @ {arguments}");
+                let words: Vec<_> = line.split(' ').map(|word| word.replace('@', name)).collect();
+                assert_eq!(paste(&failure), [words]);
+            };
+            runs(site.topic(name, Code::UnknownTopic), "topics", "--create --topic @");
+            runs(site.partition(name, 3, 1), "topics", "--alter --topic @ --partitions 4");
+
+            let add = "--add --allow-principal User:@ --operation";
+            let denied = site.topic(name, Code::TopicAuthorizationFailed);
+            runs(denied, "acls", &format!("{add} Write --operation Describe --topic @"));
+            let denied = site.client(Code::ClusterAuthorizationFailed, "");
+            runs(denied, "acls", &format!("{add} IdempotentWrite --cluster"));
+
+            let alter = "--alter --entity-type topics --entity-name @ --add-config";
+            let large = site.poison(name, Code::MessageSizeTooLarge, 8, None);
+            runs(large, "configs", &format!("{alter} max.message.bytes=1033"));
+            let compacted = site.refuses_all(name, Code::InvalidRecord);
+            runs(compacted, "configs", &format!("{alter} cleanup.policy=delete"));
+        }
+    }
 
     #[test]
     fn names_are_those_of_kafka() {

@@ -22,7 +22,7 @@ use super::{KafkaSink, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::failure::{Class, Failure};
 use crate::metrics::SinkMetrics;
-use crate::sink::{Mailbox, Pace};
+use crate::sink::{Mailbox, Pace, Report};
 
 /// How long brokers may take to answer for the first time.
 const CONNECT: Duration = Duration::from_secs(10);
@@ -88,8 +88,8 @@ impl KafkaSink {
         let (is_trial, needs_broker) = (start.is_trial, start.needs_broker);
         let connect = move || connect(&connecting, &topics, is_trial, needs_broker);
         let connected = tokio::task::spawn_blocking(connect).await;
-        let producer =
-            connected.map_err(|_| Failure::transient("connecting was interrupted"))??;
+        let producer = connected
+            .map_err(|_| Failure::transient("the connection attempt was interrupted"))??;
         let (alive, is_done) = oneshot::channel();
         let driver = Driver::new(Arc::clone(&shared));
         let run = move || {
@@ -129,10 +129,14 @@ fn connect(
         shared.admin().is_ok_and(creates)
     });
     for name in topics {
-        match &shared.create_topics {
-            Some(how) => find_or_ask(shared, &producer, name, how)?,
-            None => find_topic(shared, &producer, name, &would_create)?,
-        }
+        let found = match &shared.create_topics {
+            Some(how) => find_or_ask(shared, &producer, name, how),
+            None => find_topic(shared, &producer, name, &would_create),
+        };
+        found.inspect_err(|failure| {
+            let (destination, failure) = (Some(name.clone()), failure.clone());
+            shared.mailbox.put(Report::Blocked { destination, failure });
+        })?;
     }
     Ok(producer)
 }
@@ -153,7 +157,8 @@ fn wait_for_brokers(shared: &Shared, producer: &Producer) -> Result<(), Failure>
         if Instant::now() >= deadline {
             let brokers = &shared.site.brokers;
             return Err(failure.unwrap_or_else(|| {
-                Failure::transient(format!("no broker of `{brokers}` answers")).code("_TIMED_OUT")
+                Failure::transient(format!("no broker of `{brokers}` is responding"))
+                    .code("_TIMED_OUT")
             }));
         }
     }

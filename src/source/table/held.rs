@@ -35,11 +35,22 @@ impl Poller {
             return Err(failure.fix(fix));
         }
         if round.hold(table) {
-            warn!(table = %table.name, %failure, fix, "a table is left out; its rows wait for the grant");
+            warn!(table = %table.name, %failure, fix, "polling of a table is suspended until the missing privilege is granted");
         }
         self.denied.insert(name);
         self.round = Some(round);
         Ok(())
+    }
+
+    /// Keeps the current round from passing the rows of tables that could not be described.
+    pub(super) fn hold_unreadable(&mut self) {
+        let Some(round) = &mut self.round else { return };
+        for (table, failure) in &self.unreadable {
+            let name = table.sql();
+            if round.has_yet_to_read(&name) && round.pin(name) {
+                warn!(%table, %failure, fix = failure.known_fix(), "cannot poll a table; its rows stay unpublished");
+            }
+        }
     }
 
     /// Whether a table has waited that may be tried again.

@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, Instant};
 use tokio_postgres::types::ToSql;
 
+use super::incarnation::Incarnation;
 use super::lease::{LEASE, ThisProcess};
 use super::page::id_array;
-use super::polled_table::{PolledTable, ReadOnce, RowMark};
+use super::polled_table::{PolledTable, PollingWay, ReadOnce, RowMark};
 use super::round::{snapshot, whole_xid};
 use crate::config::SourceConfig;
 use crate::failure::Failure;
@@ -20,6 +21,7 @@ use crate::lsn::Lsn;
 use crate::parked::{OTHER_HOLDER, ParkingHolder};
 use crate::postgres::SqlSession;
 use crate::replication::quote::TableName;
+use crate::replication::rows::TEXT_FORMAT;
 use crate::replication::slot::SlotStart;
 use crate::source::Position;
 
@@ -38,7 +40,7 @@ SET created_lsn = $3::text::pg_lsn, created_at = now(), slot_limit = NULL,
     published_from = $4::text::pg_snapshot, published_to = $4::text::pg_snapshot,
     published_at = $5::text::timestamptz, published_of = NULL,
     polled = NULL, held_by = NULL, held_until = NULL, updated_at = now()
-WHERE slot = $1 AND epoch = $2
+WHERE slot = $1 AND epoch = $2 AND $same_server$
 RETURNING set_config('synchronous_commit', 'local', true)";
 
 const READ: &str = "\
@@ -52,7 +54,7 @@ UPDATE pgoutbox.relay
 SET published_to = $3::text::pg_snapshot, published_at = $4::text::timestamptz, published_of = NULL,
     polled = $5, held_by = $6, held_until = clock_timestamp() + $7 * interval '1 second',
     updated_at = now()
-WHERE slot = $1 AND epoch = $2
+WHERE slot = $1 AND epoch = $2 AND $same_server$
 RETURNING set_config('synchronous_commit', 'off', true)";
 
 /// How far a relay is: everything that the snapshot `seen` sees is settled, and of a later one what `polled` says.
@@ -99,12 +101,11 @@ pub(super) struct HalfRound {
 impl Progress {
     /// That of the last relay called `name`.
     pub async fn read(session: &SqlSession, name: &str) -> Result<Self, Failure> {
-        let doing = format!("reading how far the relay `{name}` is");
+        let doing = format!("reading the position of relay `{name}`");
         session.read(&doing, READ, &[&name]).await?.pop().ok_or_else(|| {
-            let message =
-                format!("`pgoutbox.relay` does not say which rows the relay `{name}` has sent");
+            let message = format!("`pgoutbox.relay` has no stored position for relay `{name}`");
             Failure::fixable(message)
-                .fix("`pgoutbox init`: rows that are there by then count as sent")
+                .fix("run `pgoutbox init`; rows that exist at that time are treated as sent")
         })
     }
 
@@ -150,6 +151,8 @@ pub(super) struct MarkedRows {
     pub(super) table: Arc<PolledTable>,
     pub(super) mark: RowMark,
     pub(super) ids: Vec<String>,
+    /// See [`RowMark::identity`]; empty if the ids are unique.
+    pub(super) identities: Vec<String>,
 }
 
 /// What holds once `position` is confirmed.
@@ -164,6 +167,8 @@ struct PolledStep {
 #[derive(Debug)]
 pub(super) struct Ledger {
     holder: ParkingHolder,
+    /// The server that `progress` belongs to.
+    pub(super) incarnation: Incarnation,
     me: ThisProcess,
     steps: VecDeque<PolledStep>,
     /// As of the last confirmed step.
@@ -181,11 +186,17 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// The lease has just been taken, to poll the tables of `source`.
-    pub(super) fn new(holder: ParkingHolder, progress: Progress, source: &SourceConfig) -> Self {
+    pub(super) fn new(
+        holder: ParkingHolder,
+        incarnation: Incarnation,
+        progress: Progress,
+        source: &SourceConfig,
+    ) -> Self {
         let names = source.tables.iter().map(|table| TableName::from(table).sql());
         Self {
             tables: source.patterns.is_empty().then(|| names.collect()),
             holder,
+            incarnation,
             me: ThisProcess::new(),
             steps: VecDeque::new(),
             once: progress.once().cloned(),
@@ -244,15 +255,19 @@ impl Ledger {
     }
 
     fn superseded(&self) -> Failure {
-        let message = format!("another process polls as relay `{}` now", self.holder.slot);
+        let message =
+            format!("another process has taken over polling for relay `{}`", self.holder.slot);
         Failure::transient(message).code(OTHER_HOLDER)
     }
 
-    /// Rows of `table` that have no mark yet and must not be read again.
+    /// Rows of `table` that have no mark yet and must not be read again: their identities, or their ids if those are unique.
     pub(super) fn under_way(&self, table: &PolledTable) -> Vec<String> {
         let steps = self.steps.iter().filter_map(|step| step.marked.as_ref());
         let all = steps.chain(&self.marked).filter(|marked| marked.table.name == table.name);
-        all.flat_map(|marked| &marked.ids).cloned().collect()
+        let is_by_id = matches!(&table.way, PollingWay::Mark(RowMark { identity: None, .. }));
+        all.flat_map(|marked| if is_by_id { &marked.ids } else { &marked.identities })
+            .cloned()
+            .collect()
     }
 
     /// Whether another process may have taken over by now.
@@ -327,25 +342,39 @@ impl Ledger {
         }
         let ParkingHolder { slot, epoch, .. } = &self.holder;
         let ours: [&(dyn ToSql + Sync); 2] = [slot, epoch];
-        let written = session.query_opt(WRITING, sql, &[&ours, parameters].concat()).await?;
+        let sql = sql.replace("$same_server$", &self.incarnation.condition());
+        let written = session.query_opt(WRITING, &sql, &[&ours, parameters].concat()).await?;
         if has_marks {
-            session.batch(WRITING, "COMMIT").await?;
+            // On another server, the same IDs may belong to rows that were never read.
+            session.batch(WRITING, if written.is_some() { "COMMIT" } else { "ROLLBACK" }).await?;
+        }
+        if written.is_none() {
+            self.incarnation.verify(session).await?;
+            return Err(self.superseded());
         }
         self.marked.clear();
-        written.map(drop).ok_or_else(|| self.superseded())
+        Ok(())
     }
 }
 
 impl MarkedRows {
     async fn write(&self, session: &SqlSession) -> Result<(), Failure> {
-        let Self { table, mark: RowMark { is_unsent, set, id, id_type, .. }, ids } = self;
+        let Self {
+            table,
+            mark: RowMark { is_unsent, set, id, id_type, identity, .. },
+            ids,
+            identities,
+        } = self;
+        let was_read = identity.as_ref().map_or("true".to_owned(), |identity| {
+            format!("{identity} = ANY ({})", id_array(identities, "text"))
+        });
         let sql = format!(
-            "SET LOCAL timezone = 'UTC'; SET LOCAL synchronous_commit = off; \
-             UPDATE {} SET {set} WHERE {id} = ANY ({}) AND {is_unsent}",
+            "{TEXT_FORMAT}SET LOCAL synchronous_commit = off; \
+             UPDATE {} SET {set} WHERE {id} = ANY ({}) AND {was_read} AND {is_unsent}",
             table.name.sql(),
             id_array(ids, id_type)
         );
-        let doing = format!("marking delivered rows of `{}`", table.name);
+        let doing = format!("updating the status column of `{}`", table.name);
         session.texts(&doing, &sql).await.map(drop)
     }
 }

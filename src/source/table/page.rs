@@ -16,6 +16,7 @@ use crate::failure::Failure;
 use crate::outbox::{OutboxEvent, Tuple, Value};
 use crate::postgres::SqlSession;
 use crate::replication::quote::literal;
+use crate::replication::rows::block_count;
 
 /// Blocks of a table's file that are looked at at once, where rows have no other order: 4 MiB.
 const BLOCKS: i64 = 512;
@@ -27,8 +28,9 @@ const KEPT_VALUE: usize = 8 * 1024;
 const UNDEFINED_COLUMN: &str = "42703";
 
 /// Changes whenever the server may have forgotten transactions that a snapshot has seen: then it gives their numbers to
-/// others. After a crash it has lost its statistics, and a server that takes over has its own.
-pub(super) const LIFE: &str = "SELECT coalesce(stats_reset::text, '') FROM pg_stat_wal";
+/// others. After a crash it has lost its statistics, and a server that takes over has its own start time.
+pub(super) const LIFE: &str = "\
+SELECT concat(extract(epoch FROM pg_postmaster_start_time()), '/', extract(epoch FROM stats_reset)) FROM pg_stat_wal";
 
 // Whatever a role, a database or a pooler's other clients have set. `row_security = off` makes hidden rows an error, and
 // without sequential scans a table is never read as a whole while an index will do.
@@ -108,6 +110,8 @@ pub(super) struct PolledRow {
     /// Its place in the table's order.
     pub(super) place: i64,
     pub(super) xid: u32,
+    /// See [`RowMark::identity`].
+    pub(super) identity: Option<String>,
     pub(super) event: OutboxEvent,
 }
 
@@ -124,7 +128,7 @@ pub(super) async fn read(
         Some(UNDEFINED_COLUMN) => changed(),
         _ => failure,
     })?;
-    let strange = || Failure::transient(format!("{doing}: the answer makes no sense"));
+    let strange = || Failure::transient(format!("{doing}: unexpected query result"));
     let (life, found) = answer.split_first().ok_or_else(strange)?;
     let row = |row: &SimpleQueryRow| polled_row(table, row).ok_or_else(strange);
     let besides = |index| found.first()?.get(table.shape.columns.len() + index);
@@ -160,6 +164,7 @@ fn polled_row(table: &PolledTable, row: &SimpleQueryRow) -> Option<PolledRow> {
     Some(PolledRow {
         place: row.get(0)?.parse().ok()?,
         xid: u32::try_from(xid).ok()?,
+        identity: row.get(columns + 5).map(str::to_owned),
         event: OutboxEvent { shape: Arc::clone(&table.shape), tuple },
     })
 }
@@ -177,6 +182,8 @@ fn statement(table: &PolledTable, wanted: WantedRows<'_>, limits: PageLimits) ->
         format!("0{}", sizes.collect::<String>())
     };
     let found = found(table, wanted, rows);
+    let identity =
+        if matches!(wanted, WantedRows::Unmarked(..)) { "identity" } else { "NULL::text" };
     let texts = each(&|n, length| match length {
         ValueLength::Printed => {
             format!("CASE num_nulls(c{n}) WHEN 0 THEN concat(c{n}) END AS c{n}")
@@ -199,7 +206,7 @@ fn statement(table: &PolledTable, wanted: WantedRows<'_>, limits: PageLimits) ->
          ), stored AS (
              SELECT *, sum({}) OVER (ORDER BY place) AS total FROM found
          ), texts AS MATERIALIZED (
-             SELECT place, writer, {texts} FROM stored
+             SELECT place, writer, {identity} AS identity, {texts} FROM stored
              WHERE total <= {bytes} OR place = (SELECT min(place) FROM found)
          ), sized AS (
              SELECT *, {} AS size FROM texts
@@ -210,7 +217,8 @@ fn statement(table: &PolledTable, wanted: WantedRows<'_>, limits: PageLimits) ->
                 CASE WHEN size > {event} THEN ARRAY[{lengths}]::text END,
                 (SELECT count(*) FROM found),
                 (SELECT string_agg(atttypid::text, ',' ORDER BY attnum) = '{}' FROM pg_attribute
-                 WHERE attrelid = {}::regclass AND attnum > 0 AND NOT attisdropped)
+                 WHERE attrelid = {}::regclass AND attnum > 0 AND NOT attisdropped),
+                identity
          FROM summed
          WHERE total <= {bytes} OR place = (SELECT min(place) FROM found)
          ORDER BY place",
@@ -225,13 +233,8 @@ fn statement(table: &PolledTable, wanted: WantedRows<'_>, limits: PageLimits) ->
 /// The block after those that are looked at, and its place in SQL: NULL if the file ends before it.
 fn next_block(table: &PolledTable, wanted: WantedRows<'_>) -> String {
     let WantedRows::Blocks(_, after) = wanted else { return "NULL".to_owned() };
-    let (name, end) = (literal(&table.name.sql()), block_after(after));
-    format!(
-        "(SELECT {} WHERE {end} * current_setting('block_size')::bigint <
-              greatest(pg_relation_size({name}),
-                       (SELECT max(pg_relation_size(relid)) FROM pg_partition_tree({name}))))",
-        end << 16
-    )
+    let end = block_after(after);
+    format!("(SELECT {} WHERE {end} < ({}))", end << 16, block_count(&table.name))
 }
 
 fn block_after(place: i64) -> i64 {
@@ -288,14 +291,21 @@ fn found(table: &PolledTable, wanted: WantedRows<'_>, rows: usize) -> String {
                  FROM {name} WHERE {id} IN ({ids})"
             )
         }
-        WantedRows::Unmarked(RowMark { is_unsent, order, id, id_type, .. }, under_way) => {
-            let others = match under_way {
-                [] => String::new(),
-                ids => format!(" AND {id} <> ALL ({})", id_array(ids, id_type)),
+        WantedRows::Unmarked(
+            RowMark { is_unsent, order, id, id_type, identity, .. },
+            under_way,
+        ) => {
+            let others = match (under_way, identity) {
+                ([], _) => String::new(),
+                (ids, None) => format!(" AND {id} <> ALL ({})", id_array(ids, id_type)),
+                (rows, Some(identity)) => {
+                    format!(" AND {identity} <> ALL ({})", id_array(rows, "text"))
+                }
             };
+            let identity = identity.as_deref().unwrap_or("NULL::text");
             format!(
                 "SELECT row_number() OVER () AS place, first.*
-                 FROM (SELECT xmin AS writer, {columns} FROM {name}
+                 FROM (SELECT xmin AS writer, {identity} AS identity, {columns} FROM {name}
                        WHERE {is_unsent}{others} ORDER BY {order} LIMIT {rows}) AS first"
             )
         }

@@ -14,6 +14,7 @@ use tracing::debug;
 
 use super::handover::{Handover, OVER};
 use super::held::DENIED;
+use super::incarnation::{RESTARTED, restarted};
 use super::ledger::{Ledger, Progress};
 use super::page::{LIFE, PageLimits};
 use super::places::RowPlaces;
@@ -27,6 +28,7 @@ use crate::failure::{Class, Failure};
 use crate::lsn::Lsn;
 use crate::parked::OTHER_HOLDER;
 use crate::postgres::{SqlSession, connect};
+use crate::replication::quote::TableName;
 use crate::source::{Batch, Change, Position};
 use crate::window::{Share, Window};
 
@@ -45,9 +47,6 @@ const LOOK: Duration = Duration::from_secs(10);
 const CLOSING: Duration = Duration::from_secs(2);
 /// How long nothing at all may be done.
 const TURN: Duration = Duration::from_secs(1);
-
-/// The code of the failure after which only what is written in `pgoutbox.relay` can be trusted.
-const FORGETFUL: &str = "restarted";
 
 // The snapshot is the statement's own, and so older than the WAL's end.
 const NOW: &str = "\
@@ -74,9 +73,9 @@ pub(super) struct Poller {
     pub(super) listed: Vec<TableConfig>,
     /// Those that could not be read since they were looked at, by their names in SQL.
     pub(super) denied: BTreeSet<String>,
+    /// Those that match a pattern but could not be described, and so are not in `tables`.
+    pub(super) unreadable: Vec<(TableName, Failure)>,
     pub(super) looked_at: Option<Instant>,
-    /// See [`LIFE`].
-    pub(super) life: Option<String>,
     pub(super) pause: Duration,
     pub(super) wakeup: Wakeup,
     /// If the relay goes back to the WAL.
@@ -112,7 +111,7 @@ impl Poller {
             match turned {
                 Ok(()) => {}
                 Err(failure) if self.may_go_on(&failure) => {
-                    debug!(%failure, "polling goes on with another connection");
+                    debug!(%failure, "resuming polling on a new connection");
                     self.session = None;
                     // A table may have changed.
                     self.looked_at = None;
@@ -165,7 +164,7 @@ impl Poller {
     /// Whether another connection may help, and nobody else can have taken over.
     fn may_go_on(&self, failure: &Failure) -> bool {
         let is_final =
-            [Some(FORGETFUL), Some(OTHER_HOLDER), Some(OVER)].contains(&failure.peer_code());
+            [Some(RESTARTED), Some(OTHER_HOLDER), Some(OVER)].contains(&failure.peer_code());
         failure.class() == Class::Transient && !is_final && !self.ledger.has_lapsed()
     }
 
@@ -173,6 +172,7 @@ impl Poller {
         let session = self.session().await?;
         self.tend(&session).await?;
         self.look_at_tables(&session).await?;
+        self.hold_unreadable();
         let Some(round) = self.round.clone() else { return self.begin(&session).await };
         let Some(table) = round.table(&self.tables).cloned() else {
             return Ok(self.end_round(round));
@@ -226,7 +226,13 @@ impl Poller {
     async fn look_at_tables(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if self.looked_at.is_none_or(|at| at.elapsed() >= LOOK) {
             let once = self.ledger.once();
-            let tables = PolledTable::all(session, &self.polling.source, once).await?;
+            let (tables, unreadable) =
+                PolledTable::survey(session, &self.polling.source, once).await?;
+            // A slot may take over only after every table has been read.
+            if let Some((_, failure)) = unreadable.first().filter(|_| self.handover.is_some()) {
+                return Err(failure.clone());
+            }
+            self.unreadable = unreadable;
             self.tables = tables.into_iter().map(Arc::new).collect();
             if self.handover.is_none() {
                 self.wakeup.look(session, &self.polling).await?;
@@ -265,13 +271,13 @@ impl Poller {
     }
 
     async fn now(&mut self, session: &SqlSession) -> Result<Present, Failure> {
-        let doing = "looking for new transactions";
+        let doing = "checking for new transactions";
         let answer = session.texts(doing, &format!("{LIFE}; {NOW}")).await?;
         let text = |row: usize, column| answer.get(row).and_then(|row| row.get(column));
-        self.check_life(text(0, 0).unwrap_or_default())?;
+        self.ledger.incarnation.check(text(0, 0).unwrap_or_default())?;
         let lsn: Lsn = text(1, 2).and_then(|lsn| lsn.parse().ok()).unwrap_or_default();
         if lsn < self.progress.position().lsn {
-            return Err(forgetful("its WAL ends before the last position"));
+            return Err(restarted("its WAL ends before the last position read"));
         }
         let to_at = text(1, 1).unwrap_or_default().to_owned();
         Ok(Present { to: snapshot(text(1, 0).unwrap_or_default())?, to_at, lsn })
@@ -335,7 +341,7 @@ impl Poller {
             }
             read => read?,
         };
-        self.check_life(&page.life)?;
+        self.ledger.incarnation.check(&page.life)?;
         if page.rows.is_empty() {
             round.take(&table, (page, done));
             self.round = Some(round);
@@ -359,7 +365,7 @@ impl Poller {
         let Some(permit) = permit else { return Ok(()) };
         if self.ledger.has_lapsed() {
             return Err(Failure::transient(
-                "the lease of `pgoutbox.relay` could not be renewed in time",
+                "the polling lease in `pgoutbox.relay` could not be renewed in time",
             ));
         }
         let (changes, marked) = round.take(&table, (page, done));
@@ -372,7 +378,7 @@ impl Poller {
 
     /// Waits until what was read has reached the disk: after a crash, an asynchronous commit may never have been.
     async fn flushed(&self, session: &SqlSession) -> Result<(), Failure> {
-        let doing = "waiting for the WAL to reach the disk";
+        let doing = "waiting for the WAL to be flushed";
         let end = session.query_one(doing, "SELECT pg_current_wal_insert_lsn()::text", &[]).await?;
         let is_flushed = "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn";
         let end: String = end.get(0);
@@ -382,25 +388,13 @@ impl Poller {
         Ok(())
     }
 
-    fn check_life(&mut self, life: &str) -> Result<(), Failure> {
-        match &self.life {
-            Some(known) if known != life => {
-                Err(forgetful("it has lost its statistics, or another one has taken over"))
-            }
-            _ => {
-                self.life = Some(life.to_owned());
-                Ok(())
-            }
-        }
-    }
-
     async fn close(mut self) -> Result<(), Failure> {
         let closed = async {
             let session = self.session().await?;
             let confirmed = *self.confirmed.borrow();
             self.ledger.close(&session, confirmed).await
         };
-        let late = |_| Err(Failure::transient("the server does not answer"));
+        let late = |_| Err(Failure::transient("timed out waiting for the server"));
         timeout(CLOSING, closed).await.unwrap_or_else(late)
     }
 }
@@ -408,11 +402,4 @@ impl Poller {
 /// The end, too, where the relay's end of the channel is gone.
 fn order(order: &watch::Receiver<PollerOrder>) -> PollerOrder {
     if order.has_changed().is_err() { PollerOrder::End } else { *order.borrow() }
-}
-
-fn forgetful(why: &str) -> Failure {
-    let message = format!(
-        "the server may have forgotten transactions: {why}; going on from `pgoutbox.relay`"
-    );
-    Failure::transient(message).code(FORGETFUL)
 }

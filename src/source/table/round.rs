@@ -61,11 +61,13 @@ impl Round {
 
     /// The table to read from now, of `tables` in their order.
     pub(super) fn table<'a>(&self, tables: &'a [Arc<PolledTable>]) -> Option<&'a Arc<PolledTable>> {
+        tables.iter().find(|table| self.has_yet_to_read(&table.name.sql()))
+    }
+
+    /// Whether the round has not finished the table with this SQL name.
+    pub(super) fn has_yet_to_read(&self, name: &str) -> bool {
         let (reached, after) = &self.reached;
-        tables.iter().find(|table| {
-            let name = table.name.sql();
-            name > *reached || name == *reached && after.is_some()
-        })
+        name > reached.as_str() || name == reached && after.is_some()
     }
 
     /// Reads the next rows of `table`; those of `under_way` are not wanted. Also gives the last place of what is done then;
@@ -81,6 +83,7 @@ impl Round {
         let after = after.filter(|_| table.name.sql() == *reached);
         let held = self.held.get(&table.name.sql()).map(|from| snapshot(from)).transpose()?;
         let from = held.unwrap_or_else(|| self.from.clone());
+        let only = table.only.as_ref().filter(|(first, _)| *first == from);
         let (xid, order, from) = match &table.way {
             PollingWay::Transaction { xid, order } => {
                 (escape_identifier(xid), escape_identifier(order), from)
@@ -95,7 +98,6 @@ impl Round {
                 return Ok(with_rest(page, limits));
             }
         };
-        let only = table.only.as_ref().filter(|(first, _)| *first == self.from);
         let only = match only {
             Some((_, condition)) => format!("{} AND ({condition})", table.are_events),
             None => table.are_events.clone(),
@@ -146,7 +148,7 @@ impl Round {
         (page, done): (RowPage, Option<i64>),
     ) -> (Vec<Change>, Option<MarkedRows>) {
         let (mut changes, mut ids) = (Vec::with_capacity(page.rows.len() + 2), Vec::new());
-        let mut open = None;
+        let (mut open, mut identities) = (None, Vec::new());
         let began = time_micros(self.to_at.as_bytes()).unwrap_or_default();
         self.has_events |= !page.rows.is_empty();
         for row in page.rows {
@@ -160,6 +162,7 @@ impl Round {
             if matches!(table.way, PollingWay::Mark(_)) {
                 let id = row.event.text(Role::Id).unwrap_or_default();
                 ids.push(String::from_utf8_lossy(id).into_owned());
+                identities.extend(row.identity);
             }
             changes.push(Change::Event(row.event));
             self.rows += 1;
@@ -169,11 +172,11 @@ impl Round {
         }
         self.reached = (table.name.sql(), done);
         if done.is_none() && self.held.remove(&table.name.sql()).is_some() {
-            info!(table = %table.name, "a table that was left out has been read");
+            info!(table = %table.name, "polling of a suspended table has caught up");
         }
         let marked = match &table.way {
             PollingWay::Mark(mark) if !ids.is_empty() => {
-                Some(MarkedRows { table: Arc::clone(table), mark: mark.clone(), ids })
+                Some(MarkedRows { table: Arc::clone(table), mark: mark.clone(), ids, identities })
             }
             _ => None,
         };
@@ -184,6 +187,11 @@ impl Round {
     pub(super) fn hold(&mut self, table: &PolledTable) -> bool {
         let name = table.name.sql();
         self.reached = (name.clone(), None);
+        self.pin(name)
+    }
+
+    /// Keeps the table with this SQL name at its last completed snapshot. Returns whether it was not pinned before.
+    pub(super) fn pin(&mut self, name: String) -> bool {
         let is_new = !self.held.contains_key(&name);
         if is_new {
             self.held.insert(name, self.from.to_string());

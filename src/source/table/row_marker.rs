@@ -14,6 +14,7 @@ use tracing::{debug, warn};
 use super::polled_table::{PolledTable, PollingWay, RowMark};
 use crate::config::{Config, SourceConfig, SourceMode, TableConfig};
 use crate::failure::Failure;
+use crate::parked::parked_ids;
 use crate::postgres::{Settings, SqlSession, connect};
 use crate::replication::publication;
 use crate::replication::quote::{TableName, literal};
@@ -69,7 +70,7 @@ impl RowMarker {
     pub async fn run(mut self, published: Arc<Notify>) {
         loop {
             if let Err(failure) = self.work(&published).await {
-                debug!(%failure, "rows cannot be marked now");
+                debug!(%failure, "status column updates postponed");
             }
             // Without a connection: a server in smart shutdown waits for each.
             drop(timeout(LOOK, published.notified()).await);
@@ -82,8 +83,9 @@ impl RowMarker {
         let renew_at = Instant::now() + renew_after(self.source.wal_sender_timeout);
         let tables = marked_tables(&session, &self.source).await?;
         loop {
-            let row =
-                session.query_opt("reading what is published", PUBLISHED, &[&self.slot]).await?;
+            let row = session
+                .query_opt("reading the published position", PUBLISHED, &[&self.slot])
+                .await?;
             if let Some(seen) = row.and_then(|row| row.get::<_, Option<String>>(0)) {
                 for table in &tables {
                     let marked = self.mark_table(&session, table, &seen).await;
@@ -103,10 +105,10 @@ impl RowMarker {
             Ok(()) => drop(self.failed.remove(&name.sql())),
             Err(failure) if self.failed.insert(name.sql()) => {
                 let fix = failure.known_fix().unwrap_or_default();
-                warn!(table = %name, %failure, fix, "sent rows do not get their mark; events go on");
+                warn!(table = %name, %failure, fix, "cannot update the status column of sent rows; delivery continues");
             }
             Err(failure) => {
-                debug!(table = %name, %failure, "sent rows still do not get their mark");
+                debug!(table = %name, %failure, "still cannot update the status column of sent rows");
             }
         }
     }
@@ -120,12 +122,13 @@ impl RowMarker {
         let source = &self.source;
         let table = PolledTable::describe(session, source, config, SourceMode::Table, None).await?;
         let PollingWay::Mark(mark) = &table.way else { return Ok(()) };
-        let is_seen = Rows::describe(session, source, config).await?.surely_seen_by(seen);
+        let rows = Rows::describe(session, source, config).await?;
+        let is_seen = rows.surely_seen_by(seen);
         let mut waiting = 0;
         loop {
             let began = Instant::now();
-            let sql = self.statement(&table.name, mark, &is_seen, waiting);
-            let doing = format!("marking sent rows of `{}`", table.name);
+            let sql = self.statement(&rows, mark, &is_seen, waiting);
+            let doing = format!("updating the status column of `{}`", table.name);
             let answer =
                 session.texts(&doing, &sql).await.map_err(|failure| match failure.peer_code() {
                     Some(DENIED) => {
@@ -147,10 +150,10 @@ impl RowMarker {
 
     /// Marks what is due of the next rows without a mark, after those that wait because they are parked. Gives how many of the
     /// rows are published, and how many got their mark.
-    fn statement(&self, name: &TableName, mark: &RowMark, is_seen: &str, waiting: u64) -> String {
+    fn statement(&self, rows: &Rows, mark: &RowMark, is_seen: &str, waiting: u64) -> String {
         let RowMark { is_unsent, set, order, id, .. } = mark;
-        let (table, slot) = (name.sql(), literal(&self.slot));
-        let (schema, table_name) = (literal(&name.schema), literal(&name.table));
+        let (table, slot) = (rows.table.sql(), literal(&self.slot));
+        let parked = parked_ids(rows, &format!("slot = {slot} AND fate IN ('parked', 'halted')"));
         format!(
             "SET LOCAL timezone = 'UTC'; SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '1s';
              WITH page AS MATERIALIZED (
@@ -158,10 +161,7 @@ impl RowMarker {
                  FROM {table} WHERE {is_unsent} ORDER BY {order} OFFSET {waiting} LIMIT {ROWS}
              ), due AS MATERIALIZED (
                  SELECT part, place FROM page
-                 WHERE is_published AND NOT EXISTS (
-                     SELECT FROM pgoutbox.parked
-                     WHERE slot = {slot} AND fate IN ('parked', 'halted') AND parked.id = page.id
-                       AND table_schema = {schema} AND table_name = {table_name})
+                 WHERE is_published AND NOT EXISTS (SELECT FROM ({parked}) AS parked (id) WHERE parked.id = page.id)
              ), marked AS (
                  UPDATE {table} AS sent SET {set} FROM due
                  WHERE sent.ctid = due.place AND sent.tableoid = due.part
