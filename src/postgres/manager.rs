@@ -88,7 +88,7 @@ impl Managed {
             }
             Manager::Neon => format!("ask Neon support to set `{name}` to `{value}`"),
             Manager::Supabase => command(
-                "supabase postgres-config update --experimental --remote=PROJECT",
+                "supabase postgres-config update --experimental --project-ref PROJECT",
                 &["--config", &assignment],
             ),
             Manager::Patroni => command("patronictl edit-config", &[cluster, "--pg", &assignment]),
