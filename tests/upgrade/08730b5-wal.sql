@@ -1,4 +1,4 @@
--- Recorded by `dev/test-upgrade record`; do not edit. tests/it/upgrade/fixture.rs explains the placeholders.
+-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.
 CREATE SCHEMA pgoutbox;
 CREATE TABLE pgoutbox.relay (
     slot text NOT NULL,

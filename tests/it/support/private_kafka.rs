@@ -326,7 +326,7 @@ fn launch(dir: &Path) -> Process {
 
 /// Compiles `SignedUrls.java`; any Java runtime can do that.
 fn compile(classes: &Path) {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/kafka_sink/SignedUrls.java");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/sink/kafka_sink/SignedUrls.java");
     let libraries = kafka_libraries();
     let mut files = fs::read_dir(&libraries).unwrap().map(|file| file.unwrap().path());
     let is_client = |file: &PathBuf| path(file).contains("/kafka-clients-");

@@ -1,0 +1,6 @@
+//! Administrative commands.
+
+pub(crate) mod setup;
+pub(crate) mod doctor;
+pub(crate) mod verify;
+pub(crate) mod inbox;

@@ -1,0 +1,4 @@
+//! Commands for interactive use.
+
+pub(crate) mod direct;
+pub(crate) mod tail;

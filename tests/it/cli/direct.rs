@@ -1,0 +1,174 @@
+//! `run --url` and `init --example`: the first minute with pgoutbox. Each hint is typed as it stands.
+
+use crate::admin::setup;
+use crate::support::{
+    Database, PrivatePostgres, Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Server,
+    Settings, Topics, kafka_brokers, typed, wait_until,
+};
+
+on_postgres!(
+    a_url_prints_the_events_of_the_table_that_is_found_and_names_the_line_that_sends_them,
+    a_missing_table_is_made_by_the_line_that_the_error_names,
+    a_terminal_is_asked_and_shows_events_to_people,
+    an_example_passes_check_once_the_broker_has_its_address,
+    an_outbox_with_columns_of_its_own_is_named_with_them,
+);
+
+/// Debezium's names, and not where an outbox usually is.
+const OUTBOX: &str = r#"
+    CREATE SCHEMA shop;
+    CREATE TABLE shop."Events" (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
+        aggregatetype text NOT NULL, aggregateid text NOT NULL, type text, payload jsonb);
+    CREATE TABLE shop.orders (id bigint PRIMARY KEY, payload jsonb)"#;
+
+async fn a_url_prints_the_events_of_the_table_that_is_found_and_names_the_line_that_sends_them(
+    server: Server,
+) {
+    let database = Database::create(server, "direct").await;
+    database.sql().run(OUTBOX).await;
+    let mut relay = Relay::typed(&format!("pgoutbox run --url '{}'", database.admin_url()));
+    relay.wait_for_log(&["found", "shop.Events"]).await;
+    relay.wait_for_log(&["reading", "temporary slot"]).await;
+    insert(&database, "printed").await;
+    let [event] = &relay.wait_printed(1).await[..] else { panic!("{}", relay.log()) };
+    assert_eq!(event["event_type"], "printed");
+    assert!(relay.terminate().await.success());
+    let log = relay.whole_log();
+    assert!(!log.contains(password(&database.admin_url())), "{log}");
+
+    // It has the address that most brokers have.
+    let line = log.lines().find(|line| line.contains(" --kafka ")).unwrap();
+    let line = line.replace("localhost:9092", &kafka_brokers());
+    let mut relay = Relay::typed(&with_password(&line, &database));
+    relay.wait_for_log(&["reading", "temporary slot"]).await;
+    insert(&database, "sent").await;
+    let topics = Topics::named(&kafka_brokers(), &format!("outbox.event.{}", database.name()));
+    let mut reader = Reader::new(&topics);
+    let [record] = reader.read_count(1) else { panic!("one record") };
+    assert_eq!(record.header("eventType"), Some("sent"));
+    relay.wait_for_log(&["sent", "1 event"]).await;
+    assert!(relay.terminate().await.success());
+    // Nothing is left that would keep WAL.
+    let slots = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()";
+    wait_until("the slots to go", async || {
+        (database.sql().value(slots).await.as_deref() == Some("0")).then_some(())
+    })
+    .await;
+}
+
+async fn a_missing_table_is_made_by_the_line_that_the_error_names(server: Server) {
+    let database = Database::create(server, "direct").await;
+    let mut relay = Relay::typed(&format!("pgoutbox run --url '{}'", database.admin_url()));
+    assert_eq!(relay.wait_exit().await.code(), Some(1));
+    let log = relay.whole_log();
+    let fix = typed(&log).into_iter().find(|it| it.contains("--create-table")).expect(&log);
+    let mut relay = Relay::typed(&with_password(&fix, &database));
+    try_it(&mut relay, &database).await;
+    let [event] = &relay.wait_printed(1).await[..] else { panic!("{}", relay.log()) };
+    assert_eq!(event["aggregate_id"], "ord-17");
+}
+
+async fn a_terminal_is_asked_and_shows_events_to_people(server: Server) {
+    let database = Database::create(server, "direct").await;
+    let line = format!("pgoutbox run --url {}", database.admin_url());
+    let mut relay = Relay::typed_on_a_terminal(&line, "\n");
+    relay.wait_for_log(&["created", "public.outbox"]).await;
+    try_it(&mut relay, &database).await;
+    relay.wait_for_log(&["OrderPaid", " order/ord-17 ", " {\"cents\": 4200}"]).await;
+    assert!(relay.printed().is_empty(), "{}", relay.log());
+}
+
+async fn an_example_passes_check_once_the_broker_has_its_address(server: Server) {
+    let database = Database::create(server, "direct").await;
+    database.sql().run(OUTBOX).await;
+    let mut command =
+        Relay::typed(&format!("pgoutbox init --example --url '{}'", database.relay_url()));
+    assert!(command.wait_exit().await.success());
+    let text = command.whole_log();
+    assert!(text.contains("password: ${env:PGPASSWORD}") && !text.contains(":relay@"), "{text}");
+    // What it says beside the file has the other stream.
+    let lines = text.lines().filter(|line| !line.starts_with("found "));
+    let slot = format!("    slot: {}", database.name());
+    let text = lines
+        .map(|line| if line.trim_start().starts_with("slot: ") { &slot } else { line })
+        .collect::<Vec<_>>()
+        .join("\n")
+        .replace("localhost:9092", &kafka_brokers())
+        .replace("${env:PGPASSWORD}", password(&database.relay_url()));
+    let settings = Settings::written(&text);
+    setup::init(&database, &settings, &[]).await;
+    let errors = setup::check(&settings).await.of("error");
+    assert!(errors.is_empty(), "{errors:?}");
+}
+
+/// It is neither overlooked nor created once more.
+async fn an_outbox_with_columns_of_its_own_is_named_with_them(server: Server) {
+    let database = Database::create(server, "direct").await;
+    database.sql().run("CREATE TABLE outbox (id bigint, topic text, body jsonb)").await;
+    let mut relay = Relay::typed(&format!("pgoutbox run --url '{}'", database.admin_url()));
+    assert_eq!(relay.wait_exit().await.code(), Some(1));
+    let log = relay.whole_log();
+    assert!(log.contains("`id`, `topic`, `body`") && !log.contains("--create-table"), "{log}");
+    let fix = typed(&log).into_iter().find(|it| it.contains("--example")).expect(&log);
+    let line = fix.split_once(" > ").unwrap().0;
+    let mut command = Relay::typed(&with_password(line, &database));
+    assert!(command.wait_exit().await.success());
+    let text = command.whole_log();
+    assert!(text.contains("# The table has the columns id, topic, body."), "{text}");
+}
+
+/// Most servers that nobody has set up for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_without_logical_wal_is_polled_by_the_line_that_the_error_names() {
+    let postgres = PrivatePostgres::start(Server::Oldest, &[("wal_level", "replica")]).await;
+    let database = Database::create_on(&postgres.cluster(), "direct").await;
+    let mut relay = Relay::typed(&format!("pgoutbox run --url '{}'", database.admin_url()));
+    assert_eq!(relay.wait_exit().await.code(), Some(1));
+    let log = relay.whole_log();
+    assert!(log.contains("ALTER SYSTEM SET wal_level = logical"), "{log}");
+    let fix = typed(&log).into_iter().find(|it| it.contains("--poll")).expect(&log);
+    let mut relay = Relay::typed(&format!("{} --create-table", with_password(&fix, &database)));
+    try_it(&mut relay, &database).await;
+    relay.wait_printed(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fresh_rabbitmq_gets_what_the_events_need() {
+    let database = Database::create(Server::Newest, "direct").await;
+    database.sql().run(OUTBOX).await;
+    let rabbit = Rabbit::create(RabbitVersion::Newest, "direct");
+    rabbit.allow_everything();
+    let (from, to) = (database.admin_url(), rabbit.relay_url());
+    let mut relay = Relay::typed(&format!("pgoutbox run --url '{from}' --rabbitmq '{to}'"));
+    relay.wait_for_log(&["reading"]).await;
+    insert(&database, "sent").await;
+    relay.wait_for_log(&["sent", "1 event"]).await;
+    let queue = format!("outbox.event.{}", database.name());
+    let mut reader = RabbitReader::new(&rabbit, &[&queue]).await;
+    assert_eq!(reader.read_count(1).await.len(), 1);
+    reader.close().await;
+}
+
+/// Runs the statement that the relay names beside a new table.
+async fn try_it(relay: &mut Relay, database: &Database) {
+    let line = relay.wait_for_log(&["to try it: "]).await;
+    database.sql().run(line.split_once("to try it: ").unwrap().1.trim()).await;
+}
+
+async fn insert(database: &Database, event_type: &str) {
+    let sql = format!(
+        r#"INSERT INTO shop."Events" (aggregatetype, aggregateid, type, payload)
+           VALUES ('{}', 'a', '{event_type}', '1')"#,
+        database.name()
+    );
+    database.sql().run(&sql).await;
+}
+
+fn password(url: &str) -> &str {
+    url.split_once('@').unwrap().0.rsplit_once(':').unwrap().1
+}
+
+/// The line with the password where it asks for one.
+fn with_password(line: &str, database: &Database) -> String {
+    line.replace("PGPASSWORD=…", &format!("PGPASSWORD={}", password(&database.admin_url())))
+}

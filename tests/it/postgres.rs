@@ -1,0 +1,13 @@
+//! The PostgreSQL backend: connections, both source modes, stored state and monitoring.
+
+pub(crate) mod connection;
+pub(crate) mod monitor;
+pub(crate) mod source;
+pub(crate) mod polling;
+pub(crate) mod backfill;
+pub(crate) mod history;
+pub(crate) mod parked_table;
+pub(crate) mod state_format;
+pub(crate) mod resend;
+pub(crate) mod cleaning;
+pub(crate) mod recorded;

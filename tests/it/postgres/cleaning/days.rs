@@ -1,0 +1,160 @@
+//! Tables in daily partitions.
+
+use serde_json::json;
+
+use super::{OLD_DAY, clean, count, insert_old, old_rows, outbox, wait_count, with_retention};
+use crate::admin::setup::{check, init};
+use crate::support::{
+    Database, PrivateKafka, Reader, Relay, Server, Settings, Sql, Topics, kafka_brokers, wait_until,
+};
+
+on_each_postgres!(a33_a_day_goes_once_it_is_published_and_no_writer_waits_for_that);
+on_postgres!(
+    the_relay_makes_partitions_ahead_and_says_if_it_cannot,
+    a_table_of_pg_partman_is_left_to_it,
+    a_table_that_was_there_is_not_partitioned,
+    a_dropped_relay_takes_its_functions_along_and_the_next_one_has_its_own,
+);
+
+async fn daily(database: &Database, topics: &Topics, mode: &str) -> Settings {
+    let settings = with_retention(Settings::new(database, topics));
+    let settings = settings.with("source.postgres.mode", mode);
+    init(database, &settings, &["--create-table", "--partitioned"]).await;
+    // The tests' inserts have Debezium's name for it.
+    database.sql().run("ALTER TABLE outbox RENAME event_type TO type").await;
+    settings
+}
+
+/// Old rows, and a partition for them: an empty one would be dropped at once.
+async fn insert_old_day(database: &Database, count: usize) {
+    database.sql().run(&format!("{OLD_DAY}; {}", old_rows(count))).await;
+}
+
+async fn has_old(database: &Database) -> bool {
+    let there = database.sql().value("SELECT to_regclass('outbox_old') IS NOT NULL").await;
+    there.as_deref() == Some("t")
+}
+
+async fn a33_a_day_goes_once_it_is_published_and_no_writer_waits_for_that(server: Server) {
+    let kafka = PrivateKafka::lent().await;
+    for mode in ["wal", "table"] {
+        let database = Database::create(server, "a33days").await;
+        let topics = Topics::new(&kafka.brokers(), "a33days");
+        topics.create("order", 1, 1, &[]).await;
+        let settings = daily(&database, &topics, mode).await;
+        let mut relay = Relay::streaming(&settings).await;
+        kafka.signal(0, "STOP");
+        insert_old_day(&database, 100).await;
+        relay.wait_for_log(&["keeping expired rows"]).await;
+        let report = clean(&settings, &[]);
+        assert_eq!((&report["partitions"], &report["overdue"]), (&json!([]), &json!(100)));
+        assert!(has_old(&database).await);
+
+        // Somebody reads the table for long.
+        let reader = database.connect().await;
+        reader.run("BEGIN; SELECT count(*) FROM outbox").await;
+        kafka.signal(0, "CONT");
+        Reader::new(&topics).read_count(100);
+        let writer = tokio::spawn(write_on(database.connect().await));
+        wait_until("a day that is published and in use", async || {
+            let report = clean(&settings, &[]);
+            (report["in_use"] == json!(["public.outbox_old"])).then_some(())
+        })
+        .await;
+        assert!(has_old(&database).await);
+        reader.run("COMMIT").await;
+        wait_until("the day to go", async || (!has_old(&database).await).then_some(())).await;
+        database.sql().run("CREATE TABLE is_over ()").await;
+        writer.await.unwrap();
+        assert!(relay.terminate().await.success());
+    }
+}
+
+/// Inserts row after row until the test says that it is over. One that waits a second for a lock fails.
+async fn write_on(sql: Sql) {
+    let is_over = "SELECT to_regclass('is_over') IS NOT NULL";
+    sql.run("SET lock_timeout = '1s'").await;
+    while sql.value(is_over).await.as_deref() == Some("f") {
+        sql.run(
+            "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('order', 'w', 't')",
+        )
+        .await;
+    }
+}
+
+/// Its role owns nothing. Without a partition, rows are kept in the default one, and are deleted there.
+async fn the_relay_makes_partitions_ahead_and_says_if_it_cannot(server: Server) {
+    let database = Database::create(server, "ahead").await;
+    let topics = Topics::new(&kafka_brokers(), "ahead");
+    let settings = daily(&database, &topics, "wal").await;
+    let sql = database.sql();
+    let days = "SELECT count(*) FROM pg_inherits WHERE inhparent = 'outbox'::regclass";
+    assert_eq!(sql.value(days).await.as_deref(), Some("9"), "a week, today and the rest");
+    let drop_next = "DO $$ BEGIN EXECUTE 'DROP TABLE outbox_' || to_char(now() AT TIME ZONE 'UTC' + '1 day', 'YYYYMMDD'); END $$";
+    sql.run(drop_next).await;
+    check(&settings).await.fix("warning", &["partitions of `public.outbox`", "tomorrow"]);
+    let mut relay = Relay::streaming(&settings).await;
+    relay.wait_for_log(&["created a partition"]).await;
+    assert_eq!(sql.value(days).await.as_deref(), Some("9"));
+
+    insert_old(&database, 10).await;
+    wait_count(&database, 0).await;
+
+    let role = database.name();
+    let function = "FUNCTION pgoutbox.make_partitions(outbox, integer)";
+    sql.run(&format!("REVOKE EXECUTE ON {function} FROM {role}")).await;
+    sql.run(drop_next).await;
+    relay.wait_for_log(&["PgoutboxPartitionMissing", "alert firing"]).await;
+    assert!(relay.log().contains("cannot create partitions"), "{}", relay.log());
+    init(&database, &settings, &[]).await;
+    relay.wait_for_log(&["PgoutboxPartitionMissing", "alert resolved"]).await;
+}
+
+async fn a_table_of_pg_partman_is_left_to_it(server: Server) {
+    let database = Database::create(server, "partman").await;
+    database
+        .sql()
+        .run(
+            "CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, type text,
+                                  payload jsonb, created_at timestamptz DEFAULT now()) PARTITION BY RANGE (created_at);
+             CREATE TABLE outbox_all PARTITION OF outbox DEFAULT;
+             CREATE SCHEMA partman;
+             CREATE TABLE partman.part_config (parent_table text);
+             INSERT INTO partman.part_config VALUES ('public.outbox')",
+        )
+        .await;
+    let topics = Topics::new(&kafka_brokers(), "partman");
+    let settings = with_retention(Settings::new(&database, &topics));
+    init(&database, &settings, &[]).await;
+    check(&settings).await.fix("warning", &["public.outbox", "is managed by pg_partman"]);
+    let _relay = Relay::streaming(&settings).await;
+    insert_old(&database, 10).await;
+    Reader::new(&topics).read_count(10);
+    assert!(clean(&settings, &[]).is_null());
+    assert_eq!(count(&database).await, 10);
+}
+
+async fn a_table_that_was_there_is_not_partitioned(server: Server) {
+    let database = outbox(server, "whole").await;
+    let settings = Settings::new(&database, &Topics::new(&kafka_brokers(), "whole"));
+    let said = init(&database, &settings, &["--create-table", "--partitioned"]).await;
+    assert!(said.contains("is not partitioned"), "{said}");
+}
+
+async fn a_dropped_relay_takes_its_functions_along_and_the_next_one_has_its_own(server: Server) {
+    let database = Database::create(server, "daysgone").await;
+    let topics = Topics::new(&kafka_brokers(), "daysgone");
+    let settings = daily(&database, &topics, "wal").await;
+    let url = database.admin_url();
+    let dropped = Relay::command(&settings, "drop", &["--url", &url]);
+    assert!(dropped.status.success(), "{dropped:?}");
+    let schema = "SELECT to_regnamespace('pgoutbox') IS NULL";
+    assert_eq!(database.sql().value(schema).await.as_deref(), Some("t"), "{dropped:?}");
+    insert_old(&database, 1).await;
+
+    // The next relay knows the table by its partitions.
+    init(&database, &settings, &[]).await;
+    let function =
+        "SELECT to_regprocedure('pgoutbox.make_partitions(outbox, integer)') IS NOT NULL";
+    assert_eq!(database.sql().value(function).await.as_deref(), Some("t"));
+}

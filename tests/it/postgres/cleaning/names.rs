@@ -1,0 +1,54 @@
+//! A21 for cleaning: names that SQL would change.
+
+use serde_json::json;
+
+use super::{KEEP, clean};
+use crate::admin::setup::init;
+use crate::support::{
+    Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, postgres_client, run_to_end,
+    wait_until,
+};
+
+on_postgres!(a21_rows_go_whatever_their_table_is_called);
+
+async fn a21_rows_go_whatever_their_table_is_called(server: Server) {
+    let database = Database::create(server, "a21clean").await;
+    let sql = database.sql();
+    sql.run(
+        r#"CREATE SCHEMA "Sales Ops";
+           CREATE TABLE "Sales Ops"."Out""Box" ("Id" int PRIMARY KEY, "order" text, "a.b" jsonb, "Written At" timestamp)"#,
+    )
+    .await;
+    let topics = Topics::new(&kafka_brokers(), "a21clean");
+    let columns = json!({"id": "Id", "aggregate_type": {"value": "sale"}, "aggregate_id": "order",
+                         "payload": "a.b"});
+    let own = json!({"table": r#""Sales Ops"."Out""Box""#, "columns": columns,
+                     "retention": {"keep": KEEP, "column": "Written At"}});
+    let daily = json!({"table": r#""Sales Ops"."Da'ily""#, "retention": {"keep": KEEP}});
+    let settings =
+        Settings::new(&database, &topics).with("source.postgres.tables", json!([own, &daily]));
+    init(&database, &settings, &["--create-table", "--partitioned"]).await;
+    // What is printed does the same, and does no harm to what is there.
+    let printed = settings.clone().with("source.postgres.tables", json!([daily]));
+    let script = Relay::command(&printed, "init", &["--print", "--create-table", "--partitioned"]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), &script.stdout).unwrap();
+    let mut psql = postgres_client("psql");
+    psql.args(["-X", "-v", "ON_ERROR_STOP=1", "-d", &database.admin_url(), "-f"]).arg(file.path());
+    tokio::task::block_in_place(|| run_to_end(&mut psql));
+
+    let _relay = Relay::streaming(&settings).await;
+    sql.run(
+        r#"INSERT INTO "Sales Ops"."Out""Box" SELECT n, 'o', '{}', now() - interval '2 days' FROM generate_series(1, 5) n;
+           INSERT INTO "Sales Ops"."Da'ily" (aggregate_type, aggregate_id, event_type, created_at)
+           SELECT 'sale', 'o', 'e', now() - interval '2 days' FROM generate_series(1, 5) n"#,
+    )
+    .await;
+    Reader::new(&topics).read_count(10);
+    let rows = r#"SELECT (SELECT count(*) FROM "Sales Ops"."Out""Box") + (SELECT count(*) FROM "Sales Ops"."Da'ily")"#;
+    wait_until("no row to be left", async || {
+        (sql.value(rows).await.as_deref() == Some("0")).then_some(())
+    })
+    .await;
+    assert_eq!(clean(&settings, &["--dry-run"])["rows"], 0);
+}

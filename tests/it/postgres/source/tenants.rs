@@ -1,0 +1,60 @@
+//! A schema for each tenant, each with an outbox of its own.
+
+use serde_json::{Value, json};
+
+use crate::admin::setup::check;
+use crate::support::{Database, Relay, Server, Settings, typed};
+
+on_postgres!(a_new_tenant_is_taken_up_while_the_relay_runs);
+
+async fn a_new_tenant_is_taken_up_while_the_relay_runs(server: Server) {
+    let database = Database::create(server, "tenants").await;
+    database.create_outbox().await;
+    let (sql, name) = (database.sql(), database.name());
+    let tenant = |number: u32| {
+        format!(
+            "CREATE SCHEMA tenant_{number}; GRANT USAGE ON SCHEMA tenant_{number} TO {name};
+             CREATE TABLE tenant_{number}.outbox (LIKE public.outbox INCLUDING ALL);
+             GRANT SELECT ON tenant_{number}.outbox TO {name};"
+        )
+    };
+    let insert = |number: u32| {
+        format!(
+            "INSERT INTO tenant_{number}.outbox (aggregate_type, aggregate_id, type, payload)
+             VALUES ('order', 'a', 'happened', '{{\"n\": {number}}}');"
+        )
+    };
+    sql.run(&tenant(1)).await;
+    let settings = Settings::stdout(&database)
+        .with("source.postgres.tables", json!(["tenant_*.outbox"]))
+        .with("routes", json!([{"topic": "${@table}"}]))
+        .with("monitor.interval", "100ms");
+    Relay::init(&settings, &database.admin_url());
+    let checked = check(&settings).await;
+    assert_eq!(checked.of("error"), [""; 0]);
+    assert!(checked.of("ok").iter().any(|line| line.contains("`tenant_*.outbox` (1 now)")));
+    let mut relay = Relay::streaming(&settings).await;
+    sql.run(&insert(1)).await;
+    relay.wait_printed(1).await;
+
+    // As the documentation says: nothing is missed, and nothing else is to do.
+    let publish = format!("ALTER PUBLICATION {name} ADD TABLE tenant_2.outbox;");
+    sql.run(&format!("BEGIN; {} {publish} {} COMMIT", tenant(2), insert(2))).await;
+    let events = relay.wait_printed(2).await;
+    let topics: Vec<&Value> = events.iter().map(|event| &event["topic"]).collect();
+    assert_eq!(topics, ["tenant_1.outbox", "tenant_2.outbox"]);
+    sql.run("DROP SCHEMA tenant_1 CASCADE").await;
+    database.wait_confirmed(database.wal_end().await).await;
+
+    // A tenant that nobody has published is noticed, and so are its first rows.
+    sql.run(&format!("{} {}", tenant(3), insert(3))).await;
+    relay.wait_state("halted").await;
+    let status = relay.status().await.unwrap();
+    assert!(status["reason"].as_str().unwrap().contains("`tenant_3.outbox`"), "{status}");
+    sql.run(&typed(status["fix"].as_str().unwrap())[0]).await;
+    let line = relay.wait_for_log(&["WARN", "not known to be published"]).await;
+    let line: Value = serde_json::from_str(&line).unwrap();
+    Relay::follow(&settings, &typed(line["fix"].as_str().unwrap())[0]);
+    relay.wait_for_log(&["{\"id\":", "tenant_3.outbox"]).await;
+    relay.wait_state("streaming").await;
+}

@@ -1,0 +1,252 @@
+//! Every configuration in `connectors/` passes `init` and `check`, delivers an event, and updates the status column if it
+//! has one.
+
+mod compose;
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use regex::Regex;
+use serde_json::json;
+
+use super::deploy::read;
+use crate::support::{
+    Database, QueueKind, Rabbit, RabbitReader, RabbitVersion, Reader, Record, Relay, Server,
+    Settings, Topics, kafka_brokers, wait_until,
+};
+
+/// Defines one test per file, and the list of the files that have a test.
+macro_rules! examples {
+    ($($test:ident: $file:literal => $scenario:ident,)+) => {
+        const TESTED: &[&str] = &[$($file),+];
+
+        $(async fn $test(server: Server) {
+            $scenario($file, &Database::create(server, "example").await).await;
+        })+
+
+        on_postgres!($($test),+);
+    };
+}
+
+examples! {
+    cloudevents: "cloudevents.yaml" => rows_as_cloudevents,
+    debezium_table: "debezium-table.yaml" => rows_with_debezium_columns,
+    extra_headers: "extra-headers.yaml" => rows_with_an_aggregate,
+    logical_messages: "logical-messages.yaml" => messages_without_a_table,
+    orders_kafka: "orders-kafka.yaml" => rows_with_an_aggregate,
+    payments_rabbitmq: "payments-rabbitmq.yaml" => payments_for_rabbitmq,
+    plain_messages: "plain-messages.yaml" => messages_for_rabbitmq,
+    polled_outbox: "polled-outbox.yaml" => rows_with_an_aggregate_that_are_polled,
+    polled_partitions: "polled-partitions.yaml" => partitions_that_are_polled,
+    shop: "shop.yaml" => rows_for_both_brokers,
+    status_column: "status-column.yaml" => rows_with_a_status,
+    stdout: "stdout.yaml" => rows_for_standard_output,
+    topic_in_row: "topic-in-row.yaml" => rows_that_say_where_they_go,
+}
+
+#[test]
+fn every_file_has_a_test() {
+    let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/connectors")).unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let files: BTreeSet<_> = names.filter(|name| name.ends_with(".yaml")).collect();
+    assert_eq!(files, TESTED.iter().map(|&name| name.to_owned()).collect());
+}
+
+const KAFKA_OUTBOX: &str = "
+    CREATE TABLE kafka_outbox (id bigserial PRIMARY KEY, event_id uuid DEFAULT gen_random_uuid(), topic text, key text,
+      payload jsonb, headers jsonb, created_at timestamptz DEFAULT now(), status text DEFAULT 'new', updated_at timestamptz)";
+
+const PARTITIONED: &str = r#"
+    CREATE TABLE kafka_outbox (event_id uuid DEFAULT gen_random_uuid(), topic text, key text, payload jsonb, headers jsonb,
+      created_at timestamptz DEFAULT now(), "offset" bigserial, transaction_id xid8 DEFAULT pg_current_xact_id())
+      PARTITION BY RANGE (created_at);
+    CREATE TABLE kafka_outbox_old PARTITION OF kafka_outbox FOR VALUES FROM (MINVALUE) TO ('2020-01-01');
+    CREATE TABLE kafka_outbox_now PARTITION OF kafka_outbox FOR VALUES FROM ('2020-01-01') TO (MAXVALUE)"#;
+
+const OUTBOX: &str = "
+    CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, event_type text,
+      payload jsonb, created_at timestamptz DEFAULT now(), processed_at timestamptz, version int DEFAULT 1)";
+
+const DEBEZIUM_OUTBOX: &str = "
+    CREATE TABLE outboxevent (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, type text, payload jsonb)";
+
+const PAYLOAD: &str = r#"{"n": 1}"#;
+
+async fn rows_that_say_where_they_go(file: &str, database: &Database) {
+    database.sql().run(KAFKA_OUTBOX).await;
+    to_kafka(file, database, row_to).await;
+}
+
+async fn rows_with_a_status(file: &str, database: &Database) {
+    database.sql().run(KAFKA_OUTBOX).await;
+    let _relay = to_kafka(file, database, row_to).await;
+    wait_marked(database, "SELECT status = 'sent' FROM kafka_outbox").await;
+}
+
+async fn partitions_that_are_polled(file: &str, database: &Database) {
+    database.sql().run(PARTITIONED).await;
+    to_kafka(file, database, row_to).await;
+}
+
+async fn rows_with_an_aggregate(file: &str, database: &Database) {
+    database.sql().run(OUTBOX).await;
+    to_kafka(file, database, aggregate_of).await;
+}
+
+async fn rows_with_an_aggregate_that_are_polled(file: &str, database: &Database) {
+    database.sql().run(OUTBOX).await;
+    let _relay = to_kafka(file, database, aggregate_of).await;
+    wait_marked(database, "SELECT processed_at IS NOT NULL FROM outbox").await;
+}
+
+async fn rows_as_cloudevents(file: &str, database: &Database) {
+    database.sql().run(OUTBOX).await;
+    let _relay = started(file, database, None).await;
+    let record = delivered_to_kafka(database, aggregate_of).await;
+    assert_eq!(record.header("ce_source"), Some("/shop/orders"));
+    assert_eq!(record.header("ce_id"), Some(&*database.id(1).await));
+}
+
+async fn rows_with_debezium_columns(file: &str, database: &Database) {
+    database.sql().run(DEBEZIUM_OUTBOX).await;
+    let insert = |kind: &str| {
+        format!(
+            "INSERT INTO outboxevent VALUES (gen_random_uuid(), '{kind}', 'ord-1', 'OrderPaid', '{PAYLOAD}')"
+        )
+    };
+    to_kafka(file, database, insert).await;
+}
+
+async fn messages_without_a_table(file: &str, database: &Database) {
+    let emit = |kind: &str| {
+        format!(
+            "SELECT pg_logical_emit_message(true, 'outbox', json_build_object('aggregate_type', '{kind}',
+               'aggregate_id', 'ord-1', 'event_type', 'OrderPaid', 'payload', '{PAYLOAD}'::json)::text)"
+        )
+    };
+    to_kafka(file, database, emit).await;
+}
+
+async fn rows_for_standard_output(file: &str, database: &Database) {
+    database.sql().run(OUTBOX).await;
+    let mut relay = started(file, database, None).await;
+    database.sql().run(&aggregate_of("order")).await;
+    assert_eq!(relay.wait_printed(1).await[0]["payload"], PAYLOAD);
+}
+
+async fn payments_for_rabbitmq(file: &str, database: &Database) {
+    database.sql().run(OUTBOX).await;
+    let rabbit = rabbit_with("payments");
+    let _relay = started(file, database, Some(&rabbit)).await;
+    assert_payment_is_delivered(database, &rabbit).await;
+}
+
+async fn rows_for_both_brokers(file: &str, database: &Database) {
+    database.sql().run(OUTBOX).await;
+    let rabbit = rabbit_with("payments");
+    let _relay = started(file, database, Some(&rabbit)).await;
+    delivered_to_kafka(database, aggregate_of).await;
+    assert_payment_is_delivered(database, &rabbit).await;
+}
+
+async fn messages_for_rabbitmq(file: &str, database: &Database) {
+    let sql = database.sql();
+    sql.run(
+        "CREATE TABLE outbox_messages (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), type text, payload jsonb,
+                                       created_at timestamptz DEFAULT now(), processed_at timestamptz)",
+    )
+    .await;
+    let rabbit = rabbit_with("messages");
+    let _relay = started(file, database, Some(&rabbit)).await;
+    sql.run("INSERT INTO outbox_messages (type, payload) VALUES ('OrderPaid', '{\"n\": 1}')").await;
+    let mut reader = RabbitReader::new(&rabbit, &["messages"]).await;
+    let message = reader.read_count(1).await[0].clone();
+    let id = sql.value("SELECT id FROM outbox_messages").await;
+    assert_eq!((message.id(), message.text()), (id.as_deref(), PAYLOAD));
+    wait_marked(database, "SELECT processed_at IS NOT NULL FROM outbox_messages").await;
+}
+
+fn row_to(kind: &str) -> String {
+    format!(
+        "INSERT INTO kafka_outbox (topic, key, payload, headers)
+         VALUES ('outbox.event.{kind}', 'ord-1', '{PAYLOAD}', '{{\"trace\": \"t-1\"}}')"
+    )
+}
+
+fn aggregate_of(kind: &str) -> String {
+    format!(
+        "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
+         VALUES ('{kind}', 'ord-1', 'OrderPaid', '{PAYLOAD}')"
+    )
+}
+
+/// Starts the file's relay, checks that it delivers the event that `insert` writes, and returns the running relay.
+async fn to_kafka(file: &str, database: &Database, insert: impl Fn(&str) -> String) -> Relay {
+    let relay = started(file, database, None).await;
+    let record = delivered_to_kafka(database, insert).await;
+    assert!(record.header("id").is_some(), "{record:?}");
+    relay
+}
+
+/// Runs the statement that `insert` builds for a unique aggregate type, and checks the record on that type's topic.
+async fn delivered_to_kafka(database: &Database, insert: impl Fn(&str) -> String) -> Record {
+    let topics = Topics::named(&kafka_brokers(), &format!("outbox.event.{}", database.name()));
+    database.sql().run(&insert(database.name())).await;
+    let record = Reader::new(&topics).read_count(1)[0].clone();
+    assert_eq!((record.key.as_deref(), record.text()), (Some(&b"ord-1"[..]), PAYLOAD));
+    record
+}
+
+async fn assert_payment_is_delivered(database: &Database, rabbit: &Rabbit) {
+    let id = database.sql().value(&format!("{} RETURNING id", aggregate_of("payment"))).await;
+    let mut reader = RabbitReader::new(rabbit, &["payments"]).await;
+    let message = &reader.read_count(1).await[0];
+    assert_eq!((message.id(), message.text()), (id.as_deref(), PAYLOAD));
+    assert_eq!(message.header("aggregateId"), Some("ord-1"));
+}
+
+/// A virtual host with a topic exchange and a queue bound to it, both called `name`.
+fn rabbit_with(name: &str) -> Rabbit {
+    let rabbit = Rabbit::create(RabbitVersion::Newest, name);
+    rabbit.create_exchange(name, "topic", json!({}));
+    rabbit.create_queue(name, QueueKind::Quorum, json!({}));
+    rabbit.bind(name, name, "#");
+    rabbit
+}
+
+/// The file with its default values, pointed at the test's servers. The slot name and the HTTP port are replaced too,
+/// because tests run concurrently.
+fn written(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Settings {
+    let mut text = read(&format!("connectors/{file}"));
+    let mut replace = |pattern: &str, with: &str| {
+        text = Regex::new(pattern).unwrap().replace_all(&text, with).into_owned();
+    };
+    replace(r"\$\{env:\w+:-([^}]*)\}", "$1");
+    // Replaced separately, so that a default URL without a user still has none.
+    let url = database.relay_url();
+    let (login, address) = url.split_once('@').unwrap();
+    replace("postgres://relay", login);
+    replace("localhost:5432/shop", address);
+    replace("localhost:9092", &kafka_brokers());
+    if let Some(rabbit) = rabbit {
+        replace("amqp://guest:guest@localhost:5672/%2f", &rabbit.admin_url());
+        replace("http://localhost:15672", &rabbit.node().management.url());
+    }
+    replace(r"(?m)^    slot: \w+", &format!("    slot: {}", database.name()));
+    replace("(?m)^http: .*", "");
+    assert!(!text.contains("localhost"), "{file} has an unexpected default address:\n{text}");
+    Settings::written(&text)
+}
+
+async fn started(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Relay {
+    let settings = written(file, database, rabbit);
+    Relay::init(&settings, &database.admin_url());
+    let check = Relay::command(&settings, "check", &[]);
+    assert!(check.status.success(), "{check:?}");
+    Relay::streaming(&settings).await
+}
+
+async fn wait_marked(database: &Database, question: &str) {
+    let is_marked = async || (database.sql().value(question).await? == "t").then_some(());
+    wait_until("the row to be marked", is_marked).await;
+}

@@ -1,0 +1,110 @@
+//! Runs the commands, environment and configuration of `docker-compose.yml` against local servers, without containers.
+
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::{aggregate_of, assert_payment_is_delivered, delivered_to_kafka};
+use crate::release::deploy::read;
+use crate::support::{
+    Database, PrivatePostgres, Rabbit, RabbitVersion, Relay, Server, Settings, kafka_brokers,
+    run_to_end,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
+    let file: Value = serde_saphyr::from_str(&read("docker-compose.yml")).unwrap();
+    let services = &file["services"];
+    let service = &services["pgoutbox"];
+
+    let options = words(&services["postgres"]["command"]).filter_map(|word| word.split_once('='));
+    // Start from the default `wal_level`, which does not allow logical replication before PostgreSQL 19.
+    let options: Vec<_> = [("wal_level", "replica")].into_iter().chain(options).collect();
+    let postgres = PrivatePostgres::start(Server::Oldest, &options).await;
+    let database = Database::create_on(&postgres.cluster(), "compose").await;
+    let rabbit = Rabbit::create(RabbitVersion::Newest, "compose");
+    let http = Settings::bare(&database);
+    let local = Local::new(services, &database, &rabbit, http.http_port());
+
+    let mut queues = words(&services["queues"]["command"]).map(|word| local.translate(word));
+    run_to_end(Command::new(queues.next().unwrap()).args(queues).env("no_proxy", "*"));
+
+    let check = words(&service["healthcheck"]["test"]).skip_while(|&word| word == "CMD");
+    let check = local.command_line(service, check);
+    let health = async || Relay::typed(&check).wait_exit().await.code();
+    assert_eq!(health().await, Some(1));
+
+    let dockerfile = read("Dockerfile");
+    let entrypoint = dockerfile.lines().find_map(|line| line.strip_prefix("ENTRYPOINT ")).unwrap();
+    let entrypoint: Value = serde_json::from_str(entrypoint).unwrap();
+    let run = local.command_line(service, words(&entrypoint).chain(words(&service["command"])));
+    let start = async || {
+        let mut relay = Relay::typed(&run);
+        relay.asks(&http);
+        relay.wait_state("streaming").await;
+        relay
+    };
+
+    let mut relay = start().await;
+    assert_eq!(health().await, Some(0));
+    delivered_to_kafka(&database, aggregate_of).await;
+    assert_eq!(relay.terminate().await.code(), Some(0));
+
+    // A restarted container runs the same command on a database that is already initialized.
+    let _relay = start().await;
+    assert_payment_is_delivered(&database, &rabbit).await;
+}
+
+/// Maps addresses, credentials and paths inside the containers to their local equivalents.
+struct Local(Vec<(String, String)>);
+
+impl Local {
+    /// Takes the credentials from the servers' definitions, so the test fails if a client uses different ones.
+    fn new(services: &Value, database: &Database, rabbit: &Rabbit, http_port: u16) -> Self {
+        let variable =
+            |service: &str, name: &str| services[service]["environment"][name].as_str().unwrap();
+        let password = variable("postgres", "POSTGRES_PASSWORD");
+        let login = ["RABBITMQ_DEFAULT_USER", "RABBITMQ_DEFAULT_PASS"]
+            .map(|name| variable("rabbitmq", name))
+            .join(":");
+        let volume: Vec<_> =
+            services["pgoutbox"]["volumes"][0].as_str().unwrap().split(':').collect();
+        // The relay would inherit a missing variable from the test's environment.
+        for reference in read(volume[0]).split("${env:").skip(1) {
+            let name = reference.split([':', '}']).next().unwrap();
+            assert!(services["pgoutbox"]["environment"][name].is_string(), "{name} is not set");
+        }
+        Self(vec![
+            ("$$".into(), "$".into()),
+            (
+                format!("postgres://postgres:{password}@postgres:5432/postgres"),
+                database.admin_url(),
+            ),
+            ("kafka:9092".into(), kafka_brokers()),
+            (format!("amqp://{login}@rabbitmq:5672/%2f"), rabbit.admin_url()),
+            ("http://rabbitmq:15672".into(), rabbit.node().management.url()),
+            (format!("-u {login}"), "-u guest:guest".into()),
+            ("%2f".into(), rabbit.name().into()),
+            (":7432".into(), format!(":{http_port}")),
+            // Tests run in the repository's root, which is also the base of the volume's relative path.
+            (volume[1].into(), volume[0].into()),
+        ])
+    }
+
+    fn translate(&self, text: &str) -> String {
+        self.0.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
+    }
+
+    /// A shell command line that runs `command` with the environment of `service`.
+    fn command_line<'a>(&self, service: &Value, command: impl Iterator<Item = &'a str>) -> String {
+        let variables = service["environment"].as_object().unwrap().iter();
+        let variables =
+            variables.map(|(name, value)| format!("{name}={}", value.as_str().unwrap()));
+        let words = variables.chain(command.map(str::to_owned));
+        words.map(|word| format!("'{}'", self.translate(&word))).collect::<Vec<_>>().join(" ")
+    }
+}
+
+fn words(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().unwrap().iter().map(|word| word.as_str().unwrap())
+}

@@ -1,0 +1,63 @@
+//! References to files and headings resolve.
+
+use std::fs;
+use std::path::Path;
+
+use regex::Regex;
+
+use super::markdown::{anchors, links};
+use super::{files, is_markdown, pages};
+use crate::release::deploy::{path, read};
+
+#[test]
+fn internal_links_and_anchors_resolve() {
+    let (mut checked, mut broken) = (0, Vec::new());
+    for (page, text) in pages() {
+        for link in links(&text).iter().filter(|link| !link.contains("://")) {
+            checked += 1;
+            if !resolves(&page, link) {
+                broken.push(format!("{}: {link}", page.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+    assert!(checked > 200, "only {checked} links");
+}
+
+#[test]
+fn pages_named_in_code_and_configuration_exist() {
+    let reference = Regex::new(r"\bdocs/[\w/-]+\.md(#[\w-]+)?").unwrap();
+    let (mut checked, mut broken) = (0, Vec::new());
+    let directories = ["src", "deploy", "connectors", "migrations"];
+    for file in directories.into_iter().flat_map(|directory| files(&path(directory))) {
+        let bytes = fs::read(&file).unwrap();
+        for link in reference.find_iter(&String::from_utf8_lossy(&bytes)) {
+            checked += 1;
+            if !resolves(&path("README.md"), link.as_str()) {
+                broken.push(format!("{}: {}", file.display(), link.as_str()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "broken references:\n{}", broken.join("\n"));
+    assert!(checked > 20, "only {checked} references");
+}
+
+#[test]
+fn the_contents_list_every_page() {
+    let listed = links(&read("docs/README.md"));
+    let entries = fs::read_dir(path("docs")).unwrap();
+    let unlisted: Vec<_> = entries
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .filter(|name| is_markdown(name.as_ref()) && name != "README.md" && !listed.contains(name))
+        .collect();
+    assert!(unlisted.is_empty(), "docs/README.md does not list {unlisted:?}");
+}
+
+fn resolves(page: &Path, link: &str) -> bool {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
+    if anchor.is_empty() {
+        return target.exists();
+    }
+    fs::read_to_string(target).is_ok_and(|text| anchors(&text).iter().any(|found| found == anchor))
+}

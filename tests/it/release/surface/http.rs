@@ -1,0 +1,43 @@
+//! HTTP routes.
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::list::{Entries, assert_listed, captured, listed, source};
+use crate::support::{Database, Relay, Server, Settings};
+
+on_postgres!(routes_match_the_list);
+
+async fn routes_match_the_list(server: Server) {
+    let database = Database::create(server, "routes").await;
+    database.create_outbox().await;
+    let settings = Settings::stdout(&database);
+    Relay::init(&settings, &database.admin_url());
+    let _relay = Relay::streaming(&settings).await;
+
+    let mut paths =
+        captured(r#""(/[\w./-]*)""#, &source(&["src/service/http.rs", "src/service/http"]));
+    paths.extend(listed("http.txt").iter().map(|it| it.split_once(' ').unwrap().1.to_owned()));
+    let mut observed = Entries::new();
+    for path in paths {
+        for (method, body) in [("GET", ""), ("HEAD", ""), ("POST", "\"refresh\"")] {
+            let route = format!("{method} {path}");
+            if succeeds(settings.http_port(), &route, body).await {
+                observed.insert(route);
+            }
+        }
+    }
+    assert_listed("http.txt", &observed);
+}
+
+async fn succeeds(port: u16, route: &str, body: &str) -> bool {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let request = format!(
+        "{route} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut status = [0; "HTTP/1.0 200".len()];
+    stream.read_exact(&mut status).await.unwrap();
+    status.ends_with(b"200")
+}

@@ -1,0 +1,35 @@
+//! The crate's public items. This file stops compiling if one of them disappears or changes its signature.
+
+use std::fmt::{Debug, Display};
+use std::hash::Hash;
+use std::process::ExitCode;
+use std::str::FromStr;
+
+use pgoutbox::lsn::Lsn;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::list::{Entries, assert_listed, captured, source};
+
+const _: fn() -> ExitCode = pgoutbox::cli::main;
+const _: u64 = Lsn::new(Lsn::ZERO.as_u64()).plus(1_u64).bytes_since(Lsn::ZERO);
+const _: () = has_traits::<Lsn>();
+
+const fn has_traits<T>()
+where
+    T: Copy + Debug + Default + Ord + Hash + Display + FromStr + Serialize + DeserializeOwned,
+{
+}
+
+#[test]
+fn public_items_match_the_list() {
+    let mut observed = Entries::new();
+    let modules = captured(r"(?m)^pub (?:mod|use) ([\w:]+);", &source(&["src/lib.rs"]));
+    for path in modules {
+        let module = path.rsplit("::").next().unwrap();
+        let code = source(&[&format!("src/{}.rs", path.replace("::", "/"))]);
+        let items = captured(r"(?m)^ *pub ((?:[a-z]+ )+\w+)", &code);
+        observed.extend(items.iter().map(|item| format!("{module}: {item}")));
+    }
+    assert_listed("rust.txt", &observed);
+}

@@ -1,0 +1,31 @@
+//! Configuration keys. The program rejects an unknown key, so a file that loads proves that its keys exist.
+
+use serde_json::Value;
+
+use super::list::{Entries, assert_listed, captured, listed, paths, source};
+use crate::support::{Relay, Settings};
+
+#[test]
+fn configuration_keys_match_the_list() {
+    let mut observed = Entries::new();
+    for document in include_str!("../../../surface/every-key.yaml").split("\n---\n") {
+        let file: Value = serde_saphyr::from_str(document).unwrap();
+        observed.extend(paths("", &file));
+        let output = Relay::subcommand(&Settings::from(file), "config", &["show"]);
+        assert!(
+            output.status.success(),
+            "tests/surface/every-key.yaml no longer loads: {output:?}"
+        );
+    }
+    assert_listed("yaml.txt", &observed);
+}
+
+#[test]
+fn every_key_that_the_parser_reads_is_listed() {
+    let parser = source(&["src/config.rs", "src/config"]);
+    let mut keys = captured(r#"\.(?:read|read_or|need)\(\s*"(\w+)""#, &parser);
+    assert!(keys.contains("brokers"), "the pattern no longer finds the parser's keys");
+    let listed = listed("yaml.txt");
+    keys.retain(|key| !listed.iter().any(|path| path.ends_with(&format!(".{key}"))));
+    assert!(keys.is_empty(), "add {keys:?} to every-key.yaml and yaml.txt in tests/surface");
+}

@@ -1,0 +1,180 @@
+//! A database, topics and one configuration, shared by a released binary and the current one.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use tokio::task::block_in_place;
+use tokio_postgres::error::SqlState;
+
+use super::release::{Mode, Release};
+use crate::checker::{Event, History, Report, Workload, judge_topics, read_all};
+use crate::support::{
+    Cluster, Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers, listed,
+    run_parked, wait_until,
+};
+
+pub(super) const SEED: &str = include_str!("../../../upgrade/seed.sql");
+
+/// The numbers of shipments, orders and payments in [`SEED`].
+pub(super) const SHIPMENTS: usize = 100;
+const ORDERS: usize = 10;
+const PAYMENTS: usize = 3;
+
+pub(super) struct Deployment {
+    pub(super) release: Release,
+    pub(super) mode: Mode,
+    pub(super) database: Database,
+    pub(super) topics: Topics,
+    /// Runs the current binary.
+    pub(super) current: Settings,
+}
+
+impl Deployment {
+    /// An empty database. If the release parks events, Kafka rejects payments until [`Self::drain`].
+    pub(super) async fn new(server: Server, release: Release, mode: Mode) -> Self {
+        eprintln!("{release:?}, {mode:?}, {server:?}");
+        let database = Database::create(server, "upgrade").await;
+        let topics = Topics::new(&kafka_brokers(), "upgrade");
+        topics.create("order", 3, 1, &[]).await;
+        topics.create("shipment", 1, 1, &[]).await;
+        let limit = release.parks_and_resends().then_some(("max.message.bytes", "64"));
+        topics.create("payment", 1, 1, limit.as_slice()).await;
+        let mut current = Settings::new(&database, &topics);
+        if mode == Mode::Polling {
+            current = current.with("source.postgres.mode", "table");
+        }
+        Self { release, mode, database, topics, current }
+    }
+
+    /// The same configuration with the released binary.
+    pub(super) fn released(&self) -> Settings {
+        let mut settings = self.current.clone();
+        settings.program = self.release.binary();
+        settings
+    }
+
+    /// Sets the database up with the released binary, and runs it until it has processed [`SEED`].
+    pub(super) async fn install_release(&self) -> Relay {
+        let settings = self.released();
+        succeed(&settings, "init", &["--url", &self.database.admin_url(), "--create-table"]);
+        // The checker's writers use the other default name of this column.
+        self.database.sql().run("ALTER TABLE outbox RENAME event_type TO type").await;
+        let relay = Relay::streaming(&settings).await;
+        self.database.sql().run(SEED).await;
+        let mut delivered = SHIPMENTS + ORDERS;
+        if self.release.parks_and_resends() {
+            self.wait_for(&format!("SELECT count(*) = {PAYMENTS} FROM pgoutbox.parked")).await;
+        } else {
+            delivered += PAYMENTS;
+        }
+        Reader::new(&self.topics).read_count(delivered);
+        relay
+    }
+
+    /// Stops the released relay, in the middle of a resend of `rate` events per second if it supports that.
+    pub(super) async fn stop_release(&self, relay: Relay, rate: &str) {
+        if !self.release.parks_and_resends() {
+            return stop(relay).await;
+        }
+        let arguments = ["--aggregate-type", "shipment", "--rate", rate, "--no-wait"];
+        succeed(&self.released(), "resend", &arguments);
+        self.wait_for("SELECT (resend->>'sent')::int > 0 FROM pgoutbox.relay").await;
+        stop(relay).await;
+        let unfinished = format!("SELECT (resend->>'sent')::int < {SHIPMENTS} FROM pgoutbox.relay");
+        assert_eq!(self.database.sql().value(&unfinished).await.unwrap(), "t", "the resend ended");
+    }
+
+    /// Starts the current binary, after checking that its role cannot migrate the schema.
+    pub(super) async fn start_current(&self) -> Relay {
+        let role = Cluster::new(&self.database.relay_url()).connect(self.database.name()).await;
+        for ddl in ["CREATE TABLE pgoutbox.probe ()", "ALTER TABLE pgoutbox.relay ADD probe int"] {
+            let error = role.try_run(ddl).await.unwrap_err();
+            assert_eq!(error.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE));
+        }
+        Relay::streaming(&self.current).await
+    }
+
+    /// Runs the current binary's `init` as the administrator.
+    pub(super) fn migrate(&self) {
+        succeed(&self.current, "init", &["--url", &self.database.admin_url()]);
+    }
+
+    /// Writes orders and payments, also with the keys of the parked events.
+    pub(super) fn workload(transactions: usize) -> Workload {
+        Workload { transactions, types: &["order", "payment"], rows: 1..=4, ..Workload::default() }
+    }
+
+    /// The events of [`SEED`], numbered so that they precede those of a workload.
+    pub(super) async fn seeded(&self) -> History {
+        let query = "SELECT id, aggregate_type, aggregate_id, type, payload,
+                       1 - row_number() OVER (PARTITION BY aggregate_type, aggregate_id ORDER BY id DESC)
+                     FROM outbox WHERE type = 'seeded'";
+        let mut history = History::default();
+        history.commit(self.database.sql().rows(query).await.into_iter().map(|row| {
+            let row: [Option<String>; 6] = row.try_into().unwrap();
+            let [id, aggregate_type, aggregate_id, event_type, payload, n] =
+                row.map(Option::unwrap);
+            let (id, n) = (id.parse().unwrap(), n.parse().unwrap());
+            Event { id, aggregate_type, aggregate_id, event_type, payload, n }
+        }));
+        history
+    }
+
+    /// Waits until the orders of `history` are in Kafka.
+    pub(super) fn wait_for_orders(&self, history: &History) {
+        read_all(&history.of_type("order"), &mut Reader::new(&self.topics));
+    }
+
+    /// Lets Kafka accept payments, and waits until nothing is parked and the resend has ended.
+    pub(super) async fn drain(&self) {
+        if !self.release.parks_and_resends() {
+            return;
+        }
+        let events = listed(&self.current, &[]);
+        assert_eq!(events.iter().filter(|event| event["event_type"] == "seeded").count(), PAYMENTS);
+        self.topics.configure("payment", &[]).await;
+        // The relay's own retry may come first, and then the command finds no events.
+        run_parked(&self.current, &["retry", "--all"]);
+        self.wait_for("SELECT count(*) = 0 FROM pgoutbox.parked").await;
+        self.wait_for("SELECT resend->>'ended_at' IS NOT NULL FROM pgoutbox.relay").await;
+    }
+
+    /// Checks that Kafka has the events of `history`, in order, and no others except resent ones.
+    pub(super) fn assert_delivered(&self, history: &History) {
+        let mut records = read_all(history, &mut Reader::new(&self.topics)).to_vec();
+        records.retain(|record| !is_resent(record));
+        let report = judge_topics(history, &records, &self.topics);
+        eprintln!("{:?}, {:?}: {report}", self.release, self.mode);
+        report.assert_newest_last();
+    }
+
+    /// The numbers of the shipments that Kafka has as resent records. Checks their order.
+    pub(super) async fn resent(&self) -> BTreeSet<u64> {
+        let mut records = Reader::new(&self.topics).read_to_end().to_vec();
+        records.retain(is_resent);
+        let report = judge_topics(&self.seeded().await.of_type("shipment"), &records, &self.topics);
+        Report { missing: Vec::new(), ..report }.assert_clean();
+        let payloads = records.iter().map(|it| serde_json::from_str::<Value>(it.text()).unwrap());
+        payloads.map(|payload| payload["n"].as_u64().unwrap()).collect()
+    }
+
+    async fn wait_for(&self, condition: &str) {
+        wait_until(condition, async || {
+            self.database.sql().value(condition).await.filter(|value| value == "t")
+        })
+        .await;
+    }
+}
+
+pub(super) async fn stop(mut relay: Relay) {
+    assert_eq!(relay.terminate().await.code(), Some(0));
+}
+
+fn succeed(settings: &Settings, command: &str, arguments: &[&str]) {
+    let output = block_in_place(|| Relay::command(settings, command, arguments));
+    assert!(output.status.success(), "{command}: {output:?}");
+}
+
+fn is_resent(record: &Record) -> bool {
+    record.header("pgoutbox-resent").is_some()
+}

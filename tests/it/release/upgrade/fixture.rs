@@ -1,0 +1,142 @@
+//! Saves the schema and state of a stopped release as SQL, and loads them into another server.
+//!
+//! Server-specific values are stored as placeholders:
+//!
+//! - `${lsn:N}` is N bytes from the slot's position, or from the end of the WAL if the relay polls.
+//! - `${before_seed}` and `${after_seed}` are snapshots that see none or all of the seeded events.
+//! - `${yesterday}` replaces every date.
+//! - The others are names, OIDs and transaction IDs: see [`identifiers`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::process::Command;
+
+use pgoutbox::lsn::Lsn;
+use regex::{Captures, NoExpand, Regex};
+use uuid::Uuid;
+
+use super::deployment::{Deployment, SEED};
+use super::release::Mode;
+use crate::support::{Database, Server, run_to_end};
+
+const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.\n";
+const STATE: &str = "\n-- State\n";
+const RESENT: &str = "\n-- Already resent: ";
+
+pub(super) async fn save(deployment: &Deployment, server: Server) {
+    let database = &deployment.database;
+    let schema = dump_schema(database, server).replace(database.name(), "${name}");
+    let state = with_placeholders(deployment, dump_state(database).await).await;
+    let resent = serde_json::to_string(&deployment.resent().await).unwrap();
+    fs::write(path(deployment), format!("{HEADER}{schema}{STATE}{state}{RESENT}{resent}\n"))
+        .unwrap();
+}
+
+/// Returns the numbers of the shipments that the release had already resent.
+pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
+    let text = fs::read_to_string(path(deployment)).expect("run `dev/test-upgrade record`");
+    let (schema, rest) = text.split_once(STATE).unwrap();
+    let (state, resent) = rest.split_once(RESENT).unwrap();
+    let (sql, name) = (deployment.database.sql(), deployment.database.name());
+    sql.run(&schema.replace("${name}", name)).await;
+    let before = sql.value("SELECT pg_current_snapshot()").await.unwrap();
+    sql.run(SEED).await;
+    let after = sql.value("SELECT pg_current_snapshot()").await.unwrap();
+    if deployment.mode == Mode::Wal {
+        sql.run(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
+    }
+    let yesterday = sql.value("SELECT current_date - 1").await.unwrap();
+    let mut values = identifiers(deployment).await;
+    values.extend([("before_seed", before), ("after_seed", after), ("yesterday", yesterday)]);
+    let base = base_lsn(&deployment.database).await;
+    let state = regex(r"\$\{(.+?)\}").replace_all(state, |found: &Captures<'_>| {
+        match found[1].strip_prefix("lsn:") {
+            Some(offset) => {
+                Lsn::new(base.saturating_add_signed(offset.parse().unwrap())).to_string()
+            }
+            None => values[&found[1]].clone(),
+        }
+    });
+    sql.run(&state).await;
+    serde_json::from_str(resent).unwrap()
+}
+
+fn dump_schema(database: &Database, server: Server) -> String {
+    let mut pg_dump = Command::new(server.programs().join("pg_dump"));
+    let dump = run_to_end(pg_dump.args(["--schema-only", "--no-owner", &database.admin_url()]));
+    let noise = regex(r"(?m)^((--|\\|SET |SELECT pg_catalog\.set_config).*)?\n");
+    noise.replace_all(&dump, "").into_owned()
+}
+
+async fn dump_state(database: &Database) -> String {
+    let tables =
+        "SELECT 'pgoutbox.' || tablename FROM pg_tables WHERE schemaname = 'pgoutbox' ORDER BY 1";
+    let mut state = String::new();
+    for table in database.sql().rows(tables).await.into_iter().flatten().flatten() {
+        let query = format!("SELECT coalesce(jsonb_pretty(jsonb_agg(t)), '[]') FROM {table} t");
+        let rows = database.sql().value(&query).await.unwrap();
+        state += &format!(
+            "INSERT INTO {table} SELECT * FROM jsonb_populate_recordset(NULL::{table}, $rows${rows}$rows$);\n"
+        );
+    }
+    state
+}
+
+async fn with_placeholders(deployment: &Deployment, mut state: String) -> String {
+    let database = &deployment.database;
+    let snapshot = regex(r#""(\d+:\d+:[\d,]*)\\?""#);
+    while let Some(range) = snapshot.captures(&state).map(|found| found.get(1).unwrap().range()) {
+        let text = &state[range.clone()];
+        let query = format!("SELECT bool_and(pg_visible_in_snapshot(xid, '{text}')) FROM outbox");
+        let sees_seed = database.sql().value(&query).await.unwrap() == "t";
+        state.replace_range(range, if sees_seed { "${after_seed}" } else { "${before_seed}" });
+    }
+    state = regex(r"\b\d{4}-\d\d-\d\d([T ])").replace_all(&state, "$${yesterday}$1").into_owned();
+    // The polling lease names the recording machine and its boot ID.
+    let other_machine = format!(" on example, process {}", Uuid::nil());
+    state = regex(r" on \S+, process [0-9a-f-]+").replace_all(&state, other_machine).into_owned();
+    for (name, value) in identifiers(deployment).await {
+        let value = regex(&format!(r"\b{}\b", regex::escape(&value)));
+        state = value.replace_all(&state, NoExpand(&format!("${{{name}}}"))).into_owned();
+    }
+    let base = base_lsn(database).await;
+    let relative = |found: &Captures<'_>| match found[1].parse::<Lsn>().unwrap() {
+        Lsn::ZERO => found[0].to_owned(),
+        lsn => format!("\"${{lsn:{}}}", i128::from(lsn.as_u64()) - i128::from(base)),
+    };
+    regex(r#""([0-9A-F]+/[0-9A-F]+)\b"#).replace_all(&state, relative).into_owned()
+}
+
+/// The values of this server and database, by placeholder name.
+async fn identifiers(deployment: &Deployment) -> BTreeMap<&'static str, String> {
+    let mut values = BTreeMap::from([
+        ("topics", deployment.topics.prefix().to_owned()),
+        ("brokers", deployment.topics.brokers().to_owned()),
+    ]);
+    for (name, query) in [
+        ("name", "SELECT current_database()"),
+        ("system_identifier", "SELECT system_identifier FROM pg_control_system()"),
+        ("seed_xid", "SELECT xid FROM outbox LIMIT 1"),
+        ("outbox_oid", "SELECT 'outbox'::regclass::oid"),
+        ("relay_oid", "SELECT 'pgoutbox.relay'::regclass::oid"),
+        ("publication_oid", "SELECT oid FROM pg_publication"),
+        ("publication_xmin", "SELECT xmin FROM pg_publication"),
+        ("publication_rel_oid", "SELECT oid FROM pg_publication_rel"),
+    ] {
+        values.extend(deployment.database.sql().value(query).await.map(|value| (name, value)));
+    }
+    values
+}
+
+async fn base_lsn(database: &Database) -> u64 {
+    database.confirmed().await.unwrap_or(database.wal_end().await).as_u64()
+}
+
+fn path(deployment: &Deployment) -> String {
+    let (commit, mode) = (deployment.release.0, deployment.mode.name());
+    format!("{}/tests/upgrade/{commit}-{mode}.sql", env!("CARGO_MANIFEST_DIR"))
+}
+
+fn regex(pattern: &str) -> Regex {
+    Regex::new(pattern).unwrap()
+}

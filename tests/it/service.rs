@@ -1,0 +1,5 @@
+//! Status, alerts and the web UI.
+
+pub(crate) mod alerts;
+pub(crate) mod status;
+pub(crate) mod page;

@@ -1,0 +1,6 @@
+//! Delivery to Kafka and RabbitMQ.
+
+pub(crate) mod kafka_sink;
+pub(crate) mod rabbitmq_sink;
+pub(crate) mod mixed;
+pub(crate) mod created;

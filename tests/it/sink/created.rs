@@ -1,0 +1,109 @@
+//! Topics, exchanges and queues that are missing, and made as the configuration says.
+
+use serde_json::json;
+
+use crate::admin::setup::check;
+use crate::support::{
+    Database, PrivateKafka, Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Server, Settings,
+    Topics, kafka_brokers, wait_until,
+};
+
+on_postgres!(
+    missing_topics_are_created_before_their_first_event,
+    a_topic_that_may_not_be_created_halts_until_it_may,
+);
+on_rabbitmq!(missing_exchanges_and_queues_are_created_before_their_first_event);
+
+/// The shared broker would make them by itself, with six partitions.
+async fn missing_topics_are_created_before_their_first_event(server: Server) {
+    let database = Database::create(server, "created").await;
+    database.create_outbox().await;
+    let topics = Topics::new(&kafka_brokers(), "created");
+    let orders = topics.name("orders");
+    let create = json!({"partitions": 2, "config": {"retention.ms": "864000001"}});
+    let routes = json!([
+        {"match": {"aggregate_type": "order"}, "topic": orders},
+        {"topic": topics.name("${aggregate_type}")},
+    ]);
+    let settings = Settings::new(&database, &topics)
+        .with("sinks.events.kafka.create_topics", create)
+        .with("routes", routes);
+    Relay::init(&settings, &database.admin_url());
+    let how = "`run` creates it with 2 partitions, `retention.ms=864000001`";
+    check(&settings).await.fix("ok", &[&orders, how]);
+    assert!(!topics.exists("orders"), "created by a look");
+
+    let _relay = Relay::streaming(&settings).await;
+    wait_until("the topic, before there is an event", async || {
+        topics.exists("orders").then_some(())
+    })
+    .await;
+    assert_eq!(topics.partitions("orders"), 2);
+    database.insert("payment", "1", 1).await;
+    Reader::new(&topics).read_count(1);
+    assert_eq!(topics.partitions("payment"), 2);
+}
+
+async fn a_topic_that_may_not_be_created_halts_until_it_may(server: Server) {
+    let database = Database::create(server, "created").await;
+    database.create_outbox().await;
+    let kafka = PrivateKafka::lent().await;
+    let topics = Topics::new(&kafka.brokers(), "created");
+    let allow = |operations: &[&str]| {
+        let who = ["--add", "--allow-principal", "User:relay"];
+        let what = ["--topic", topics.prefix(), "--resource-pattern-type", "prefixed"];
+        kafka.acl(&[&who, operations, &what].concat());
+    };
+    allow(&["--operation", "Write", "--operation", "Describe"]);
+    let mut settings = Settings::new(&database, &topics)
+        .with("sinks.events.kafka.brokers", json!([kafka.sasl_brokers()]))
+        .with("sinks.events.kafka.create_topics", json!({}))
+        .halting();
+    for (name, value) in PrivateKafka::sasl_properties() {
+        settings = settings.with_kafka_property(name, value);
+    }
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    database.insert("order", "1", 1).await;
+    let create = format!("--operation Create --topic {}", topics.name("order"));
+    relay.wait_for_log(&["cannot be created: not authorized", &create]).await;
+    relay.wait_state("halted").await;
+    allow(&["--operation", "Create"]);
+    Reader::new(&topics).read_count(1);
+    relay.wait_state("streaming").await;
+}
+
+async fn missing_exchanges_and_queues_are_created_before_their_first_event(version: RabbitVersion) {
+    let database = Database::create(version.postgres(), "created").await;
+    database.create_outbox().await;
+    let rabbit = Rabbit::create(version, "created");
+    let routes = json!([
+        {"match": {"aggregate_type": "order"}, "exchange": "orders", "routing_key": "a.b"},
+        {"match": {"aggregate_type": "payment"}, "exchange": "", "routing_key": "payments"},
+        {"exchange": "${aggregate_type}", "routing_key": "a.b"},
+    ]);
+    let settings = Settings::rabbit(&database, &rabbit)
+        .with("sinks.tasks.rabbitmq.create", json!({"queues": {"${exchange}.all": "a.*"}}))
+        .with("routes", routes);
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    let fix = "rabbitmqctl set_permissions";
+    relay
+        .wait_for_log(&["WARN", "lacks permission to create or bind exchange `orders`", fix])
+        .await;
+
+    rabbit.allow_everything();
+    let checked = check(&settings).await;
+    for missing in
+        ["exchange `orders` (topic)", "queue `orders.all` (quorum)", "queue `payments` (quorum)"]
+    {
+        checked.fix("ok", &[missing, "does not exist yet: `run` creates it"]);
+    }
+    for (n, aggregate_type) in (0..).zip(["order", "payment", "shipment", "shipment"]) {
+        database.insert(aggregate_type, "1", n).await;
+    }
+    database.wait_confirmed(database.wal_end().await).await;
+    let queues = ["orders.all", "payments", "shipment.all"];
+    let mut reader = RabbitReader::new(&rabbit, &queues).await;
+    assert_eq!(reader.read_to_end().await.len(), 4);
+}
