@@ -125,6 +125,16 @@ impl Deployment {
         read_all(&history.of_type("order"), &mut Reader::new(&self.topics));
     }
 
+    /// Also waits until rejected payments are parked. Until then they hold the position back.
+    pub(super) async fn wait_until_settled(&self, history: &History) {
+        self.wait_for_orders(history);
+        if self.release.parks_and_resends() {
+            let payments = history.of_type("payment").len();
+            let parked = format!("SELECT count(DISTINCT id) = {payments} FROM pgoutbox.parked");
+            self.wait_for(&parked).await;
+        }
+    }
+
     /// Lets Kafka accept payments, and waits until nothing is parked and the resend has ended.
     pub(super) async fn drain(&self) {
         if !self.release.parks_and_resends() {

@@ -33,24 +33,24 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     eprintln!("replacing only the binary");
     history.merge(Deployment::workload(100).run(database).await);
     let relay = deployment.start_current().await;
-    deployment.wait_for_orders(&history);
+    deployment.wait_until_settled(&history).await;
 
     eprintln!("migrating beside the running relay");
     deployment.migrate();
     history.merge(Deployment::workload(20).run(database).await);
-    deployment.wait_for_orders(&history);
+    deployment.wait_until_settled(&history).await;
     stop(relay).await;
 
     eprintln!("restarting on the migrated schema");
     history.merge(Deployment::workload(20).run(database).await);
     let relay = deployment.start_current().await;
-    deployment.wait_for_orders(&history);
+    deployment.wait_until_settled(&history).await;
     stop(relay).await;
 
     eprintln!("rolling back");
     history.merge(Deployment::workload(100).run(database).await);
     let relay = Relay::streaming(&deployment.released()).await;
-    deployment.wait_for_orders(&history);
+    deployment.wait_until_settled(&history).await;
     stop(relay).await;
 
     eprintln!("upgrading again");
