@@ -55,9 +55,18 @@ async fn pictures_are_made_anew() {
         browser.open(&address(&settings)).await;
         browser.wait_for("#sinks .destination", &["ms"]).await;
         browser.wait_for("#events li:nth-child(9)", &["acknowledged"]).await;
+        // Stall the next refresh, so that the height stays as measured.
+        browser
+            .evaluate("new Promise((done) => (window.fetch = () => new Promise(() => done())))")
+            .await;
+        let bottom = "Math.ceil(document.querySelector('#hour').getBoundingClientRect().bottom)";
+        let bottom = browser.evaluate(bottom).await.as_u64().unwrap();
+        browser.resize(1000, u32::try_from(bottom).unwrap() + 12).await;
         save("page.png", &browser.picture().await);
 
-        let terminal = terminal(&settings);
+        // On another thread, so that events keep flowing while rates are measured.
+        let settings = settings.clone();
+        let terminal = tokio::task::spawn_blocking(move || terminal(&settings)).await.unwrap();
         assert!(!terminal.contains(database.name()), "{terminal}");
         let height = 36 + 19 * u32::try_from(terminal.lines().count() + 1).unwrap();
         browser.resize(1000, height).await;
