@@ -27,6 +27,15 @@ pub enum MatchConfig {
 }
 
 impl MatchConfig {
+    /// The same for a boolean column, where `t` and `f` are deprecated spellings of `true` and `false`.
+    pub fn for_boolean(&self) -> Self {
+        let is_accepted = |(short, long): &(&str, &str)| {
+            self.accepts(short.as_bytes()) || self.accepts(long.as_bytes())
+        };
+        let accepted = [("f", "false"), ("t", "true")].into_iter().filter(is_accepted);
+        Self::Texts(accepted.map(|(_, long)| long.to_owned()).collect())
+    }
+
     pub fn accepts(&self, value: &[u8]) -> bool {
         match self {
             Self::Texts(texts) => texts.binary_search_by(|it| it.as_bytes().cmp(value)).is_ok(),

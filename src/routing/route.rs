@@ -12,7 +12,7 @@ use super::row::{Row, ValueSource, table_name};
 use super::target::Target;
 use super::{Content, Headers, RouteIndex, SinkIndex, members};
 use crate::config::{Filter, MatchConfig, RouteConfig, TemplateText};
-use crate::outbox::Shape;
+use crate::outbox::{Shape, types};
 
 #[derive(Debug)]
 pub(super) struct Route {
@@ -36,8 +36,15 @@ impl Route {
             return None;
         }
         let conditions = config.matches.iter().filter(|condition| !condition.is_for_table());
-        let conditions =
-            conditions.map(|it| (ValueSource::of(&it.column, shape), it.accepts.clone()));
+        let conditions = conditions.map(|it| {
+            let source = ValueSource::of(&it.column, shape);
+            match source {
+                ValueSource::Column { type_oid: types::BOOL, .. } => {
+                    (source, it.accepts.for_boolean())
+                }
+                _ => (source, it.accepts.clone()),
+            }
+        });
         let headers = (0..=u8::MAX).zip(&config.headers);
         let headers = headers.map(|(index, (_, text))| (index, Template::bind(text, shape)));
         let headers_from = config.headers_from.as_ref().and_then(|column| column.parts.first());

@@ -187,6 +187,8 @@ impl Driver {
             sink = %self.shared.name, ?why, failures = failures.len(),
             culprits = diagnosis.culprits.len(), suspects = diagnosis.suspects.len(),
             unexplained = ?diagnosis.unexplained,
+            // Deprecated names of `why` and `unexplained`.
+            cause = ?why, doubt = ?diagnosis.unexplained,
             fatal = fatal.as_ref().map(|(_, reason)| reason.as_str()),
             "replacing the producer"
         );

@@ -5,6 +5,7 @@
 mod failover;
 mod inheritance;
 mod parked_rows;
+mod routes;
 mod status_column;
 mod tenants;
 
