@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-slow test-upgrade check bench parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
+.PHONY: help demo test test-slow test-upgrade simulate check bench parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -23,6 +23,11 @@ test-slow: ## Run the remaining tests: long fault scenarios and second server ve
 
 test-upgrade: ## Build each earlier release from git history and upgrade from it under load
 	dev/test-upgrade
+
+simulate: export SIMULATION_HISTORIES ?= 1000000
+simulate: ## Simulate the relay core under faults (SIMULATION_HISTORIES=1000000, SIMULATION_SEED=)
+	@dev/services install build
+	cargo test --locked --release --features internals --test simulation -- --nocapture
 
 check: ## Run shellcheck, rustfmt and clippy
 	@dev/services install build shellcheck
