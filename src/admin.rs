@@ -3,3 +3,4 @@
 pub mod check;
 pub mod verify;
 pub mod import;
+pub mod init;

@@ -12,5 +12,8 @@ pub mod retention;
 pub mod preflight;
 pub mod backend;
 pub mod monitor;
+pub mod discovery;
+pub mod setup;
+pub mod teardown;
 #[cfg(feature = "internals")]
 pub mod fuzz;

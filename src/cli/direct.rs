@@ -4,7 +4,6 @@
 //! been a file, so that nothing behind the configuration knows the difference.
 
 mod file;
-mod found;
 mod url;
 
 use std::io::{self, IsTerminal, Write};
@@ -16,7 +15,7 @@ use postgres_protocol::escape::escape_identifier;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use self::found::{FoundOutbox, FoundServer};
+use crate::postgres::discovery::{FoundOutbox, FoundServer};
 use self::url::BareUrl;
 use crate::config::{Config, Secret, SourceMode};
 use crate::postgres::client::{self, Settings, SqlSession};

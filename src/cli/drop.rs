@@ -3,16 +3,12 @@
 //! Everything goes in one transaction. A slot that was dropped does not come back with a ROLLBACK, so it is the
 //! last to go: if anything fails, all is as it was.
 
-mod leaving;
-mod steps;
-mod undelivered;
-
 use std::process::ExitCode;
 
 use clap::Args;
 
-use self::leaving::Leaving;
-use self::steps::DropStep;
+use crate::postgres::teardown::leaving::{Leaving};
+use crate::postgres::teardown::steps::{DropStep};
 use super::init::administrator;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};

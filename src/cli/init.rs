@@ -4,10 +4,6 @@
 //! server will decode for it. The marker last, when there is something to mark. What exists is kept,
 //! so a second `init` changes nothing.
 
-mod database;
-mod script;
-mod inbox;
-
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;

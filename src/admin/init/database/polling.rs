@@ -2,7 +2,7 @@
 
 use tokio_postgres::types::ToSql;
 
-use super::super::script::NOTIFY;
+use crate::postgres::setup::script::{NOTIFY};
 use super::Init;
 use crate::config::SourceMode;
 use crate::postgres::poll::{PolledTable, PollingWay, WakeupTrigger, marked_tables};

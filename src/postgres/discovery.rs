@@ -48,27 +48,27 @@ ORDER BY attnum";
 
 /// The server behind a URL.
 #[derive(Debug)]
-pub(super) struct FoundServer {
-    pub(super) version: String,
-    pub(super) wal_level: String,
+pub struct FoundServer {
+    pub version: String,
+    pub wal_level: String,
     /// `TLSv1.3`; `None` if the connection is not encrypted.
-    pub(super) tls: Option<String>,
+    pub tls: Option<String>,
 }
 
 /// A table that has an outbox's columns.
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct FoundOutbox {
+pub struct FoundOutbox {
     #[serde(flatten)]
-    pub(super) name: TableName,
-    pub(super) columns: Vec<String>,
+    pub name: TableName,
+    pub columns: Vec<String>,
 }
 
-pub(super) async fn server(session: &SqlSession) -> Result<FoundServer, Failure> {
+pub async fn server(session: &SqlSession) -> Result<FoundServer, Failure> {
     let row = session.query_one("reading the server's version", SERVER, &[]).await?;
     Ok(FoundServer { version: row.get(0), wal_level: row.get(1), tls: row.get(2) })
 }
 
-pub(super) async fn outboxes(session: &SqlSession) -> Result<Vec<FoundOutbox>, Failure> {
+pub async fn outboxes(session: &SqlSession) -> Result<Vec<FoundOutbox>, Failure> {
     // Without a type an event still has its place.
     let roles = Role::ALL.into_iter().filter(|role| *role != Role::EventType);
     let roles: Vec<String> = roles.map(|role| role.default_columns().join(" ")).collect();
@@ -76,7 +76,7 @@ pub(super) async fn outboxes(session: &SqlSession) -> Result<Vec<FoundOutbox>, F
 }
 
 /// A publication that can be read as it is.
-pub(super) async fn publication(
+pub async fn publication(
     session: &SqlSession,
     table: &TableName,
 ) -> Result<Option<String>, Failure> {
@@ -86,13 +86,13 @@ pub(super) async fn publication(
 }
 
 /// The columns of the table with this name in SQL.
-pub(super) async fn columns(session: &SqlSession, table: &str) -> Result<Vec<String>, Failure> {
+pub async fn columns(session: &SqlSession, table: &str) -> Result<Vec<String>, Failure> {
     let found = session.query("reading the table's columns", COLUMNS, &[&table]).await?;
     Ok(found.iter().map(|row| row.get(0)).collect())
 }
 
 /// `pgoutbox`, or a longer name if a slot of the server has that one: their names are not a database's own.
-pub(super) async fn free_slot(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
+pub async fn free_slot(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
     let found = session.query("listing replication slots", SLOTS, &[]).await?;
     let taken: Vec<String> = found.iter().map(|row| row.get(0)).collect();
     Ok(free_name(&taken, dbname))

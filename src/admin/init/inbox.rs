@@ -5,7 +5,7 @@ use std::io::Write;
 use postgres_protocol::escape::escape_identifier;
 
 use super::database::{APPLICATION_NAME, alone};
-use super::write;
+use crate::cli::init::{write};
 use crate::config::SourceMode;
 use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight::{Level, suitable_server};
@@ -18,12 +18,12 @@ const INBOX: &str = include_str!("../../../migrations/0008_inbox.sql");
 const IS_THERE: &str = "SELECT to_regprocedure('pgoutbox.clean_inbox(interval)') IS NOT NULL";
 
 /// The inbox as a migration of the service's own, which may run it twice.
-pub(super) fn script(role: Option<&str>) -> String {
+pub fn script(role: Option<&str>) -> String {
     let grants = role.map(|role| format!("\n-- Privileges for `{role}`.\n{}", grants(role)));
     format!("{INBOX}{}", grants.unwrap_or_default())
 }
 
-pub(super) async fn create(
+pub async fn create(
     settings: &Settings,
     role: Option<&str>,
     out: &mut dyn Write,

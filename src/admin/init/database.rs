@@ -9,8 +9,8 @@ use std::io::Write;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::script::{grants, table_sql};
-use super::{InitPlan, write};
+use crate::postgres::setup::script::{grants, table_sql};
+use crate::cli::init::{InitPlan, write};
 use crate::admin::check;
 use crate::config::{Config, SourceMode};
 use crate::postgres::client::{self, Settings};
@@ -23,7 +23,7 @@ use crate::postgres::replication::slot;
 use crate::postgres::store::marker::{self, Decision, StateFormat, Unsent};
 use crate::primitives::failure::Failure;
 
-pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
+pub const APPLICATION_NAME: &str = "pgoutbox init";
 
 /// An advisory lock that nobody else is likely to take: the bytes of `pgoutbox`.
 const INIT_LOCK: i64 = i64::from_be_bytes(*b"pgoutbox");
@@ -33,7 +33,7 @@ SELECT current_user::text, role.rolreplication OR role.rolsuper
 FROM (SELECT) AS one
 LEFT JOIN pg_roles AS role ON role.rolname = $1::text::name";
 
-pub(super) async fn prepare(
+pub async fn prepare(
     config: &Config,
     settings: &Settings,
     admin: &Settings,
@@ -300,7 +300,7 @@ impl Init<'_> {
 }
 
 /// SQL that creates what does not exist, while nobody else does, and without a word about what exists.
-pub(super) fn alone(sql: &str) -> String {
+pub fn alone(sql: &str) -> String {
     format!(
         "SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock({INIT_LOCK});\n{sql}"
     )

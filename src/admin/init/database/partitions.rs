@@ -1,6 +1,6 @@
 //! Daily partitions: the functions by which the relay looks after them, and the first of them.
 
-use super::super::script::{partition_grants, partitions_sql};
+use crate::postgres::setup::script::{partition_grants, partitions_sql};
 use super::Init;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;

@@ -2,7 +2,7 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::InitPlan;
+use crate::cli::init::{InitPlan};
 use crate::config::{Config, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
 use crate::postgres::poll::WakeupTrigger;
@@ -26,7 +26,7 @@ const SLOT: &str = include_str!("../../../migrations/0004_slot.sql");
 const POLLING: &str = include_str!("../../../migrations/0006_polling.sql");
 
 /// Everything as one script for psql; running it twice does no harm.
-pub(super) fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
+pub fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
     let (source, role) = (&config.source, escape_identifier(&settings.user));
     let mut script = format!(
         "-- Setup for relay `{}` in database `{}`. Run it there as a superuser, or as a role \
@@ -85,7 +85,7 @@ pub(super) fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> S
 }
 
 /// The function of the triggers that wake relays.
-pub(super) const NOTIFY: &str = include_str!("../../../migrations/0007_notify.sql");
+pub const NOTIFY: &str = include_str!("../../../migrations/0007_notify.sql");
 
 /// What follows the tables for a relay that polls them.
 fn polling(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
@@ -131,7 +131,7 @@ fn mark_grants(tables: &[TableConfig], role: &str) -> String {
 }
 
 /// Creates the outbox table under the configured name.
-pub(super) fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
+pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
     let (name, sql) = (qualified(table), OUTBOX.replace("public.outbox", &qualified(table)));
     if !is_partitioned {
         return sql;
@@ -150,12 +150,12 @@ pub(super) fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
 }
 
 /// The functions by which the relay looks after a table's daily partitions, and the first partitions.
-pub(super) fn partitions_sql(table: &TableConfig) -> String {
+pub fn partitions_sql(table: &TableConfig) -> String {
     PARTITIONS.replace("public.outbox", &qualified(table))
 }
 
 /// What lets the relay call them: it drops partitions only where it may delete rows.
-pub(super) fn partition_grants(table: &TableConfig, settings: &Settings) -> Vec<(String, String)> {
+pub fn partition_grants(table: &TableConfig, settings: &Settings) -> Vec<(String, String)> {
     let (name, role) = (qualified(table), escape_identifier(&settings.user));
     let make = format!("pgoutbox.make_partitions({name}, integer)");
     let drop = table.retention.as_ref().map(|_| drop_function(&name));
@@ -183,7 +183,7 @@ fn partitions(tables: &[TableConfig], settings: &Settings) -> String {
 
 /// Everything that `run` needs as the configured role for these tables, apart from REPLICATION: statements, each with the query
 /// that says whether its privileges are there already.
-pub(super) fn grants(
+pub fn grants(
     config: &Config,
     tables: &[TableConfig],
     settings: &Settings,

@@ -58,7 +58,7 @@ WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgoutbox')";
 
 /// One line of what is done.
 #[derive(Debug)]
-pub(super) enum DropStep {
+pub enum DropStep {
     /// What, and its statement.
     Drop(String, String),
     /// A connection that holds the slot.
@@ -75,11 +75,11 @@ struct RowCounts {
 }
 
 impl DropStep {
-    pub(super) fn done(&self) -> String {
+    pub fn done(&self) -> String {
         self.line(["dropped", "stopped", "kept"])
     }
 
-    pub(super) fn planned(&self) -> String {
+    pub fn planned(&self) -> String {
         self.line(["drop", "stop", "keep"])
     }
 
@@ -92,7 +92,7 @@ impl DropStep {
     }
 
     /// With the semicolon.
-    pub(super) fn statement(&self) -> Option<String> {
+    pub fn statement(&self) -> Option<String> {
         match self {
             Self::Drop(_, sql) | Self::End(_, sql) => Some(format!("{sql}; ")),
             Self::Keep(..) => None,
@@ -102,7 +102,7 @@ impl DropStep {
 
 impl Leaving {
     /// In the order in which they are done.
-    pub(super) async fn steps(&self, session: &SqlSession) -> Result<Vec<DropStep>, Failure> {
+    pub async fn steps(&self, session: &SqlSession) -> Result<Vec<DropStep>, Failure> {
         let mut steps = Vec::new();
         steps.extend(self.publication(session).await?);
         steps.extend(self.triggers(session).await?);

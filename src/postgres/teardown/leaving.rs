@@ -22,18 +22,18 @@ WHERE slot = $1";
 const DATABASE: &str = "SELECT current_database()::text";
 
 #[derive(Debug)]
-pub(super) struct Leaving {
+pub struct Leaving {
     /// What the relay reads, with its slot, if it has one of its own. Of another relay than the configured one only
     /// tables and publication are known; `None` if not even those are.
-    pub(super) source: Option<SourceConfig>,
+    pub source: Option<SourceConfig>,
     /// The name of the slot.
-    pub(super) name: Option<String>,
-    pub(super) slot: Option<SlotInfo>,
-    pub(super) has_marker: bool,
+    pub name: Option<String>,
+    pub slot: Option<SlotInfo>,
+    pub has_marker: bool,
     /// Whether the slot goes, if there is one.
-    pub(super) drops_slot: bool,
+    pub drops_slot: bool,
     /// The tables of `pgoutbox` that there are.
-    pub(super) tables: Vec<&'static str>,
+    pub tables: Vec<&'static str>,
 }
 
 #[derive(Deserialize)]
@@ -45,7 +45,7 @@ struct ReadBy {
 
 impl Leaving {
     /// The configured relay, or the one whose slot is `named`.
-    pub(super) async fn find(
+    pub async fn find(
         session: &SqlSession,
         configured: &SourceConfig,
         named: Option<&str>,

@@ -29,7 +29,7 @@ const PARKED: &str = "SELECT count(*) FROM pgoutbox.parked WHERE slot = $1 AND f
 impl Leaving {
     /// Why the relay should not go yet, if that is so. The fix ends where the command that does it all the same is
     /// named.
-    pub(super) async fn refusal(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
+    pub async fn refusal(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
         let Some(name) = &self.name else { return Ok(None) };
         if let Some(holder) = self.slot.as_ref().and_then(|slot| slot.holder.as_ref()) {
             let application = holder.application_name.as_deref().unwrap_or("no application name");

@@ -1,0 +1,4 @@
+//! `pgoutbox init`.
+
+pub mod database;
+pub mod inbox;

@@ -1,0 +1,3 @@
+//! The SQL of `pgoutbox init`.
+
+pub mod script;
