@@ -1,6 +1,16 @@
-//! What the administrative commands do, apart from parsing and printing.
+//! The administrative commands, apart from parsing, prompting and printing.
+//!
+//! A command that changes the database has a read-only `plan` and an `apply`. Progress is reported through callbacks.
 
+mod connection;
 pub mod check;
 pub mod verify;
 pub mod import;
+pub mod discover;
 pub mod init;
+pub mod drop;
+pub mod recover;
+pub mod resend;
+pub mod clean;
+pub mod parked;
+pub mod tail;

@@ -1,4 +1,118 @@
-//! `pgoutbox init`.
+//! `pgoutbox init`: creates what a relay needs in its database, or returns the SQL that does.
+//!
+//! Publication first, slot second: a slot that is older than its publication has events that no
+//! server will decode for it. The marker last, when there is something to mark. What exists is kept,
+//! so a second `init` changes nothing.
 
-pub mod database;
+mod database;
 pub mod inbox;
+
+use std::time::Duration;
+
+use super::connection::administrator;
+use crate::config::{Config, Secret, SourceMode};
+use crate::postgres::client::Settings;
+use crate::postgres::setup::script::{ScriptOptions, script};
+use crate::primitives::failure::Failure;
+use crate::primitives::shell;
+
+/// The options of `init` and `run --init`.
+#[derive(Clone, Debug, Default)]
+pub struct InitOptions {
+    /// The administrator's URL; without it, the relay's role connects.
+    pub url: Option<Secret>,
+    pub create_table: bool,
+    pub partitioned: bool,
+    pub notify: bool,
+    pub share_publication: bool,
+    /// Maximum time that slot creation waits for open transactions.
+    pub timeout: Duration,
+    /// Whether to backfill existing rows; `None` leaves the decision to the observer.
+    pub backfill: Option<bool>,
+    /// SQL condition that selects the rows to backfill.
+    pub existing_where: Option<String>,
+    /// An operator ran the command and reads its output, so a publication gap counts as settled once reported.
+    pub is_manual: bool,
+    /// Reports only changes and warnings.
+    pub is_brief: bool,
+}
+
+/// Receives the progress of [`apply`].
+pub trait InitObserver {
+    /// Reports one step, such as `created` and `publication orders`.
+    fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure>;
+
+    /// Decides whether to backfill the existing rows that `rows` describes.
+    fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure>;
+}
+
+/// The validated target state. Which objects already exist is determined when it is applied.
+pub struct InitPlan<'a> {
+    config: &'a Config,
+    options: &'a InitOptions,
+    settings: Settings,
+    admin: Settings,
+}
+
+impl InitPlan<'_> {
+    /// The plan as an idempotent psql script.
+    pub fn script(&self) -> String {
+        let InitOptions { create_table, partitioned, notify, timeout, .. } = *self.options;
+        script(
+            self.config,
+            &self.settings,
+            &ScriptOptions { create_table, partitioned, notify, timeout },
+        )
+    }
+}
+
+/// Validates the options without connecting.
+pub fn plan<'a>(config: &'a Config, options: &'a InitOptions) -> Result<InitPlan<'a>, Failure> {
+    if options.notify && config.source.mode == SourceMode::Wal {
+        let message = "`--notify` requires `mode: table`; logical replication needs no trigger";
+        return Err(Failure::configuration(message));
+    }
+    if options.partitioned && config.source.slot.is_none() {
+        let message = "`--partitioned` requires `source.postgres.slot`: without it, the relay cannot drop \
+             expired partitions";
+        return Err(Failure::configuration(message));
+    }
+    let settings = Settings::of(config)?;
+    let admin = administrator(&settings, options.url.as_ref())?;
+    Ok(InitPlan { config, options, settings, admin })
+}
+
+/// Creates the missing objects and reports each object that it creates, finds or grants.
+pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
+    let done = database::prepare(plan, observer).await;
+    done.map_err(|failure| explained(failure, plan.config, plan.options))
+}
+
+/// A lack of privileges has one fix that always works.
+fn explained(failure: Failure, config: &Config, options: &InitOptions) -> Failure {
+    if failure.peer_code() != Some("42501") || failure.known_fix().is_some() {
+        return failure;
+    }
+    if config.file.is_none() {
+        return failure.fix(
+            "run the command once with an administrator's `--url` to create the required objects",
+        );
+    }
+    let more: &[&str] = match (options.create_table, options.partitioned) {
+        (true, true) => &["--create-table", "--partitioned"],
+        (true, false) => &["--create-table"],
+        _ => &[],
+    };
+    failure.fix(match options.url {
+        None => format!(
+            "connect as an administrator with `{}` or print the SQL for one to run: `{}`",
+            shell::command(["pgoutbox", "init", "--url", "ADMIN"].iter().chain(more)),
+            shell::command(["pgoutbox", "init", "--print"].iter().chain(more))
+        ),
+        Some(_) => {
+            "connect as a superuser, or as a role with REPLICATION that owns the database and \
+             tables"
+                .to_owned()
+        }
+    })
+}

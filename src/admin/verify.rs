@@ -17,11 +17,14 @@ use self::lanes::{ComparedTopic, PartitionTable};
 pub use self::report::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 use self::rows::{ComparedRow, ComparedTable, RelayNotes};
 use super::check::compacted;
+use super::connection;
 use crate::config::{
     Config, KafkaConfig, RouteConfig, SinkConfig, TargetConfig, TemplatePart, TimestampConfig,
 };
 use crate::outbox::Transaction;
+use crate::postgres::client::Settings;
 use crate::postgres::client::SqlSession;
+use crate::postgres::client::functions::parse_time;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, EventPlace, Placed, RESENT, Router, TARGET};
@@ -61,11 +64,28 @@ struct Comparison<'a> {
     report: VerifyReport,
 }
 
+/// An open session and the events to compare.
+pub struct VerifyPlan {
+    session: SqlSession,
+    wish: VerifyWish,
+}
+
+/// Connects and resolves the time range.
+pub async fn plan(
+    config: &Config,
+    since: Option<&str>,
+    until: Option<&str>,
+    topic: Option<String>,
+) -> Result<VerifyPlan, Failure> {
+    let session = connection::to_state(config, &Settings::of(config)?, "pgoutbox verify").await?;
+    let (since, until) = (parse_time(&session, since).await?, parse_time(&session, until).await?);
+    Ok(VerifyPlan { session, wish: VerifyWish { since, until, topic } })
+}
+
 /// Compares; `tell` hears what it does, and how much of that is done.
 pub async fn verify(
     config: &Config,
-    session: &SqlSession,
-    wish: &VerifyWish,
+    VerifyPlan { session, wish }: &VerifyPlan,
     tell: &mut dyn FnMut(&str, f64),
 ) -> Result<VerifyReport, Failure> {
     let slot = config.source.slot.as_deref().ok_or_else(|| {

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::screen::{Screen, StatusLine, Tone, note, print};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
+use crate::admin::clean::{self, CleanEvent};
 use crate::config::{Config, RetentionConfig, TableConfig};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::replication::publication;
@@ -46,9 +47,6 @@ pub(super) struct CleanArgs {
     json: bool,
 }
 
-/// Before another try where a relay cleans the table just now: it gives way.
-const BUSY: Duration = Duration::from_millis(200);
-
 /// Between two looks at how far it is.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -60,43 +58,33 @@ pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
 
 impl CleanArgs {
     async fn clean(&self, config: &Config) -> Result<(), Failure> {
-        let slot = config.source.slot.as_deref().ok_or_else(|| {
-            Failure::configuration(
-                "`clean` requires `source.postgres.slot` to determine which rows are published",
-            )
-        })?;
-        let settings = Settings::of(config)?;
-        let session = connect(&settings, "pgoutbox clean").await?;
-        StateFormat::require_current(&session, slot).await?;
-        let (mut screen, mut reports, mut is_any) = (Screen::new(true), Vec::new(), false);
-        for table in publication::tables(&session, &config.source).await? {
-            let Some(retention) = self.retention(&table) else { continue };
-            is_any = true;
-            let source = &config.source;
-            let described = CleanedTable::describe(&session, source, &table, &retention).await?;
-            let missing = || publication::no_table(&TableName::from(&table), None);
-            let table = described.ok_or_else(missing)?;
-            match table.denied(&settings) {
-                Err(failure) if self.dry_run => {
+        let plan = clean::plan(config, self.keep).await?;
+        let is_watched = !self.json && io::stdout().is_terminal();
+        let (mut screen, mut shown) = (Screen::new(true), Instant::now());
+        let mut observe = |event: CleanEvent<'_>| {
+            match event {
+                CleanEvent::Denied(failure) => {
                     note(&format!("{failure}; fix: {}", failure.known_fix().unwrap_or_default()));
                 }
-                denied => denied?,
+                CleanEvent::ManagedByPartman(name) => {
+                    note(&format!("skipping `{name}`: it is managed by pg_partman"));
+                }
+                CleanEvent::Started => shown = Instant::now(),
+                CleanEvent::Progress { done, current, scanned } => {
+                    if is_watched && shown.elapsed() >= LOOK {
+                        shown = Instant::now();
+                        screen.show(&self.progress(done, current, scanned)).map_err(unwritable)?;
+                    }
+                }
             }
-            if table.way == CleaningWay::Partman {
-                let name = &table.rows.table;
-                note(&format!("skipping `{name}`: it is managed by pg_partman"));
-                continue;
-            }
-            let cleaning = Cleaning::begin(&session, slot, table, self.dry_run).await?;
-            let mut report = self.follow(&session, cleaning, &reports, &mut screen).await?;
-            for held in &mut report.held_back {
-                held.fix = fix_with_file(&held.fix, config.file.as_deref());
-            }
-            reports.push(report);
-        }
-        if !is_any {
-            let message = "no outbox table has `retention` configured";
-            return Err(Failure::configuration(message).fix("`pgoutbox clean --keep 3d`"));
+            Ok(())
+        };
+        let mut reports = match self.dry_run {
+            true => plan.preview(&mut observe).await?,
+            false => clean::apply(&plan, &mut observe).await?,
+        };
+        for held in reports.iter_mut().flat_map(|report| &mut report.held_back) {
+            held.fix = fix_with_file(&held.fix, config.file.as_deref());
         }
         if self.json {
             let json = serde_json::to_string_pretty(&serde_json::json!({"tables": reports}));
@@ -107,42 +95,16 @@ impl CleanArgs {
         screen.show(&lines).map_err(unwritable)
     }
 
-    fn retention(&self, table: &TableConfig) -> Option<RetentionConfig> {
-        let configured = table.retention.clone();
-        match self.keep {
-            Some(keep) => {
-                Some(RetentionConfig { keep, column: configured.and_then(|it| it.column) })
-            }
-            None => configured,
-        }
-    }
-
-    /// Cleans one table to its end, and shows how far it is on a terminal.
-    async fn follow(
+    fn progress(
         &self,
-        session: &SqlSession,
-        mut cleaning: Cleaning,
-        before: &[CleaningReport],
-        screen: &mut Screen,
-    ) -> Result<CleaningReport, Failure> {
-        let is_watched = !self.json && io::stdout().is_terminal();
-        let mut shown = Instant::now();
-        loop {
-            let began = Instant::now();
-            match cleaning.step(session).await? {
-                CleaningStep::Done => return Ok(cleaning.report),
-                CleaningStep::Busy => sleep(BUSY).await,
-                CleaningStep::On => sleep(began.elapsed()).await,
-            }
-            if is_watched && shown.elapsed() >= LOOK {
-                shown = Instant::now();
-                let mut lines: Vec<_> = before.iter().map(|it| self.gone(it)).collect();
-                let share = (cleaning.share() * 100.0).floor();
-                lines.push(self.gone(&cleaning.report));
-                lines.push(StatusLine::new("scanned", format!("{share}% of the table")));
-                screen.show(&lines).map_err(unwritable)?;
-            }
-        }
+        done: &[CleaningReport],
+        current: &CleaningReport,
+        scanned: f64,
+    ) -> Vec<StatusLine> {
+        let mut lines: Vec<_> = done.iter().chain([current]).map(|it| self.gone(it)).collect();
+        let percent = (scanned * 100.0).floor();
+        lines.push(StatusLine::new("scanned", format!("{percent}% of the table")));
+        lines
     }
 
     fn gone(&self, report: &CleaningReport) -> StatusLine {

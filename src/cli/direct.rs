@@ -15,10 +15,11 @@ use postgres_protocol::escape::escape_identifier;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::postgres::discovery::{FoundOutbox, FoundServer};
 use self::url::BareUrl;
+use crate::admin::discover::Catalog;
 use crate::config::{Config, Secret, SourceMode};
 use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::discovery::{FoundOutbox, FoundServer};
 use crate::postgres::preflight::{Level, suitable_server};
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
@@ -95,22 +96,16 @@ impl Direct {
         let password = database.password.clone();
         let settings = Settings { password, may_be_pooled: options.poll, ..settings };
         let rabbitmq = options.rabbitmq.as_ref().map(BareUrl::of_rabbitmq).transpose()?;
-        let session = &client::connect(&settings, "pgoutbox").await?;
-        let polled = suitable_server(session, &settings, SourceMode::Table).await?;
-        if polled.severity == Level::Error {
-            return Err(polled.failure());
-        }
-        let streamed = suitable_server(session, &settings, SourceMode::Wal).await?;
-        let unreadable = (streamed.severity == Level::Error).then(|| streamed.failure());
+        let catalog = Catalog::open(&settings).await?;
         let mut direct = Self {
-            server: found::server(session).await?,
-            slot: found::free_slot(session, &settings.dbname).await?,
+            server: catalog.server().await?,
+            slot: catalog.free_slot(&settings.dbname).await?,
             options,
             dbname: settings.dbname.clone(),
             place: settings.to_string(),
             database,
             rabbitmq,
-            unreadable,
+            unreadable: catalog.unreadable.clone(),
             table: "public.outbox".to_owned(),
             columns: Vec::new(),
             publication: "pgoutbox".to_owned(),
@@ -119,17 +114,17 @@ impl Direct {
         };
         match direct.options.table.clone() {
             Some(table) => direct.table = table,
-            None => direct.find_table(session).await?,
+            None => direct.find_table(&catalog).await?,
         }
         Ok(direct)
     }
 
-    async fn find_table(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        let found = found::outboxes(session).await?;
+    async fn find_table(&mut self, catalog: &Catalog) -> Result<(), Failure> {
+        let found = catalog.outboxes().await?;
         let is_usual = |it: &FoundOutbox| it.name.to_string() == "public.outbox";
         let outbox = match &found[..] {
             [] => {
-                self.columns = found::columns(session, &self.table).await?;
+                self.columns = catalog.columns(&self.table).await?;
                 self.is_strange = !self.columns.is_empty();
                 self.lacks_table = !self.is_strange;
                 return Ok(());
@@ -154,7 +149,7 @@ impl Direct {
                 ),
             );
         }
-        if let Some(publication) = found::publication(session, &outbox.name).await? {
+        if let Some(publication) = catalog.publication(&outbox.name).await? {
             self.publication = publication;
         }
         (self.table, self.columns) = (configured(&outbox.name), outbox.columns.clone());

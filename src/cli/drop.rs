@@ -1,20 +1,13 @@
 //! `pgoutbox drop`: removes what `init` created for a relay. The outbox table is the application's, and stays.
-//!
-//! Everything goes in one transaction. A slot that was dropped does not come back with a ROLLBACK, so it is the
-//! last to go: if anything fails, all is as it was.
 
 use std::process::ExitCode;
 
 use clap::Args;
 
-use crate::postgres::teardown::leaving::{Leaving};
-use crate::postgres::teardown::steps::{DropStep};
-use super::init::administrator;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
+use crate::admin::drop::{self, DropOptions, DropStep};
 use crate::config::{Config, Secret};
-use crate::postgres::client::{Settings, connect};
-use crate::postgres::preflight::suitable_server;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::shell;
 
@@ -55,67 +48,24 @@ pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
 }
 
 impl DropArgs {
-    async fn drop(&self, config: &Config) -> Result<(), Failure> {
-        let settings = Settings::of(config)?;
-        let admin = administrator(&settings, self.url.as_ref())?;
-        let session = &connect(&admin, "pgoutbox drop").await?;
-        let server = suitable_server(session, &admin, config.source.mode).await?;
-        // Only a standby is in the way: a server that can no longer serve a relay is to be cleaned up too.
-        if server.class == Class::Transient {
-            return Err(server.failure());
+    async fn drop(self, config: &Config) -> Result<(), Failure> {
+        let Self { url, slot, force, dry_run, .. } = self;
+        let plan = drop::plan(config, DropOptions { url, slot, force }).await?;
+        if dry_run {
+            show(&plan.steps, ["drop", "stop", "keep"])?;
+            return plan.check();
         }
-        let leaving = Leaving::find(session, &config.source, self.slot.as_deref()).await?;
-        let refused = match self.force {
-            true => None,
-            false => leaving.refusal(session).await?,
-        };
-        let steps = leaving.steps(session).await?;
-        if self.dry_run {
-            show(&steps, DropStep::planned)?;
-        }
-        if let Some(failure) = refused {
-            let fix = failure.known_fix().unwrap_or_default();
-            let fix = format!("{fix} `{}`", self.typed(&["--force"]));
-            return Err(failure.fix(fix));
-        }
-        if self.dry_run {
-            return Ok(());
-        }
-        let sql: String = steps.iter().filter_map(DropStep::statement).collect();
-        let done = session
-            .batch("dropping the relay's database objects", &format!("BEGIN; {sql}COMMIT"))
-            .await;
-        done.map_err(|failure| self.explained(failure))?;
-        show(&steps, DropStep::done)
-    }
-
-    /// A lack of privileges has one fix that always works.
-    fn explained(&self, failure: Failure) -> Failure {
-        if failure.peer_code() != Some("42501") {
-            return failure;
-        }
-        failure.fix(match self.url {
-            None => format!(
-                "nothing was dropped; retry as an administrator: `{}`",
-                self.typed(&["--url", "ADMIN"])
-            ),
-            Some(_) => "nothing was dropped; connect as a superuser".to_owned(),
-        })
-    }
-
-    /// This command with `more`.
-    fn typed(&self, more: &[&str]) -> String {
-        let mut words = vec!["pgoutbox", "drop"];
-        words.extend(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
-        if self.url.is_some() {
-            words.extend(["--url", "ADMIN"]);
-        }
-        words.extend(more);
-        shell::command(words)
+        drop::apply(&plan).await?;
+        show(&plan.steps, ["dropped", "stopped", "kept"])
     }
 }
 
-fn show(steps: &[DropStep], line: fn(&DropStep) -> String) -> Result<(), Failure> {
+fn show(steps: &[DropStep], [drop, end, keep]: [&str; 3]) -> Result<(), Failure> {
+    let line = |step: &DropStep| match step {
+        DropStep::Drop(what, _) => format!("{drop:8} {what}\n"),
+        DropStep::End(what, _) => format!("{end:8} {what}\n"),
+        DropStep::Keep(what, why) => format!("{keep:8} {what}: {why}\n"),
+    };
     let lines: String = steps.iter().map(line).collect();
     print(if lines.is_empty() { "nothing to drop\n" } else { &lines }).map_err(unwritable)
 }

@@ -1,10 +1,6 @@
-//! `pgoutbox init`: creates what a relay needs in its database, or prints the SQL that does.
-//!
-//! Publication first, slot second: a slot that is older than its publication has events that no
-//! server will decode for it. The marker last, when there is something to mark. What exists is kept,
-//! so a second `init` changes nothing.
+//! `pgoutbox init`: arguments, progress lines and the backfill prompt.
 
-use std::io::{self, Write};
+use std::io::{self, BufRead, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -12,6 +8,7 @@ use clap::{Args, ValueEnum};
 
 use super::direct::{Direct, DirectArgs};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
+use crate::admin::init::{self, InitObserver, InitOptions, inbox};
 use crate::config::{Config, Secret, SourceMode};
 use crate::postgres::client::Settings;
 use crate::primitives::failure::Failure;
@@ -54,51 +51,61 @@ pub(super) struct InitArgs {
     #[command(flatten)]
     direct: DirectArgs,
     #[command(flatten)]
-    plan: InitPlan,
+    setup: SetupArgs,
 }
 
 const NOT_FOR_INBOX: [&str; 6] =
     ["example", "create_table", "notify", "share_publication", "existing", "existing_where"];
 
-/// What `init` does; `run --init` has one too.
-#[derive(Clone, Debug, Default, Args)]
-pub(super) struct InitPlan {
+/// The arguments that become [`InitOptions`].
+#[derive(Debug, Args)]
+struct SetupArgs {
     /// Connect with this administrator URL and grant the configured role the privileges that `run` needs
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
-    pub(super) url: Option<Secret>,
+    url: Option<Secret>,
     /// Create the configured outbox table if it does not exist
     #[arg(long)]
-    pub(super) create_table: bool,
+    create_table: bool,
     /// Create the table with daily partitions, which the relay creates in advance and drops after `retention`
     #[arg(long, requires = "create_table")]
-    pub(super) partitioned: bool,
+    partitioned: bool,
     /// Add a NOTIFY trigger to each table to wake the relay on commit (`mode: table` only)
     #[arg(long)]
-    pub(super) notify: bool,
+    notify: bool,
     /// Allow using a publication that another relay also reads
     #[arg(long)]
-    pub(super) share_publication: bool,
+    share_publication: bool,
     /// Maximum time that slot creation waits for open transactions
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
-    pub(super) timeout: Duration,
+    timeout: Duration,
     /// How to handle rows that exist before the relay's first start
     #[arg(long, value_name = "WHAT")]
-    pub(super) existing: Option<Existing>,
+    existing: Option<Existing>,
     /// SQL condition that selects the rows to backfill [default: rows that are unsent according to `processed_at` or
     /// the table's `mark` column, otherwise all rows]
     #[arg(long, value_name = "CONDITION")]
-    pub(super) existing_where: Option<String>,
-    /// Somebody has typed it and reads what it prints: questions can be asked, and from then on rows that may be missing
-    /// count as settled.
-    #[arg(skip = true)]
-    pub(super) is_typed: bool,
-    /// It says what it does, and not what it finds.
-    #[arg(skip)]
-    pub(super) is_brief: bool,
+    existing_where: Option<String>,
+}
+
+impl SetupArgs {
+    fn options(self) -> InitOptions {
+        InitOptions {
+            url: self.url,
+            create_table: self.create_table,
+            partitioned: self.partitioned,
+            notify: self.notify,
+            share_publication: self.share_publication,
+            timeout: self.timeout,
+            backfill: self.existing.map(|existing| existing == Existing::Send),
+            existing_where: self.existing_where,
+            is_manual: true,
+            is_brief: false,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Existing {
+enum Existing {
     /// Backfill them in insertion order before new events
     Send,
     /// Treat them as already sent
@@ -106,104 +113,63 @@ pub(super) enum Existing {
 }
 
 pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
-    let InitArgs { config, print, example, inbox, role, direct, plan } = arguments;
+    let InitArgs { config, print, example, inbox, role, direct, setup } = arguments;
     let mut out = io::stdout();
     if inbox && print {
         write(&mut out, &inbox::script(role.as_deref()))?;
         return Ok(ExitCode::SUCCESS);
     }
     if inbox {
-        let settings = match &plan.url {
+        let settings = match &setup.url {
             Some(url) => Settings::parse(url.expose(), None)?,
             None => Settings::of(&config.load()?)?,
         };
         let settings = Settings { may_be_pooled: true, ..settings };
-        runtime()?.block_on(inbox::create(&settings, role.as_deref(), &mut out))?;
+        runtime()?.block_on(inbox::create(&settings, role.as_deref(), &mut Console(&mut out)))?;
         return Ok(ExitCode::SUCCESS);
     }
-    if let (true, Some(url)) = (example, &plan.url) {
+    if let (true, Some(url)) = (example, &setup.url) {
         let found = runtime()?.block_on(Direct::find(direct, url))?;
         write(&mut out, &found.file())?;
         return Ok(ExitCode::SUCCESS);
     }
     let config = config.load()?;
-    if plan.notify && config.source.mode == SourceMode::Wal {
-        let message = "`--notify` requires `mode: table`; logical replication needs no trigger";
-        return Err(Failure::configuration(message));
-    }
-    if plan.partitioned && config.source.slot.is_none() {
-        let message = "`--partitioned` requires `source.postgres.slot`: without it, the relay cannot drop \
-             expired partitions";
-        return Err(Failure::configuration(message));
-    }
+    let options = setup.options();
     if print {
-        write(&mut out, &script::script(&config, &Settings::of(&config)?, &plan))?;
+        write(&mut out, &init::plan(&config, &options)?.script())?;
     } else {
-        runtime()?.block_on(init(&config, &plan, &mut out))?;
+        runtime()?.block_on(init(&config, &options, &mut out))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Creates everything, with one line on `out` for each thing that was created, found or granted.
+/// Plans and applies the setup, with one line on `out` for each step.
 pub(super) async fn init(
     config: &Config,
-    plan: &InitPlan,
+    options: &InitOptions,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let settings = Settings::of(config)?;
-    let admin = administrator(&settings, plan.url.as_ref())?;
-    let done = database::prepare(config, &settings, &admin, plan, out).await;
-    done.map_err(|failure| with_file(explained(failure, config, plan), config))
+    let plan = init::plan(config, options)?;
+    init::apply(&plan, &mut Console(out)).await.map_err(|failure| with_file(failure, config))
 }
 
-/// Who connects: the administrator of `--url`, if it is given, or else the relay's own role.
-pub(super) fn administrator(
-    settings: &Settings,
-    url: Option<&Secret>,
-) -> Result<Settings, Failure> {
-    let admin = match url {
-        Some(url) => Settings {
-            may_be_pooled: settings.may_be_pooled,
-            ..Settings::parse(url.expose(), None)?
-        },
-        None => settings.clone(),
-    };
-    if admin.dbname != settings.dbname {
-        return Err(Failure::configuration(format!(
-            "`--url` specifies database `{}`, but the configuration specifies `{}`",
-            admin.dbname, settings.dbname
-        )));
-    }
-    Ok(admin)
-}
+struct Console<'a>(&'a mut dyn Write);
 
-/// A lack of privileges has one fix that always works.
-fn explained(failure: Failure, config: &Config, plan: &InitPlan) -> Failure {
-    if failure.peer_code() != Some("42501") || failure.known_fix().is_some() {
-        return failure;
+impl InitObserver for Console<'_> {
+    fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
+        write(self.0, &format!("{verb:8} {what}\n"))
     }
-    if config.file.is_none() {
-        return failure.fix(
-            "run the command once with an administrator's `--url` to create the required objects",
-        );
-    }
-    let more: &[&str] = match (plan.create_table, plan.partitioned) {
-        (true, true) => &["--create-table", "--partitioned"],
-        (true, false) => &["--create-table"],
-        _ => &[],
-    };
-    failure.fix(match plan.url {
-        None => format!(
-            "connect as an administrator with `{}` or print the SQL for one to run: `{}`",
-            shell::command(["pgoutbox", "init", "--url", "ADMIN"].iter().chain(more)),
-            shell::command(["pgoutbox", "init", "--print"].iter().chain(more))
-        ),
-        Some(_) => {
-            "connect as a superuser, or as a role with REPLICATION that owns the database and \
-             tables"
-                .to_owned()
+
+    fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure> {
+        if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
+            return Ok(false);
         }
-    })
+        self.report("found", &format!("{rows}, written before this relay was set up"))?;
+        write(self.0, "Backfill them before sending new events? [y/N] ")?;
+        let mut answer = String::new();
+        io::stdin().lock().read_line(&mut answer).ok();
+        Ok(answer.trim().eq_ignore_ascii_case("y"))
+    }
 }
 
 fn write(out: &mut dyn Write, text: &str) -> Result<(), Failure> {

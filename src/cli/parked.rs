@@ -20,6 +20,7 @@ use self::summary::BlockedKeys;
 use self::wanted::{Chosen, ParkedWanted};
 use super::screen::{Screen, StatusLine, note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
+use crate::admin::parked::ParkedTable;
 use crate::config::Config;
 use crate::outbox::Place;
 use crate::postgres::client::{Settings, SqlSession, connect};
@@ -199,14 +200,14 @@ async fn list(
     arguments: ListArgs,
 ) -> Result<(), Failure> {
     let ListArgs { wanted, skipped, events, count, after, json, .. } = arguments;
-    let table = Table::open(config, line).await?;
+    let table = open_table(config, line).await?;
     let filter = wanted.filter();
     let is_everything = filter.all && !skipped && after.is_none();
     let fates = if skipped { &[Fate::Skipped][..] } else { &OPEN };
     let nothing = if is_everything { "nothing is parked\n" } else { "no matching events\n" };
     let selects_events = !filter.ids.is_empty() || filter.key.is_some() || after.is_some();
     if stdout().is_terminal() && !(events || json || skipped || selects_events) {
-        let keys = table.blocked_keys(filter).await?;
+        let keys = blocked_keys(&table, filter).await?;
         let shown = match keys.lines(count, Timestamp::now(), config.file.as_deref()) {
             Some(lines) => Screen::new(false).show(&lines),
             None => print(nothing),
@@ -232,8 +233,8 @@ async fn show(
     line: Result<RelayLine, Failure>,
     ParkedShowArgs { id, json, .. }: ParkedShowArgs,
 ) -> Result<(), Failure> {
-    let table = Table::open(config, line).await?;
-    let rows = parked::show(&table.session, &table.slot, &id).await?;
+    let table = open_table(config, line).await?;
+    let rows = table.show(&id).await?;
     if rows.is_empty() {
         return Err(Failure::definite(format!("event `{id}` is not parked"))
             .fix("list parked events: `pgoutbox parked list`"));
@@ -282,19 +283,12 @@ async fn skip(
     done(answer, "skipped")
 }
 
-/// The table, in which the relay has written what it had only in memory.
-struct Table {
-    session: SqlSession,
-    slot: String,
-}
-
-impl Table {
-    async fn open(config: &Config, line: Result<RelayLine, Failure>) -> Result<Self, Failure> {
-        let slot = config
-            .source
-            .slot
-            .clone()
-            .ok_or_else(|| Failure::configuration("parking requires `source.postgres.slot`"))?;
+/// Opens the table after asking the relay to store the events that it holds only in memory.
+async fn open_table(
+    config: &Config,
+    line: Result<RelayLine, Failure>,
+) -> Result<ParkedTable, Failure> {
+    let refresh = async {
         let refreshed = match line {
             Ok(line) => line.ask(&ParkedRequest::Refresh).await,
             Err(failure) => Err(failure),
@@ -302,33 +296,24 @@ impl Table {
         if let Err(failure) = refreshed {
             note(&format!("events held only in the relay's memory may be missing: {failure}"));
         }
-        let session = connect(&Settings::of(config)?, "pgoutbox parked").await?;
-        StateFormat::require_current(&session, &slot).await?;
-        Ok(Self { session, slot })
-    }
+    };
+    ParkedTable::open(config, refresh).await
+}
 
-    async fn blocked_keys(&self, mut filter: ParkedFilter) -> Result<BlockedKeys, Failure> {
-        // Events that only wait have no code, so the cause selects whole keys.
-        let (mut keys, mut after) = (BlockedKeys::with_cause(filter.cause.take()), None);
-        filter.all = true;
-        loop {
-            let found = self.find(&filter, &OPEN, after, PAGE).await?;
-            after = found.last().filter(|_| found.len() == PAGE).map(ParkedLine::place);
-            found.into_iter().for_each(|event| keys.add(event));
-            if after.is_none() {
-                return Ok(keys);
-            }
+async fn blocked_keys(
+    table: &ParkedTable,
+    mut filter: ParkedFilter,
+) -> Result<BlockedKeys, Failure> {
+    // Events that only wait have no code, so the cause selects whole keys.
+    let (mut keys, mut after) = (BlockedKeys::with_cause(filter.cause.take()), None);
+    filter.all = true;
+    loop {
+        let found = table.find(&filter, &OPEN, after, PAGE).await?;
+        after = found.last().filter(|_| found.len() == PAGE).map(ParkedLine::place);
+        found.into_iter().for_each(|event| keys.add(event));
+        if after.is_none() {
+            return Ok(keys);
         }
-    }
-
-    async fn find(
-        &self,
-        filter: &ParkedFilter,
-        fates: &[Fate],
-        after: Option<Place>,
-        limit: usize,
-    ) -> Result<Vec<ParkedLine>, Failure> {
-        parked::find(&self.session, &self.slot, filter, fates, after, limit).await
     }
 }
 
@@ -340,7 +325,7 @@ async fn preview(
     fates: &[Fate],
     what: &str,
 ) -> Result<(), Failure> {
-    let table = Table::open(config, line).await?;
+    let table = open_table(config, line).await?;
     let (mut events, mut keys, mut after) = (0, HashSet::new(), None);
     loop {
         let found = table.find(filter, fates, after, PAGE).await?;

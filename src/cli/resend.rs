@@ -15,12 +15,8 @@ use super::parked::RelayLine;
 use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::check::{compacted, destinations_of};
+use crate::admin::resend::{self, ResendJobs, ResendOptions};
 use crate::config::{Config, SinkConfig, TargetConfig, is_topic};
-use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::resend::{
-    self, ResendFilter, ResendJob, ResendProgress, ResendTable, ResendTotals,
-};
-use crate::postgres::store::marker::{StateFormat, wal_end};
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -105,27 +101,20 @@ pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
 
 impl ResendArgs {
     async fn resend(&self, config: &Config) -> Result<(), Failure> {
-        let slot =
-            config.source.slot.as_deref().ok_or_else(|| {
-                Failure::configuration("`resend` requires `source.postgres.slot`")
-            })?;
-        let session = connect(&Settings::of(config)?, "pgoutbox resend").await?;
-        StateFormat::require_current(&session, slot).await?;
+        let jobs = ResendJobs::open(config).await?;
         if self.cancel {
-            if !resend::cancel(&session, slot).await? {
-                return Err(nothing());
-            }
-        } else if let Some(job) = self.wanted(config, &session).await? {
+            jobs.cancel().await?;
+        } else if let Some(plan) = resend::plan(&jobs, &self.options()).await? {
+            let (events, keys) = (counted(plan.events, "event"), counted(plan.keys, "key"));
+            print(&format!("resend      {events} of {keys}\n")).map_err(unwritable)?;
             if self.dry_run {
                 return Ok(());
             }
-            if !resend::ask(&session, slot, &job).await? {
-                return Err(refused(&session, slot).await?);
-            }
+            resend::apply(&jobs, &plan).await?;
         }
         let heard = self.wake(config).await;
         if !self.no_wait {
-            return follow(&session, config, slot, || self.wake(config)).await;
+            return follow(&jobs, config, || self.wake(config)).await;
         }
         if let Err(failure) = heard {
             let fix = failure.known_fix().map_or_else(String::new, |fix| format!("; {fix}"));
@@ -135,76 +124,20 @@ impl ResendArgs {
         Ok(())
     }
 
-    /// What is asked for, after its size is shown; `None` if nothing is.
-    async fn wanted(
-        &self,
-        config: &Config,
-        session: &SqlSession,
-    ) -> Result<Option<ResendJob>, Failure> {
-        let filter = ResendFilter {
+    fn options(&self) -> ResendOptions {
+        ResendOptions {
             ids: self.id.clone(),
             key: self.key.clone(),
             event_type: self.event_type.clone(),
             aggregate_type: self.aggregate_type.clone(),
-            since: moment(session, self.since.as_deref()).await?,
-            until: moment(session, self.until.as_deref()).await?,
-        };
-        if filter == ResendFilter::default() && !self.all {
-            return Ok(None);
-        }
-        let to = self.target(config)?;
-        let mut router = Router::new(config);
-        let tables = ResendTable::all(session, config, &mut router, &filter, self.only).await?;
-        let mut totals = ResendTotals::default();
-        for table in &tables {
-            let ResendTotals { events, keys } = table.count(session).await?;
-            if events > 0 && !table.has_order && !self.only {
-                return Err(unordered(&table.table.name.to_string(), &table.table.name.sql()));
-            }
-            totals = ResendTotals { events: totals.events + events, keys: totals.keys + keys };
-        }
-        let ResendTotals { events, keys } = totals;
-        if events == 0 {
-            return Err(none(&filter, &tables));
-        }
-        if self.only {
-            refuse_compacted(config, session, &mut router, &tables, to.as_ref()).await?;
-        }
-        let line =
-            format!("resend      {} of {}\n", counted(events, "event"), counted(keys, "key"));
-        print(&line).map_err(unwritable)?;
-        Ok(Some(ResendJob {
-            filter,
+            since: self.since.clone(),
+            until: self.until.clone(),
+            topic: self.topic.clone(),
+            exchange: self.exchange.clone(),
+            routing_key: self.routing_key.clone(),
+            all: self.all,
             only: self.only,
-            to,
-            rate: self.rate.and_then(|rate| usize::try_from(rate).ok()),
-            asked_at: Timestamp::now(),
-            lsn: wal_end(session).await.unwrap_or(Lsn::ZERO),
-            events,
-            keys,
-            is_canceled: false,
-            progress: ResendProgress::default(),
-        }))
-    }
-
-    fn target(&self, config: &Config) -> Result<Option<ResendTarget>, Failure> {
-        let leads =
-            |is_it: fn(&TargetConfig) -> bool| config.routes.iter().any(|it| is_it(&it.target));
-        match (&self.topic, &self.exchange) {
-            (Some(topic), _) if !is_topic(topic.as_bytes()) => {
-                Err(Failure::configuration(format!("`{topic}` is not a valid topic name")))
-            }
-            (Some(_), _) if !leads(|it| matches!(it, TargetConfig::Topic { .. })) => {
-                Err(Failure::configuration("no route sends to a topic").fix("use `--exchange`"))
-            }
-            (_, Some(_)) if !leads(|it| matches!(it, TargetConfig::Exchange { .. })) => {
-                Err(Failure::configuration("no route sends to an exchange").fix("use `--topic`"))
-            }
-            (Some(topic), _) => Ok(Some(ResendTarget::Topic(topic.clone()))),
-            (_, Some(exchange)) => {
-                Ok(Some(ResendTarget::Exchange(exchange.clone(), self.routing_key.clone())))
-            }
-            (None, None) => Ok(None),
+            rate: self.rate,
         }
     }
 
@@ -216,103 +149,4 @@ impl ResendArgs {
         let waits = "the request stays pending until a relay is started or reloaded";
         asked.await.map(drop).map_err(|failure| failure.while_doing(waits))
     }
-}
-
-/// A time as PostgreSQL reads it, or so long ago.
-pub(super) async fn moment(
-    session: &SqlSession,
-    text: Option<&str>,
-) -> Result<Option<Timestamp>, Failure> {
-    let Some(text) = text else { return Ok(None) };
-    if let Some(ago) = parse_duration(text) {
-        let ago = i64::try_from(ago.as_micros()).unwrap_or(i64::MAX);
-        return Ok(Some(Timestamp::from_micros(Timestamp::now().as_micros().saturating_sub(ago))));
-    }
-    let sql = "SELECT (extract(epoch FROM $1::text::timestamptz) * 1000000)::bigint";
-    let read = session.query_one(&format!("parsing the time `{text}`"), sql, &[&text]).await;
-    let read = read.map_err(|failure| {
-        failure
-            .fix("use a timestamp or an age, such as `--since '2026-01-02 03:04'` or `--since 2h`")
-    })?;
-    Ok(Some(Timestamp::from_micros(read.get(0))))
-}
-
-fn nothing() -> Failure {
-    Failure::definite("no resend is in progress")
-        .fix("select events to resend; see `pgoutbox resend --help`")
-}
-
-fn none(filter: &ResendFilter, tables: &[ResendTable]) -> Failure {
-    let by_time = filter.since.is_some() || filter.until.is_some();
-    match tables.iter().find(|table| by_time && !table.has_time) {
-        Some(table) => Failure::definite(format!(
-            "no events match: table `{}` has no creation time column",
-            table.table.name
-        ))
-        .fix("select events with `--id`, `--key` or `--type`"),
-        None => Failure::definite("no events in the outbox tables match"),
-    }
-}
-
-/// Nothing says which event of a key is the newest.
-fn unordered(name: &str, sql: &str) -> Failure {
-    Failure::fixable(format!("table `{name}` has no column that records insertion order")).fix(
-        format!(
-            "`ALTER TABLE {sql} ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY`, or use \
-             `--only` to resend just the selected events"
-        ),
-    )
-}
-
-/// Why a request was not taken.
-async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
-    Ok(match resend::read(session, slot).await? {
-        Some(job) => Failure::definite(format!(
-            "a resend is already in progress: {} of {}",
-            job.progress.sent,
-            counted(job.events, "event")
-        ))
-        .fix(
-            "show its progress with `pgoutbox resend` or cancel it with `pgoutbox resend --cancel`",
-        ),
-        None => Failure::fixable(format!("`pgoutbox.relay` has no relay with slot `{slot}`"))
-            .fix("`pgoutbox init`"),
-    })
-}
-
-/// A compacted topic would keep the old event in place of the newest of its key.
-async fn refuse_compacted(
-    config: &Config,
-    session: &SqlSession,
-    router: &mut Router,
-    tables: &[ResendTable],
-    to: Option<&ResendTarget>,
-) -> Result<(), Failure> {
-    let mut destinations = Vec::new();
-    for table in tables {
-        let (shape, rest) = (Arc::clone(&table.table.shape), table.rest());
-        destinations
-            .extend(destinations_of(session, router, &shape, &table.table.name, &rest).await?);
-    }
-    for (index, (name, sink)) in config.sinks.iter().enumerate() {
-        let SinkConfig::Kafka(kafka) = sink else { continue };
-        let topic = |(sink, destination): &(usize, Destination)| match (destination, to) {
-            (Destination::Topic(_), Some(ResendTarget::Topic(topic))) if *sink == index => {
-                Some(topic.clone())
-            }
-            (Destination::Topic(topic), _) if *sink == index => Some(topic.to_string()),
-            _ => None,
-        };
-        let mut topics: Vec<String> = destinations.iter().filter_map(topic).collect();
-        topics.sort();
-        topics.dedup();
-        if let Some(topic) = compacted(kafka, &format!("pgoutbox-{name}"), topics).await?.first() {
-            return Err(Failure::definite(format!(
-                "topic `{topic}` is compacted (`cleanup.policy`): the resent event would replace \
-                 the newest event for its key"
-            ))
-            .fix("omit `--only` to also resend the later events of each key"));
-        }
-    }
-    Ok(())
 }

@@ -10,8 +10,9 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::direct::{self, Direct, DirectArgs};
-use super::init::{self, InitPlan};
+use super::init;
 use super::{ConfigArgs, runtime, with_file};
+use crate::admin::init::InitOptions;
 use crate::config::{Config, Secret};
 use crate::postgres::backend::Postgres;
 use crate::primitives::failure::{Class, Failure};
@@ -71,21 +72,21 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
     let options = Options { skip, ..Options::default() };
     let Some(url) = url else {
         let config = config.load()?;
-        let plan = InitPlan { create_table, timeout: INIT_TIMEOUT, ..InitPlan::default() };
-        return start(&config, options, init.then_some(plan), None);
+        let setup = InitOptions { create_table, timeout: INIT_TIMEOUT, ..InitOptions::default() };
+        return start(&config, options, init.then_some(setup), None);
     };
     let mut direct = runtime()?.block_on(Direct::find(direct, &url))?;
     let config = direct.decide(create_table)?;
     // Its publication is only read: whose it is does not matter.
-    let plan = InitPlan {
+    let setup = InitOptions {
         create_table: create_table || direct.lacks_table,
         share_publication: true,
         is_brief: true,
         timeout: INIT_TIMEOUT,
-        ..InitPlan::default()
+        ..InitOptions::default()
     };
     let code =
-        start(&config, options, Some(plan), Some((direct.reading(&config), direct.broker())))?;
+        start(&config, options, Some(setup), Some((direct.reading(&config), direct.broker())))?;
     direct::write(&direct.next_steps());
     Ok(code)
 }
@@ -94,7 +95,7 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
 fn start(
     config: &Config,
     options: Options,
-    init: Option<InitPlan>,
+    init: Option<InitOptions>,
     told: Option<(String, Option<String>)>,
 ) -> Result<ExitCode, Failure> {
     let runtime = runtime()?;
@@ -107,15 +108,15 @@ fn start(
 async fn run_relay(
     config: &Config,
     options: Options,
-    init: Option<InitPlan>,
+    init: Option<InitOptions>,
     told: Option<(String, Option<String>)>,
 ) -> Result<(), Failure> {
     info!(relay = config.name, version = env!("CARGO_PKG_VERSION"), "starting");
     let relay = Relay::new(config.clone(), Postgres::new(config)?, options)?;
     let service = Service::start(&relay).await?;
     let mut asked = signals::listen(config.file.is_some())?;
-    if let Some(plan) = init {
-        let mut init = pin!(init_when_possible(config, &plan));
+    if let Some(setup) = init {
+        let mut init = pin!(init_when_possible(config, &setup));
         loop {
             tokio::select! {
                 ask = asked.recv() => if ask == Some(SignalAsk::Stop) {
@@ -132,9 +133,9 @@ async fn run_relay(
 }
 
 /// Does what `init` does, once the server is there.
-async fn init_when_possible(config: &Config, plan: &InitPlan) -> Result<(), Failure> {
+async fn init_when_possible(config: &Config, setup: &InitOptions) -> Result<(), Failure> {
     loop {
-        match init::init(config, plan, &mut io::stderr()).await {
+        match init::init(config, setup, &mut io::stderr()).await {
             Err(failure) if failure.class() == Class::Transient => {
                 warn!(%failure, "cannot start yet; retrying");
             }

@@ -9,10 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::Instant;
 
-use super::resend::moment;
 use super::screen::{Screen, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::verify::{VerifyReport, VerifyWish, verify};
+use crate::admin::verify::{self, VerifyReport, verify};
 use crate::config::Config;
 use crate::postgres::client::{Settings, connect};
 use crate::postgres::store::marker::StateFormat;
@@ -73,18 +72,10 @@ pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
 
 impl VerifyArgs {
     async fn verify(&self, config: &Config) -> Result<VerifyReport, Failure> {
-        let session = connect(&Settings::of(config)?, "pgoutbox verify").await?;
-        if let Some(slot) = &config.source.slot {
-            StateFormat::require_current(&session, slot).await?;
-        }
-        let wish = VerifyWish {
-            since: moment(&session, self.since.as_deref()).await?,
-            until: moment(&session, self.until.as_deref()).await?,
-            topic: self.topic.clone(),
-        };
+        let Self { since, until, topic, .. } = self;
+        let plan = verify::plan(config, since.as_deref(), until.as_deref(), topic.clone()).await?;
         let mut signs = SignsOfLife::new();
-        let report =
-            verify(config, &session, &wish, &mut |what, done| signs.give(what, done)).await;
+        let report = verify(config, &plan, &mut |what, done| signs.give(what, done)).await;
         signs.clear();
         report
     }

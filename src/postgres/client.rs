@@ -20,6 +20,7 @@ mod listener;
 mod manager;
 mod remedy;
 mod renewal;
+pub mod functions;
 #[cfg(feature = "internals")]
 pub mod fuzz;
 

@@ -10,6 +10,7 @@
 //! Each statement stands by itself: no session holds anything, so a pooler may run each on another one.
 
 mod snapshot;
+mod statements;
 mod polled_table;
 mod places;
 mod page;
@@ -41,6 +42,7 @@ use self::ledger::Ledger;
 use self::places::RowPlaces;
 use self::poller::{Poller, SHORTEST};
 use self::round::Round;
+pub use self::statements::{create_index_sql, mark_grant_sql};
 use self::wakeup::Wakeup;
 use super::store::parked::ParkingHolder;
 use super::wal::{Remains, Written};

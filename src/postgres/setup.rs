@@ -1,3 +1,6 @@
-//! The SQL of `pgoutbox init`.
+//! The SQL of `pgoutbox init`. [`live`] runs the [`statements`], and [`script`] renders the same ones for psql.
 
+pub mod statements;
 pub mod script;
+pub mod live;
+pub mod inbox;

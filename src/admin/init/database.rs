@@ -5,12 +5,9 @@ mod polling;
 mod existing;
 mod partitions;
 
-use std::io::Write;
-
 use postgres_protocol::escape::escape_identifier;
 
-use crate::postgres::setup::script::{grants, table_sql};
-use crate::cli::init::{InitPlan, write};
+use super::{InitObserver, InitOptions, InitPlan};
 use crate::admin::check;
 use crate::config::{Config, SourceMode};
 use crate::postgres::client::{self, Settings};
@@ -20,34 +17,25 @@ use crate::postgres::replication::publication::{self, Places};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::rows::Rows;
 use crate::postgres::replication::slot;
+use crate::postgres::setup::live::{self, RelayRole};
+use crate::postgres::setup::statements::grants;
 use crate::postgres::store::marker::{self, Decision, StateFormat, Unsent};
 use crate::primitives::failure::Failure;
 
-pub const APPLICATION_NAME: &str = "pgoutbox init";
+pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
 
-/// An advisory lock that nobody else is likely to take: the bytes of `pgoutbox`.
-const INIT_LOCK: i64 = i64::from_be_bytes(*b"pgoutbox");
-
-const ROLE: &str = "\
-SELECT current_user::text, role.rolreplication OR role.rolsuper
-FROM (SELECT) AS one
-LEFT JOIN pg_roles AS role ON role.rolname = $1::text::name";
-
-pub async fn prepare(
-    config: &Config,
-    settings: &Settings,
-    admin: &Settings,
-    plan: &InitPlan,
-    out: &mut dyn Write,
+pub(super) async fn prepare(
+    plan: &InitPlan<'_>,
+    observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
+    let InitPlan { config, options, settings, admin } = plan;
     let session = &client::connect(admin, APPLICATION_NAME).await?;
     let server = preflight::suitable_server(session, admin, config.source.mode).await?;
     if server.severity == Level::Error {
         return Err(server.failure());
     }
     let (user, role) = (&settings.user, escape_identifier(&settings.user));
-    let row = session.query_one("reading the role", ROLE, &[user]).await?;
-    let Some(may_replicate) = row.get::<_, Option<bool>>(1) else {
+    let Some(RelayRole { is_current, may_replicate }) = live::role(session, user).await? else {
         return Err(Failure::fixable(format!("role `{user}` does not exist"))
             .fix(format!("`CREATE ROLE {role} LOGIN REPLICATION PASSWORD '…'`")));
     };
@@ -56,11 +44,11 @@ pub async fn prepare(
         StateFormat::read(session, slot).await?;
     }
     let context = Context { config, settings, session };
-    let mut init = Init { context, admin, plan, out };
+    let mut init = Init { context, admin, options, observer };
     init.tables().await?;
     if config.source.mode == SourceMode::Table {
         init.own_tables().await?;
-        if row.get::<_, &str>(0) != user {
+        if !is_current {
             init.grants().await?;
         }
         init.partitions().await?;
@@ -70,7 +58,7 @@ pub async fn prepare(
     if config.source.slot.is_some() {
         init.own_tables().await?;
     }
-    if row.get::<_, &str>(0) != user {
+    if !is_current {
         init.grants().await?;
     }
     init.marked_tables().await?;
@@ -99,17 +87,17 @@ struct Init<'a> {
     /// The session is the administrator's, the settings are the relay's.
     context: Context<'a>,
     admin: &'a Settings,
-    plan: &'a InitPlan,
-    out: &'a mut dyn Write,
+    options: &'a InitOptions,
+    observer: &'a mut dyn InitObserver,
 }
 
 impl Init<'_> {
     /// One line of progress: what was done to what.
     fn say(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
-        if self.plan.is_brief && ["exists", "deferred"].contains(&verb) {
+        if self.options.is_brief && ["exists", "deferred"].contains(&verb) {
             return Ok(());
         }
-        write(self.out, &format!("{verb:8} {what}\n"))
+        self.observer.report(verb, what)
     }
 
     async fn tables(&mut self) -> Result<(), Failure> {
@@ -123,15 +111,14 @@ impl Init<'_> {
                 continue;
             }
             let renamed = marker::renamed(session, &name).await?;
-            if renamed.is_some() || !self.plan.create_table {
+            if renamed.is_some() || !self.options.create_table {
                 return Err(publication::no_table(&name, renamed));
             }
-            let is_partitioned = self.plan.partitioned;
+            let is_partitioned = self.options.partitioned;
             if is_partitioned {
                 partitions::has_room(&name)?;
             }
-            let sql = format!("BEGIN; {} COMMIT", table_sql(table, is_partitioned));
-            session.batch(&format!("creating table `{name}`"), &sql).await?;
+            live::create_table(session, table, is_partitioned).await?;
             let how = match is_partitioned {
                 true => " with daily partitions; its primary key is (id, created_at)",
                 false => "",
@@ -151,7 +138,9 @@ impl Init<'_> {
         } else {
             let tables = publication::tables(session, source).await?;
             let sql = publication::create_sql(source, &tables);
-            let created = self.publish(&format!("creating publication `{name}`"), &sql).await;
+            let created =
+                live::publish(session, config, &format!("creating publication `{name}`"), &sql)
+                    .await;
             created.map_err(|failure| match (failure.peer_code(), &config.file) {
                 // Without a file, `init --print` has nothing to print.
                 (Some("42501"), None) => {
@@ -198,7 +187,7 @@ impl Init<'_> {
             None => None,
         };
         let sql = publication::publish_sql(name, operations);
-        self.publish(&format!("changing publication `{name}`"), &sql).await?;
+        live::publish(session, config, &format!("changing publication `{name}`"), &sql).await?;
         match marker {
             Some((slot, published)) if places.continue_from(&published.of) => {
                 marker::forget_places(session, slot).await
@@ -207,21 +196,10 @@ impl Init<'_> {
         }
     }
 
-    /// Runs `sql`, unless from then on updates or deletes would fail for the application.
-    async fn publish(&mut self, doing: &str, sql: &str) -> Result<(), Failure> {
-        let Context { config, session, .. } = self.context;
-        session.batch(doing, &format!("BEGIN; {sql}")).await?;
-        // Without a COMMIT it is as if nothing had happened.
-        if let Some(table) = preflight::coverage(session, config).await?.endangered.first() {
-            return Err(preflight::endangered(&config.source, table).failure());
-        }
-        session.batch(doing, "COMMIT").await
-    }
-
     /// A new relay does not take another one's publication by chance: a change for one would change both.
     async fn may_share(&self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        if let (Some(slot), false) = (&config.source.slot, self.plan.share_publication)
+        if let (Some(slot), false) = (&config.source.slot, self.options.share_publication)
             && let Some(other) = marker::other_reader(session, slot, name).await?
         {
             let message = format!("publication `{name}` is used by the relay with slot `{other}`");
@@ -243,9 +221,7 @@ impl Init<'_> {
     async fn grant(&mut self, grants: Vec<(String, String)>) -> Result<(), Failure> {
         let session = self.context.session;
         for (grant, test) in grants {
-            let row = session.query_one("checking privileges", &test, &[]).await?;
-            if !row.get::<_, bool>(0) {
-                session.batch("granting privileges", &grant).await?;
+            if live::grant_if_missing(session, &grant, &test).await? {
                 self.say("granted", &grant)?;
             }
         }
@@ -275,7 +251,7 @@ impl Init<'_> {
         }
         let published = marker.as_ref().and_then(|marker| marker.published.as_ref());
         let has_gap = published.is_some_and(|published| !places.continue_from(&published.of));
-        if has_gap && self.plan.is_typed {
+        if has_gap && self.options.is_manual {
             // Rows that were written while a table was not in the publication are counted for the last time.
             let unsent = Unsent::count(session, &config.source, marker.as_ref()).await?;
             let message = format!("slot {name}: {unsent}; they are now treated as settled");
@@ -290,18 +266,11 @@ impl Init<'_> {
         let session = self.context.session;
         let server = marker::server(session).await?;
         let creator = client::connect(self.admin, APPLICATION_NAME).await?;
-        let created = slot::create(creator, session, name, self.plan.timeout).await?;
+        let created = slot::create(creator, session, name, self.options.timeout).await?;
         let failover = if created.failover { ", failover" } else { "" };
         self.say("created", &format!("slot {name} at {}{failover}", created.position))?;
         marker::write(session, name, &server, created.position, Some(&created)).await?;
         marker::set_places(session, name, places).await?;
         self.say("created", &format!("relay state for slot {name}"))
     }
-}
-
-/// SQL that creates what does not exist, while nobody else does, and without a word about what exists.
-pub fn alone(sql: &str) -> String {
-    format!(
-        "SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock({INIT_LOCK});\n{sql}"
-    )
 }

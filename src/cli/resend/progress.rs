@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::nothing;
+use crate::admin::resend::ResendJobs;
 use crate::cli::screen::{Screen, StatusLine, Tone};
 use crate::cli::unwritable;
 use crate::config::Config;
@@ -24,9 +24,8 @@ const STILL: u32 = 3;
 
 /// Shows how far the last request is until it is done. `wake` fails if no relay is there to do it.
 pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
-    session: &SqlSession,
+    jobs: &ResendJobs<'_>,
     config: &Config,
-    slot: &str,
     wake: impl Fn() -> F,
 ) -> Result<(), Failure> {
     let every = if io::stdout().is_terminal() { 1 } else { LINE };
@@ -35,7 +34,7 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
     let began = Timestamp::now();
     let (mut before, mut last, mut still) = (None, None, 0);
     loop {
-        let job = resend::read(session, slot).await?.ok_or_else(nothing)?;
+        let job = jobs.latest().await?;
         let before = *before.get_or_insert(job.progress.sent);
         still = if last.as_ref() == Some(&job) { still + 1 } else { 0 };
         let is_over = !job.is_open();

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::snapshot::PgSnapshot;
+use super::statements::mark_grant_sql;
 use crate::config::{MarkConfig, SourceConfig, SourceMode, TableConfig};
 use crate::outbox::{Column, Role, RoleSource, Shape, types};
 use crate::postgres::client::{Settings, SqlSession};
@@ -438,7 +439,6 @@ impl RowMark {
 
     /// What lets the relay's role set it.
     pub fn grant(&self, table: &TableName, settings: &Settings) -> String {
-        let (column, role) = (escape_identifier(&self.column), escape_identifier(&settings.user));
-        format!("GRANT UPDATE ({column}) ON {} TO {role}", table.sql())
+        mark_grant_sql(table, &self.column, &settings.user)
     }
 }

@@ -7,6 +7,7 @@ use postgres_protocol::escape::escape_identifier;
 use super::{Context, Finding, Level, Preflight, slot, table};
 use crate::config::{SourceMode, TableConfig};
 use crate::postgres::client::{SqlSession, listen};
+use crate::postgres::poll::create_index_sql;
 use crate::postgres::poll::{PolledTable, PollingWay, WakeupTrigger, marked_tables};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal};
@@ -227,9 +228,7 @@ pub async fn missing_index(
     let Some((column, index)) = wanted else { return Ok(None) };
     let (doing, name) = ("checking for an index", polled.name.sql());
     let row = session.query_one(doing, IS_INDEXED, &[&name, &column]).await?;
-    // PostgreSQL cannot do it otherwise for a partitioned table.
-    let how = if row.get(1) { "" } else { " CONCURRENTLY" };
-    Ok((!row.get::<_, bool>(0)).then(|| (column, format!("CREATE INDEX{how} ON {index}"))))
+    Ok((!row.get::<_, bool>(0)).then(|| (column, create_index_sql(None, &index, row.get(1)))))
 }
 
 /// Why the relay cannot go on from what `pgoutbox.relay` says.

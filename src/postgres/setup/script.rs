@@ -1,19 +1,17 @@
-//! The SQL of `init`: what it grants, and all of it as a script for a DBA to read and to run (`--print`).
+//! The whole setup as a script for a DBA to review and run (`init --print`).
+
+use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
-use crate::cli::init::{InitPlan};
+use super::statements::{NOTIFY, grants, partition_grants, partitions_sql, table_sql};
 use crate::config::{Config, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
-use crate::postgres::poll::WakeupTrigger;
+use crate::postgres::poll::{WakeupTrigger, create_index_sql, mark_grant_sql};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal, qualified};
 use crate::postgres::retention::{AHEAD, drop_function};
 use crate::postgres::store::marker;
-
-const OUTBOX: &str = include_str!("../../../migrations/0001_outbox.sql");
-
-const PARTITIONS: &str = include_str!("../../../migrations/0009_partitions.sql");
 
 /// Makes the slot and its marker; not before the publication, and not in place of a slot that was
 /// lost. What may fail comes first: the slot stays, whatever becomes of its transaction.
@@ -25,8 +23,17 @@ const SLOT: &str = include_str!("../../../migrations/0004_slot.sql");
 /// The marker of a relay that has no slot.
 const POLLING: &str = include_str!("../../../migrations/0006_polling.sql");
 
+/// The options of `init` that affect the script.
+#[derive(Debug, Default)]
+pub struct ScriptOptions {
+    pub create_table: bool,
+    pub partitioned: bool,
+    pub notify: bool,
+    pub timeout: Duration,
+}
+
 /// Everything as one script for psql; running it twice does no harm.
-pub fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
+pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> String {
     let (source, role) = (&config.source, escape_identifier(&settings.user));
     let mut script = format!(
         "-- Setup for relay `{}` in database `{}`. Run it there as a superuser, or as a role \
@@ -36,12 +43,12 @@ pub fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
          BEGIN;\n\n",
         config.name, settings.dbname
     );
-    if plan.create_table {
+    if options.create_table {
         let tables = source.tables.iter();
-        script.extend(tables.map(|table| table_sql(table, plan.partitioned) + "\n"));
+        script.extend(tables.map(|table| table_sql(table, options.partitioned) + "\n"));
     }
     if source.mode == SourceMode::Table {
-        return script + &polling(config, settings, plan);
+        return script + &polling(config, settings, options);
     }
     script.push_str(&format!(
         "DO $pgoutbox$\nBEGIN\nIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = {}) THEN\n\
@@ -69,14 +76,14 @@ pub fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
     script.extend(
         grants(config, &source.tables, settings).into_iter().map(|(grant, _)| grant + ";\n"),
     );
-    script.push_str(&mark_grants(&source.tables, &role));
-    if plan.partitioned {
+    script.push_str(&mark_grants(&source.tables, settings));
+    if options.partitioned {
         script.push_str(&partitions(&source.tables, settings));
     }
     script.push_str("\nCOMMIT;\n");
     if let Some(slot) = &source.slot {
         // Zero would be no limit.
-        let seconds = plan.timeout.as_secs().max(1);
+        let seconds = options.timeout.as_secs().max(1);
         let publication = literal(&source.publication);
         let sql = SLOT.replace("$slot$", &literal(slot)).replace("$publication$", &publication);
         script.push_str(&format!("\nSET lock_timeout = '{seconds}s';\n{sql}"));
@@ -84,22 +91,19 @@ pub fn script(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
     script
 }
 
-/// The function of the triggers that wake relays.
-pub const NOTIFY: &str = include_str!("../../../migrations/0007_notify.sql");
-
 /// What follows the tables for a relay that polls them.
-fn polling(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
+fn polling(config: &Config, settings: &Settings, options: &ScriptOptions) -> String {
     let source = &config.source;
     let mut script = format!("{}\n-- Privileges for the relay's role.\n", marker::CREATE);
     let grants = grants(config, &source.tables, settings);
     script.extend(grants.into_iter().map(|(grant, _)| grant + ";\n"));
-    script.push_str(&mark_grants(&source.tables, &escape_identifier(&settings.user)));
-    if plan.partitioned {
+    script.push_str(&mark_grants(&source.tables, settings));
+    if options.partitioned {
         script.push_str(&partitions(&source.tables, settings));
     }
     let name = literal(source.slot.as_deref().unwrap_or_default());
     script.push_str(&POLLING.replace("$slot$", &name));
-    if plan.notify {
+    if options.notify {
         let trigger = WakeupTrigger::of(source.slot.as_deref().unwrap_or_default());
         script.push_str(&format!("\n{NOTIFY}"));
         script.extend(source.tables.iter().map(|it| trigger.create_sql(&qualified(it)) + ";\n"));
@@ -110,64 +114,38 @@ fn polling(config: &Config, settings: &Settings, plan: &InitPlan) -> String {
          other than `xid`,\n\
          -- or a status column, needs a different index, which `pgoutbox check` reports.\n",
     );
-    // PostgreSQL cannot do it otherwise for a partitioned table.
-    let how = if plan.partitioned { "" } else { " CONCURRENTLY" };
-    let index = |table| format!("CREATE INDEX{how} ON {} (xid, seq);\n", qualified(table));
+    let index = |table: &TableConfig| {
+        let (name, definition) =
+            (index_name(&table.table), format!("{} (xid, seq)", qualified(table)));
+        create_index_sql(Some(&name), &definition, options.partitioned) + ";\n"
+    };
     script.extend(source.tables.iter().map(index));
     script
 }
 
+/// PostgreSQL's default name for the polling index, so that the script recognizes one that `init` created.
+///
+/// A name over 63 bytes is shortened with a hash. Plain truncation could give two tables the same index name, and
+/// `IF NOT EXISTS` would then skip the second index.
+fn index_name(table: &str) -> String {
+    let name = format!("{table}_xid_seq_idx");
+    if name.len() <= 63 {
+        return name;
+    }
+    let hash =
+        table.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+    let prefix = (0..=42).rev().find_map(|end| table.get(..end)).unwrap_or_default();
+    format!("{prefix}_{hash:08x}_xid_seq_idx")
+}
+
 /// What lets the relay mark rows as sent.
-fn mark_grants(tables: &[TableConfig], role: &str) -> String {
+fn mark_grants(tables: &[TableConfig], settings: &Settings) -> String {
     let grant = |table: &TableConfig| {
-        let column = escape_identifier(&table.mark.as_ref()?.column);
-        Some(format!(
-            "GRANT UPDATE ({column}) ON {} TO {role}; -- `pgoutbox check` reports the required \
-             index\n",
-            qualified(table)
-        ))
+        let grant =
+            mark_grant_sql(&TableName::from(table), &table.mark.as_ref()?.column, &settings.user);
+        Some(format!("{grant}; -- `pgoutbox check` reports the required index\n"))
     };
     tables.iter().filter_map(grant).collect()
-}
-
-/// Creates the outbox table under the configured name.
-pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
-    let (name, sql) = (qualified(table), OUTBOX.replace("public.outbox", &qualified(table)));
-    if !is_partitioned {
-        return sql;
-    }
-    let rest = TableName { table: format!("{}_default", table.table), ..TableName::from(table) };
-    // Each partition has its own keys, so an id is unique only together with its time.
-    let keys = sql
-        .replace(" PRIMARY KEY DEFAULT", " NOT NULL DEFAULT")
-        .replace("\n);", ",\n    PRIMARY KEY (id, created_at)\n) PARTITION BY RANGE (created_at);");
-    format!(
-        "{keys}-- The default partition keeps inserts from failing when a daily partition is \
-         missing.\n\
-         CREATE TABLE IF NOT EXISTS {} PARTITION OF {name} DEFAULT;\n",
-        rest.sql()
-    )
-}
-
-/// The functions by which the relay looks after a table's daily partitions, and the first partitions.
-pub fn partitions_sql(table: &TableConfig) -> String {
-    PARTITIONS.replace("public.outbox", &qualified(table))
-}
-
-/// What lets the relay call them: it drops partitions only where it may delete rows.
-pub fn partition_grants(table: &TableConfig, settings: &Settings) -> Vec<(String, String)> {
-    let (name, role) = (qualified(table), escape_identifier(&settings.user));
-    let make = format!("pgoutbox.make_partitions({name}, integer)");
-    let drop = table.retention.as_ref().map(|_| drop_function(&name));
-    let grant = |function: String| {
-        let test = format!(
-            "SELECT has_function_privilege({}, {}, 'EXECUTE')",
-            literal(&settings.user),
-            literal(&function)
-        );
-        (format!("GRANT EXECUTE ON FUNCTION {function} TO {role}"), test)
-    };
-    [make].into_iter().chain(drop).map(grant).collect()
 }
 
 /// The same for a script that has just made the tables.
@@ -181,60 +159,37 @@ fn partitions(tables: &[TableConfig], settings: &Settings) -> String {
     tables.iter().map(of_table).collect()
 }
 
-/// Everything that `run` needs as the configured role for these tables, apart from REPLICATION: statements, each with the query
-/// that says whether its privileges are there already.
-pub fn grants(
-    config: &Config,
-    tables: &[TableConfig],
-    settings: &Settings,
-) -> Vec<(String, String)> {
-    let (user, role) = (literal(&settings.user), escape_identifier(&settings.user));
-    let grant = |privileges: &str, kind: &str, name: String, object: &str| {
-        let test = format!(
-            "SELECT bool_and(has_{kind}_privilege({user}, {}, privilege)) \
-             FROM regexp_split_to_table('{privileges}', ', ') AS privilege",
-            literal(object)
-        );
-        (format!("GRANT {privileges} ON {kind} {name} TO {role}"), test)
-    };
-    let database = &settings.dbname;
-    let mut grants = vec![grant("CONNECT", "DATABASE", escape_identifier(database), database)];
-    let mut schemas: Vec<&str> = Vec::new();
-    if config.source.slot.is_some() {
-        schemas.push("pgoutbox");
-        for (table, privileges) in [
-            ("pgoutbox.relay", "SELECT, INSERT, UPDATE"),
-            ("pgoutbox.parked", "SELECT, INSERT, UPDATE, DELETE"),
-        ] {
-            grants.push(grant(privileges, "TABLE", table.to_owned(), table));
-        }
-    }
-    for table in tables {
-        let name = qualified(table);
-        let privileges = if table.retention.is_some() { "SELECT, DELETE" } else { "SELECT" };
-        grants.push(grant(privileges, "TABLE", name.clone(), &name));
-        if !schemas.contains(&&*table.schema) {
-            schemas.push(&table.schema);
-        }
-    }
-    let usage = |schema| grant("USAGE", "SCHEMA", escape_identifier(schema), schema);
-    grants.extend(schemas.into_iter().map(usage));
-    grants
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    #[test]
+    fn the_polling_index_is_created_only_once() {
+        let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders, mode: table}}";
+        let config = Config::parse(text, None, &|_| None).unwrap();
+        let settings = Settings::parse(config.source.url.expose(), None).unwrap();
+        let script = script(&config, &settings, &ScriptOptions::default());
+        assert!(
+            script.contains(r#"CONCURRENTLY IF NOT EXISTS "outbox_xid_seq_idx" ON"#),
+            "{script}"
+        );
+    }
+
+    #[test]
+    fn long_table_names_get_distinct_index_names() {
+        let [first, second] = [1, 2].map(|n| index_name(&format!("a{}{n}", "é".repeat(30))));
+        assert!(first.len() <= 63, "{first}");
+        assert_ne!(first, second);
+    }
 
     #[test]
     fn a_short_timeout_is_not_an_endless_one() {
         let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders}}";
         let config = Config::parse(text, None, &|_| None).unwrap();
         let settings = Settings::parse(config.source.url.expose(), None).unwrap();
-        let plan = InitPlan { timeout: Duration::from_millis(500), ..InitPlan::default() };
-        let script = script(&config, &settings, &plan);
+        let options =
+            ScriptOptions { timeout: Duration::from_millis(500), ..ScriptOptions::default() };
+        let script = script(&config, &settings, &options);
         assert!(script.contains("SET lock_timeout = '1s'"), "{script}");
     }
 }

@@ -75,29 +75,19 @@ struct RowCounts {
 }
 
 impl DropStep {
-    pub fn done(&self) -> String {
-        self.line(["dropped", "stopped", "kept"])
-    }
-
-    pub fn planned(&self) -> String {
-        self.line(["drop", "stop", "keep"])
-    }
-
-    fn line(&self, [drop, end, keep]: [&str; 3]) -> String {
-        match self {
-            Self::Drop(what, _) => format!("{drop:8} {what}\n"),
-            Self::End(what, _) => format!("{end:8} {what}\n"),
-            Self::Keep(what, why) => format!("{keep:8} {what}: {why}\n"),
-        }
-    }
-
     /// With the semicolon.
-    pub fn statement(&self) -> Option<String> {
+    fn statement(&self) -> Option<String> {
         match self {
             Self::Drop(_, sql) | Self::End(_, sql) => Some(format!("{sql}; ")),
             Self::Keep(..) => None,
         }
     }
+}
+
+/// Runs the steps in one transaction.
+pub async fn execute(session: &SqlSession, steps: &[DropStep]) -> Result<(), Failure> {
+    let sql: String = steps.iter().filter_map(DropStep::statement).collect();
+    session.batch("dropping the relay's database objects", &format!("BEGIN; {sql}COMMIT")).await
 }
 
 impl Leaving {

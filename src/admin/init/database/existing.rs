@@ -1,21 +1,17 @@
 //! Rows that are there before the relay's first start, such as those that a poller has left.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, IsTerminal};
 
 use super::Init;
-use crate::cli::init::Existing;
 use crate::config::SourceMode;
 use crate::postgres::poll::{PolledTable, PollingWay, Recovery};
+use crate::postgres::setup::live;
 use crate::postgres::store::marker;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::unit::counted;
 
 /// From so many rows on, a table gets an index for them.
 const MANY: i64 = 50_000;
-
-/// The code of a statement that took too long.
-const CANCELED: &str = "57014";
 
 impl Init<'_> {
     /// How the relay begins if they are to be sent first.
@@ -33,9 +29,9 @@ impl Init<'_> {
             if source.mode == SourceMode::Table && matches!(table.way, PollingWay::Mark(_)) {
                 continue;
             }
-            let condition = self.plan.existing_where.as_ref().or(table.is_unsent.as_ref());
+            let condition = self.options.existing_where.as_ref().or(table.is_unsent.as_ref());
             let condition = condition.cloned().unwrap_or_else(|| "true".to_owned());
-            let rows = self.count(&table, &condition).await?;
+            let rows = live::count_rows(session, &table, &condition).await?;
             if rows != Some(0) {
                 only.insert(table.name.sql(), condition);
                 found.push((table, rows));
@@ -52,39 +48,15 @@ impl Init<'_> {
         Ok(Some(Recovery { only, ..Recovery::default() }))
     }
 
-    /// `None` if that would take long.
-    async fn count(&self, table: &PolledTable, condition: &str) -> Result<Option<i64>, Failure> {
-        let session = self.context.session;
-        session.batch("setting `statement_timeout`", "SET statement_timeout = '5s'").await?;
-        let (name, are_events) = (table.name.sql(), &table.are_events);
-        let sql = format!("SELECT count(*) FROM {name} WHERE ({condition}) AND {are_events}");
-        let doing = format!("counting the rows to backfill in `{}`", table.name);
-        let counted = session.query_one(&doing, &sql, &[]).await;
-        session.batch("setting `statement_timeout`", "SET statement_timeout = '30s'").await?;
-        match counted {
-            Ok(row) => Ok(Some(row.get(0))),
-            Err(failure) if failure.peer_code() == Some(CANCELED) => Ok(None),
-            Err(failure) => Err(failure),
-        }
-    }
-
     fn wants_existing(&mut self, found: &[(PolledTable, Option<i64>)]) -> Result<bool, Failure> {
         let rows = |(table, rows): &(PolledTable, Option<i64>)| {
             let rows = rows.map_or("many rows".to_owned(), |it| counted(it.unsigned_abs(), "row"));
             format!("{rows} of {}", table.name)
         };
         let rows = found.iter().map(rows).collect::<Vec<_>>().join(", ");
-        let may_ask = self.plan.is_typed && io::stdin().is_terminal() && io::stdout().is_terminal();
-        let sends = match self.plan.existing {
-            Some(existing) => existing == Existing::Send,
-            None if may_ask => {
-                self.say("found", &format!("{rows}, written before this relay was set up"))?;
-                super::write(self.out, "Backfill them before sending new events? [y/N] ")?;
-                let mut answer = String::new();
-                io::stdin().lock().read_line(&mut answer).ok();
-                answer.trim().eq_ignore_ascii_case("y")
-            }
-            None => false,
+        let sends = match self.options.backfill {
+            Some(backfill) => backfill,
+            None => self.options.is_manual && self.observer.confirm_backfill(&rows)?,
         };
         let source = &self.context.config.source;
         let is_marked =

@@ -2,23 +2,15 @@
 
 use tokio_postgres::types::ToSql;
 
-use crate::postgres::setup::script::{NOTIFY};
 use super::Init;
 use crate::config::SourceMode;
 use crate::postgres::poll::{PolledTable, PollingWay, WakeupTrigger, marked_tables};
 use crate::postgres::preflight::missing_index;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::setup::live;
 use crate::postgres::store::marker;
 use crate::primitives::failure::Failure;
-
-const MAY_MARK: &str =
-    "SELECT has_column_privilege($1::text::name, $2::text::regclass, $3, 'UPDATE')";
-
-const HAS_FUNCTION: &str = "SELECT to_regprocedure('pgoutbox.notify()') IS NOT NULL";
-
-/// An index is made for as long as it takes.
-const PATIENT: &str = "SET statement_timeout = 0; SET lock_timeout = 0";
 
 impl Init<'_> {
     pub(super) async fn polling(&mut self) -> Result<(), Failure> {
@@ -27,7 +19,7 @@ impl Init<'_> {
             self.index_and_mark(&polled).await?;
         }
         let name = config.source.slot.as_deref().unwrap_or_default();
-        if self.plan.notify {
+        if self.options.notify {
             self.triggers(name).await?;
         }
         let is_new = marker::begin_polling(session, name).await?;
@@ -58,9 +50,7 @@ impl Init<'_> {
         let (settings, session) = (self.context.settings, self.context.session);
         self.index(polled, polled.index()).await?;
         let PollingWay::Mark(mark) = &polled.way else { return Ok(()) };
-        let (doing, name) = ("checking privileges", polled.name.sql());
-        let parameters: [&(dyn ToSql + Sync); 3] = [&settings.user, &name, &mark.column];
-        if !session.query_one(doing, MAY_MARK, &parameters).await?.get::<_, bool>(0) {
+        if !live::may_update(session, &settings.user, &polled.name, &mark.column).await? {
             let grant = mark.grant(&polled.name, settings);
             session.batch("granting privileges", &grant).await?;
             self.say("granted", &grant)?;
@@ -73,17 +63,12 @@ impl Init<'_> {
         let (config, session) = (self.context.config, self.context.session);
         let trigger = WakeupTrigger::of(name);
         let there = trigger.tables(session).await?;
-        let doing = "creating a trigger";
-        if !session.query_one(doing, HAS_FUNCTION, &[]).await?.get::<_, bool>(0) {
-            session.batch("creating the trigger function", NOTIFY).await?;
-        }
+        live::create_notify_function(session).await?;
         for table in publication::tables(session, &config.source).await? {
             let table = TableName::from(&table);
             let verb = if there.contains(&table) { "exists" } else { "created" };
             if verb == "created" {
-                // Writers wait while it does.
-                let create = trigger.create_sql(&table.sql());
-                session.batch(doing, &format!("SET LOCAL lock_timeout = '10s'; {create}")).await?;
+                live::create_trigger(session, &trigger, &table).await?;
             }
             self.say(verb, &format!("trigger {} on table {table}", trigger.name()))?;
         }
@@ -99,8 +84,7 @@ impl Init<'_> {
         let session = self.context.session;
         let missing = missing_index(session, table, wanted).await?;
         let Some((_, create)) = missing else { return Ok(()) };
-        session.batch("disabling timeouts for index creation", PATIENT).await?;
-        session.batch("creating an index", &create).await?;
+        live::create_index(session, &create).await?;
         self.say("created", &format!("index: {create}"))
     }
 }

@@ -2,8 +2,9 @@
 
 use tokio_postgres::error::SqlState;
 
-use super::{Init, alone};
+use super::Init;
 use crate::config::SourceMode;
+use crate::postgres::setup::live;
 use crate::postgres::store::marker::{self, StateFormat, TableState};
 use crate::primitives::failure::{Failure, with_file};
 
@@ -17,9 +18,9 @@ impl Init<'_> {
             let runs_on_v0 = config.source.mode == SourceMode::Wal
                 && StateFormat::of_table(session).await? == StateFormat::V0;
             // Two relays may begin at once, and IF NOT EXISTS does not keep them from each other.
-            let sql = alone(if is_ready { marker::ADD_VERSION } else { marker::CREATE });
+            let sql = if is_ready { marker::ADD_VERSION } else { marker::CREATE };
             // A deployment that runs `init` as the relay's role on every start must survive an upgrade.
-            match session.batch("creating tables in `pgoutbox`", &sql).await {
+            match live::migrate(session, sql).await {
                 Err(failure) if is_denied(&failure) && is_ready => {}
                 Err(failure) if is_denied(&failure) && runs_on_v0 => return self.warn_unmigrated(),
                 result => result?,
@@ -38,7 +39,7 @@ impl Init<'_> {
 
     fn warn_unmigrated(&mut self) -> Result<(), Failure> {
         // Under `run --init`, the relay logs this warning.
-        if !self.plan.is_typed {
+        if !self.options.is_manual {
             return Ok(());
         }
         let failure = StateFormat::migration_needed();

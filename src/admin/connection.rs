@@ -1,0 +1,55 @@
+//! Opens the SQL session of a command.
+
+use crate::config::{Config, Secret};
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::preflight::suitable_server;
+use crate::postgres::store::marker::StateFormat;
+use crate::primitives::failure::{Class, Failure};
+
+/// Who connects: the administrator of `--url`, if it is given, or else the relay's own role.
+pub(super) fn administrator(
+    settings: &Settings,
+    url: Option<&Secret>,
+) -> Result<Settings, Failure> {
+    let admin = match url {
+        Some(url) => Settings {
+            may_be_pooled: settings.may_be_pooled,
+            ..Settings::parse(url.expose(), None)?
+        },
+        None => settings.clone(),
+    };
+    if admin.dbname != settings.dbname {
+        return Err(Failure::configuration(format!(
+            "`--url` specifies database `{}`, but the configuration specifies `{}`",
+            admin.dbname, settings.dbname
+        )));
+    }
+    Ok(admin)
+}
+
+/// Connects to the primary, even if it can no longer serve a relay. Fails on a standby.
+pub(super) async fn to_primary(
+    config: &Config,
+    settings: &Settings,
+    application_name: &str,
+) -> Result<SqlSession, Failure> {
+    let session = connect(settings, application_name).await?;
+    let server = suitable_server(&session, settings, config.source.mode).await?;
+    if server.class == Class::Transient {
+        return Err(server.failure());
+    }
+    Ok(session)
+}
+
+/// Connects and checks that the relay's stored state, if it has any, is in the current format.
+pub(super) async fn to_state(
+    config: &Config,
+    settings: &Settings,
+    application_name: &str,
+) -> Result<SqlSession, Failure> {
+    let session = connect(settings, application_name).await?;
+    if let Some(slot) = &config.source.slot {
+        StateFormat::require_current(&session, slot).await?;
+    }
+    Ok(session)
+}

@@ -1,0 +1,50 @@
+//! Inspects a database for `run --url` and `init --example`, which have no configuration file.
+
+use crate::config::{Config, Secret, SourceMode};
+use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::discovery::{self, FoundOutbox, FoundServer};
+use crate::postgres::preflight::{Level, suitable_server};
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
+use crate::relay::report::state::{RelayStatus, State};
+
+/// Read-only access to the catalog of a server that supports at least polling.
+pub struct Catalog {
+    session: SqlSession,
+    /// Why logical replication is unavailable, with the fix.
+    pub unreadable: Option<Failure>,
+}
+
+impl Catalog {
+    pub async fn open(settings: &Settings) -> Result<Self, Failure> {
+        let session = client::connect(settings, "pgoutbox").await?;
+        let polled = suitable_server(&session, settings, SourceMode::Table).await?;
+        if polled.severity == Level::Error {
+            return Err(polled.failure());
+        }
+        let streamed = suitable_server(&session, settings, SourceMode::Wal).await?;
+        let unreadable = (streamed.severity == Level::Error).then(|| streamed.failure());
+        Ok(Self { session, unreadable })
+    }
+
+    pub async fn server(&self) -> Result<FoundServer, Failure> {
+        discovery::server(&self.session).await
+    }
+
+    pub async fn free_slot(&self, dbname: &str) -> Result<String, Failure> {
+        discovery::free_slot(&self.session, dbname).await
+    }
+
+    pub async fn outboxes(&self) -> Result<Vec<FoundOutbox>, Failure> {
+        discovery::outboxes(&self.session).await
+    }
+
+    pub async fn columns(&self, table: &str) -> Result<Vec<String>, Failure> {
+        discovery::columns(&self.session, table).await
+    }
+
+    pub async fn publication(&self, table: &TableName) -> Result<Option<String>, Failure> {
+        discovery::publication(&self.session, table).await
+    }
+}

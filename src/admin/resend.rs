@@ -1,0 +1,223 @@
+//! `pgoutbox resend`: validates a request and stores it as a job for the relay.
+
+use std::sync::Arc;
+
+use super::connection;
+use crate::admin::check::{compacted, destinations_of};
+use crate::config::{Config, SinkConfig, TargetConfig, is_topic};
+use crate::postgres::client::functions::parse_time;
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::resend::{
+    self, ResendFilter, ResendJob, ResendProgress, ResendTable, ResendTotals,
+};
+use crate::postgres::store::marker::{StateFormat, wal_end};
+use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::{counted, parse_duration};
+use crate::relay::control::ParkedRequest;
+use crate::routing::{Destination, ResendTarget, Router};
+
+/// The events to resend and their destination; see `pgoutbox resend --help`.
+pub struct ResendOptions {
+    pub ids: Vec<String>,
+    pub key: Option<String>,
+    pub event_type: Option<String>,
+    pub aggregate_type: Option<String>,
+    pub since: Option<String>,
+    pub until: Option<String>,
+    pub topic: Option<String>,
+    pub exchange: Option<String>,
+    pub routing_key: Option<String>,
+    pub all: bool,
+    pub only: bool,
+    pub rate: Option<u32>,
+}
+
+/// Access to a relay's stored resend job.
+pub struct ResendJobs<'a> {
+    session: SqlSession,
+    config: &'a Config,
+    slot: &'a str,
+}
+
+impl<'a> ResendJobs<'a> {
+    pub async fn open(config: &'a Config) -> Result<Self, Failure> {
+        let slot =
+            config.source.slot.as_deref().ok_or_else(|| {
+                Failure::configuration("`resend` requires `source.postgres.slot`")
+            })?;
+        let session =
+            connection::to_state(config, &Settings::of(config)?, "pgoutbox resend").await?;
+        Ok(Self { session, config, slot })
+    }
+
+    /// The latest job, with its progress.
+    pub async fn latest(&self) -> Result<ResendJob, Failure> {
+        resend::read(&self.session, self.slot).await?.ok_or_else(nothing)
+    }
+
+    pub async fn cancel(&self) -> Result<(), Failure> {
+        resend::cancel(&self.session, self.slot).await?.then_some(()).ok_or_else(nothing)
+    }
+}
+
+/// Validates the request and counts its events. `None` if the options contain no selection.
+pub async fn plan(
+    jobs: &ResendJobs<'_>,
+    options: &ResendOptions,
+) -> Result<Option<ResendJob>, Failure> {
+    let ResendJobs { session, config, .. } = jobs;
+    let filter = ResendFilter {
+        ids: options.ids.clone(),
+        key: options.key.clone(),
+        event_type: options.event_type.clone(),
+        aggregate_type: options.aggregate_type.clone(),
+        since: parse_time(session, options.since.as_deref()).await?,
+        until: parse_time(session, options.until.as_deref()).await?,
+    };
+    if filter == ResendFilter::default() && !options.all {
+        return Ok(None);
+    }
+    let to = options.target(config)?;
+    let mut router = Router::new(config);
+    let tables = ResendTable::all(session, config, &mut router, &filter, options.only).await?;
+    let mut totals = ResendTotals::default();
+    for table in &tables {
+        let ResendTotals { events, keys } = table.count(session).await?;
+        if events > 0 && !table.has_order && !options.only {
+            return Err(unordered(&table.table.name.to_string(), &table.table.name.sql()));
+        }
+        totals = ResendTotals { events: totals.events + events, keys: totals.keys + keys };
+    }
+    let ResendTotals { events, keys } = totals;
+    if events == 0 {
+        return Err(none(&filter, &tables));
+    }
+    if options.only {
+        refuse_compacted(config, session, &mut router, &tables, to.as_ref()).await?;
+    }
+    Ok(Some(ResendJob {
+        filter,
+        only: options.only,
+        to,
+        rate: options.rate.and_then(|rate| usize::try_from(rate).ok()),
+        asked_at: Timestamp::now(),
+        lsn: wal_end(session).await.unwrap_or(Lsn::ZERO),
+        events,
+        keys,
+        is_canceled: false,
+        progress: ResendProgress::default(),
+    }))
+}
+
+/// Submits the job. Fails if another one is in progress.
+pub async fn apply(jobs: &ResendJobs<'_>, job: &ResendJob) -> Result<(), Failure> {
+    if resend::ask(&jobs.session, jobs.slot, job).await? {
+        return Ok(());
+    }
+    Err(refused(&jobs.session, jobs.slot).await?)
+}
+
+impl ResendOptions {
+    fn target(&self, config: &Config) -> Result<Option<ResendTarget>, Failure> {
+        let leads =
+            |is_it: fn(&TargetConfig) -> bool| config.routes.iter().any(|it| is_it(&it.target));
+        match (&self.topic, &self.exchange) {
+            (Some(topic), _) if !is_topic(topic.as_bytes()) => {
+                Err(Failure::configuration(format!("`{topic}` is not a valid topic name")))
+            }
+            (Some(_), _) if !leads(|it| matches!(it, TargetConfig::Topic { .. })) => {
+                Err(Failure::configuration("no route sends to a topic").fix("use `--exchange`"))
+            }
+            (_, Some(_)) if !leads(|it| matches!(it, TargetConfig::Exchange { .. })) => {
+                Err(Failure::configuration("no route sends to an exchange").fix("use `--topic`"))
+            }
+            (Some(topic), _) => Ok(Some(ResendTarget::Topic(topic.clone()))),
+            (_, Some(exchange)) => {
+                Ok(Some(ResendTarget::Exchange(exchange.clone(), self.routing_key.clone())))
+            }
+            (None, None) => Ok(None),
+        }
+    }
+}
+
+fn nothing() -> Failure {
+    Failure::definite("no resend is in progress")
+        .fix("select events to resend; see `pgoutbox resend --help`")
+}
+
+fn none(filter: &ResendFilter, tables: &[ResendTable]) -> Failure {
+    let by_time = filter.since.is_some() || filter.until.is_some();
+    match tables.iter().find(|table| by_time && !table.has_time) {
+        Some(table) => Failure::definite(format!(
+            "no events match: table `{}` has no creation time column",
+            table.table.name
+        ))
+        .fix("select events with `--id`, `--key` or `--type`"),
+        None => Failure::definite("no events in the outbox tables match"),
+    }
+}
+
+/// Nothing says which event of a key is the newest.
+fn unordered(name: &str, sql: &str) -> Failure {
+    Failure::fixable(format!("table `{name}` has no column that records insertion order")).fix(
+        format!(
+            "`ALTER TABLE {sql} ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY`, or use \
+             `--only` to resend just the selected events"
+        ),
+    )
+}
+
+/// Why a request was not taken.
+async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
+    Ok(match resend::read(session, slot).await? {
+        Some(job) => Failure::definite(format!(
+            "a resend is already in progress: {} of {}",
+            job.progress.sent,
+            counted(job.events, "event")
+        ))
+        .fix(
+            "show its progress with `pgoutbox resend` or cancel it with `pgoutbox resend --cancel`",
+        ),
+        None => Failure::fixable(format!("`pgoutbox.relay` has no relay with slot `{slot}`"))
+            .fix("`pgoutbox init`"),
+    })
+}
+
+/// A compacted topic would keep the old event in place of the newest of its key.
+async fn refuse_compacted(
+    config: &Config,
+    session: &SqlSession,
+    router: &mut Router,
+    tables: &[ResendTable],
+    to: Option<&ResendTarget>,
+) -> Result<(), Failure> {
+    let mut destinations = Vec::new();
+    for table in tables {
+        let (shape, rest) = (Arc::clone(&table.table.shape), table.rest());
+        destinations
+            .extend(destinations_of(session, router, &shape, &table.table.name, &rest).await?);
+    }
+    for (index, (name, sink)) in config.sinks.iter().enumerate() {
+        let SinkConfig::Kafka(kafka) = sink else { continue };
+        let topic = |(sink, destination): &(usize, Destination)| match (destination, to) {
+            (Destination::Topic(_), Some(ResendTarget::Topic(topic))) if *sink == index => {
+                Some(topic.clone())
+            }
+            (Destination::Topic(topic), _) if *sink == index => Some(topic.to_string()),
+            _ => None,
+        };
+        let mut topics: Vec<String> = destinations.iter().filter_map(topic).collect();
+        topics.sort();
+        topics.dedup();
+        if let Some(topic) = compacted(kafka, &format!("pgoutbox-{name}"), topics).await?.first() {
+            return Err(Failure::definite(format!(
+                "topic `{topic}` is compacted (`cleanup.policy`): the resent event would replace \
+                 the newest event for its key"
+            ))
+            .fix("omit `--only` to also resend the later events of each key"));
+        }
+    }
+    Ok(())
+}

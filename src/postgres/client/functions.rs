@@ -1,0 +1,38 @@
+//! Calls of PostgreSQL's built-in functions.
+
+use super::SqlSession;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::parse_duration;
+
+const SNAPSHOT: &str = "SELECT coalesce($1::text::pg_snapshot, pg_current_snapshot())::text";
+
+const END: &str = "SELECT pg_terminate_backend($1)";
+
+/// Validates the given `pg_snapshot`, or returns the current one.
+pub async fn snapshot(session: &SqlSession, given: Option<&str>) -> Result<String, Failure> {
+    Ok(session.query_one("reading a snapshot", SNAPSHOT, &[&given]).await?.get(0))
+}
+
+pub async fn terminate_backend(session: &SqlSession, doing: &str, pid: i32) -> Result<(), Failure> {
+    session.query(doing, END, &[&pid]).await.map(drop)
+}
+
+/// A time as PostgreSQL reads it, or so long ago.
+pub async fn parse_time(
+    session: &SqlSession,
+    text: Option<&str>,
+) -> Result<Option<Timestamp>, Failure> {
+    let Some(text) = text else { return Ok(None) };
+    if let Some(ago) = parse_duration(text) {
+        let ago = i64::try_from(ago.as_micros()).unwrap_or(i64::MAX);
+        return Ok(Some(Timestamp::from_micros(Timestamp::now().as_micros().saturating_sub(ago))));
+    }
+    let sql = "SELECT (extract(epoch FROM $1::text::timestamptz) * 1000000)::bigint";
+    let read = session.query_one(&format!("parsing the time `{text}`"), sql, &[&text]).await;
+    let read = read.map_err(|failure| {
+        failure
+            .fix("use a timestamp or an age, such as `--since '2026-01-02 03:04'` or `--since 2h`")
+    })?;
+    Ok(Some(Timestamp::from_micros(read.get(0))))
+}

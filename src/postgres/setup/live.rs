@@ -1,0 +1,170 @@
+//! The queries and changes of `init` on a live server.
+
+use tokio_postgres::types::ToSql;
+
+use super::statements::{NOTIFY, alone, partitions_sql, table_sql};
+use crate::config::{Config, TableConfig};
+use crate::postgres::client::SqlSession;
+use crate::postgres::poll::{PolledTable, WakeupTrigger};
+use crate::postgres::preflight;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+
+const ROLE: &str = "\
+SELECT current_user::text, role.rolreplication OR role.rolsuper
+FROM (SELECT) AS one
+LEFT JOIN pg_roles AS role ON role.rolname = $1::text::name";
+
+// `pgoutbox drop` leaves the partitions and takes the functions: their names tell that a table had them.
+const PARTITIONED: &str = "\
+SELECT root.relkind = 'p',
+       coalesce(bool_or(leaf.relname::text = root.relname || '_default')
+                AND bool_or(leaf.relname ~ '_[0-9]{8}$' AND left(leaf.relname::text, -9) = root.relname), false)
+FROM pg_class AS root
+LEFT JOIN pg_inherits ON inhparent = root.oid
+LEFT JOIN pg_class AS leaf ON leaf.oid = inhrelid
+WHERE root.oid = to_regclass($1)
+GROUP BY root.oid";
+
+/// The code of a statement that took too long.
+const CANCELED: &str = "57014";
+
+const MAY_MARK: &str =
+    "SELECT has_column_privilege($1::text::name, $2::text::regclass, $3, 'UPDATE')";
+
+const HAS_FUNCTION: &str = "SELECT to_regprocedure('pgoutbox.notify()') IS NOT NULL";
+
+/// An index is made for as long as it takes.
+const PATIENT: &str = "SET statement_timeout = 0; SET lock_timeout = 0";
+
+pub struct RelayRole {
+    /// The session is connected as this role.
+    pub is_current: bool,
+    pub may_replicate: bool,
+}
+
+pub struct Partitioning {
+    pub is_partitioned: bool,
+    /// The partitions are named like those that the relay creates.
+    pub is_daily: bool,
+}
+
+/// `None` if the role does not exist.
+pub async fn role(session: &SqlSession, user: &str) -> Result<Option<RelayRole>, Failure> {
+    let row = session.query_one("reading the role", ROLE, &[&user]).await?;
+    let is_current = row.get::<_, &str>(0) == user;
+    Ok(row.get::<_, Option<bool>>(1).map(|may_replicate| RelayRole { is_current, may_replicate }))
+}
+
+pub async fn create_table(
+    session: &SqlSession,
+    table: &TableConfig,
+    is_partitioned: bool,
+) -> Result<(), Failure> {
+    let name = TableName::from(table);
+    let sql = format!("BEGIN; {} COMMIT", table_sql(table, is_partitioned));
+    session.batch(&format!("creating table `{name}`"), &sql).await
+}
+
+/// Runs a migration of the state tables under the advisory lock.
+pub async fn migrate(session: &SqlSession, sql: &str) -> Result<(), Failure> {
+    session.batch("creating tables in `pgoutbox`", &alone(sql)).await
+}
+
+/// Runs `sql`, unless from then on updates or deletes would fail for the application.
+pub async fn publish(
+    session: &SqlSession,
+    config: &Config,
+    doing: &str,
+    sql: &str,
+) -> Result<(), Failure> {
+    session.batch(doing, &format!("BEGIN; {sql}")).await?;
+    // Without a COMMIT it is as if nothing had happened.
+    if let Some(table) = preflight::coverage(session, config).await?.endangered.first() {
+        return Err(preflight::endangered(&config.source, table).failure());
+    }
+    session.batch(doing, "COMMIT").await
+}
+
+/// Runs `grant` unless the query `test` finds the privileges. Returns whether it ran.
+pub async fn grant_if_missing(
+    session: &SqlSession,
+    grant: &str,
+    test: &str,
+) -> Result<bool, Failure> {
+    let is_missing = !session.query_one("checking privileges", test, &[]).await?.get::<_, bool>(0);
+    if is_missing {
+        session.batch("granting privileges", grant).await?;
+    }
+    Ok(is_missing)
+}
+
+/// Counts the rows to backfill; `None` if that takes more than 5 seconds.
+pub async fn count_rows(
+    session: &SqlSession,
+    table: &PolledTable,
+    condition: &str,
+) -> Result<Option<i64>, Failure> {
+    session.batch("setting `statement_timeout`", "SET statement_timeout = '5s'").await?;
+    let (name, are_events) = (table.name.sql(), &table.are_events);
+    let sql = format!("SELECT count(*) FROM {name} WHERE ({condition}) AND {are_events}");
+    let doing = format!("counting the rows to backfill in `{}`", table.name);
+    let counted = session.query_one(&doing, &sql, &[]).await;
+    session.batch("setting `statement_timeout`", "SET statement_timeout = '30s'").await?;
+    match counted {
+        Ok(row) => Ok(Some(row.get(0))),
+        Err(failure) if failure.peer_code() == Some(CANCELED) => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+pub async fn partitioning(
+    session: &SqlSession,
+    table: &TableName,
+) -> Result<Partitioning, Failure> {
+    let doing = format!("inspecting table `{table}`");
+    let row = session.query_one(&doing, PARTITIONED, &[&table.sql()]).await?;
+    Ok(Partitioning { is_partitioned: row.get(0), is_daily: row.get(1) })
+}
+
+pub async fn create_partition_functions(
+    session: &SqlSession,
+    table: &TableConfig,
+) -> Result<(), Failure> {
+    let sql = format!("BEGIN; {} COMMIT", partitions_sql(table));
+    session.batch("creating functions in `pgoutbox`", &sql).await
+}
+
+pub async fn may_update(
+    session: &SqlSession,
+    user: &str,
+    table: &TableName,
+    column: &str,
+) -> Result<bool, Failure> {
+    let parameters: [&(dyn ToSql + Sync); 3] = [&user, &table.sql(), &column];
+    Ok(session.query_one("checking privileges", MAY_MARK, &parameters).await?.get(0))
+}
+
+/// Creates the trigger function unless it exists.
+pub async fn create_notify_function(session: &SqlSession) -> Result<(), Failure> {
+    let doing = "creating a trigger";
+    if !session.query_one(doing, HAS_FUNCTION, &[]).await?.get::<_, bool>(0) {
+        session.batch("creating the trigger function", NOTIFY).await?;
+    }
+    Ok(())
+}
+
+pub async fn create_trigger(
+    session: &SqlSession,
+    trigger: &WakeupTrigger,
+    table: &TableName,
+) -> Result<(), Failure> {
+    // Writers wait while it does.
+    let create = trigger.create_sql(&table.sql());
+    session.batch("creating a trigger", &format!("SET LOCAL lock_timeout = '10s'; {create}")).await
+}
+
+pub async fn create_index(session: &SqlSession, create: &str) -> Result<(), Failure> {
+    session.batch("disabling timeouts for index creation", PATIENT).await?;
+    session.batch("creating an index", create).await
+}
