@@ -1,10 +1,9 @@
--- An outbox table. Writers insert into it in the transaction that changes what the event is about;
--- nothing ever needs to update it, and rows may be deleted once they are old enough.
+-- The outbox table. The application inserts an event in the same transaction as the change it describes.
+-- Rows need no updates and can be deleted after the retention period.
 --
--- The columns are Debezium's roles under names of one style. `seq` is the order in which rows were
--- inserted, and `xid` the transaction that wrote them: with both, a query can tell which events a
--- slot that was lost still owes, and in what order. No second index: an outbox is written far more
--- often than it is searched.
+-- The columns correspond to those of Debezium's outbox table. `seq` records the insertion order and `xid`
+-- the writing transaction; after a slot is lost, they identify the unpublished events and their order.
+-- There is no secondary index, because the table is written far more often than it is queried.
 CREATE TABLE IF NOT EXISTS public.outbox (
     id             uuid        PRIMARY KEY DEFAULT gen_random_uuid(),
     aggregate_type text        NOT NULL,

@@ -1,5 +1,5 @@
--- Remembers that a slot has existed, so that a slot that is gone is told from a first start. Not a
--- position: that is the slot's alone. `created_at` is NULL where somebody else had made the slot.
+-- Relay state. A row records that a slot has existed, which distinguishes a lost slot from a first start.
+-- The slot itself stores the WAL position. `created_at` is NULL if another client created the slot.
 CREATE SCHEMA IF NOT EXISTS pgoutbox;
 CREATE TABLE IF NOT EXISTS pgoutbox.relay (
     slot              text        PRIMARY KEY,
@@ -12,19 +12,21 @@ CREATE TABLE IF NOT EXISTS pgoutbox.relay (
 COMMENT ON TABLE pgoutbox.relay IS
     'pgoutbox: one row a slot that was created or adopted; delete it only to begin afresh';
 
--- What a table of an earlier release lacks.
+-- Columns added since the first release. A value is NULL until it is known.
 --
--- `slot_limit`: the relay confirms no position past it, so a slot that stands there is another one
--- under the same name. Rows that `published_to` sees are published, but for those that
--- `published_from` saw, which were there before the slot; `published_at` is when `published_to` was
--- taken, and `published_of` the table and its place in the publication since then. All are NULL until
--- they are known. `home` is this table's own oid, which `pg_upgrade` keeps and a copy by `pg_dump` does
--- not. `epoch` counts the sessions that had the slot: only the last one writes to `pgoutbox.parked`.
+-- slot_limit      Upper bound on confirmed positions. A slot beyond it was recreated under the same name.
+-- published_from  Rows visible in this snapshot predate the slot.
+-- published_to    All other rows visible in this snapshot are published.
+-- published_at    Time at which `published_to` was taken.
+-- published_of    Identity of each table and its publication entry since that time.
+-- home            OID of this table, which `pg_upgrade` preserves and `pg_dump` does not.
+-- epoch           Fencing token, incremented per session. Only the latest session writes to `pgoutbox.parked`.
+-- polled          Polling progress through the rows that are not visible in `published_to`.
+-- held_by         Process that holds the polling lease.
+-- held_until      Expiry time of that lease.
+-- resend          Latest `pgoutbox resend` request and its progress.
 --
--- A relay that polls its tables has no slot, and `slot` is its own name. `polled` is how far it is in the
--- rows that `published_to` does not see, and `held_by` the process that polls, until `held_until` at least.
---
--- `resend` is what `pgoutbox resend` has asked for last, and how far the relay is with it.
+-- A polling relay has no replication slot, so its `slot` column holds the relay's name.
 ALTER TABLE pgoutbox.relay
     ADD COLUMN IF NOT EXISTS slot_limit     pg_lsn,
     ADD COLUMN IF NOT EXISTS published_from pg_snapshot,

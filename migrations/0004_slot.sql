@@ -1,4 +1,5 @@
--- The slot, unless it exists. This waits for transactions that are open now; FAILOVER from 17 on.
+-- Create the replication slot if it does not exist. This waits for open transactions to finish.
+-- On PostgreSQL 17 and later, it is a failover slot.
 DO $pgoutbox$
 DECLARE
     existed boolean := EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $slot$);
@@ -21,7 +22,7 @@ SELECT format('SELECT pg_create_logical_replication_slot(%L, ''pgoutput''%s)', $
 WHERE current_setting('pgoutbox.began_at', true) <> ''
 \gexec
 
--- Its marker.
+-- Record the slot in the relay state.
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at,
                             published_from, published_to, published_at)
 SELECT slot.slot_name,

@@ -1,12 +1,13 @@
 
--- Events that could not be delivered, or wait behind one of their ordering key that could not. The relay
--- writes here, and sends them when that is possible; change them with `pgoutbox parked`. Rows whose fate is
--- `skipped` or `dead` stay until somebody deletes them.
+-- Parked events: those that could not be delivered, and later events with the same ordering key. The relay
+-- stores and retries them; manage them with `pgoutbox parked`. Rows whose `fate` is `skipped` or `dead`
+-- remain until an operator deletes them.
 --
--- An event is known by its commit, its number there and its id (the number depends on the configuration);
--- `unit_hash` finds the events of its key, which may be too long for an index. What the encoding cannot
--- hold is written as `decode(VALUE, 'escape')` reads it: in `column_values` if `is_escaped`, else always.
--- A value that was too large to be read is NULL, with its length in `column_lengths`.
+-- An event is identified by its commit LSN, its ordinal in the transaction (which depends on the
+-- configuration) and its ID. `unit_hash` stands in for the ordering key, which may be too long to index.
+-- Bytes that the database encoding cannot represent are escaped; read them with `decode(VALUE, 'escape')`.
+-- This applies to `column_values` only if `is_escaped` is true, and always to the other text columns.
+-- A value that was too large to read is NULL, and `column_lengths` holds its length.
 CREATE TABLE IF NOT EXISTS pgoutbox.parked (
     slot           text        NOT NULL,
     commit_lsn     pg_lsn      NOT NULL,

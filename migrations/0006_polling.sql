@@ -1,5 +1,5 @@
 
--- How far the relay is. Rows that are there by now count as sent; a relay that has run stays where it is.
+-- Store the initial polling position. Existing rows are treated as sent. An existing position is kept.
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at,
                             published_from, published_to, published_at, polled)
 SELECT $slot$,

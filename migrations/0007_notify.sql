@@ -1,4 +1,4 @@
--- Wakes the relay that polls a table as soon as rows are committed. The channel has the trigger's name.
+-- Wake the polling relay when rows are committed. The notification channel is named after the trigger.
 CREATE OR REPLACE FUNCTION pgoutbox.notify() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM pg_catalog.pg_notify(TG_NAME, '');

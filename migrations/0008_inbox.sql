@@ -1,8 +1,8 @@
--- An inbox: which messages each consumer has handled. A handler claims a message in the transaction that does
--- its work, so both stay or both go; see docs/inbox.md.
+-- The inbox records which messages each consumer has processed. A handler claims a message in the same
+-- transaction as its own changes, so both commit or both roll back; see docs/inbox.md.
 --
--- Nothing but the claim is unique, or a message could be taken twice. No second index: the table is written for
--- every message, and searched by nobody.
+-- The primary key has no further columns, because they would allow a message to be claimed twice. There is
+-- no secondary index, because the table is written for every message and is not otherwise queried.
 CREATE SCHEMA IF NOT EXISTS pgoutbox;
 CREATE TABLE IF NOT EXISTS pgoutbox.inbox (
     consumer    text        NOT NULL,
@@ -11,11 +11,11 @@ CREATE TABLE IF NOT EXISTS pgoutbox.inbox (
     PRIMARY KEY (consumer, message_id)
 );
 
--- Counts duplicates. A row that counts would have handlers wait for each other, and go with a rollback.
+-- Counts duplicates. Unlike a counter row, a sequence does not block concurrent handlers or roll back.
 CREATE SEQUENCE IF NOT EXISTS pgoutbox.inbox_duplicates;
 GRANT SELECT ON SEQUENCE pgoutbox.inbox_duplicates TO PUBLIC;
 
--- Whether the message is new to this consumer. Waits for a transaction that has claimed it and is still open.
+-- Returns true if the message is new to this consumer. Waits for any open transaction that has claimed it.
 CREATE OR REPLACE FUNCTION pgoutbox.claim(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -28,8 +28,8 @@ BEGIN
 END
 $$;
 
--- Forgets messages that are older than `keep`. One pass through the table's file, with a commit after every
--- 100 blocks, so it needs no index and nobody waits for it.
+-- Deletes messages older than `keep`. Scans the table once and commits every 100 blocks, so it needs no
+-- index and holds locks only briefly.
 CREATE OR REPLACE PROCEDURE pgoutbox.clean_inbox(keep interval)
 LANGUAGE plpgsql AS $$
 DECLARE

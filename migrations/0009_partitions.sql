@@ -1,9 +1,9 @@
--- What an outbox table in daily partitions needs its owner's rights for. Each of the two functions is for the one
--- table whose rows are its first argument, and runs as that table's owner, since the relay's role owns nothing. Who may
--- call the second one can do with it what DELETE can do.
+-- Maintenance functions for an outbox table with daily partitions. The row type of the first argument restricts each
+-- function to one table. They run as that table's owner, because the relay's role owns no objects. Permission to call
+-- `drop_partition` is equivalent to the DELETE privilege on the table.
 
--- Makes the partitions of today and of the next days that are missing, and gives their names. A day keeps its rows in
--- the default partition if it has some there already.
+-- Creates the missing partitions for today and the next `days` days, and returns their names. Skips a day that already
+-- has rows in the default partition.
 CREATE OR REPLACE FUNCTION pgoutbox.make_partitions(outbox public.outbox, days integer) RETURNS SETOF text
     LANGUAGE plpgsql SECURITY DEFINER
     SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, MDY' SET lock_timeout = '200ms'
@@ -24,23 +24,23 @@ BEGIN
         leaf := (SELECT format('%I.%I', nspname, relname || to_char(day, '_YYYYMMDD'))
                  FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE pg_class.oid = root);
         BEGIN
-            -- Unlike PARTITION OF, this makes no writer wait.
+            -- Unlike PARTITION OF, attaching a partition does not block writers.
             EXECUTE format('CREATE TABLE %s (LIKE %s INCLUDING ALL EXCLUDING IDENTITY)', leaf, root::regclass);
             EXECUTE format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)',
                            root::regclass, leaf, day, day + interval '1 day');
             RETURN NEXT leaf;
         EXCEPTION
             WHEN check_violation THEN NULL;
-            -- Another relay was faster.
+            -- Another relay created the partition first.
             WHEN duplicate_table OR unique_violation THEN NULL;
         END;
     END LOOP;
 END
 $pgoutbox$;
 
--- Drops the partition `leaf` if each of these snapshots sees all of its rows, and none of their ids is among `kept`:
--- gives `dropped`, `needed`, or `in use` where somebody would have to wait. Rows that are written into it meanwhile wait
--- for the answer, and end the search.
+-- Drops the partition `leaf` if all its rows are visible in every snapshot in `seen` and none has an ID in `kept`.
+-- Returns `dropped`, `needed`, or `in use` if another session would be blocked. A concurrent write to the partition
+-- waits for the function to return and ends the scan early.
 CREATE OR REPLACE FUNCTION pgoutbox.drop_partition(outbox public.outbox, leaf regclass, seen pg_snapshot[], kept text[])
     RETURNS text
     LANGUAGE plpgsql SECURITY DEFINER
@@ -73,7 +73,7 @@ BEGIN
     END LOOP;
     FOR try IN 1 .. 5 LOOP
         BEGIN
-            -- Every writer waits while this does.
+            -- All writers are blocked while this statement waits for its lock.
             EXECUTE format('DROP TABLE %s', leaf);
             RETURN 'dropped';
         EXCEPTION WHEN lock_not_available THEN
