@@ -1,6 +1,7 @@
 //! The PostgreSQL backend. A module uses only those above it.
 
 pub mod client;
+mod schema;
 pub mod danger;
 pub mod pgoutput;
 pub mod replication;

@@ -27,6 +27,7 @@ mod resent;
 mod router;
 mod row;
 mod target;
+mod template;
 mod time;
 
 #[cfg(test)]

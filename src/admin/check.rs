@@ -12,6 +12,7 @@
 mod doctor;
 mod scatter;
 mod rows;
+mod surveyed;
 mod kafka;
 mod rabbitmq;
 mod sinks;

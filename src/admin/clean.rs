@@ -6,15 +6,13 @@ use tokio::time::{Instant, sleep};
 
 use super::connection;
 use crate::config::{Config, RetentionConfig, TableConfig};
-use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::retention::{
     CleanedTable, Cleaning, CleaningReport, CleaningStep, CleaningWay,
 };
-use crate::postgres::store::marker::StateFormat;
-use crate::primitives::failure::{Failure, with_file as fix_with_file};
-use crate::primitives::unit::counted;
+use crate::primitives::failure::Failure;
 
 /// Before another try where a relay cleans the table just now: it gives way.
 const BUSY: Duration = Duration::from_millis(200);

@@ -1,13 +1,11 @@
 //! Inspects a database for `run --url` and `init --example`, which have no configuration file.
 
-use crate::config::{Config, Secret, SourceMode};
+use crate::config::SourceMode;
 use crate::postgres::client::{self, Settings, SqlSession};
 use crate::postgres::discovery::{self, FoundOutbox, FoundServer};
 use crate::postgres::preflight::{Level, suitable_server};
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::relay::report::state::{RelayStatus, State};
 
 /// Read-only access to the catalog of a server that supports at least polling.
 pub struct Catalog {

@@ -3,13 +3,9 @@
 use super::connection;
 use crate::config::Config;
 use crate::outbox::Place;
-use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::store::marker::StateFormat;
+use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::store::parked::{self, ParkedLine, ParkedRow};
-use crate::primitives::failure::{Failure, with_file as fix_with_file};
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
-use crate::relay::control::{ParkedAnswer, ParkedRequest};
+use crate::primitives::failure::Failure;
 use crate::relay::parked::{Fate, ParkedFilter};
 
 /// One relay's rows in `pgoutbox.parked`.

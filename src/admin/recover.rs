@@ -7,15 +7,14 @@ use std::collections::BTreeMap;
 
 use super::connection::{self, administrator};
 use crate::config::{Config, Secret, SourceMode};
-use crate::postgres::client::functions;
-use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::client::{Settings, SqlSession, functions};
 use crate::postgres::poll::Recovery;
-use crate::postgres::preflight::{suitable_server, wrong_kind};
+use crate::postgres::preflight::wrong_kind;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::rows::Rows;
 use crate::postgres::replication::slot::{self, Holder};
 use crate::postgres::store::marker::{self, Marker, Published, StateFormat, TableState, Unsent};
-use crate::primitives::failure::{Class, Failure, with_file as fix_with_file};
+use crate::primitives::failure::Failure;
 
 pub struct RecoverOptions {
     /// The administrator's URL; without it, the relay's role connects.

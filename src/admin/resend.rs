@@ -6,16 +6,15 @@ use super::connection;
 use crate::admin::check::{compacted, destinations_of};
 use crate::config::{Config, SinkConfig, TargetConfig, is_topic};
 use crate::postgres::client::functions::parse_time;
-use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::resend::{
     self, ResendFilter, ResendJob, ResendProgress, ResendTable, ResendTotals,
 };
-use crate::postgres::store::marker::{StateFormat, wal_end};
-use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::postgres::store::marker::wal_end;
+use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, parse_duration};
-use crate::relay::control::ParkedRequest;
+use crate::primitives::unit::counted;
 use crate::routing::{Destination, ResendTarget, Router};
 
 /// The events to resend and their destination; see `pgoutbox resend --help`.

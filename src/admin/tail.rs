@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use crate::config::{Config, SourceMode};
-use crate::outbox::Transaction;
 use crate::postgres::backend::PostgresSource;
 use crate::postgres::client::Settings;
 use crate::postgres::preflight::{Reading, preflight};
@@ -14,9 +13,7 @@ use crate::postgres::wal::{Subscription, Wal};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
-use crate::relay::source::Source as _;
-use crate::relay::source::{Batch, Change};
-use crate::routing::Router;
+use crate::relay::source::Batch;
 
 /// Checks what `run` would, but for slot and marker, and begins to read.
 pub async fn start(

@@ -22,9 +22,8 @@ use crate::config::{
     Config, KafkaConfig, RouteConfig, SinkConfig, TargetConfig, TemplatePart, TimestampConfig,
 };
 use crate::outbox::Transaction;
-use crate::postgres::client::Settings;
-use crate::postgres::client::SqlSession;
 use crate::postgres::client::functions::parse_time;
+use crate::postgres::client::{Settings, SqlSession};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, EventPlace, Placed, RESENT, Router, TARGET};

@@ -5,19 +5,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::screen::{Screen, StatusLine, Tone, note, print};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
 use crate::admin::clean::{self, CleanEvent};
-use crate::config::{Config, RetentionConfig, TableConfig};
-use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::retention::{
-    CleanedTable, Cleaning, CleaningReport, CleaningStep, CleaningWay,
-};
-use crate::postgres::store::marker::StateFormat;
+use crate::config::Config;
+use crate::postgres::retention::CleaningReport;
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::unit::counted;
 

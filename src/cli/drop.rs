@@ -8,8 +8,7 @@ use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::drop::{self, DropOptions, DropStep};
 use crate::config::{Config, Secret};
-use crate::primitives::failure::{Class, Failure};
-use crate::primitives::shell;
+use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Removes the replication slot, the relay state and the parked events. The publication is removed if `init` created

@@ -9,10 +9,9 @@ use clap::{Args, ValueEnum};
 use super::direct::{Direct, DirectArgs};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
 use crate::admin::init::{self, InitObserver, InitOptions, inbox};
-use crate::config::{Config, Secret, SourceMode};
+use crate::config::{Config, Secret};
 use crate::postgres::client::Settings;
 use crate::primitives::failure::Failure;
-use crate::primitives::shell;
 
 const EXAMPLES: &str = "\
 Examples:

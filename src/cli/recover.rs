@@ -7,8 +7,8 @@ use clap::Args;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::recover::{self, RecoverOptions, RecoveryStart};
-use crate::config::{Config, Secret, SourceMode};
-use crate::primitives::failure::{Class, Failure, with_file as fix_with_file};
+use crate::config::{Config, Secret};
+use crate::primitives::failure::{Failure, with_file as fix_with_file};
 
 const EXAMPLES: &str = "\
 Use this when the slot was invalidated, dropped, replaced or lost in a failover. The command records a recovery

@@ -6,7 +6,6 @@
 mod progress;
 
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use clap::{ArgGroup, Args};
 
@@ -14,15 +13,11 @@ use self::progress::follow;
 use super::parked::RelayLine;
 use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::check::{compacted, destinations_of};
 use crate::admin::resend::{self, ResendJobs, ResendOptions};
-use crate::config::{Config, SinkConfig, TargetConfig, is_topic};
+use crate::config::Config;
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, parse_duration};
+use crate::primitives::unit::counted;
 use crate::relay::control::ParkedRequest;
-use crate::routing::{Destination, ResendTarget, Router};
 
 const EXAMPLES: &str = "\
 For each ordering key, the first selected event and all later events are resent, so that the key's last record

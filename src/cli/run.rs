@@ -10,8 +10,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::direct::{self, Direct, DirectArgs};
-use super::init;
-use super::{ConfigArgs, runtime, with_file};
+use super::{ConfigArgs, init, runtime, with_file};
 use crate::admin::init::InitOptions;
 use crate::config::{Config, Secret};
 use crate::postgres::backend::Postgres;

@@ -6,11 +6,9 @@
 mod event;
 
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::info;
 
@@ -18,18 +16,11 @@ use self::event::{Seen, Wanted};
 use super::screen::{Screen, print};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
 use crate::admin::tail::start;
-use crate::config::{Config, SourceMode};
+use crate::config::Config;
 use crate::outbox::Transaction;
-use crate::postgres::backend::PostgresSource;
-use crate::postgres::client::Settings;
-use crate::postgres::preflight::{Reading, preflight};
-use crate::postgres::store::marker::StateFormat;
-use crate::postgres::wal::{Subscription, Wal};
 use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::window::Window;
+use crate::relay::source::Change;
 use crate::relay::source::Source as _;
-use crate::relay::source::{Batch, Change};
 use crate::routing::Router;
 
 const EXAMPLES: &str = "\

@@ -13,8 +13,6 @@ use super::screen::{Screen, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::verify::{self, VerifyReport, verify};
 use crate::config::Config;
-use crate::postgres::client::{Settings, connect};
-use crate::postgres::store::marker::StateFormat;
 use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\

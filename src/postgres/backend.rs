@@ -162,7 +162,7 @@ impl Postgres {
                 return unsent.unsendable(&session, failure).await;
             }
             let (name, position) = (&source.publication, lost.position.lsn());
-            let explained = publication::made_after_slot(name, slot, position, &unsent);
+            let explained = marker::made_after_slot(name, slot, position, &unsent);
             Ok::<_, Failure>(explained.cause(failure.clone()))
         };
         explained.await.unwrap_or_else(|_| failure.clone())

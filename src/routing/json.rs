@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::filter::is_json;
 use super::obstacle::Obstacle;
-use super::route::Template;
 use super::row::{Row, ValueSource};
+use super::template::Template;
 use crate::config::{Filter, JsonConfig, TemplatePart};
 use crate::outbox::{Shape, types};
 

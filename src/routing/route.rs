@@ -1,4 +1,4 @@
-//! Routes and templates of the configuration, bound to rows of one shape.
+//! Routes of the configuration, bound to rows of one shape.
 
 use std::sync::Arc;
 
@@ -10,8 +10,9 @@ use super::message::MessageParts;
 use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource, table_name};
 use super::target::Target;
+use super::template::Template;
 use super::{Content, Headers, RouteIndex, SinkIndex, members};
-use crate::config::{Filter, MatchConfig, RouteConfig, TemplateText};
+use crate::config::{MatchConfig, RouteConfig};
 use crate::outbox::Shape;
 
 #[derive(Debug)]
@@ -108,55 +109,5 @@ impl Route {
             members::add(row, column, &mut headers)?;
         }
         Ok(headers)
-    }
-}
-
-/// A template for rows of one shape: where each part comes from.
-#[derive(Debug)]
-pub(super) struct Template(Vec<ValueSource>);
-
-impl Template {
-    pub(super) fn bind(text: &TemplateText, shape: &Shape) -> Self {
-        Self(text.parts.iter().map(|part| ValueSource::of_part(part, shape)).collect())
-    }
-
-    /// The text for `row`, without a copy if it is one value of the row. As in SQL, a NULL in it makes
-    /// it NULL.
-    pub(super) fn share(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
-        if let [source] = &*self.0 {
-            return row.share(source);
-        }
-        let mut text = Vec::new();
-        match self.render(row, "", &mut text) {
-            Ok(()) => Ok(Some(Bytes::from(text))),
-            Err(Obstacle::Null { .. }) => Ok(None),
-            Err(obstacle) => Err(obstacle),
-        }
-    }
-
-    /// Appends the text for `row`; [`Obstacle::Null`], with what `wants` it, if a part is NULL.
-    pub(super) fn render(
-        &self,
-        row: &Row<'_>,
-        wants: &'static str,
-        into: &mut Vec<u8>,
-    ) -> Result<(), Obstacle> {
-        for source in &self.0 {
-            if !row.write(source, into)? {
-                return Err(Obstacle::Null { column: row.name(source), wants });
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether it gives a trace context.
-    fn is_trace(&self) -> bool {
-        let is_last = |filters: &[Filter]| filters.last() == Some(&Filter::Traceparent);
-        matches!(&*self.0, [ValueSource::Filtered(_, filters)] if is_last(filters))
-    }
-
-    /// Whether rows of the shape lack a column that it names.
-    pub(super) fn lacks_a_column(&self) -> bool {
-        self.0.iter().any(ValueSource::is_missing)
     }
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::Destination;
 use super::obstacle::Obstacle;
-use super::route::Template;
 use super::row::Row;
+use super::template::Template;
 use crate::config::{MAX_AMQP_NAME, Rename, TargetConfig, TemplateText, is_topic};
 use crate::outbox::Shape;
 

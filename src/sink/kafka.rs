@@ -15,7 +15,7 @@
 //!
 //! The driver's thread polls the producer, replaces it, and decides which topics take events ([`health`]). The
 //! inspector, a thread that lives for some questions, asks the brokers what the driver has to know for that
-//! ([`admin`]), since answers may take long.
+//! ([`inspector`]), since answers may take long.
 
 mod admin;
 mod block;
@@ -25,10 +25,12 @@ mod driver;
 mod error;
 mod failures;
 mod health;
+mod inspector;
 pub mod log;
 mod partition;
 mod producer;
 mod properties;
+mod settings;
 mod shared;
 mod size;
 mod start;
@@ -52,8 +54,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::failures::Failed;
-use self::producer::Producer;
-use self::shared::{InForce, Shared};
+use self::producer::{CurrentProducer, InForce, Producer};
+use self::shared::Shared;
 use self::size::Fit;
 pub use self::start::Start;
 use self::topic::{Topic, Topics};
@@ -67,6 +69,7 @@ const CHANGE: Duration = Duration::from_secs(600);
 
 pub struct KafkaSink {
     shared: Arc<Shared>,
+    in_force: CurrentProducer,
     /// The table as it was when the relay last had an event for a new topic.
     topics: Arc<Topics>,
     driver: Thread,
@@ -125,7 +128,7 @@ impl KafkaSink {
             return true;
         }
         // Held until the event is in the client: the driver takes a producer out under this lock.
-        let in_force = self.shared.in_force.lock();
+        let in_force = self.in_force.lock();
         let Some(InForce { producer, reset_by }) = in_force.as_ref() else { return false };
         let knows_reset = self.shared.mailbox.taken() >= *reset_by;
         // What was closed since the relay asked is followed by a reset.

@@ -7,7 +7,7 @@ mod topics;
 
 use std::collections::BTreeSet;
 
-use super::sinks::Surveyed;
+use super::surveyed::Surveyed;
 use crate::config::KafkaConfig;
 use crate::postgres::preflight::Finding;
 use crate::primitives::failure::{Class, Failure};

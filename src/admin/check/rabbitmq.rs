@@ -6,7 +6,7 @@ mod pattern;
 mod queue;
 mod topology;
 
-use super::sinks::Surveyed;
+use super::surveyed::Surveyed;
 use crate::config::{RabbitMqConfig, TargetConfig};
 use crate::postgres::preflight::Finding;
 use crate::routing::Destination;

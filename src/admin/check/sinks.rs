@@ -7,25 +7,17 @@
 
 use std::time::Duration;
 
+use super::surveyed::Surveyed;
 use super::{kafka, rabbitmq, rows, scatter, within};
 use crate::config::{Config, SchemaConfig, SinkConfig};
 use crate::net::registry;
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Finding;
 use crate::primitives::failure::{Class, Failure};
-use crate::routing::Destination;
 use crate::sink::start::{FixedDestinations, Trial, try_sinks};
 
 /// How long reading rows may take.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// A broker sink, and where the rows of the outbox tables would go in it.
-pub(super) struct Surveyed<'a> {
-    pub(super) config: &'a Config,
-    pub(super) index: usize,
-    pub(super) subject: String,
-    pub(super) of_rows: Vec<Destination>,
-}
 
 /// Starts every sink and stops it again, and looks at the routes and at every broker. Rows are read over
 /// `session`, if there is one. Fails only where the configuration cannot be compiled.

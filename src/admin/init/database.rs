@@ -9,7 +9,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::{InitObserver, InitOptions, InitPlan};
 use crate::admin::check;
-use crate::config::{Config, SourceMode};
+use crate::config::SourceMode;
 use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight;
 use crate::postgres::preflight::{Context, Finding, Level};
@@ -110,7 +110,7 @@ impl Init<'_> {
                 self.say("exists", &format!("table {name}{}", order.unwrap_or_default()))?;
                 continue;
             }
-            let renamed = marker::renamed(session, &name).await?;
+            let renamed = publication::renamed(session, &name).await?;
             if renamed.is_some() || !self.options.create_table {
                 return Err(publication::no_table(&name, renamed));
             }

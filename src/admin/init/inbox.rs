@@ -1,7 +1,5 @@
 //! `pgoutbox init --inbox`: the inbox of a service that handles events, in that service's own database.
 
-use postgres_protocol::escape::escape_identifier;
-
 use super::InitObserver;
 use super::database::APPLICATION_NAME;
 use crate::config::SourceMode;

@@ -5,7 +5,7 @@ use postgres_protocol::escape::escape_identifier;
 use super::held::DENIED;
 use super::ledger::{HalfRound, Polled, Progress};
 use super::polled_table::{PolledTable, PollingWay};
-use super::round::snapshot;
+use super::snapshot::snapshot;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::page::{PageLimits, WantedRows, read};
 use super::polled_table::PolledTable;
-use super::round::snapshot;
+use super::snapshot::snapshot;
 use crate::outbox::{OutboxEvent, Role, RoleSource, types};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;

@@ -14,7 +14,7 @@ use super::Polling;
 use super::ledger::Progress;
 use super::polled_table::{PolledTable, PollingWay};
 use super::poller::{Poller, Present};
-use super::round::snapshot;
+use super::snapshot::snapshot;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::slot::{SlotStart, create_exported};
 use crate::primitives::failure::{Class, Failure};

@@ -14,7 +14,7 @@ use super::incarnation::Incarnation;
 use super::lease::{LEASE, ThisProcess};
 use super::page::id_array;
 use super::polled_table::{PolledTable, PollingWay, ReadOnce, RowMark};
-use super::round::{snapshot, whole_xid};
+use super::snapshot::{snapshot, whole_xid};
 use crate::config::SourceConfig;
 use crate::outbox::Position;
 use crate::postgres::client::SqlSession;

@@ -4,12 +4,12 @@
 //! takes rows, whose values it has not unpacked yet; of them those that are small as they are stored; and then those whose
 //! texts fit. The texts are those of the types' output functions, as pgoutput sends them, which a cast is not always.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
-use super::places::PlaceRange;
 use super::polled_table::{PolledTable, RowMark, ValueLength};
 use super::snapshot::PgSnapshot;
 use crate::outbox::{OutboxEvent, Tuple, Value};
@@ -328,4 +328,14 @@ pub(super) fn conditions(Between { xid, from, to, only, .. }: &Between<'_>) -> V
 pub(super) fn id_array(ids: &[String], id_type: &str) -> String {
     let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
     format!("ARRAY[{}]::{id_type}[]", ids.join(", "))
+}
+
+/// All rows of these transactions that lie between two places, both included.
+#[derive(Debug)]
+pub(super) struct PlaceRange {
+    pub(super) xids: BTreeSet<u64>,
+    pub(super) first: i64,
+    pub(super) last: i64,
+    /// Nothing comes after it.
+    pub(super) is_last: bool,
 }

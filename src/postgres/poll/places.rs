@@ -4,9 +4,9 @@
 //! sort all that is left of the round. In place of that, one query sorts the places of many rows, for which an index
 //! suffices, and the pages are read by them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use super::page::{Between, LIFE, conditions};
+use super::page::{Between, LIFE, PlaceRange, conditions};
 use super::polled_table::PolledTable;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
@@ -26,16 +26,6 @@ pub(super) struct RowPlaces {
     is_all: bool,
     /// See [`LIFE`].
     pub(super) life: String,
-}
-
-/// All rows of these transactions that lie between two places, both included.
-#[derive(Debug)]
-pub(super) struct PlaceRange {
-    pub(super) xids: BTreeSet<u64>,
-    pub(super) first: i64,
-    pub(super) last: i64,
-    /// Nothing comes after it.
-    pub(super) is_last: bool,
 }
 
 impl RowPlaces {

@@ -14,7 +14,7 @@ use super::ledger::{HalfRound, MarkedRows, NOTHING_SEEN, Polled, Progress};
 use super::page::{Between, PageLimits, ROW_PLACE, RowPage, WantedRows, read};
 use super::places::RowPlaces;
 use super::polled_table::{PolledTable, PollingWay};
-use super::snapshot::PgSnapshot;
+use super::snapshot::{PgSnapshot, snapshot, whole_xid};
 use crate::outbox::{Position, Role, Transaction, time_micros};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
@@ -226,23 +226,9 @@ impl Round {
     }
 }
 
-/// A transaction's whole number, in SQL. Its lower half is `xid`, and the upper one follows from a transaction that is `near`:
-/// most that are in question are older, and few are newer.
-pub(super) fn whole_xid(xid: &str, near: u64) -> String {
-    const OLDER: u64 = (1 << 32) - (1 << 28);
-    format!(
-        "greatest((({xid} - {near} + {OLDER}) & {}) - {OLDER} + {near}, 0)::text::xid8",
-        u32::MAX
-    )
-}
-
 /// Where a page ends after which there may be more.
 fn with_rest(page: RowPage, limits: PageLimits) -> (RowPage, Option<i64>) {
     let last = page.rows.last().filter(|_| page.found >= limits.rows).map(|row| row.place);
     let done = page.cut_at().or(last);
     (page, done)
-}
-
-pub(super) fn snapshot(text: &str) -> Result<PgSnapshot, Failure> {
-    text.parse().map_err(|error: String| Failure::definite(format!("`pgoutbox.relay`: {error}")))
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use crate::primitives::failure::Failure;
+
 /// `xmin:xmax:running,…`: it sees every transaction before `xmax` but those that ran.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PgSnapshot {
@@ -90,6 +92,20 @@ impl fmt::Display for PgSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
+}
+
+pub(super) fn snapshot(text: &str) -> Result<PgSnapshot, Failure> {
+    text.parse().map_err(|error: String| Failure::definite(format!("`pgoutbox.relay`: {error}")))
+}
+
+/// A transaction's whole number, in SQL. Its lower half is `xid`, and the upper one follows from a transaction that is `near`:
+/// most that are in question are older, and few are newer.
+pub(super) fn whole_xid(xid: &str, near: u64) -> String {
+    const OLDER: u64 = (1 << 32) - (1 << 28);
+    format!(
+        "greatest((({xid} - {near} + {OLDER}) & {}) - {OLDER} + {near}, 0)::text::xid8",
+        u32::MAX
+    )
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use tracing::{debug, info};
 
 use super::ledger::{Polled, Progress};
 use super::polled_table::{PolledTable, PollingWay, RowMark};
-use super::round::snapshot;
+use super::snapshot::snapshot;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::parked::ParkingHolder;

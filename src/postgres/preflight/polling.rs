@@ -7,8 +7,9 @@ use postgres_protocol::escape::escape_identifier;
 use super::{Context, Finding, Level, Preflight, slot, table};
 use crate::config::{SourceMode, TableConfig};
 use crate::postgres::client::{SqlSession, listen};
-use crate::postgres::poll::create_index_sql;
-use crate::postgres::poll::{PolledTable, PollingWay, WakeupTrigger, marked_tables};
+use crate::postgres::poll::{
+    PolledTable, PollingWay, WakeupTrigger, create_index_sql, marked_tables,
+};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::store::marker::{self, Marker, StateFormat};

@@ -4,20 +4,20 @@
 //! idle keepalives invite the relay to confirm past what was left out. So nothing is confirmed before
 //! the catalogue has been asked (docs/guarantees.md, 2).
 
+mod renamed;
 mod coverage;
 mod fitting;
 
 pub use coverage::{Coverage, Places, coverage, no_table};
 pub use fitting::{came_late, children, tables};
+pub use renamed::renamed;
 
 use postgres_protocol::escape::escape_identifier;
 
 use super::quote::{TableName, literal, qualified};
 use crate::config::{OnOperation, Operation, SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::marker::Unsent;
 use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 
 /// Whether a stream ended because the server did not find the publication at the slot's position.
 pub fn is_missing(failure: &Failure) -> bool {
@@ -98,17 +98,6 @@ pub fn publish_sql(publication: &str, operations: &str) -> String {
 pub async fn exists(session: &SqlSession, publication: &str) -> Result<bool, Failure> {
     let doing = format!("checking for publication `{publication}`");
     Ok(session.query_one(&doing, EXISTS, &[&publication]).await?.get(0))
-}
-
-/// The failure to report if a stream ends with [`UNKNOWN`] or [`SKIPPED`] though the catalogue has the
-/// publication: it was made after the slot's position.
-pub fn made_after_slot(publication: &str, slot: &str, position: Lsn, unsent: &Unsent) -> Failure {
-    Failure::definite(format!(
-        "publication `{publication}` was created after the position of slot `{slot}` \
-         ({position}), so the server cannot decode from there; nothing was confirmed, and \
-         {unsent}"
-    ))
-    .fix(format!("{}; `pgoutbox recover --skip` skips all existing rows", unsent.fix()))
 }
 
 /// What a table is whose rows come through the publication, though the configuration does not name it.

@@ -10,7 +10,7 @@ use crate::postgres::client::Settings;
 use crate::postgres::poll::{WakeupTrigger, create_index_sql, mark_grant_sql};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal, qualified};
-use crate::postgres::retention::{AHEAD, drop_function};
+use crate::postgres::retention::AHEAD;
 use crate::postgres::store::marker;
 
 /// Makes the slot and its marker; not before the publication, and not in place of a slot that was

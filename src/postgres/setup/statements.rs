@@ -2,13 +2,10 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use crate::config::{Config, SourceMode, TableConfig};
+use crate::config::{Config, TableConfig};
 use crate::postgres::client::Settings;
-use crate::postgres::poll::WakeupTrigger;
-use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal, qualified};
-use crate::postgres::retention::{AHEAD, drop_function};
-use crate::postgres::store::marker;
+use crate::postgres::retention::drop_function;
 
 /// An advisory lock that nobody else is likely to take: the bytes of `pgoutbox`.
 const INIT_LOCK: i64 = i64::from_be_bytes(*b"pgoutbox");

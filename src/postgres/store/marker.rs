@@ -15,19 +15,18 @@ mod write;
 pub use decision::{Decision, Mismatch, judge, refusal};
 pub use format::{ADD_VERSION, StateFormat};
 pub use rollback::set_rollback_probe;
-pub use unsent::Unsent;
+pub use unsent::{Unsent, made_after_slot};
 pub use write::{
     LEAST_AHEAD, begin_polling, close, forget_places, keep, raise_limit, set_last_limit, set_limit,
     set_places, set_published, wal_end, write,
 };
 
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use tokio_postgres::types::ToSql;
 
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::Places;
-use crate::postgres::replication::quote::TableName;
+use crate::postgres::schema::ask;
+pub use crate::postgres::schema::{TableState, table_states};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -37,36 +36,6 @@ pub const CREATE: &str = concat!(
     include_str!("../../../migrations/0005_parked.sql"),
     include_str!("../../../migrations/0010_format.sql")
 );
-
-/// The relay's own tables, with the columns that their first release lacked.
-pub const TABLES: [(&str, &[&str]); 2] = [
-    (
-        "relay",
-        &[
-            "epoch",
-            "held_by",
-            "held_until",
-            "home",
-            "polled",
-            "published_at",
-            "published_from",
-            "published_of",
-            "published_to",
-            "resend",
-            "slot_limit",
-        ],
-    ),
-    ("parked", &[]),
-];
-
-const LACKING: &str = "\
-SELECT ARRAY(
-    SELECT name FROM unnest($1::text[]) AS name
-    WHERE NOT EXISTS (SELECT FROM pg_attribute
-                      WHERE attrelid = pg_class.oid AND attname = name AND NOT attisdropped)
-    ORDER BY name)
-FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
-WHERE nspname = 'pgoutbox' AND relname = $2";
 
 const READ: &str = "\
 SELECT system_identifier, timeline, created_lsn, created_at::text, $limit$ AS limit,
@@ -83,16 +52,6 @@ const READ_V0: &str = "\
 SELECT system_identifier, timeline, created_lsn, created_at::text, false AS polls
 FROM pgoutbox.relay
 WHERE slot = $1";
-
-// A place begins with `pg_class.oid`, which a table keeps when it is renamed.
-const RENAMED: &str = "\
-SELECT schema.nspname AS schema, class.relname AS table
-FROM pgoutbox.relay
-CROSS JOIN LATERAL json_each_text(published_of::json) AS place
-JOIN pg_class AS class ON class.oid::text = split_part(place.value, '/', 1)
-JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
-WHERE place.key = $1
-LIMIT 1";
 
 // The second part of a place is the publication.
 const OTHER_READER: &str = "\
@@ -166,53 +125,6 @@ pub struct Server {
     pub home: Option<u32>,
 }
 
-/// What one of the relay's tables needs before it can be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TableState {
-    Ready,
-    Missing,
-    /// These columns: it is of an earlier release.
-    Lacks(Vec<String>),
-}
-
-/// Looks whether these tables are there and have every column.
-pub async fn table_states(
-    session: &SqlSession,
-) -> Result<[(&'static str, TableState); TABLES.len()], Failure> {
-    let mut states = TABLES.map(|(name, _)| (name, TableState::Missing));
-    for ((name, state), (_, added)) in states.iter_mut().zip(TABLES) {
-        *state = table_state(session, name, added).await?;
-    }
-    Ok(states)
-}
-
-async fn table_state(
-    session: &SqlSession,
-    name: &str,
-    added: &[&str],
-) -> Result<TableState, Failure> {
-    let doing = format!("checking for `pgoutbox.{name}`");
-    let Some(row) = session.query_opt(&doing, LACKING, &[&added, &name]).await? else {
-        return Ok(TableState::Missing);
-    };
-    let lacking: Vec<String> = row.get(0);
-    Ok(if lacking.is_empty() { TableState::Ready } else { TableState::Lacks(lacking) })
-}
-
-/// The first row of `sql`, which reads the marker table; none if that is not ready.
-async fn ask<T: DeserializeOwned>(
-    session: &SqlSession,
-    doing: &str,
-    sql: &str,
-    parameters: &[&(dyn ToSql + Sync)],
-) -> Result<Option<T>, Failure> {
-    let [(name, added), _] = TABLES;
-    match table_state(session, name, added).await? {
-        TableState::Ready => Ok(session.read(doing, sql, parameters).await?.into_iter().next()),
-        TableState::Missing | TableState::Lacks(_) => Ok(None),
-    }
-}
-
 pub async fn read(session: &SqlSession, slot: &str) -> Result<Option<Marker>, Failure> {
     let doing = format!("reading the relay state of slot `{slot}`");
     match StateFormat::read(session, slot).await? {
@@ -239,15 +151,6 @@ pub async fn other_reader(
     let other: Option<OtherReader> =
         ask(session, &doing, OTHER_READER, &[&slot, &publication]).await?;
     Ok(other.map(|other| other.slot))
-}
-
-/// The name that the outbox table once read as `table` has now, if there is one.
-pub async fn renamed(
-    session: &SqlSession,
-    table: &TableName,
-) -> Result<Option<TableName>, Failure> {
-    let doing = format!("checking whether `{table}` was renamed");
-    ask(session, &doing, RENAMED, &[&table.to_string()]).await
 }
 
 /// Which cluster this is; fails on a server in recovery.

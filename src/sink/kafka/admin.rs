@@ -1,12 +1,6 @@
 //! What brokers say about topics: metadata and settings.
 
-use std::cell::LazyCell;
-use std::collections::BTreeMap;
-use std::str::FromStr;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
-use std::{io, thread};
 
 use rdkafka::ClientContext;
 use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier};
@@ -14,26 +8,14 @@ use rdkafka::client::Client as NativeClient;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::{Metadata, MetadataPartition, MetadataTopic};
-use rdkafka::producer::Producer as _;
 use tokio::runtime::Handle;
 
 use super::error;
-use super::producer::Producer;
-use super::shared::Shared;
-use super::topic::Topic;
-use super::watch::Gate;
+use super::settings::TopicSettings;
 use crate::primitives::failure::Failure;
 
 /// How long one question may take.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
-
-/// Settings in force, by Kafka's names.
-pub type TopicSettings = BTreeMap<String, String>;
-
-/// A setting that is a number.
-pub fn number<T: FromStr>(settings: &TopicSettings, name: &str) -> Option<T> {
-    settings.get(name)?.parse().ok()
-}
 
 /// A topic in the brokers' metadata.
 #[derive(Debug)]
@@ -126,7 +108,7 @@ impl Admin {
     }
 
     /// Whether some broker answers, and names one that may be connected to.
-    fn knows_brokers(&self) -> bool {
+    pub(super) fn knows_brokers(&self) -> bool {
         self.metadata().is_ok_and(|found| !found.brokers().is_empty())
     }
 
@@ -160,88 +142,6 @@ impl Admin {
         let found = self.settings(&[ResourceSpecifier::Broker(broker.id())]).unwrap_or_default();
         let setting = found.first().and_then(|found| found.get("auto.create.topics.enable"));
         setting.is_some_and(|value| value == "true")
-    }
-}
-
-/// What the brokers say about a topic, which may just have been created.
-pub(super) struct Inspected {
-    pub(super) topic: Arc<Topic>,
-    /// As it was when they were asked.
-    pub(super) gate: Gate,
-    /// Whether it did not move when they were asked.
-    pub(super) is_stuck: bool,
-    /// The client's code if no broker answers.
-    pub(super) found: Result<Lookup, Code>,
-    /// No broker answers the producer's client, but one answers another; only if that was to be found out.
-    pub(super) is_deaf: bool,
-    /// Read only if something follows from them: the topic is not open, does not move, or has refused something
-    /// for its size.
-    pub(super) settings: TopicSettings,
-}
-
-/// Asks about one topic after the other, up to the first for which no broker answers: the next question would
-/// wait as long for the same brokers. That happens in a thread that ends with the last answer, since one may
-/// take long. The calling thread is unparked for each answer, and once no more will come. Whoever `doubts` the
-/// producer's client wants to know, where no broker answers it, whether one answers another.
-pub(super) fn inspect(
-    shared: &Arc<Shared>,
-    producer: &Arc<Producer>,
-    topics: Vec<Arc<Topic>>,
-    doubts: bool,
-) -> io::Result<Receiver<Inspected>> {
-    let (answers, receiver) = sync_channel(topics.len());
-    let (shared, producer, driver) = (Arc::clone(shared), Arc::clone(producer), thread::current());
-    let inspect = move || {
-        let admin = LazyCell::new(|| shared.admin().ok());
-        for topic in topics {
-            let mut answer = Inspected::new(&shared, topic, &producer, &admin);
-            let is_last = answer.found.is_err();
-            answer.is_deaf = doubts && is_last && shared.admin().is_ok_and(|it| it.knows_brokers());
-            if answers.send(answer).is_err() || is_last {
-                break;
-            }
-            driver.unpark();
-        }
-        drop(answers);
-        driver.unpark();
-    };
-    thread::Builder::new().name("kafka-inspector".to_owned()).spawn(inspect)?;
-    Ok(receiver)
-}
-
-impl Inspected {
-    fn new(
-        shared: &Shared,
-        topic: Arc<Topic>,
-        producer: &Producer,
-        admin: &LazyCell<Option<Admin>, impl FnOnce() -> Option<Admin>>,
-    ) -> Self {
-        let (gate, is_stuck, needs_settings) = {
-            let state = topic.lock();
-            let is_stuck = state.watch.stall.is_some();
-            let is_troubled = is_stuck || !state.shut.is_empty() || state.limit.matters();
-            (state.watch.gate, is_stuck, is_troubled || state.watch.gate != Gate::Open)
-        };
-        let admin = if needs_settings { admin.as_ref() } else { None };
-        let found = match admin {
-            // A broker answers one request of a connection after the other: behind deliveries that do not move,
-            // a question would wait as they do, and the broker would seem to be gone.
-            Some(admin) if is_stuck => look(admin.client.inner(), &topic.name),
-            _ => look(producer.client(), &topic.name),
-        };
-        let found = match admin {
-            // One that was deleted while open is closed first: its producer still has events for it, and a fresh
-            // topic takes whichever of them comes first.
-            Some(admin) if gate != Gate::Open => {
-                found.map(|found| shared.create_missing(admin, &topic.name, found))
-            }
-            _ => found,
-        };
-        let settings = match (&found, admin) {
-            (Ok(Lookup::Exists(_)), Some(admin)) => admin.topic_settings(&topic.name),
-            _ => TopicSettings::new(),
-        };
-        Self { topic, gate, is_stuck, found, is_deaf: false, settings }
     }
 }
 

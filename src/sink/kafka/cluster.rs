@@ -21,14 +21,15 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
-use super::admin::{Admin, Lookup, TopicSettings};
+use super::admin::{Admin, Lookup};
+use super::settings::TopicSettings;
 use super::token::{self, Token};
 use super::{error, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::Failure;
 
-pub use super::admin::number;
 pub use super::error::{Site, with_overhead};
+pub use super::settings::number;
 
 /// How long each step may take.
 const PATIENCE: Duration = Duration::from_secs(5);

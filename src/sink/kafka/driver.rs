@@ -15,13 +15,13 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 use tokio::time::Instant;
 
-use super::admin::number;
 use super::block::Until;
 use super::error;
 use super::failures::{Diagnosis, Failed, is_size};
 use super::health::{HOPELESS, Replacement, TopicHealth};
-use super::producer::{Producer, drain, make, purge, serve};
-use super::shared::{InForce, NEVER, Shared};
+use super::producer::{CurrentProducer, InForce, NEVER, Producer, drain, make, purge, serve};
+use super::settings::number;
+use super::shared::Shared;
 use super::time::TimeLimit;
 use super::topic::Topic;
 use super::watch::Gate;
@@ -53,6 +53,7 @@ const BACKOFF: Pauses =
 
 pub(super) struct Driver {
     shared: Arc<Shared>,
+    in_force: CurrentProducer,
     health: TopicHealth,
     pace: Pace,
     /// Suspects left, and since when that many.
@@ -66,10 +67,11 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, in_force: CurrentProducer) -> Self {
         Self {
             health: TopicHealth::new(Arc::clone(&shared)),
             shared,
+            in_force,
             pace: Pace::SlowStart,
             suspects: (0, Instant::now()),
             tried: Instant::now(),
@@ -81,7 +83,7 @@ impl Driver {
     /// Runs until the sink is stopped.
     pub(super) fn run(mut self, mut producer: Arc<Producer>) {
         let in_force = InForce { producer: Arc::clone(&producer), reset_by: 0 };
-        *self.shared.in_force.lock() = Some(in_force);
+        *self.in_force.lock() = Some(in_force);
         loop {
             let wait = self.health.look(&producer);
             // Set before the look at what is out: who hands something over after that wakes us.
@@ -129,7 +131,7 @@ impl Driver {
     /// long after the connection was given up, and only from this producer does it know a second copy. So all of it is
     /// settled before anything new is taken.
     fn give_back(&mut self) {
-        let mut in_force = self.shared.in_force.lock();
+        let mut in_force = self.in_force.lock();
         in_force.iter_mut().for_each(|it| it.reset_by = NEVER);
         self.shared.mailbox.put(Report::Reset(self.pace));
         self.health.away = Some(Instant::now());
@@ -137,7 +139,7 @@ impl Driver {
 
     /// A broker answers again, after everything was given back.
     fn take_again(&self) {
-        let mut in_force = self.shared.in_force.lock();
+        let mut in_force = self.in_force.lock();
         self.shared.mailbox.put_all_noting([Report::Room], |number| {
             in_force.iter_mut().for_each(|it| it.reset_by = number);
         });
@@ -172,7 +174,7 @@ impl Driver {
 
     /// Empties and drops the producer, and puts a fresh one in force. `None`: the sink was stopped.
     fn replace(&mut self, producer: Arc<Producer>, why: Replacement) -> Option<Arc<Producer>> {
-        drop(self.shared.in_force.lock().take());
+        drop(self.in_force.lock().take());
         if self.isolation_is_over() {
             self.shared.suspects.lock().clear();
         }
@@ -307,7 +309,7 @@ impl Driver {
     /// Puts a fresh producer in force, and reports in one go what goes with it: until the relay has taken
     /// that, it would hand over what must come later.
     fn put_in_force(&self, producer: Arc<Producer>, mut reports: Vec<Report>) {
-        let mut in_force = self.shared.in_force.lock();
+        let mut in_force = self.in_force.lock();
         reports.push(Report::Reset(self.pace));
         // After the reset, by which the relay has everything back in the lanes that it knew.
         let topics = self.shared.topics();
@@ -320,7 +322,7 @@ impl Driver {
 
     /// Gives what is out until `deadline`.
     fn finish(self, producer: &Producer, deadline: Instant) {
-        drop(self.shared.in_force.lock().take());
+        drop(self.in_force.lock().take());
         while producer.in_flight_count() > 0 && Instant::now() < deadline {
             thread::park_timeout(Duration::from_millis(5));
             serve(producer);

@@ -10,9 +10,11 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 use tokio::time::Instant;
 
-use super::admin::{Inspected, Lookup, Replicas, TopicSettings, inspect, number};
+use super::admin::{Lookup, Replicas};
 use super::block::{Blocks, Until};
+use super::inspector::{Inspected, inspect};
 use super::producer::Producer;
+use super::settings::{TopicSettings, number};
 use super::shared::Shared;
 use super::topic::{Topic, TopicState};
 use super::watch::Gate;

@@ -236,3 +236,17 @@ fn ended_unheard<'a>(facility: &str, text: &'a str) -> Option<&'a str> {
     let is_it = facility == "FAIL" && text.contains("in state APIVERSION_QUERY");
     is_it.then(|| text.split_once("]: ").map_or(text, |(_thread, text)| text))
 }
+
+/// The producer that events are handed to; none while it is being replaced. Locked while the relay hands
+/// an event over, so that nothing more comes once the producer has been taken out.
+pub(super) type CurrentProducer = Arc<Mutex<Option<InForce>>>;
+
+pub(super) struct InForce {
+    pub(super) producer: Arc<Producer>,
+    /// Number of the report by which the relay learns that the producer is a fresh one: until that is taken,
+    /// the relay would hand over what must come later. [`NEVER`] while no broker answers.
+    pub(super) reset_by: u64,
+}
+
+/// No report has this number.
+pub(super) const NEVER: u64 = u64::MAX;

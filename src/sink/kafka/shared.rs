@@ -15,7 +15,6 @@ use super::admin::Admin;
 use super::error::Site;
 use super::failures::Suspects;
 use super::login::Renewal;
-use super::producer::Producer;
 use super::topic::{Topic, Topics};
 use crate::config::CreateTopics;
 use crate::primitives::failure::{Class, Failure};
@@ -45,9 +44,6 @@ pub(super) struct Shared {
     /// Replaced as a whole, so that the lock is held for no longer than a clone takes.
     pub(super) topics: Mutex<Arc<Topics>>,
     pub(super) suspects: Mutex<Suspects>,
-    /// The producer that events are handed to; none while it is being replaced. Locked while the relay hands
-    /// an event over, so that nothing more comes once the producer has been taken out.
-    pub(super) in_force: Mutex<Option<InForce>>,
     /// The driver rests until something is handed over.
     pub(super) rests: AtomicBool,
     /// The client had no room for an event of the relay.
@@ -58,16 +54,6 @@ pub(super) struct Shared {
     /// Until when what is out may take, once the sink is being stopped.
     pub(super) stop_at: OnceLock<Instant>,
 }
-
-pub(super) struct InForce {
-    pub(super) producer: Arc<Producer>,
-    /// Number of the report by which the relay learns that the producer is a fresh one: until that is taken,
-    /// the relay would hand over what must come later. [`NEVER`] while no broker answers.
-    pub(super) reset_by: u64,
-}
-
-/// No report has this number.
-pub(super) const NEVER: u64 = u64::MAX;
 
 impl Shared {
     pub(super) fn admin(&self) -> Result<Admin, KafkaError> {

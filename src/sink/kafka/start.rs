@@ -77,7 +77,6 @@ impl KafkaSink {
             runtime: Handle::current(),
             topics: Mutex::default(),
             suspects: Mutex::default(),
-            in_force: Mutex::default(),
             rests: AtomicBool::new(false),
             wants_room: AtomicBool::new(false),
             gives_back: AtomicBool::new(false),
@@ -91,7 +90,8 @@ impl KafkaSink {
         let producer = connected
             .map_err(|_| Failure::transient("the connection attempt was interrupted"))??;
         let (alive, is_done) = oneshot::channel();
-        let driver = Driver::new(Arc::clone(&shared));
+        let in_force = Arc::default();
+        let driver = Driver::new(Arc::clone(&shared), Arc::clone(&in_force));
         let run = move || {
             driver.run(producer);
             // The sink may have given up waiting for it.
@@ -101,7 +101,7 @@ impl KafkaSink {
         let failed = |error| Failure::transient("cannot start a thread").cause(error);
         let driver = thread.map_err(failed)?.thread().clone();
         let (topics, rejected_by, is_given_back) = (Arc::default(), 0, false);
-        Ok(Self { shared, topics, driver, rejected_by, is_given_back, is_done })
+        Ok(Self { shared, in_force, topics, driver, rejected_by, is_given_back, is_done })
     }
 }
 

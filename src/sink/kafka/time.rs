@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::admin::{TopicSettings, number};
+use super::settings::{TopicSettings, number};
 
 /// How long the settings hold. Then the broker decides about the next event: an operator may have changed them.
 const FRESH: Duration = Duration::from_secs(10);

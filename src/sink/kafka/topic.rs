@@ -10,15 +10,8 @@ use tokio::time::Instant;
 use super::partition;
 use super::size::SizeLimit;
 use super::time::TimeLimit;
-use super::watch::{Gate, Watch};
+use super::watch::{Flow, Gate, Watch};
 use crate::sink::{Lane, Report};
-
-/// Deliveries of one partition.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Flow {
-    pub(super) sent: u64,
-    pub(super) acked: u64,
-}
 
 #[derive(Debug)]
 pub(super) struct TopicState {

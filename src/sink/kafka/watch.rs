@@ -7,7 +7,6 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
 use super::error;
-use super::topic::Flow;
 use crate::primitives::backoff::Pauses;
 
 /// Between two looks at a topic that is not open.
@@ -147,6 +146,13 @@ impl Watch {
         self.heads.clear();
         self.stall = None;
     }
+}
+
+/// Deliveries of one partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Flow {
+    pub(super) sent: u64,
+    pub(super) acked: u64,
 }
 
 #[cfg(test)]

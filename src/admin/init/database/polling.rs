@@ -1,7 +1,5 @@
 //! What a relay needs that polls its tables: an index for each, and its own row in `pgoutbox.relay`.
 
-use tokio_postgres::types::ToSql;
-
 use super::Init;
 use crate::config::SourceMode;
 use crate::postgres::poll::{PolledTable, PollingWay, WakeupTrigger, marked_tables};

@@ -8,11 +8,11 @@ use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use self::found::Found;
+use super::renamed::renamed;
 use super::{children, operations, waiting};
 use crate::config::{SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::marker;
 use crate::primitives::failure::Failure;
 
 const PUBLICATION: &str = "\
@@ -119,7 +119,7 @@ pub async fn coverage(
             if !source.tables.contains(config) {
                 continue;
             }
-            coverage.gaps.push(no_table(&name, marker::renamed(session, &name).await?));
+            coverage.gaps.push(no_table(&name, renamed(session, &name).await?));
             continue;
         };
         if exists && let Some((what, fix)) = found.gap(&name, publication, columns) {

@@ -6,8 +6,8 @@
 use serde::Deserialize;
 use tokio_postgres::error::SqlState;
 
-use super::{TABLES, TableState, table_state};
 use crate::postgres::client::SqlSession;
+use crate::postgres::schema::{TABLES, TableState, table_state};
 use crate::primitives::failure::Failure;
 
 /// The newest format that this binary can read.

@@ -8,6 +8,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::rows::Rows;
 use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
 use crate::primitives::shell;
 
 /// Events that one command leaves out at most.
@@ -163,4 +164,15 @@ impl fmt::Display for Unsent {
             None => f.write_str(" (all existing rows)"),
         }
     }
+}
+
+/// The failure to report if a stream ends with [a missing publication](publication::is_missing) though the catalogue has the
+/// publication: it was made after the slot's position.
+pub fn made_after_slot(publication: &str, slot: &str, position: Lsn, unsent: &Unsent) -> Failure {
+    Failure::definite(format!(
+        "publication `{publication}` was created after the position of slot `{slot}` \
+         ({position}), so the server cannot decode from there; nothing was confirmed, and \
+         {unsent}"
+    ))
+    .fix(format!("{}; `pgoutbox recover --skip` skips all existing rows", unsent.fix()))
 }

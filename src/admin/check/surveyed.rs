@@ -1,0 +1,12 @@
+//! The input of the checks for one broker.
+
+use crate::config::Config;
+use crate::routing::Destination;
+
+/// A broker sink, and where the rows of the outbox tables would go in it.
+pub(super) struct Surveyed<'a> {
+    pub(super) config: &'a Config,
+    pub(super) index: usize,
+    pub(super) subject: String,
+    pub(super) of_rows: Vec<Destination>,
+}

@@ -1,0 +1,98 @@
+//! Looks up topics for the driver on a separate thread, because the brokers may answer slowly.
+
+use std::cell::LazyCell;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::{io, thread};
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::producer::Producer as _;
+
+use super::admin::{Admin, Lookup, look};
+use super::producer::Producer;
+use super::settings::TopicSettings;
+use super::shared::Shared;
+use super::topic::Topic;
+use super::watch::Gate;
+
+/// What the brokers say about a topic, which may just have been created.
+pub(super) struct Inspected {
+    pub(super) topic: Arc<Topic>,
+    /// As it was when they were asked.
+    pub(super) gate: Gate,
+    /// Whether it did not move when they were asked.
+    pub(super) is_stuck: bool,
+    /// The client's code if no broker answers.
+    pub(super) found: Result<Lookup, Code>,
+    /// No broker answers the producer's client, but one answers another; only if that was to be found out.
+    pub(super) is_deaf: bool,
+    /// Read only if something follows from them: the topic is not open, does not move, or has refused something
+    /// for its size.
+    pub(super) settings: TopicSettings,
+}
+
+/// Asks about one topic after the other, up to the first for which no broker answers: the next question would
+/// wait as long for the same brokers. That happens in a thread that ends with the last answer, since one may
+/// take long. The calling thread is unparked for each answer, and once no more will come. Whoever `doubts` the
+/// producer's client wants to know, where no broker answers it, whether one answers another.
+pub(super) fn inspect(
+    shared: &Arc<Shared>,
+    producer: &Arc<Producer>,
+    topics: Vec<Arc<Topic>>,
+    doubts: bool,
+) -> io::Result<Receiver<Inspected>> {
+    let (answers, receiver) = sync_channel(topics.len());
+    let (shared, producer, driver) = (Arc::clone(shared), Arc::clone(producer), thread::current());
+    let inspect = move || {
+        let admin = LazyCell::new(|| shared.admin().ok());
+        for topic in topics {
+            let mut answer = Inspected::new(&shared, topic, &producer, &admin);
+            let is_last = answer.found.is_err();
+            answer.is_deaf = doubts && is_last && shared.admin().is_ok_and(|it| it.knows_brokers());
+            if answers.send(answer).is_err() || is_last {
+                break;
+            }
+            driver.unpark();
+        }
+        drop(answers);
+        driver.unpark();
+    };
+    thread::Builder::new().name("kafka-inspector".to_owned()).spawn(inspect)?;
+    Ok(receiver)
+}
+
+impl Inspected {
+    fn new(
+        shared: &Shared,
+        topic: Arc<Topic>,
+        producer: &Producer,
+        admin: &LazyCell<Option<Admin>, impl FnOnce() -> Option<Admin>>,
+    ) -> Self {
+        let (gate, is_stuck, needs_settings) = {
+            let state = topic.lock();
+            let is_stuck = state.watch.stall.is_some();
+            let is_troubled = is_stuck || !state.shut.is_empty() || state.limit.matters();
+            (state.watch.gate, is_stuck, is_troubled || state.watch.gate != Gate::Open)
+        };
+        let admin = if needs_settings { admin.as_ref() } else { None };
+        let found = match admin {
+            // A broker answers one request of a connection after the other: behind deliveries that do not move,
+            // a question would wait as they do, and the broker would seem to be gone.
+            Some(admin) if is_stuck => look(admin.client.inner(), &topic.name),
+            _ => look(producer.client(), &topic.name),
+        };
+        let found = match admin {
+            // One that was deleted while open is closed first: its producer still has events for it, and a fresh
+            // topic takes whichever of them comes first.
+            Some(admin) if gate != Gate::Open => {
+                found.map(|found| shared.create_missing(admin, &topic.name, found))
+            }
+            _ => found,
+        };
+        let settings = match (&found, admin) {
+            (Ok(Lookup::Exists(_)), Some(admin)) => admin.topic_settings(&topic.name),
+            _ => TopicSettings::new(),
+        };
+        Self { topic, gate, is_stuck, found, is_deaf: false, settings }
+    }
+}
