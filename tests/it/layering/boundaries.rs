@@ -1,0 +1,158 @@
+//! What the code of a layer must not contain.
+
+use super::assert_none;
+use super::source::{ALL, PRODUCTION, Source, is_within};
+
+/// Crates, and the only modules that may use them.
+const OWNERS: [(&str, &[&str]); 5] = [
+    ("lapin", &["sink/rabbitmq"]),
+    ("rdkafka", &["sink/kafka"]),
+    ("prometheus", &["primitives/metrics", "service/status", "service/http"]),
+    ("tokio_postgres", &["postgres", "admin"]),
+    ("clap", &["cli"]),
+];
+
+const CONSOLE: [&str; 9] = [
+    "print !",
+    "println !",
+    "eprint !",
+    "eprintln !",
+    "dbg !",
+    "stdin (",
+    "stdout (",
+    "stderr (",
+    "IsTerminal",
+];
+
+const SQL_COMMANDS: [&str; 14] = [
+    "SELECT", "INSERT", "UPDATE", "DELETE", "WITH", "CREATE", "ALTER", "DROP", "GRANT", "SET",
+    "SHOW", "DO", "BEGIN", "COMMIT",
+];
+
+fn tokens(source: &Source, is_banned: impl Fn(usize) -> bool) -> Vec<String> {
+    let banned = (0..source.tokens.len()).filter(|at| is_banned(*at));
+    banned.map(|at| source.violation(at, source.text(at))).collect()
+}
+
+fn patterns(source: &Source, banned: &[&str]) -> Vec<String> {
+    tokens(source, |at| banned.iter().any(|pattern| source.matches(at, pattern)))
+}
+
+fn paths(source: &Source, banned: &[&str], allowed: &[&str]) -> Vec<String> {
+    let is_in = |path: &str, list: &[&str]| list.iter().any(|module| is_within(path, module));
+    let mut found = source.paths();
+    found.retain(|(_, path)| is_in(path, banned) && !is_in(path, allowed));
+    found.iter().map(|(at, path)| source.violation(*at, &path.replace('/', "::"))).collect()
+}
+
+/// String literals are exempt: log field names and messages are public interfaces.
+fn postgres_names(source: &Source) -> Vec<String> {
+    tokens(source, |at| {
+        let name = source.text(at);
+        let has_word = name.split('_').any(|it| ["lsn", "LSN", "postgres"].contains(&it));
+        !name.contains('"') && (has_word || name.contains("Lsn") || name == "SqlSession")
+    })
+}
+
+fn nondeterminism(source: &Source) -> Vec<String> {
+    let io = ["std/io", "std/fs", "std/net", "std/thread", "std/process", "std/env", "crate/net"];
+    let seeded = ["rand/Rng", "rand/SeedableRng", "rand/rngs/SmallRng"];
+    [
+        patterns(source, &["async", "await", ":: now", ". elapsed (", ":: elapsed"]),
+        // `Pauses::after` takes its jitter from the thread's generator.
+        patterns(source, &["from_os_rng", "try_from_os_rng", ". after ("]),
+        patterns(source, &CONSOLE),
+        paths(source, &io, &[]),
+        paths(source, &["tokio"], &["tokio/time/Instant"]),
+        paths(source, &["rand"], &seeded),
+    ]
+    .concat()
+}
+
+/// A string counts as SQL if it starts with a command; a message may quote a statement.
+fn database_access(source: &Source) -> Vec<String> {
+    let is_sql = |at| {
+        let Some((_, text)) = source.text(at).split_once('"') else { return false };
+        let first = text.split(|it: char| !it.is_alphabetic()).find(|word| !word.is_empty());
+        first.is_some_and(|word| SQL_COMMANDS.contains(&word)) || text.ends_with(".sql\"")
+    };
+    [
+        tokens(source, is_sql),
+        patterns(source, &["SqlSession"]),
+        paths(source, &["crate/postgres/client"], &["crate/postgres/client/Settings"]),
+    ]
+    .concat()
+}
+
+fn console_access(source: &Source) -> Vec<String> {
+    patterns(source, &CONSOLE)
+}
+
+fn foreign_crates(source: &Source) -> Vec<String> {
+    let is_owner = |owners: &[&str]| owners.iter().any(|owner| is_within(&source.path, owner));
+    let foreign = OWNERS.iter().filter(|(_, owners)| !is_owner(owners));
+    paths(source, &foreign.map(|(name, _)| *name).collect::<Vec<_>>(), &[])
+}
+
+/// Asserts that `rule` rejects each of the `examples` and accepts the production code of `module`.
+#[track_caller]
+fn enforce(module: &str, rule: fn(&Source) -> Vec<String>, examples: &[&str]) {
+    for text in examples {
+        assert!(!rule(&Source::new(module, text)).is_empty(), "not detected: {text}");
+    }
+    let sources: Vec<_> = PRODUCTION.iter().filter(|it| is_within(&it.path, module)).collect();
+    assert!(!sources.is_empty(), "`{module}` does not exist");
+    assert_none(&sources.into_iter().flat_map(rule).collect::<Vec<_>>());
+}
+
+#[test]
+fn the_relay_is_independent_of_postgresql() {
+    enforce(
+        "relay",
+        postgres_names,
+        &["Lsn::ZERO", "event.commit_lsn", "&SqlSession", "use crate::postgres;"],
+    );
+}
+
+#[test]
+fn the_core_is_synchronous_and_deterministic() {
+    let examples = [
+        "async fn f() {}",
+        "reply.await",
+        "Instant::now()",
+        "at.unwrap_or_else(Timestamp::now)",
+        "start.elapsed()",
+        "use std::{fmt, fs};",
+        "println!()",
+        "use tokio::time::{Instant, sleep};",
+        "rand::rng()",
+        "SmallRng::from_os_rng()",
+        "RETRY.after(3)",
+    ];
+    enforce("relay/core", nondeterminism, &examples);
+}
+
+#[test]
+fn the_cli_has_no_sql_and_no_session() {
+    let examples = [
+        "f(\"\\\nSELECT 1\")",
+        "include_str!(\"a.sql\")",
+        "&SqlSession",
+        "use crate::postgres::client::{Settings, connect};",
+        "use crate::postgres::client::{self};",
+    ];
+    enforce("cli", database_access, &examples);
+}
+
+#[test]
+fn admin_neither_prints_nor_prompts() {
+    enforce("admin", console_access, &["eprintln!()", "write!(io::stdout())", "stdin().lines()"]);
+}
+
+#[test]
+fn a_crate_is_used_only_by_its_owners() {
+    let example = |path| foreign_crates(&Source::new(path, "use rdkafka::Client;"));
+    assert_eq!(example("sink/kafka_two"), ["sink/kafka_two.rs:1: rdkafka::Client"]);
+    assert_none(&example("sink/kafka/send"));
+    assert_none(&ALL.iter().flat_map(foreign_crates).collect::<Vec<_>>());
+}

@@ -1,0 +1,147 @@
+//! Modules depend on each other in one direction only.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::assert_none;
+use super::source::{ALL, PRODUCTION, Source, is_within};
+
+const FOLDERS: [&str; 11] = [
+    "primitives",
+    "config",
+    "net",
+    "outbox",
+    "routing",
+    "sink",
+    "relay",
+    "postgres",
+    "admin",
+    "service",
+    "cli",
+];
+
+/// By folder, the files that must not be part of a cycle among the files under that folder.
+const ACYCLIC: [(&str, &[&str]); 5] = [
+    ("routing", &["cloudevents", "json", "message", "route", "target", "template"]),
+    ("sink/kafka", &["admin", "inspector", "producer", "shared", "time", "topic", "watch"]),
+    ("relay", &["report/board"]),
+    ("postgres/poll", &["ledger", "round", "page", "places"]),
+    ("admin/check", &["sinks"]),
+];
+
+fn modules_of(path: &str) -> Vec<&'static str> {
+    ALL.iter().find(|source| source.path == path).unwrap().modules()
+}
+
+/// The first segment of `path` after `prefix`.
+fn child<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+    path.strip_prefix(prefix)?.split('/').next()
+}
+
+/// Modules under `prefix` that are missing from `order`, or that use a later one.
+fn order_violations(prefix: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
+    let rank = |module: &str| order.iter().position(|name| *name == module);
+    let (mut found, absolute) = (Vec::new(), format!("crate/{prefix}"));
+    for source in sources.iter().filter(|source| !["lib", "main"].contains(&&*source.path)) {
+        let Some(own) = child(&source.path, prefix) else { continue };
+        if rank(own).is_none() {
+            found.push(format!("{}.rs: `{own}` is not a layer", source.path));
+        }
+        for (at, path) in source.paths() {
+            if let Some(used) = child(&path, &absolute)
+                && (rank(used).is_none() || rank(used) > rank(own))
+            {
+                found.push(source.violation(at, &format!("`{own}` uses `{used}`")));
+            }
+        }
+    }
+    found
+}
+
+/// One cycle through each of the `files` that is part of one.
+fn cycles(folder: &str, files: &[&str], sources: &[Source]) -> Vec<String> {
+    let prefix = format!("{folder}/");
+    let members: BTreeMap<_, _> =
+        sources.iter().filter_map(|it| Some((it.path.strip_prefix(&prefix)?, it))).collect();
+    let file_of = |(_, path): (usize, String)| {
+        let path = path.strip_prefix("crate/")?.strip_prefix(&prefix)?;
+        members.keys().copied().rfind(|file| is_within(path, file))
+    };
+    let cycle_through = |start: &&str| {
+        let (mut pending, mut seen) =
+            (vec![(*start, format!("{folder}: {start}"))], BTreeSet::new());
+        while let Some((file, trail)) = pending.pop() {
+            let source =
+                members.get(file).unwrap_or_else(|| panic!("{prefix}{file}.rs is missing"));
+            for used in source.paths().into_iter().filter_map(file_of).filter(|it| *it != file) {
+                let trail = format!("{trail} -> {used}");
+                if used == *start {
+                    return Some(trail);
+                }
+                if seen.insert(used) {
+                    pending.push((used, trail));
+                }
+            }
+        }
+        None
+    };
+    files.iter().filter_map(cycle_through).collect()
+}
+
+#[test]
+fn each_of_the_eleven_folders_uses_only_earlier_ones() {
+    assert_eq!(modules_of("lib"), FOLDERS);
+    assert_none(&order_violations("", &FOLDERS, &ALL));
+}
+
+#[test]
+fn a_postgres_module_uses_only_earlier_ones() {
+    assert_none(&order_violations("postgres/", &modules_of("postgres"), &ALL));
+}
+
+#[test]
+fn the_listed_files_are_in_no_cycle() {
+    assert_none(&ACYCLIC.map(|(folder, files)| cycles(folder, files, &PRODUCTION)).concat());
+}
+
+fn example(prefix: &str, path: &str, text: &str) -> Vec<String> {
+    order_violations(prefix, &["low", "middle", "high"], &[Source::new(path, text)])
+}
+
+#[test]
+fn a_use_of_a_later_module_is_detected() {
+    for text in [
+        "use crate::high;",
+        "use super::high::Thing;",
+        "fn f() -> crate::high::Thing {}",
+        "use crate::{low::{A as B, C}, high::D,\n};",
+        "mod tests {} use super::high;",
+    ] {
+        assert_eq!(example("", "middle", text), ["middle.rs:1: `middle` uses `high`"], "{text}");
+    }
+    for text in ["\nuse crate::db::high;", "\nuse super::super::{low, high};"] {
+        assert_eq!(example("db/", "db/low/file", text), ["db/low/file.rs:2: `low` uses `high`"]);
+    }
+}
+
+#[test]
+fn an_unlisted_module_is_detected() {
+    assert_eq!(example("", "extra/file", ""), ["extra/file.rs: `extra` is not a layer"]);
+    assert_eq!(example("", "low", "use crate::extra::Thing;"), ["low.rs:1: `low` uses `extra`"]);
+}
+
+#[test]
+fn a_module_may_use_itself_and_earlier_ones() {
+    assert_none(&example("", "middle", "use crate::{low::high, middle::part};"));
+    assert_none(&example("", "low", "/// [`crate::high`]\npub(crate) mod tests { use super::*; }"));
+}
+
+#[test]
+fn an_indirect_cycle_is_detected() {
+    let sources = [
+        Source::new("top/a", "use super::b::B;"),
+        Source::new("top/b", "use crate::top::c;"),
+        Source::new("top/c", "use super::{Other, a};"),
+        Source::new("top/d", "use super::a;"),
+    ];
+    assert_eq!(cycles("top", &["a", "d"], &sources), ["top: a -> b -> c -> a"]);
+}

@@ -1,0 +1,62 @@
+//! Naming rules for types and files.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::assert_none;
+use super::source::{ALL, PRODUCTION, Source};
+
+/// The types that a file defines at its top level.
+fn types(source: &Source) -> Vec<&str> {
+    let (mut found, mut depth) = (Vec::new(), 0);
+    for at in 0..source.tokens.len() {
+        match source.text(at) {
+            "{" => depth += 1,
+            "}" => depth -= 1,
+            "struct" | "enum" | "trait" | "type" if depth == 0 => found.push(source.text(at + 1)),
+            _ => {}
+        }
+    }
+    found
+}
+
+/// Type names that are defined twice in one top-level folder. Different sinks may use the same name.
+fn duplicates(sources: &[Source]) -> Vec<String> {
+    let mut defined: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for source in sources {
+        for name in types(source) {
+            defined.entry((source.path.split('/').next(), name)).or_default().push(&source.path);
+        }
+    }
+    defined.retain(|_, files| {
+        let sinks = files.iter().filter_map(|file| file.strip_prefix("sink/")?.split('/').next());
+        files.len() > 1 && sinks.collect::<BTreeSet<_>>().len() < files.len()
+    });
+    defined.iter().map(|((_, name), files)| format!("`{name}`: {}", files.join(", "))).collect()
+}
+
+fn mod_files(sources: &[Source]) -> Vec<String> {
+    sources
+        .iter()
+        .map(|it| format!("{}.rs", it.path))
+        .filter(|it| it.ends_with("/mod.rs"))
+        .collect()
+}
+
+#[test]
+fn type_names_are_unique_within_a_top_level_folder() {
+    let example = [
+        Source::new("low", "struct Same; fn f() { struct Inner; }"),
+        Source::new("low/part", "pub(super) enum Same<T> {} struct Inner;"),
+        Source::new("high", "struct Same;"),
+        Source::new("sink/one/driver", "struct Driver;"),
+        Source::new("sink/two", "struct Driver;"),
+    ];
+    assert_eq!(duplicates(&example), ["`Same`: low, low/part"]);
+    assert_none(&duplicates(&PRODUCTION));
+}
+
+#[test]
+fn no_file_is_named_mod_rs() {
+    assert_eq!(mod_files(&[Source::new("low/mod", "")]), ["low/mod.rs"]);
+    assert_none(&mod_files(&ALL));
+}
