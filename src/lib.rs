@@ -1,16 +1,6 @@
 //! A transactional outbox relay for PostgreSQL.
 //!
-//! ```text
-//!  PostgreSQL                                                   Kafka / RabbitMQ / stdout
-//!      │ XLogData                                                               ▲
-//!      ▼                                                                        │ enqueue
-//!  replication ─▶ pgoutput ─▶ outbox ─▶ source ═════▶ relay ─▶ routing ─▶ sink ─┘
-//!      ▲            Message   OutboxEvent  Change       │   RoutedEvent    │
-//!      │                              (bounded channel) ▼                  ▼ outcomes
-//!      └── StandbyStatusUpdate ◀══════ watch ◀═════ order, ack ◀── acknowledged / rejected / …
-//! ```
-//!
-//! A module uses only modules above it in the list below; `tests/it/layering.rs` holds that.
+//! ARCHITECTURE.md describes the modules. Each uses only those above it in the list below.
 
 mod primitives;
 mod config;

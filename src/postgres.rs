@@ -1,6 +1,7 @@
 //! The PostgreSQL backend. A module uses only those above it.
 
 pub mod client;
+mod schema;
 pub mod danger;
 pub mod pgoutput;
 pub mod replication;
@@ -12,5 +13,8 @@ pub mod retention;
 pub mod preflight;
 pub mod backend;
 pub mod monitor;
+pub mod discovery;
+pub mod setup;
+pub mod teardown;
 #[cfg(feature = "internals")]
 pub mod fuzz;

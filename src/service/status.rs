@@ -263,7 +263,11 @@ mod tests {
             (1000, 1500, SlotReport::default(), 500),
         ] {
             let (confirmed, received) = (Lsn::new(confirmed), Lsn::new(received));
-            let relay = RelayStatus { confirmed, received, ..RelayStatus::default() };
+            let relay = RelayStatus {
+                confirmed: confirmed.into(),
+                received: received.into(),
+                ..RelayStatus::default()
+            };
             assert_eq!(confirmed_lag(&relay, &slots), Some(lag), "{relay:?}");
         }
     }

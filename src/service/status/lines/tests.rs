@@ -21,6 +21,7 @@ fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
     StatusAnswer {
         name: "orders".to_owned(),
         version: "0.1.0".to_owned(),
+        hint: None,
         relay: relay.clone(),
         uptime_seconds: 11_520.0,
         events_received: 1_234_600,

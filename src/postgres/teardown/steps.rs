@@ -58,7 +58,7 @@ WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgoutbox')";
 
 /// One line of what is done.
 #[derive(Debug)]
-pub(super) enum DropStep {
+pub enum DropStep {
     /// What, and its statement.
     Drop(String, String),
     /// A connection that holds the slot.
@@ -75,24 +75,8 @@ struct RowCounts {
 }
 
 impl DropStep {
-    pub(super) fn done(&self) -> String {
-        self.line(["dropped", "stopped", "kept"])
-    }
-
-    pub(super) fn planned(&self) -> String {
-        self.line(["drop", "stop", "keep"])
-    }
-
-    fn line(&self, [drop, end, keep]: [&str; 3]) -> String {
-        match self {
-            Self::Drop(what, _) => format!("{drop:8} {what}\n"),
-            Self::End(what, _) => format!("{end:8} {what}\n"),
-            Self::Keep(what, why) => format!("{keep:8} {what}: {why}\n"),
-        }
-    }
-
     /// With the semicolon.
-    pub(super) fn statement(&self) -> Option<String> {
+    fn statement(&self) -> Option<String> {
         match self {
             Self::Drop(_, sql) | Self::End(_, sql) => Some(format!("{sql}; ")),
             Self::Keep(..) => None,
@@ -100,9 +84,15 @@ impl DropStep {
     }
 }
 
+/// Runs the steps in one transaction.
+pub async fn execute(session: &SqlSession, steps: &[DropStep]) -> Result<(), Failure> {
+    let sql: String = steps.iter().filter_map(DropStep::statement).collect();
+    session.batch("dropping the relay's database objects", &format!("BEGIN; {sql}COMMIT")).await
+}
+
 impl Leaving {
     /// In the order in which they are done.
-    pub(super) async fn steps(&self, session: &SqlSession) -> Result<Vec<DropStep>, Failure> {
+    pub async fn steps(&self, session: &SqlSession) -> Result<Vec<DropStep>, Failure> {
         let mut steps = Vec::new();
         steps.extend(self.publication(session).await?);
         steps.extend(self.triggers(session).await?);
