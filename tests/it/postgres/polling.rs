@@ -71,7 +71,7 @@ impl PolledOutbox {
     /// them in an hour.
     pub(crate) async fn wait_settled(&self) {
         let query = format!(
-            "SELECT pg_snapshot_xmin(published_to) > ALL (SELECT xid FROM outbox)
+            "SELECT NOT EXISTS (SELECT FROM outbox WHERE NOT pg_visible_in_snapshot(xid, published_to))
                     AND polled::json->>'round' IS NULL, published_to, polled
              FROM pgoutbox.relay WHERE slot = '{}'",
             self.database.name()

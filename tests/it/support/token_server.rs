@@ -67,20 +67,20 @@ impl TokenServer {
         self.signer.given.load(Ordering::SeqCst)
     }
 
-    /// A token for `audience`.
+    /// A token for `audience` that outlives the test, since nothing renews it.
     pub(crate) fn token(&self, audience: &str) -> String {
-        self.signer.token(audience)
+        self.signer.token(audience, Duration::from_secs(3600))
     }
 }
 
 impl Signer {
-    fn token(&self, audience: &str) -> String {
+    fn token(&self, audience: &str, lifetime: Duration) -> String {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         let encode = |part: Value| URL_SAFE_NO_PAD.encode(part.to_string());
         let head = encode(json!({"alg": "ES256", "kid": "k", "typ": "JWT"}));
         let claims = json!({
             "sub": "relay", "iss": "tests", "aud": audience, "scope": "write",
-            "iat": now.as_secs(), "exp": (now + self.lifetime).as_secs(),
+            "iat": now.as_secs(), "exp": (now + lifetime).as_secs(),
         });
         let text = format!("{head}.{}", encode(claims));
         let signature = self.key.sign(&SystemRandom::new(), text.as_bytes()).unwrap();
@@ -105,7 +105,7 @@ async fn answer(mut stream: TcpStream, signer: &Signer) -> std::io::Result<()> {
         let lifetime = signer.lifetime.as_secs();
         (
             200,
-            json!({"access_token": signer.token("kafka"), "token_type": "Bearer", "expires_in": lifetime}),
+            json!({"access_token": signer.token("kafka", signer.lifetime), "token_type": "Bearer", "expires_in": lifetime}),
         )
     } else {
         (401, json!({"error": "invalid_client"}))
