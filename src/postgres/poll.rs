@@ -152,7 +152,7 @@ impl TableSource {
             progress,
             session: Some(Arc::new(session)),
             tables: Vec::new(),
-            listed: Vec::new(),
+            listed: None,
             denied: BTreeSet::new(),
             unreadable: Vec::new(),
             looked_at: None,

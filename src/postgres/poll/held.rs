@@ -1,6 +1,7 @@
 //! Tables of tenants come, go and lack grants. One that may not be read holds up no other: it is left out of each round, and its
 //! rows wait.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
@@ -11,6 +12,7 @@ use super::poller::Poller;
 use super::round::Round;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication;
+use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
 /// SQLSTATE of a privilege that the role lacks.
@@ -66,8 +68,13 @@ impl Poller {
             return Ok(false);
         }
         let listed = publication::tables(session, &self.polling.source).await?;
-        let is_other = self.listed != listed;
-        self.listed = listed;
+        let listed: BTreeSet<_> = listed.iter().map(|table| TableName::from(table).sql()).collect();
+        // A table that was renamed into the pattern can have rows that earlier rounds have passed.
+        for table in self.listed.iter().flat_map(|known| listed.difference(known)) {
+            self.progress.rewind(table.clone());
+        }
+        let is_other = self.listed.as_ref() != Some(&listed);
+        self.listed = Some(listed);
         Ok(is_other)
     }
 }

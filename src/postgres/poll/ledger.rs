@@ -124,6 +124,11 @@ impl Progress {
         self.polled.as_ref().map(|polled| polled.held.clone()).unwrap_or_default()
     }
 
+    /// Makes every row of the table with this SQL name unpublished.
+    pub(super) fn rewind(&mut self, table: String) {
+        self.polled.get_or_insert_default().held.insert(table, NOTHING_SEEN.to_owned());
+    }
+
     /// Forgets that, since there is no such slot any more.
     pub fn without_slot(mut self) -> Self {
         if let Some(polled) = &mut self.polled {

@@ -23,7 +23,6 @@ use super::round::Round;
 use super::snapshot::{PgSnapshot, snapshot};
 use super::wakeup::Wakeup;
 use super::{Heard, PollerOrder, Polling};
-use crate::config::TableConfig;
 use crate::outbox::Position;
 use crate::postgres::client::{SqlSession, connect};
 use crate::postgres::replication::quote::TableName;
@@ -71,7 +70,7 @@ pub(super) struct Poller {
     pub(super) session: Option<Arc<SqlSession>>,
     pub(super) tables: Vec<Arc<PolledTable>>,
     /// As they were when the last round began, where there are patterns.
-    pub(super) listed: Vec<TableConfig>,
+    pub(super) listed: Option<BTreeSet<String>>,
     /// Those that could not be read since they were looked at, by their names in SQL.
     pub(super) denied: BTreeSet<String>,
     /// Those that match a pattern but could not be described, and so are not in `tables`.

@@ -15,7 +15,7 @@ use super::polled_table::{PolledTable, PollingWay, RowMark};
 use crate::config::{Config, SourceConfig, SourceMode, TableConfig};
 use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
 use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::rows::Rows;
 use crate::postgres::store::parked::parked_ids;
 use crate::primitives::failure::Failure;
@@ -151,8 +151,7 @@ impl RowMarker {
     /// rows are published, and how many got their mark.
     fn statement(&self, rows: &Rows, mark: &RowMark, is_seen: &str, waiting: u64) -> String {
         let RowMark { is_unsent, set, order, id, .. } = mark;
-        let (table, slot) = (rows.table.sql(), literal(&self.slot));
-        let parked = parked_ids(rows, &format!("slot = {slot} AND fate IN ('parked', 'halted')"));
+        let (table, parked) = (rows.table.sql(), parked_ids(rows, &self.slot));
         format!(
             "SET LOCAL timezone = 'UTC'; SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '1s';
              WITH page AS MATERIALIZED (

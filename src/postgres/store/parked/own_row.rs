@@ -54,33 +54,45 @@ pub(super) async fn values(
 }
 
 /// The ids, as a query, of rows that have to stay: values of their events are only there.
+///
+/// The events may be of any table, because theirs may have been renamed since they were parked.
 pub fn needed_rows(rows: &Rows) -> String {
-    parked_ids(rows, "column_lengths IS NOT NULL")
+    ids(rows, "table_schema <> '' AND column_lengths IS NOT NULL")
 }
 
-/// A query for the ids of the table's parked events that meet `condition`, as `concat(id)` prints them under `TEXT_FORMAT`.
+/// The ids, as a query, of the table's events that the relay with this `slot` has yet to deliver.
+pub fn parked_ids(rows: &Rows, slot: &str) -> String {
+    let (slot, schema, table) =
+        (literal(slot), stored_forms(&rows.table.schema), stored_forms(&rows.table.table));
+    ids(
+        rows,
+        &format!(
+            "slot = {slot} AND fate IN ('parked', 'halted') AND table_schema IN ({schema}) AND table_name IN ({table})"
+        ),
+    )
+}
+
+/// A query for the ids of the stored events that meet `condition`, as `concat(id)` prints them under `TEXT_FORMAT`.
 ///
 /// The stored column value comes first, because the event's id may be formatted differently (`char(n)`, timestamps).
-pub fn parked_ids(rows: &Rows, condition: &str) -> String {
-    // Names are stored escaped, as the database's encoding requires.
-    let stored = |name: &str| {
-        [TextColumn::Unicode, TextColumn::Ascii]
-            .map(|it| literal(&it.escape(name.as_bytes())))
-            .join(", ")
-    };
+fn ids(rows: &Rows, condition: &str) -> String {
     let unescaped = |text: &str| format!("convert_from(decode({text}, 'escape'), {ENCODING})");
     format!(
         "SELECT coalesce((SELECT CASE WHEN is_escaped THEN {} ELSE value END
                           FROM unnest(column_names, column_values) AS stored (name, value)
                           WHERE name IN ({})), {})
-         FROM pgoutbox.parked
-         WHERE table_schema IN ({}) AND table_name IN ({}) AND {condition}",
+         FROM pgoutbox.parked WHERE {condition}",
         unescaped("value"),
-        stored(&rows.id),
-        unescaped("id"),
-        stored(&rows.table.schema),
-        stored(&rows.table.table)
+        stored_forms(&rows.id),
+        unescaped("id")
     )
+}
+
+/// An SQL list of the escaped forms that `name` can have, depending on the database's encoding.
+fn stored_forms(name: &str) -> String {
+    [TextColumn::Unicode, TextColumn::Ascii]
+        .map(|it| literal(&it.escape(name.as_bytes())))
+        .join(", ")
 }
 
 /// `FROM` and `WHERE` of the event's row; `None` if it is not in a table. Matches nothing if the row is ambiguous.

@@ -32,6 +32,9 @@ async fn an_oversized_payload_survives_clean_whatever_its_id(server: Server) {
     }
     clean_past_now(&database, &tight, "outbox_0").await;
     assert!(relay.terminate().await.success());
+    sql.run("ALTER TABLE outbox_1 RENAME TO outbox_renamed").await;
+    assert!(clean(&database, &tight));
+    sql.run("ALTER TABLE outbox_renamed RENAME TO outbox_1").await;
 
     let relay = Relay::streaming(&roomy).await;
     for n in 0..ids.len() {

@@ -3,7 +3,11 @@
 use super::*;
 use crate::support::Server;
 
-on_postgres!(a_locked_tenant_loses_nothing, a_tenant_with_a_renamed_column_loses_nothing);
+on_postgres!(
+    a_locked_tenant_loses_nothing,
+    a_tenant_with_a_renamed_column_loses_nothing,
+    a_table_renamed_into_the_pattern_is_read_from_its_first_row
+);
 
 async fn a_locked_tenant_loses_nothing(server: Server) {
     migrate(server, "BEGIN; LOCK TABLE tenant_b", "COMMIT").await;
@@ -40,4 +44,21 @@ async fn migrate(server: Server, begin: &str, end: &str) {
     assert_eq!(count(&database, "tenant_b").await, 1);
 
     wait_delivered(&Relay::streaming(&settings).await, "before").await;
+}
+
+async fn a_table_renamed_into_the_pattern_is_read_from_its_first_row(server: Server) {
+    let database = Database::create(server, "staged").await;
+    let sql = database.sql();
+    for table in ["tenant_a", "staged"] {
+        sql.run(&format!("CREATE TABLE {table} ({UUID}, {COLUMNS}, {POLLABLE})")).await;
+    }
+    sql.run(&format!("GRANT SELECT ON staged TO {}", database.name())).await;
+    let relay = start(&database, &settings(&database, "table", json!("public.tenant_*"))).await;
+    insert(sql, "staged", "seed").await;
+    insert(sql, "tenant_a", "other").await;
+    wait_delivered(&relay, "other").await;
+    sql.run("ALTER TABLE staged RENAME TO tenant_b").await;
+    insert(sql, "tenant_b", "next").await;
+    wait_delivered(&relay, "next").await;
+    wait_delivered(&relay, "seed").await;
 }
