@@ -44,9 +44,9 @@ impl Slot {
         let slot = &self.name.text;
         if let Some(obstacle) = &self.obstacle {
             return format!(
-                "{obstacle} `pgoutbox init` therefore creates the slot `{slot}`. Run it before \
-                 you stop Debezium from publishing outbox events. Events written in between are \
-                 delivered twice with the same ID, and none are lost."
+                "{obstacle} `pgoutbox init` therefore creates the slot `{slot}`. Run it while \
+                 Debezium is running, and stop Debezium only after its slot has passed the new \
+                 slot's position. Events written in between are delivered twice with the same ID."
             );
         }
         let adopted = format!(

@@ -147,7 +147,7 @@ fn absent(absent: &AbsentEvents) -> Option<StatusLine> {
         (waiting, "pending or in flight"),
         (parked, "parked (`pgoutbox parked list`)"),
         (given_up, "skipped or permanently rejected"),
-        (earlier, "written before the relay was set up"),
+        (earlier, "written before setup or the last recovery"),
         (deleted, "removed by topic retention"),
         (compacted, "removed by compaction"),
         (dropped, "dropped by routing"),

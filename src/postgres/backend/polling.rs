@@ -135,7 +135,7 @@ async fn drop_slot(session: &SqlSession, name: &str, slot: &SlotInfo, database: 
     }
     match slot::drop_slot(session, name).await {
         Ok(()) => {
-            info!(slot = name, "dropped the replication slot; polling the tables from now on")
+            info!(slot = name, "dropped the replication slot; reading events from the tables");
         }
         Err(failure) => {
             let fix = format!("`SELECT pg_drop_replication_slot('{name}')` as an administrator");

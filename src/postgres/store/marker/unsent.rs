@@ -107,7 +107,7 @@ impl Unsent {
             false => "",
         };
         (!self.tables.is_empty() || self.has_messages)
-            .then(|| format!("rows that were deleted before they were published{messages}"))
+            .then(|| format!("any rows that were deleted before they were published{messages}"))
     }
 
     /// What to type where a new slot is needed: the rows are read from the table, and that knows where to begin.
