@@ -54,7 +54,7 @@ pub mod internals {
     }
     pub mod outbox {
         pub use crate::outbox::{
-            Column, OutboxEvent, RoleSource, Shape, Transaction, Tuple, Value,
+            Column, OutboxEvent, Position, RoleSource, Shape, Transaction, Tuple, Value,
         };
     }
     pub mod parked {
@@ -63,13 +63,26 @@ pub mod internals {
             OTHER_HOLDER, ParkingHolder, find, kept_since, load, park, refuse, remove, revive,
             show, skip, totals, units,
         };
-        pub use crate::relay::parked::{Fate, ParkedEvent, ParkedFilter, ParkedTotals, Refusal};
+        pub use crate::relay::parked::{
+            Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedTotals, ParkedUnit, Refusal,
+        };
     }
     pub mod pgoutput {
         pub use crate::postgres::pgoutput::Message;
     }
     pub mod postgres {
         pub use crate::postgres::client::{Settings, SqlSession, connect};
+        pub use crate::postgres::store::worker as store;
+    }
+    /// The core and its contracts, for the simulation.
+    pub mod relay {
+        pub use crate::relay::backend::Storage;
+        pub use crate::relay::control::ParkedRequest;
+        pub use crate::relay::core::{Core, Dispatch, Effects, End, Input, Now, Pipeline, TICK};
+        pub use crate::relay::report::journal::Journal;
+        pub use crate::relay::resend::{PageDone, ResendOrder, ResendPage, ResentEvent};
+        pub use crate::relay::source::{Batch, Change, Health};
+        pub use crate::relay::store::{ParkReceipt, Store, StoreAnswer, StoreContent, StoreJob};
     }
     pub mod replication {
         pub use crate::postgres::replication::{Connection, Frame, Stream};
@@ -78,13 +91,19 @@ pub mod internals {
     pub mod routing {
         pub use crate::routing::{
             Content, Destination, Headers, RouteIndex, Routed, RoutedEvent, Router, SinkIndex,
+            ordering_hash,
         };
+    }
+    #[cfg(feature = "sabotage")]
+    pub mod sabotage {
+        pub use crate::primitives::sabotage::{Fault, THREAD_FAULT};
     }
     pub mod timestamp {
         pub use crate::primitives::timestamp::Timestamp;
     }
     pub mod sink {
-        pub use crate::sink::{DeliveryId, Lane, Mailbox, Outcome, Pace, Report};
+        pub use crate::sink::scripted::ScriptedSink;
+        pub use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, Sink};
         pub use crate::sink::{kafka, rabbitmq};
     }
 }

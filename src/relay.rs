@@ -15,7 +15,7 @@ pub mod source;
 pub mod store;
 pub mod resend;
 pub mod backend;
-mod core;
+pub mod core;
 mod stop;
 mod driver;
 mod standby;

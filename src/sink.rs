@@ -17,6 +17,8 @@ pub mod kafka;
 pub mod mailbox;
 pub mod null;
 pub mod rabbitmq;
+#[cfg(feature = "internals")]
+pub mod scripted;
 pub mod stdout;
 mod fault;
 pub mod start;
@@ -107,6 +109,8 @@ pub enum Sink {
     /// Takes everything, and acknowledges it from another thread, out of order and in batches: for
     /// benchmarks and tests of what comes before a sink.
     Null(null::NullSink),
+    #[cfg(feature = "internals")]
+    Scripted(Box<dyn scripted::ScriptedSink>),
 }
 
 impl Sink {
@@ -118,6 +122,8 @@ impl Sink {
             Self::RabbitMq(sink) => (sink.lane(event), true),
             Self::Stdout(_) => (Lane(0), true),
             Self::Null(_) => (Lane(event.ordering_key.unwrap_or(0)), true),
+            #[cfg(feature = "internals")]
+            Self::Scripted(sink) => sink.lane(event),
         }
     }
 
@@ -127,6 +133,8 @@ impl Sink {
         match self {
             Self::Kafka(sink) => sink.has_new_lanes(),
             Self::RabbitMq(_) | Self::Stdout(_) | Self::Null(_) => false,
+            #[cfg(feature = "internals")]
+            Self::Scripted(sink) => sink.has_new_lanes(),
         }
     }
 
@@ -135,6 +143,8 @@ impl Sink {
         match self {
             Self::Kafka(sink) => sink.changed_topics(),
             Self::RabbitMq(_) | Self::Stdout(_) | Self::Null(_) => Vec::new(),
+            #[cfg(feature = "internals")]
+            Self::Scripted(_) => Vec::new(),
         }
     }
 
@@ -144,6 +154,8 @@ impl Sink {
         match self {
             Self::Kafka(sink) => sink.take_new_lanes(),
             Self::RabbitMq(_) | Self::Stdout(_) | Self::Null(_) => {}
+            #[cfg(feature = "internals")]
+            Self::Scripted(sink) => sink.take_new_lanes(),
         }
     }
 
@@ -153,6 +165,8 @@ impl Sink {
             Self::Kafka(_) => Lanes::SlowStart,
             Self::RabbitMq(sink) => Lanes::Fixed(sink.max_unsettled_per_key()),
             Self::Stdout(_) | Self::Null(_) => Lanes::Unlimited,
+            #[cfg(feature = "internals")]
+            Self::Scripted(sink) => sink.lanes(),
         }
     }
 
@@ -164,6 +178,8 @@ impl Sink {
             Self::RabbitMq(sink) => sink.enqueue(id, event),
             Self::Stdout(sink) => sink.enqueue(id, event),
             Self::Null(sink) => sink.enqueue(id),
+            #[cfg(feature = "internals")]
+            Self::Scripted(sink) => sink.enqueue(id, lane, event),
         }
     }
 
@@ -174,6 +190,8 @@ impl Sink {
             Self::RabbitMq(sink) => sink.seal(),
             Self::Stdout(sink) => sink.seal(),
             Self::Null(sink) => sink.seal(),
+            #[cfg(feature = "internals")]
+            Self::Scripted(_) => {}
         }
     }
 
@@ -184,6 +202,8 @@ impl Sink {
             Self::Kafka(sink) => sink.hurry(),
             Self::RabbitMq(sink) => sink.hurry(),
             Self::Stdout(_) | Self::Null(_) => {}
+            #[cfg(feature = "internals")]
+            Self::Scripted(_) => {}
         }
     }
 
@@ -196,6 +216,8 @@ impl Sink {
             Self::RabbitMq(sink) => sink.give_back(),
             // They have no broker.
             Self::Stdout(_) | Self::Null(_) => {}
+            #[cfg(feature = "internals")]
+            Self::Scripted(sink) => sink.give_back(),
         }
     }
 
@@ -207,6 +229,8 @@ impl Sink {
             Self::RabbitMq(sink) => sink.stop(grace).await,
             Self::Stdout(sink) => sink.stop(grace).await,
             Self::Null(_) => {}
+            #[cfg(feature = "internals")]
+            Self::Scripted(_) => {}
         }
     }
 }

@@ -56,11 +56,17 @@ pub const fn active(_fault: Fault) -> bool {
     false
 }
 
-/// Whether `fault` is the one that `PGOUTBOX_SABOTAGE` named when this was first asked.
+#[cfg(feature = "sabotage")]
+thread_local! {
+    /// Overrides `PGOUTBOX_SABOTAGE` on this thread, so that tests in one process can inject different faults.
+    pub static THREAD_FAULT: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
+}
+
+/// Whether `fault` is [`THREAD_FAULT`], or else the one that `PGOUTBOX_SABOTAGE` named when this was first asked.
 #[cfg(feature = "sabotage")]
 pub fn active(fault: Fault) -> bool {
     static CHOSEN: std::sync::OnceLock<Option<Fault>> = std::sync::OnceLock::new();
-    *CHOSEN.get_or_init(chosen) == Some(fault)
+    THREAD_FAULT.get().or(*CHOSEN.get_or_init(chosen)) == Some(fault)
 }
 
 #[cfg(feature = "sabotage")]

@@ -35,12 +35,12 @@ use tokio::time::Instant;
 use tracing::info;
 
 use self::context::Context;
-pub(super) use self::dispatch::Dispatch;
+pub use self::dispatch::Dispatch;
 use self::dispatch::Outcomes;
 use self::intake::Intake;
-pub(super) use self::interface::{Effects, End, Input, Now};
+pub use self::interface::{Effects, End, Input, Now};
 use self::parking::Parker;
-pub(super) use self::pipeline::Pipeline;
+pub use self::pipeline::Pipeline;
 use self::shutdown::Drain;
 use self::status::StatusView;
 use super::backend::Storage;
@@ -53,7 +53,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
 /// The interval at which the driver must send [`Input::Tick`].
-pub(super) const TICK: Duration = Duration::from_millis(250);
+pub const TICK: Duration = Duration::from_millis(250);
 /// The interval between sweeps while the window is more than half full.
 const SWEEP_UNDER_PRESSURE: Duration = Duration::from_millis(20);
 /// How long to wait for acknowledgements after the source is lost. Each one avoids a duplicate.
@@ -62,7 +62,7 @@ const LOST_SOURCE_GRACE: Duration = Duration::from_secs(2);
 const REOPEN_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(super) struct Core<'a> {
+pub struct Core<'a> {
     cx: Context<'a>,
     intake: Intake,
     parker: Parker,
@@ -75,7 +75,7 @@ pub(super) struct Core<'a> {
 
 impl<'a> Core<'a> {
     /// Starts a session on a stream in which everything up to `start` is settled.
-    pub(super) fn new(
+    pub fn new(
         pipeline: &'a mut Pipeline,
         start: Position,
         storage: Storage,
@@ -94,7 +94,7 @@ impl<'a> Core<'a> {
         }
     }
 
-    pub(super) fn step(&mut self, now: Now, input: Input<'_>, effects: &mut Effects) {
+    pub fn step(&mut self, now: Now, input: Input<'_>, effects: &mut Effects) {
         self.cx.now = now;
         match input {
             Input::SinkReports => self.on_sink_reports(),
@@ -122,44 +122,44 @@ impl<'a> Core<'a> {
         self.advance(effects);
     }
 
-    pub(super) fn accepts_batch(&self) -> bool {
+    pub fn accepts_batch(&self) -> bool {
         self.intake.wants_changes(&self.cx)
             && self.unsettled() < self.cx.pipeline.limits.window_events
     }
 
-    pub(super) fn accepts_request(&self) -> bool {
+    pub fn accepts_request(&self) -> bool {
         !self.parker.has_request()
     }
 
-    pub(super) fn accepts_stop(&self) -> bool {
+    pub fn accepts_stop(&self) -> bool {
         self.is_connected() && !self.cx.shutdown.is_stopping()
     }
 
     /// Whether the session has not begun to drain.
-    pub(super) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.cx.shutdown.is_running()
     }
 
-    pub(super) fn is_connected(&self) -> bool {
+    pub fn is_connected(&self) -> bool {
         self.cx.shutdown.is_connected()
     }
 
-    pub(super) fn in_transaction(&self) -> bool {
+    pub fn in_transaction(&self) -> bool {
         self.cx.marks.in_transaction()
     }
 
     /// Events held in memory.
-    pub(super) fn unsettled(&self) -> usize {
+    pub fn unsettled(&self) -> usize {
         self.parker.unsettled(&self.cx)
     }
 
     /// How many events a restart would read again.
-    pub(super) fn redeliveries(&self) -> u64 {
+    pub fn redeliveries(&self) -> u64 {
         self.cx.marks.again()
     }
 
     /// Whether everything that the source has sent so far is settled.
-    pub(super) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.redeliveries() == 0 && !self.intake.has_discarded()
     }
 
