@@ -1,0 +1,136 @@
+//! A history is a configuration and a list of actions. An action that does not apply does nothing, so any subsequence
+//! of a history is a history too.
+
+use std::fmt;
+
+#[derive(Clone, Debug)]
+pub struct History {
+    pub settings: Vec<Setting>,
+    pub actions: Vec<Action>,
+}
+
+/// Prints the body of a regression test.
+impl fmt::Display for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "replay(&{:?}, &{:?});", self.settings, self.actions)
+    }
+}
+
+/// A deviation from the default configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Setting {
+    Refused(&'static str),
+    DeadLetterTopic,
+    OnUnmatched(&'static str),
+    SmallWindow,
+    SmallStore,
+    RateLimit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Broker {
+    Kafka,
+    RabbitMq,
+}
+
+/// Topics 0 and 1 belong to Kafka; 2 and 3 stand for RabbitMQ exchanges.
+pub type Topic = usize;
+pub const TOPICS: usize = 4;
+
+impl Broker {
+    pub const ALL: [Self; 2] = [Self::Kafka, Self::RabbitMq];
+
+    pub fn of(topic: Topic) -> Self {
+        Self::ALL[topic / 2]
+    }
+}
+
+pub type Key = u8;
+/// Stands for a NULL aggregate ID.
+pub const NO_KEY: Key = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Valid,
+    /// The broker rejects it, until [`Action::AcceptPoison`].
+    Poison,
+    /// The same, but the client rejects it without sending it.
+    Unsendable,
+    /// Above `max_event_size`.
+    Oversized,
+    /// No route matches it.
+    Unmatched,
+    /// Its route drops it.
+    Filtered,
+}
+
+/// A `usize` without further explanation selects among the candidates, modulo their number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Adds an event to the application's open transaction.
+    Insert(Key, Topic, Kind),
+    Commit,
+    /// The core reads up to this many changes, or a keepalive.
+    Read(usize),
+    /// The confirmed position reaches the slot.
+    SavePosition,
+    /// Advances the clock by this many milliseconds.
+    Wait(u64),
+    /// `RunSource`, `RunSink` for both sinks, and `RunStore`.
+    Run,
+    /// Commits, and reads as much as the core accepts.
+    RunSource,
+    /// Writes, acknowledges and reports everything in flight.
+    RunSink(Broker),
+    /// Executes and answers the pending jobs.
+    RunStore,
+
+    /// A message in flight reaches the broker, which stores or rejects it.
+    Write(Broker, usize),
+    Ack(Broker, usize),
+    /// RabbitMQ nacks a message.
+    Nack(usize),
+    /// The core takes the sinks' reports.
+    Reports,
+    ResetConnection(Broker),
+    BrokerDown(Broker),
+    BrokerUp(Broker),
+    Deny(Topic),
+    Allow(Topic),
+    AcceptPoison(bool),
+    AddPartition,
+
+    /// The store executes its next job.
+    Execute(Execution),
+    /// The core takes the store's next answer.
+    Answer,
+
+    Refresh,
+    RetryAll,
+    Retry(usize),
+    Skip(usize),
+    /// Skips the events that only an operator can resolve.
+    SkipUndeliverable,
+    /// Starts to resend this key, or continues the current resend by one page.
+    Resend(Key),
+
+    LoseSource,
+    Disconnect,
+    Stop,
+    Crash,
+    /// The process freezes and another takes over. The first resumes when the second exits.
+    Takeover,
+    /// Ends all faults.
+    Heal,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Execution {
+    Complete,
+    /// Fails without an effect.
+    Failed,
+    /// Commits, but the connection is lost before the result arrives.
+    Uncertain,
+    /// A load has room for one event; a write does not find the rows of oversized events.
+    Partial,
+}

@@ -1,0 +1,267 @@
+//! The guarantees of `docs/guarantees.md`, judged by what the source, store and brokers saw.
+
+use std::fmt;
+
+use pgoutbox::internals::outbox::Position;
+use pgoutbox::internals::parked::Fate;
+use pgoutbox::internals::relay::{ParkedRequest, StoreJob};
+
+use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPICS};
+use crate::coverage::Reached;
+use crate::fixtures::payload;
+use crate::sinks::{Message, Observation};
+use crate::source::{MAX_BATCH, Stream};
+use crate::world::World;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    Confirmation,
+    Durability,
+    Delivery,
+    Order,
+    Resend,
+    Memory,
+    Drain,
+    Panic,
+}
+
+#[derive(Debug)]
+pub struct Violation {
+    pub check: Check,
+    pub detail: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.check, self.detail)
+    }
+}
+
+pub type Checked<T = ()> = Result<T, Violation>;
+
+macro_rules! ensure {
+    ($check:ident, $holds:expr, $($detail:tt)*) => {
+        let holds: bool = $holds;
+        if !holds {
+            return Err($crate::checks::Violation { check: $crate::checks::Check::$check, detail: format!($($detail)*) });
+        }
+    };
+}
+pub(crate) use ensure;
+
+/// What has happened to one event.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Facts {
+    /// Its own topic has it. A resend does not count.
+    pub is_written: bool,
+    /// Its key may continue without it.
+    pub is_abandoned: bool,
+    /// It was dropped by policy, skipped, or sent as a dead letter.
+    pub is_disposed: bool,
+    pub was_rejected: bool,
+    /// The WAL position after the write that stored it, while the row exists.
+    pub stored_at: Option<Position>,
+}
+
+impl Facts {
+    pub fn is_settled(&self) -> bool {
+        self.is_written || self.is_disposed || self.stored_at.is_some()
+    }
+}
+
+impl World<'_> {
+    pub fn commit(&mut self) {
+        self.wal.commit();
+        for event in &self.wal.events[self.facts.len()..] {
+            let (is_abandoned, is_disposed) = match event.kind {
+                Kind::Valid | Kind::Poison | Kind::Unsendable => (false, false),
+                Kind::Oversized => (self.abandons_poison(), self.has(Setting::Refused("drop"))),
+                Kind::Unmatched => [self.has(Setting::OnUnmatched("drop")); 2].into(),
+                Kind::Filtered => (true, true),
+            };
+            let was_rejected = matches!(event.kind, Kind::Oversized | Kind::Unmatched);
+            self.facts.push(Facts { is_abandoned, is_disposed, was_rejected, ..Facts::default() });
+        }
+    }
+
+    fn abandons_poison(&self) -> bool {
+        [Setting::Refused("drop"), Setting::Refused("dead_letter"), Setting::DeadLetterTopic]
+            .into_iter()
+            .any(|it| self.has(it))
+    }
+
+    pub fn observe_sink(&mut self, observation: Observation) -> Checked {
+        match observation {
+            Observation::Reached(situation) => self.coverage.mark(situation),
+            Observation::RejectedAsPoison(message) => {
+                self.trace(("rejected", message.event));
+                let (abandons, drops) =
+                    (self.abandons_poison(), self.has(Setting::Refused("drop")));
+                if let Some(facts) =
+                    self.facts.get_mut(message.event).filter(|_| !message.is_resent)
+                {
+                    facts.was_rejected = true;
+                    facts.is_abandoned |= abandons;
+                    facts.is_disposed |= drops;
+                    self.coverage.mark_if(Reached::Discarded, drops);
+                }
+            }
+            Observation::Written(message) => {
+                self.trace(&message);
+                self.check_message(&message)?;
+                self.messages.push(message);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records what a job has done to the store.
+    pub fn observe_job(&mut self, job: &StoreJob) {
+        if let StoreJob::Ask(ParkedRequest::Skip { filter, .. }) = job {
+            for id in &filter.ids {
+                let facts = &mut self.facts[id.parse::<usize>().unwrap()];
+                (facts.is_abandoned, facts.is_disposed) = (true, true);
+            }
+        }
+        for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
+            let fate = self.store.rows.get(&event.place).map(|row| row.fate);
+            let is_stored = fate.is_some_and(|fate| fate != Fate::Halted);
+            facts.stored_at = is_stored.then_some(facts.stored_at.unwrap_or(self.wal.end()));
+            self.coverage.mark(match fate {
+                None => continue,
+                Some(Fate::Parked) if event.kind == Kind::Unmatched => Reached::ParkedUnroutable,
+                Some(Fate::Parked) => Reached::Parked,
+                Some(Fate::Halted) => Reached::HaltedCopy,
+                Some(Fate::Dead) => Reached::DeadLetterStored,
+                Some(Fate::Skipped) => Reached::Skipped,
+            });
+        }
+    }
+
+    /// Guarantees 4, 6 and 7.
+    fn check_message(&mut self, message: &Message) -> Checked {
+        let id = message.event;
+        ensure!(Delivery, id < self.facts.len(), "an event was delivered that was never committed");
+        let (event, facts) = (&self.wal.events[id], self.facts[id]);
+        let is_intact = message.value == payload(event.kind)
+            && message.topic.is_none_or(|topic| topic == event.topic)
+            && (message.is_resent
+                || message.timestamp == Some(event.place.commit_lsn.as_u64() as i64));
+        ensure!(Delivery, is_intact, "event {id} was altered: {message:?}");
+        if message.topic.is_none() {
+            ensure!(
+                Delivery,
+                facts.was_rejected,
+                "event {id} was dead-lettered without a rejection"
+            );
+            self.facts[id].is_disposed = true;
+            self.coverage.mark(Reached::DeadLetterSent);
+        } else if !message.is_resent {
+            self.check_order(id)?;
+            self.facts[id].is_written = true;
+            self.coverage.mark_if(Reached::Duplicate, facts.is_written);
+            self.coverage.mark_if(Reached::DeliveredFromStore, facts.stored_at.is_some());
+        }
+        Ok(())
+    }
+
+    /// Guarantee 5: per topic in Kafka, and across exchanges in RabbitMQ. An abandoned event may be retried out of order.
+    fn check_order(&self, id: usize) -> Checked {
+        let event = &self.wal.events[id];
+        if event.key == NO_KEY || self.facts[id].is_abandoned {
+            return Ok(());
+        }
+        for (earlier, (other, facts)) in
+            self.wal.events.iter().zip(&self.facts).enumerate().take(id)
+        {
+            if other.key == event.key && !facts.is_written && !facts.is_abandoned {
+                let is_ordered = other.topic == event.topic
+                    || other.kind == Kind::Unmatched
+                    || [other.topic, event.topic].map(Broker::of) == [Broker::RabbitMq; 2];
+                ensure!(Order, !is_ordered, "event {id} overtook event {earlier}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Guarantees 1 and 3, when a session's confirmed position changes.
+    pub fn check_confirmation(&mut self, stream: &Stream, from: Position, to: Position) -> Checked {
+        ensure!(Confirmation, to > from, "the position moved back from {from} to {to}");
+        ensure!(Confirmation, stream.positions.contains(&to), "the source never sent {to}");
+        let end = self.wal.events_before(to);
+        for (id, facts) in self.facts.iter().enumerate().take(end).skip(self.confirmed_events) {
+            ensure!(
+                Confirmation,
+                facts.is_settled(),
+                "event {id} was confirmed before it was settled"
+            );
+            let is_durable =
+                facts.is_written || facts.is_disposed || facts.stored_at <= Some(stream.received());
+            ensure!(
+                Durability,
+                is_durable,
+                "event {id} was confirmed before the stream passed its row"
+            );
+        }
+        self.confirmed_events = self.confirmed_events.max(end);
+        Ok(())
+    }
+
+    /// Guarantees 4 and 6, when the store changes.
+    pub fn check_store(&self) -> Checked {
+        for (id, (event, facts)) in self.wal.events.iter().zip(&self.facts).enumerate() {
+            ensure!(
+                Delivery,
+                id >= self.confirmed_events || facts.is_settled(),
+                "event {id} was deleted undelivered"
+            );
+            let is_dead =
+                self.store.rows.get(&event.place).is_some_and(|row| row.fate == Fate::Dead);
+            ensure!(
+                Delivery,
+                !is_dead || facts.is_abandoned,
+                "event {id} was marked dead without a rejection"
+            );
+        }
+        Ok(())
+    }
+
+    /// Guarantee 9. `held` is the core's own count; `extra` of those events may come from the store or a resend.
+    pub fn check_memory(&self, stream: &Stream, held: usize, extra: usize) -> Checked {
+        let limit = self.config.source.window_events + MAX_BATCH;
+        ensure!(Memory, held < limit + extra, "the core holds {held} events");
+        if stream.events.len() >= limit {
+            let unsettled =
+                self.facts[stream.events.clone()].iter().filter(|it| !it.is_settled()).count();
+            ensure!(Memory, unsettled < limit, "the core has read {unsettled} unsettled events");
+        }
+        Ok(())
+    }
+
+    /// After a completed resend, each topic ends with the key's newest event.
+    pub fn check_resend(&mut self, key: Key) -> Checked {
+        let events = &self.wal.events;
+        // A resend omits rejected events, and an operator's retry is out of order by design.
+        if events
+            .iter()
+            .zip(&self.facts)
+            .any(|(it, facts)| it.key == key && (it.kind != Kind::Valid || facts.is_abandoned))
+        {
+            return Ok(());
+        }
+        self.coverage.mark(Reached::ResendChecked);
+        for topic in 0..TOPICS {
+            let messages = self
+                .messages
+                .iter()
+                .filter(|it| it.topic == Some(topic) && events[it.event].key == key);
+            let ids: Vec<usize> = messages.map(|it| it.event).collect();
+            ensure!(
+                Resend,
+                ids.last() == ids.iter().max(),
+                "key {key} ends with a stale event: {ids:?}"
+            );
+        }
+        Ok(())
+    }
+}

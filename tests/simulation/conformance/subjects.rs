@@ -1,0 +1,120 @@
+//! The stores under test. Each starts empty, with an open session.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+
+use futures_util::FutureExt as _;
+use pgoutbox::internals::outbox::Position;
+use pgoutbox::internals::parked::ParkingHolder;
+use pgoutbox::internals::postgres::{self, Settings, SqlSession};
+use pgoutbox::internals::relay::{Store, StoreAnswer, StoreContent, StoreJob};
+use pgoutbox::lsn::Lsn;
+
+use crate::fixtures;
+use crate::source::Wal;
+use crate::store::{Lease, MemoryStore};
+
+pub trait Subject {
+    /// Replaces the session with one whose stream starts at this LSN.
+    async fn open(&mut self, start: u64) -> StoreContent;
+    /// Another process opens the store.
+    async fn supersede(&mut self);
+    fn submit(&mut self, job: StoreJob);
+    async fn answer(&mut self) -> StoreAnswer;
+
+    async fn call(&mut self, job: StoreJob) -> StoreAnswer {
+        self.submit(job);
+        self.answer().await
+    }
+}
+
+#[derive(Default)]
+pub struct Memory {
+    store: MemoryStore,
+    wal: Wal,
+    lease: Option<Lease>,
+    answers: VecDeque<StoreAnswer>,
+}
+
+impl Memory {
+    pub async fn new() -> Self {
+        let mut subject = Self::default();
+        subject.open(0).await;
+        subject
+    }
+}
+
+impl Subject for Memory {
+    async fn open(&mut self, start: u64) -> StoreContent {
+        let (lease, content) = self.store.open(Position::new(start, 0), &mut self.wal);
+        self.lease = Some(lease);
+        content
+    }
+
+    async fn supersede(&mut self) {
+        self.store.open(Position::default(), &mut self.wal);
+    }
+
+    fn submit(&mut self, job: StoreJob) {
+        self.answers.extend(self.store.execute(self.lease.unwrap(), &job, &mut self.wal));
+    }
+
+    async fn answer(&mut self) -> StoreAnswer {
+        self.answers.pop_front().unwrap()
+    }
+}
+
+const NAME: &str = "conformance";
+const SCHEMA: &str = concat!(
+    include_str!("../../../migrations/0002_relay.sql"),
+    include_str!("../../../migrations/0005_parked.sql"),
+    "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn) VALUES ('conformance', '1', 1, '0/1')"
+);
+
+pub struct Postgres {
+    settings: Settings,
+    session: SqlSession,
+    worker: Option<Store>,
+}
+
+/// Runs `case` in a temporary database on the server at `POSTGRES_URL`.
+pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
+    let url = std::env::var("POSTGRES_URL").expect("set POSTGRES_URL, or pass `--skip postgres`");
+    let admin = postgres::connect(&Settings::parse(&url, None).unwrap(), NAME).await.unwrap();
+    let database = format!("{NAME}_{}", uuid::Uuid::new_v4().simple());
+    admin.batch(NAME, &format!("CREATE DATABASE {database}")).await.unwrap();
+    let run = async {
+        let (server, _) = url.rsplit_once('/').unwrap();
+        let settings = Settings::parse(&format!("{server}/{database}"), None).unwrap();
+        let session = postgres::connect(&settings, NAME).await.unwrap();
+        session.batch(NAME, SCHEMA).await.unwrap();
+        let mut subject = Postgres { settings, session, worker: None };
+        subject.open(0).await;
+        case(&mut subject).await;
+    };
+    let result = AssertUnwindSafe(Box::pin(run)).catch_unwind().await;
+    admin.batch(NAME, &format!("DROP DATABASE {database} WITH (FORCE)")).await.unwrap();
+    result.unwrap_or_else(|panic| resume_unwind(panic));
+}
+
+impl Subject for Postgres {
+    async fn open(&mut self, start: u64) -> StoreContent {
+        let holder = ParkingHolder::take(&self.session, NAME).await.unwrap();
+        let (source, start) = (fixtures::config(&[]).source.clone(), Lsn::new(start));
+        self.worker =
+            Some(postgres::store::start(self.settings.clone(), NAME, source, holder, start));
+        postgres::store::content(&self.session, NAME, start).await.unwrap()
+    }
+
+    async fn supersede(&mut self) {
+        ParkingHolder::take(&self.session, NAME).await.unwrap();
+    }
+
+    fn submit(&mut self, job: StoreJob) {
+        self.worker.as_ref().unwrap().submit(job).unwrap();
+    }
+
+    async fn answer(&mut self) -> StoreAnswer {
+        self.worker.as_mut().unwrap().answer().await.unwrap()
+    }
+}

@@ -1,0 +1,100 @@
+//! Configurations, metrics and rows. What is expensive to build is cached per thread.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pgoutbox::internals::config::Config;
+use pgoutbox::internals::metrics::Metrics;
+use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
+use pgoutbox::lsn::Lsn;
+
+use crate::actions::{Key, Kind, NO_KEY, Setting, TOPICS, Topic};
+
+pub const SINKS: [&str; 2] = ["kafka", "rabbitmq"];
+pub const TOPIC_NAMES: [&str; TOPICS] = ["t0", "t1", "t2", "t3"];
+
+thread_local! {
+    pub static METRICS: Arc<Metrics> = Arc::new(Metrics::new("simulation", SINKS.into_iter()).unwrap());
+    static CONFIGS: RefCell<HashMap<Vec<Setting>, Rc<Config>>> = RefCell::default();
+    static SHAPE: Arc<Shape> = {
+        let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
+        let columns = names.map(|name| Column { name: name.to_owned(), type_oid: 25 });
+        Arc::new(Shape::of(&config(&[]).source.table("public", "outbox").unwrap(), columns.into()))
+    };
+}
+
+pub fn config(settings: &[Setting]) -> Rc<Config> {
+    CONFIGS.with_borrow_mut(|all| {
+        Rc::clone(all.entry(settings.to_vec()).or_insert_with(|| parse(settings).into()))
+    })
+}
+
+fn parse(settings: &[Setting]) -> Config {
+    let (mut policy, mut rest, mut window) = ("refused: park".to_owned(), String::new(), 64);
+    for setting in settings {
+        match setting {
+            Setting::Refused(word) => policy = format!("refused: {word}"),
+            Setting::DeadLetterTopic => policy = "dead_letter: {topic: dead}".to_owned(),
+            Setting::OnUnmatched(word) => rest += &format!("on_unmatched: {word}\n"),
+            Setting::SmallWindow => window = 4,
+            Setting::SmallStore => rest += "parking: {max_events: 3}\n",
+            Setting::RateLimit => rest += "max_rate: 20\n",
+        }
+    }
+    // The core learns how a sink behaves from the sink, so both can be configured with topics.
+    let text = format!(
+        "source: {{postgres: {{url: unused, slot: simulation}}}}
+sinks: {{kafka: {{kafka: {{brokers: 'unused:1'}}}}, rabbitmq: {{kafka: {{brokers: 'unused:1'}}}}}}
+routes:
+  - {{match: {{event_type: [t0, t1]}}, sink: kafka, topic: '${{event_type}}', {policy}}}
+  - {{match: {{event_type: [t2, t3]}}, sink: rabbitmq, topic: '${{event_type}}', {policy}}}
+  - {{match: {{event_type: filtered}}, drop: true}}
+{rest}"
+    );
+    let mut config = Config::parse(&text, None, &|_| None).unwrap();
+    (config.source.window_events, config.source.window_bytes) = (window, window * 2048);
+    config
+}
+
+/// The payload tells the simulated brokers how to treat the event.
+pub fn payload(kind: Kind) -> &'static [u8] {
+    match kind {
+        Kind::Poison => b"poison",
+        Kind::Unsendable => b"unsendable",
+        _ => b"valid",
+    }
+}
+
+pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
+    let event_type = match kind {
+        Kind::Unmatched => "unmatched",
+        Kind::Filtered => "filtered",
+        _ => TOPIC_NAMES[topic],
+    };
+    let (id, key_text) = (id.to_string(), [b'0' + key]);
+    let values = [
+        Value::Text(id.as_bytes()),
+        Value::Text(b"order"),
+        if key == NO_KEY { Value::Null } else { Value::Text(&key_text) },
+        Value::Text(event_type.as_bytes()),
+        if kind == Kind::Oversized { Value::Omitted(1 << 30) } else { Value::Text(payload(kind)) },
+    ];
+    OutboxEvent { shape: SHAPE.with(Arc::clone), tuple: Tuple::from_values(values) }
+}
+
+pub fn key_parts(key: Key) -> Option<Vec<Option<Bytes>>> {
+    (key != NO_KEY).then(|| vec![Some("order".into()), Some(key.to_string().into())])
+}
+
+pub fn transaction(lsn: u64) -> Transaction {
+    Transaction { xid: lsn as u32, commit_lsn: Lsn::new(lsn), commit_time_micros: lsn as i64 }
+}
+
+/// The candidate that an action's number selects.
+pub fn select<T>(mut candidates: impl Iterator<Item = T> + Clone, nth: usize) -> Option<T> {
+    let nth = nth.checked_rem(candidates.clone().count())?;
+    candidates.nth(nth)
+}

@@ -1,0 +1,119 @@
+//! Turns a seed into a history. Each history enables a random subset of the faults (swarm testing): frequent crashes
+//! would otherwise keep every history away from the states that take many steps to reach.
+
+use rand::distr::weighted::WeightedIndex;
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
+
+use crate::actions::{Action, Broker, Execution, History, Kind, NO_KEY, Setting, TOPICS};
+use crate::source::MAX_BATCH;
+
+struct Generator {
+    rng: SmallRng,
+    keys: Vec<u8>,
+    topics: Vec<usize>,
+    kinds: Vec<Kind>,
+}
+
+/// An action's weight, the share of histories that have it, and its constructor.
+type Choice = (u32, f64, fn(&mut Generator) -> Action);
+
+const CHOICES: &[Choice] = &[
+    (14, 1.0, Generator::insert),
+    (3, 1.0, |_| Action::Commit),
+    (5, 1.0, |it| Action::Read(it.rng.random_range(1..=MAX_BATCH))),
+    (2, 0.5, |_| Action::SavePosition),
+    (10, 1.0, |it| Action::Wait(pick(&mut it.rng, &[30, 250, 1000, 3000, 11_000, 11_000, 60_000]))),
+    (12, 0.7, |_| Action::Run),
+    (6, 1.0, |_| Action::RunSource),
+    (8, 1.0, |it| Action::RunSink(it.broker())),
+    (6, 0.8, |_| Action::RunStore),
+    (5, 0.7, |it| Action::Write(it.broker(), it.nth())),
+    (4, 0.7, |it| Action::Ack(it.broker(), it.nth())),
+    (3, 0.4, |it| Action::Nack(it.nth())),
+    (4, 0.7, |_| Action::Reports),
+    (2, 0.4, |it| Action::ResetConnection(it.broker())),
+    (2, 0.3, |it| Action::BrokerDown(it.broker())),
+    (2, 1.0, |it| Action::BrokerUp(it.broker())),
+    (3, 0.6, |it| Action::Deny(it.topic())),
+    (3, 1.0, |it| Action::Allow(it.topic())),
+    (3, 0.5, |it| Action::AcceptPoison(it.rng.random())),
+    (1, 0.3, |_| Action::AddPartition),
+    (3, 1.0, |_| Action::Execute(Execution::Complete)),
+    (4, 0.3, |_| Action::Execute(Execution::Failed)),
+    (4, 0.3, |_| Action::Execute(Execution::Uncertain)),
+    (4, 0.3, |_| Action::Execute(Execution::Partial)),
+    (4, 1.0, |_| Action::Answer),
+    (2, 0.3, |_| Action::Refresh),
+    (2, 0.3, |_| Action::RetryAll),
+    (2, 0.3, |it| Action::Retry(it.nth())),
+    (2, 0.4, |it| Action::Skip(it.nth())),
+    (8, 0.25, |it| Action::Resend(pick(&mut it.rng, &it.keys))),
+    (1, 0.25, |_| Action::LoseSource),
+    (1, 0.25, |_| Action::Disconnect),
+    (1, 0.25, |_| Action::Stop),
+    (2, 0.4, |_| Action::Crash),
+    (1, 0.3, |_| Action::Takeover),
+];
+
+pub fn history(seed: u64) -> History {
+    let mut rng = SmallRng::seed_from_u64(seed);
+    let [halt, drop, dead] = ["halt", "drop", "dead_letter"].map(Setting::Refused);
+    let settings = [
+        (0.6, pick(&mut rng, &[halt, drop, dead, Setting::DeadLetterTopic])),
+        (0.3, Setting::OnUnmatched(pick(&mut rng, &["halt", "drop"]))),
+        (0.4, Setting::SmallWindow),
+        (0.15, Setting::SmallStore),
+        (0.1, Setting::RateLimit),
+    ];
+    let kinds = [
+        (0.6, Kind::Poison),
+        (0.3, Kind::Unsendable),
+        (0.15, Kind::Oversized),
+        (0.15, Kind::Unmatched),
+        (0.1, Kind::Filtered),
+    ];
+    let settings = subset(&mut rng, &settings);
+    let weights =
+        CHOICES.iter().map(|(weight, share, _)| weight * u32::from(rng.random_bool(*share)));
+    let weights = WeightedIndex::new(weights).unwrap();
+    let length = rng.random_range(20..160);
+    let mut generator = Generator {
+        keys: (0..rng.random_range(1..=5)).map(|_| rng.random_range(0..=NO_KEY)).collect(),
+        topics: (0..rng.random_range(1..=4)).map(|_| rng.random_range(0..TOPICS)).collect(),
+        kinds: [subset(&mut rng, &kinds), vec![Kind::Valid; 4]].concat(),
+        rng,
+    };
+    let action = |_| CHOICES[generator.rng.sample(&weights)].2(&mut generator);
+    History { settings, actions: (0..length).map(action).collect() }
+}
+
+impl Generator {
+    fn insert(&mut self) -> Action {
+        Action::Insert(
+            pick(&mut self.rng, &self.keys),
+            self.topic(),
+            pick(&mut self.rng, &self.kinds),
+        )
+    }
+
+    fn topic(&mut self) -> usize {
+        pick(&mut self.rng, &self.topics)
+    }
+
+    fn broker(&mut self) -> Broker {
+        Broker::of(self.topic())
+    }
+
+    fn nth(&mut self) -> usize {
+        self.rng.random_range(0..6)
+    }
+}
+
+fn pick<T: Copy>(rng: &mut SmallRng, items: &[T]) -> T {
+    items[rng.random_range(0..items.len())]
+}
+
+fn subset<T: Copy>(rng: &mut SmallRng, items: &[(f64, T)]) -> Vec<T> {
+    items.iter().filter(|(share, _)| rng.random_bool(*share)).map(|(_, item)| *item).collect()
+}

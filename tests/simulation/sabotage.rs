@@ -1,0 +1,31 @@
+//! Each fault that can be injected into the core fails the expected check, and shrinks to a short history.
+
+use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
+
+use crate::checks::Check;
+use crate::{DEFAULT_HISTORIES, generate, shrink, world};
+
+#[test]
+fn every_sabotage_of_the_core_is_caught() {
+    for (fault, check) in [
+        (Fault::ConfirmEarly, Check::Confirmation),
+        (Fault::SkipResend, Check::Confirmation),
+        (Fault::IgnoreReturn, Check::Confirmation),
+        (Fault::AcceptNack, Check::Confirmation),
+        (Fault::ResendLate, Check::Order),
+        (Fault::Reorder, Check::Order),
+        (Fault::ChangeCopy, Check::Delivery),
+        (Fault::InventEvent, Check::Delivery),
+        (Fault::EndStale, Check::Resend),
+    ] {
+        THREAD_FAULT.set(Some(fault));
+        let caught = (0..DEFAULT_HISTORIES).map(generate::history).find_map(|history| {
+            let violation = world::run(&history).err().filter(|it| it.check == check)?;
+            Some(shrink::shrink(history, violation).0)
+        });
+        THREAD_FAULT.set(None);
+        let history = caught.unwrap_or_else(|| panic!("{fault:?} was not caught"));
+        assert!(history.actions.len() <= 20, "{fault:?} did not shrink: {history}");
+        assert!(world::run(&history).is_ok(), "fails without {fault:?} too: {history}");
+    }
+}

@@ -1,0 +1,406 @@
+//! Plays the driver's part: turns actions into inputs of the core, and checks the effects of every step.
+
+use std::iter;
+use std::mem::discriminant;
+use std::time::Duration;
+
+use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::outbox::Position;
+use pgoutbox::internals::parked::{Fate, Place};
+use pgoutbox::internals::relay::{
+    Batch, Core, Effects, End, Health, Input, ParkedRequest, Pipeline, ResendOrder, Storage,
+    StoreAnswer, StoreJob, TICK,
+};
+use pgoutbox::internals::replication::Window;
+use pgoutbox::internals::sink::Pace;
+
+use crate::actions::{Action, Broker, Execution, Key, Kind, Setting};
+use crate::checks::{Check, Checked, Violation, ensure};
+use crate::coverage::Reached;
+use crate::fixtures::select;
+use crate::resender::Resend;
+use crate::sinks::{Client, Conditions, MAX_PARTITIONS, SharedClient};
+use crate::source::{MAX_BATCH, Stream};
+use crate::store;
+use crate::worker::Worker;
+use crate::world::World;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Exit {
+    Reconnect(Position),
+    Reopen,
+    Process,
+    Drained,
+}
+
+pub struct Session<'a, 'h> {
+    pub world: &'a mut World<'h>,
+    pub resend: Option<Resend>,
+    /// The key of the last resend, if that completed.
+    pub resent_key: Option<Key>,
+    core: Core<'a>,
+    effects: Effects,
+    clients: &'a [SharedClient; 2],
+    window: Window,
+    stream: Stream,
+    worker: Worker,
+    /// An upper bound on the events in the core that came from the store or a resend.
+    extra_events: usize,
+    exit: Option<Exit>,
+}
+
+impl<'a, 'h> Session<'a, 'h> {
+    pub fn open(
+        world: &'a mut World<'h>,
+        pipeline: &'a mut Pipeline,
+        clients: &'a [SharedClient; 2],
+        start: Position,
+    ) -> Self {
+        let (lease, content) = world.store.open(start, &mut world.wal);
+        Self {
+            window: pipeline.window().clone(),
+            core: Core::new(pipeline, start, Storage::Ready(content), world.now),
+            effects: Effects { confirm: start, ..Effects::default() },
+            stream: world.wal.stream(start),
+            worker: Worker::new(lease),
+            world,
+            clients,
+            resend: None,
+            resent_key: None,
+            extra_events: 0,
+            exit: None,
+        }
+    }
+
+    pub fn run(mut self) -> Checked<Exit> {
+        while let Some(action) = self.world.next_action() {
+            self.apply(action)?;
+            if let Some(exit) = self.exit {
+                return Ok(exit);
+            } else if let Some(end) = self.effects.end.take() {
+                return self.finish(&end);
+            } else if self.world.is_healed() && self.undrained().is_none() {
+                ensure!(Memory, self.window.held() == 0, "an idle core holds a buffer");
+                self.resent_key.map_or(Ok(()), |key| self.world.check_resend(key))?;
+                return Ok(Exit::Drained);
+            }
+        }
+        Err(Violation {
+            check: Check::Drain,
+            detail: self.undrained().unwrap_or("sessions keep ending").to_owned(),
+        })
+    }
+
+    pub fn step(&mut self, input: Input<'_>) -> Checked {
+        if self.effects.end.is_some() {
+            return Ok(());
+        }
+        self.extra_events += match &input {
+            Input::Store(StoreAnswer::Loaded(Ok(pages))) => {
+                pages.iter().map(|page| page.events.len()).sum()
+            }
+            Input::Resend(ResendOrder::Send(page)) => page.events.len(),
+            _ => 0,
+        };
+        let before = self.effects.confirm;
+        self.core.step(self.world.now, input, &mut self.effects);
+        self.observe_sinks()?;
+        for job in std::mem::take(&mut self.effects.store_jobs) {
+            self.submit(job)?;
+        }
+        // After a takeover the old connection is closed, so its confirmations go nowhere.
+        if self.effects.confirm != before && self.is_owner() {
+            self.world.trace(("confirm", self.effects.confirm));
+            self.world.check_confirmation(&self.stream, before, self.effects.confirm)?;
+        }
+        let held = self.core.unsettled();
+        self.extra_events = self.extra_events.min(held);
+        self.world
+            .coverage
+            .mark_if(Reached::WindowFull, held >= self.world.config.source.window_events);
+        self.world.check_memory(&self.stream, held, self.extra_events)
+    }
+
+    fn apply(&mut self, action: Action) -> Checked {
+        let lost = || Failure::transient("connection lost");
+        match action {
+            Action::Insert(key, topic, kind) => self.world.wal.uncommitted.push((key, topic, kind)),
+            Action::Commit => self.world.commit(),
+            Action::Read(limit) => _ = self.read(limit)?,
+            Action::SavePosition => self.save_position(),
+            Action::Wait(millis) => self.wait(Duration::from_millis(millis))?,
+            Action::Run => {
+                self.apply(Action::RunSource)?;
+                Broker::ALL.into_iter().try_for_each(|broker| self.run_sink(broker))?;
+                self.run_store()?;
+            }
+            Action::RunSource => {
+                self.world.commit();
+                while self.read(MAX_BATCH)? {}
+            }
+            Action::RunSink(broker) => self.run_sink(broker)?,
+            Action::RunStore => self.run_store()?,
+            Action::Write(broker, nth) => self.with_client(broker, |it| it.write(nth))?,
+            Action::Ack(broker, nth) => self.with_client(broker, |it| it.ack(nth))?,
+            Action::Nack(nth) => self.with_client(Broker::RabbitMq, |it| it.nack(nth))?,
+            Action::Reports => self.take_reports()?,
+            Action::ResetConnection(broker) => {
+                self.with_client(broker, |it| it.reset(Pace::SlowStart))?
+            }
+            Action::BrokerDown(broker) => self.change(|it| it.is_down[broker as usize] = true),
+            Action::BrokerUp(broker) => self.change(|it| it.is_down[broker as usize] = false),
+            Action::Deny(topic) => self.change(|it| it.is_denied[topic] = true),
+            Action::Allow(topic) => self.change(|it| it.is_denied[topic] = false),
+            Action::AcceptPoison(accepts) => self.change(|it| it.accepts_poison = accepts),
+            Action::AddPartition => {
+                self.change(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1))
+            }
+            Action::Execute(execution) => self.execute(execution)?,
+            Action::Answer => self.answer()?,
+            Action::Refresh => self.request(Some(ParkedRequest::Refresh))?,
+            Action::RetryAll => self.request(Some(store::retry_all()))?,
+            Action::Retry(nth) => {
+                self.request(self.troubled_event(nth).map(|id| store::retry(&[id])))?
+            }
+            Action::Skip(nth) => {
+                self.request(self.troubled_event(nth).map(|id| store::skip(&[id])))?
+            }
+            Action::SkipUndeliverable => self.request(self.skip_undeliverable())?,
+            Action::Resend(key) if self.resend.is_none() => self.start_resend(key)?,
+            Action::Resend(_) => self.continue_resend()?,
+            Action::LoseSource if self.core.is_connected() => {
+                self.step(Input::SourceEnded(lost()))?
+            }
+            Action::Disconnect if self.core.is_connected() => {
+                self.step(Input::Disconnect(lost()))?
+            }
+            Action::Stop if self.core.accepts_stop() => self.step(Input::Stop)?,
+            Action::LoseSource | Action::Disconnect | Action::Stop => {}
+            Action::Crash => {
+                self.world
+                    .coverage
+                    .mark_if(Reached::CrashWithPendingJob, !self.worker.jobs.is_empty());
+                self.exit = Some(Exit::Process);
+            }
+            Action::Takeover => {
+                self.exit = Some(self.world.run_process()?).filter(|exit| *exit == Exit::Drained);
+                self.change(|_| {});
+            }
+            Action::Heal => self.heal()?,
+        }
+        Ok(())
+    }
+
+    fn heal(&mut self) -> Checked {
+        self.world.commit();
+        self.change(|it| {
+            *it = Conditions {
+                accepts_poison: true,
+                partitions: it.partitions,
+                ..Conditions::default()
+            }
+        });
+        if self.is_owner() { self.continue_resend() } else { self.apply(Action::LoseSource) }
+    }
+
+    fn undrained(&self) -> Option<&'static str> {
+        let reasons = [
+            (self.core.unsettled() > 0, "events remain in memory"),
+            (self.world.store.rows.values().any(store::is_waiting), "events remain parked"),
+            (self.effects.confirm < self.world.wal.end(), "the position does not advance"),
+            (!self.core.accepts_request(), "a request is unanswered"),
+            (!self.worker.jobs.is_empty(), "the store is never idle"),
+            (self.resend.is_some(), "a resend is unfinished"),
+            (!self.core.is_running(), "the session does not end"),
+        ];
+        reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+    }
+
+    fn finish(&mut self, end: &End) -> Checked<Exit> {
+        let resume = if self.is_owner() { self.effects.confirm } else { self.world.wal.slot };
+        let (situation, exit) = match end {
+            End::SourceLost(_) => (Reached::Reconnect, Exit::Reconnect(resume)),
+            End::Stopped => (Reached::CleanStop, Exit::Process),
+            End::Reopen => (Reached::NewPartition, Exit::Reopen),
+            End::Exit(failure) => panic!("exited without `on_halt: exit`: {failure}"),
+        };
+        self.world.coverage.mark(situation);
+        if self.core.is_connected() {
+            while self.core.is_idle()
+                && let Some(batch) = self.next_batch(MAX_BATCH)
+            {
+                self.step(Input::FinalBatch(batch))?;
+            }
+            self.save_position();
+        }
+        Ok(exit)
+    }
+
+    fn is_owner(&self) -> bool {
+        self.world.store.is_held_by(self.worker.lease)
+    }
+
+    fn save_position(&mut self) {
+        if self.is_owner() && self.core.is_connected() {
+            self.world.wal.slot = self.effects.confirm;
+        }
+    }
+
+    fn next_batch(&mut self, limit: usize) -> Option<Batch> {
+        if !self.is_owner() || self.stream.received() == self.world.wal.end() {
+            return None;
+        }
+        Some(Batch {
+            share: self.window.try_take(1)?,
+            changes: self.stream.read(&self.world.wal, limit),
+        })
+    }
+
+    /// Returns whether the core took a batch.
+    fn read(&mut self, limit: usize) -> Checked<bool> {
+        if self.effects.end.is_none()
+            && self.core.accepts_batch()
+            && let Some(batch) = self.next_batch(limit)
+        {
+            self.step(Input::Batches(&mut iter::once(batch)))?;
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    fn wait(&mut self, duration: Duration) -> Checked {
+        self.world.wait(duration);
+        if self.effects.wake_at.is_some_and(|at| at <= self.world.now.instant) {
+            self.step(Input::Wake)?;
+        }
+        if duration >= TICK {
+            self.step(Input::Tick(Health::default()))?;
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, change: impl FnOnce(&mut Conditions)) {
+        change(&mut self.world.conditions);
+        self.clients.iter().for_each(|client| client.0.lock().update(self.world.conditions));
+    }
+
+    fn with_client(&mut self, broker: Broker, act: impl FnOnce(&mut Client)) -> Checked {
+        let mut client = self.clients[broker as usize].0.lock();
+        act(&mut client);
+        client.poll();
+        drop(client);
+        self.observe_sinks()
+    }
+
+    fn run_sink(&mut self, broker: Broker) -> Checked {
+        self.with_client(broker, |client| {
+            for _ in 0..client.in_flight() {
+                client.write(0);
+                client.ack(0);
+            }
+        })?;
+        self.take_reports()
+    }
+
+    fn take_reports(&mut self) -> Checked {
+        if self.clients.iter().any(|client| client.0.lock().has_reports()) {
+            self.step(Input::SinkReports)?;
+        }
+        Ok(())
+    }
+
+    fn observe_sinks(&mut self) -> Checked {
+        let before = self.world.messages.len();
+        for client in self.clients {
+            client
+                .0
+                .lock()
+                .observations
+                .drain(..)
+                .try_for_each(|it| self.world.observe_sink(it))?;
+        }
+        let is_stale = self.world.messages.len() > before && !self.is_owner();
+        self.world.coverage.mark_if(Reached::WriteAfterTakeover, is_stale);
+        Ok(())
+    }
+
+    fn submit(&mut self, job: StoreJob) -> Checked {
+        let id =
+            |place: &Place| self.world.wal.events.partition_point(|event| event.place < *place);
+        let (name, ids): (_, Vec<usize>) = match &job {
+            StoreJob::Park(events) => {
+                ("park", events.iter().map(|event| id(&event.place)).collect())
+            }
+            StoreJob::Load(places, _) => ("load", places.iter().map(id).collect()),
+            StoreJob::Remove(places, _) => ("remove", places.iter().map(id).collect()),
+            StoreJob::Refuse(place, _) => ("refuse", vec![id(place)]),
+            StoreJob::Ask(_) => ("ask", Vec::new()),
+        };
+        self.world.trace((name, ids));
+        let is_first =
+            self.worker.jobs.iter().all(|other| discriminant(other) != discriminant(&job));
+        ensure!(
+            Memory,
+            is_first || matches!(job, StoreJob::Refuse(..)),
+            "two `{name}` jobs are pending"
+        );
+        self.world
+            .coverage
+            .mark_if(Reached::Retried, matches!(job, StoreJob::Ask(ParkedRequest::Retry(_))));
+        self.worker.jobs.push_back(job);
+        Ok(())
+    }
+
+    fn execute(&mut self, execution: Execution) -> Checked {
+        if self.worker.jobs.is_empty() {
+            return Ok(());
+        }
+        self.worker.execute(execution, self.world);
+        self.world.check_store()
+    }
+
+    fn answer(&mut self) -> Checked {
+        let Some(answer) = self.worker.answers.pop_front() else { return Ok(()) };
+        self.world.coverage.mark_if(Reached::Fenced, matches!(answer, StoreAnswer::Fenced(_)));
+        self.step(Input::Store(answer))
+    }
+
+    fn run_store(&mut self) -> Checked {
+        (0..self.worker.jobs.len()).try_for_each(|_| self.execute(Execution::Complete))?;
+        (0..self.worker.answers.len()).try_for_each(|_| self.answer())
+    }
+
+    fn request(&mut self, request: Option<ParkedRequest>) -> Checked {
+        request
+            .filter(|_| self.core.accepts_request())
+            .map_or(Ok(()), |request| self.step(Input::Request(request)))
+    }
+
+    /// An event that an operator can know from the log or from `parked list`.
+    fn troubled_event(&self, nth: usize) -> Option<usize> {
+        let World { wal, store, facts, .. } = &*self.world;
+        let is_troubled = |id: &usize| {
+            facts[*id].was_rejected && !facts[*id].is_settled()
+                || store.rows.contains_key(&wal.events[*id].place)
+        };
+        select((0..self.stream.events.end).filter(is_troubled), nth)
+    }
+
+    /// Selects unroutable events, and dead letters that fill a small store. A request rebuilds the core's queues, so a
+    /// needless one could hide a stall.
+    fn skip_undeliverable(&self) -> Option<ParkedRequest> {
+        let World { wal, store, .. } = &*self.world;
+        let needs_skip = |id: &usize| {
+            let event = &wal.events[*id];
+            let is_unroutable = matches!(event.kind, Kind::Oversized | Kind::Unmatched);
+            match store.rows.get(&event.place).map(|row| row.fate) {
+                Some(Fate::Skipped) => false,
+                Some(Fate::Dead) => self.world.has(Setting::SmallStore),
+                Some(Fate::Parked | Fate::Halted) => is_unroutable,
+                None => is_unroutable && Position::of_commit(event.place) > self.effects.confirm,
+            }
+        };
+        let ids: Vec<usize> = (0..wal.events.len()).filter(needs_skip).collect();
+        (!ids.is_empty()).then(|| store::skip(&ids))
+    }
+}

@@ -1,0 +1,354 @@
+//! Models of the Kafka and RabbitMQ sinks, with the reports and flow control of the real ones.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use pgoutbox::internals::failure::{Class, Failure};
+use pgoutbox::internals::routing::RoutedEvent;
+use pgoutbox::internals::sink::{
+    DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, ScriptedSink,
+};
+
+use crate::actions::{Broker, Kind, TOPICS, Topic};
+use crate::coverage::Reached;
+use crate::fixtures::{TOPIC_NAMES, payload, select};
+
+/// Messages in flight per client.
+const CAPACITY: usize = 5;
+pub const MAX_PARTITIONS: u64 = 4;
+/// Holds events until the partition count is known.
+const WAITING_LANE: Lane = Lane(u64::MAX);
+
+/// The state of the brokers, which outlives a process.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Conditions {
+    pub is_down: [bool; 2],
+    pub is_denied: [bool; TOPICS],
+    pub accepts_poison: bool,
+    pub partitions: u64,
+}
+
+#[derive(Clone, Debug, Hash)]
+pub struct Message {
+    /// `usize::MAX` if the ID is not a number.
+    pub event: usize,
+    /// `None` for the dead-letter topic.
+    pub topic: Option<Topic>,
+    pub lane: Lane,
+    pub value: Bytes,
+    pub timestamp: Option<i64>,
+    pub is_resent: bool,
+}
+
+#[derive(Debug)]
+pub enum Observation {
+    Written(Message),
+    RejectedAsPoison(Message),
+    Reached(Reached),
+}
+
+#[derive(Debug)]
+struct InFlight {
+    id: DeliveryId,
+    message: Message,
+    is_written: bool,
+}
+
+#[derive(Debug)]
+pub struct Client {
+    pub mailbox: Mailbox,
+    pub observations: Vec<Observation>,
+    broker: Broker,
+    conditions: Conditions,
+    in_flight: Vec<InFlight>,
+    /// The number of the last report.
+    reported: u64,
+    /// Nothing is accepted until the core has taken this report.
+    gate: u64,
+    /// The report that announced the partitions.
+    metadata_report: Option<u64>,
+    partitions: u64,
+    is_closed: [bool; TOPICS],
+    /// Partitions that know this producer's sequence number.
+    sequenced: Vec<Lane>,
+    is_given_back: bool,
+    owes_room: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct SharedClient(pub Arc<Mutex<Client>>);
+
+impl SharedClient {
+    pub fn new(broker: Broker, conditions: Conditions) -> Self {
+        let mut client = Client {
+            mailbox: Mailbox::default(),
+            observations: Vec::new(),
+            broker,
+            conditions: Conditions::default(),
+            in_flight: Vec::new(),
+            reported: 0,
+            gate: 0,
+            metadata_report: None,
+            partitions: conditions.partitions,
+            is_closed: [false; TOPICS],
+            sequenced: Vec::new(),
+            is_given_back: false,
+            owes_room: false,
+        };
+        client.update(conditions);
+        Self(Arc::new(Mutex::new(client)))
+    }
+}
+
+impl ScriptedSink for SharedClient {
+    fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
+        let client = self.0.lock();
+        let hash = event.ordering_key.unwrap_or_else(|| event_id(event) as u64);
+        if client.broker == Broker::RabbitMq {
+            return (Lane(hash), true);
+        }
+        if client.metadata_report.is_none_or(|report| client.mailbox.taken() < report) {
+            return (WAITING_LANE, false);
+        }
+        let topic = topic(event);
+        (partition(topic.unwrap_or(TOPICS), hash % client.partitions), !client.has_closed(topic))
+    }
+
+    fn has_new_lanes(&self) -> bool {
+        let client = self.0.lock();
+        client.broker == Broker::Kafka && client.partitions != client.conditions.partitions
+    }
+
+    fn take_new_lanes(&mut self) {
+        let mut client = self.0.lock();
+        client.partitions = client.conditions.partitions;
+    }
+
+    fn lanes(&self) -> Lanes {
+        match self.0.lock().broker {
+            Broker::Kafka => Lanes::SlowStart,
+            Broker::RabbitMq => Lanes::Fixed(1),
+        }
+    }
+
+    fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
+        let message = Message {
+            event: event_id(event),
+            topic: topic(event),
+            lane,
+            value: event.value.clone().unwrap_or_default(),
+            timestamp: event.timestamp_micros,
+            is_resent: event.headers.iter().any(|(name, _)| name == "pgoutbox-resent"),
+        };
+        self.0.lock().enqueue(id, message)
+    }
+
+    fn give_back(&mut self) {
+        let mut client = self.0.lock();
+        // Messages in flight can still be written and acknowledged.
+        if !std::mem::replace(&mut client.is_given_back, true) {
+            client.report(Report::Reset(Pace::SlowStart));
+        }
+    }
+}
+
+impl Client {
+    pub fn has_reports(&self) -> bool {
+        self.mailbox.taken() < self.reported
+    }
+
+    pub fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    pub fn update(&mut self, conditions: Conditions) {
+        let was_down = self.is_down();
+        self.conditions = conditions;
+        match (was_down, self.is_down()) {
+            (false, true) => self
+                .report(Report::Blocked { destination: None, failure: Failure::transient("down") }),
+            (true, false) => self.report(Report::Unblocked { destination: None }),
+            _ => {}
+        }
+        for (topic, name) in TOPIC_NAMES.into_iter().enumerate() {
+            if !conditions.is_denied[topic] && std::mem::take(&mut self.is_closed[topic]) {
+                self.report(Report::Unblocked { destination: Some(name.to_owned()) });
+                self.relane(topic);
+            }
+        }
+    }
+
+    /// The client's background work: fetches metadata, and reports when there is room again.
+    pub fn poll(&mut self) {
+        if self.is_down() {
+            return;
+        }
+        if self.broker == Broker::Kafka && self.metadata_report.is_none() {
+            self.report(Report::Relane(WAITING_LANE));
+            self.metadata_report = Some(self.reported);
+        }
+        if self.in_flight.is_empty() && std::mem::take(&mut self.is_given_back) {
+            self.report(Report::Room);
+            self.gate = self.reported;
+        }
+        if self.in_flight.len() < CAPACITY && std::mem::take(&mut self.owes_room) {
+            self.report(Report::Room);
+        }
+    }
+
+    pub fn write(&mut self, nth: usize) {
+        let Some(index) = self.lane_head(nth, false) else { return };
+        let message = self.in_flight[index].message.clone();
+        if let Some(topic) = message.topic.filter(|topic| self.conditions.is_denied[*topic]) {
+            self.deny(index, topic);
+        } else if self.is_poison(&message) {
+            let (id, lane) = (self.in_flight.remove(index).id, message.lane);
+            self.reject(id, message);
+            if self.broker == Broker::Kafka {
+                self.fail_producer(lane);
+            }
+        } else {
+            self.store(index);
+        }
+    }
+
+    pub fn ack(&mut self, nth: usize) {
+        let Some(index) = self.lane_head(nth, true) else { return };
+        self.observations
+            .extend((index > 0).then_some(Observation::Reached(Reached::ReorderedAck)));
+        self.observations
+            .extend(self.is_given_back.then_some(Observation::Reached(Reached::AckAfterGiveBack)));
+        self.complete(index, Outcome::Acknowledged);
+    }
+
+    pub fn nack(&mut self, nth: usize) {
+        let Some(index) = self.lane_head(nth, false) else { return };
+        self.observations.push(Observation::Reached(Reached::Nack));
+        self.complete(index, Outcome::Returned(Failure::transient("nacked").code("nack")));
+    }
+
+    /// Loses everything in flight, whether or not the broker has it.
+    pub fn reset(&mut self, pace: Pace) {
+        self.observations
+            .extend(self.in_flight.first().map(|_| Observation::Reached(Reached::ResetInFlight)));
+        self.in_flight.clear();
+        self.sequenced.clear();
+        self.report(Report::Reset(pace));
+        self.gate = self.reported;
+    }
+
+    fn enqueue(&mut self, id: DeliveryId, message: Message) -> bool {
+        if self.is_given_back || self.mailbox.taken() < self.gate {
+            return false;
+        }
+        assert!(
+            message.lane != WAITING_LANE && !self.has_closed(message.topic),
+            "enqueued in a closed lane"
+        );
+        if self.in_flight.len() == CAPACITY {
+            self.observations.push(Observation::Reached(Reached::SinkFull));
+            self.owes_room = true;
+            return false;
+        }
+        if message.value == payload(Kind::Unsendable) && self.is_poison(&message) {
+            self.reject(id, message);
+            if self.broker == Broker::Kafka {
+                self.report(Report::Room);
+                self.gate = self.reported;
+            }
+        } else {
+            self.in_flight.push(InFlight { id, message, is_written: false });
+        }
+        true
+    }
+
+    /// Lanes progress independently of each other, each in order.
+    fn lane_head(&self, nth: usize, is_written: bool) -> Option<usize> {
+        let candidates = self.in_flight.iter().filter(|it| it.is_written == is_written);
+        let lane = select(candidates, nth).filter(|_| !self.is_down())?.message.lane;
+        self.in_flight.iter().position(|it| it.is_written == is_written && it.message.lane == lane)
+    }
+
+    fn store(&mut self, index: usize) {
+        let InFlight { message, is_written, .. } = &mut self.in_flight[index];
+        *is_written = true;
+        self.sequenced.push(message.lane);
+        self.observations.push(Observation::Written(message.clone()));
+    }
+
+    fn deny(&mut self, index: usize, topic: Topic) {
+        self.observations.push(Observation::Reached(Reached::DeniedTopic));
+        let failure = Failure::fixable("not authorized").code("denied");
+        if self.broker == Broker::RabbitMq {
+            return self.complete(index, Outcome::Returned(failure));
+        }
+        self.is_closed[topic] = true;
+        self.report(Report::Blocked { destination: Some(TOPIC_NAMES[topic].to_owned()), failure });
+        self.reset(Pace::SlowStart);
+        self.relane(topic);
+    }
+
+    fn fail_producer(&mut self, lane: Lane) {
+        // A partition accepts any sequence number from a producer that it does not know.
+        let next = self
+            .in_flight
+            .iter()
+            .position(|it| it.message.lane == lane && !self.is_poison(&it.message));
+        if let Some(next) = next.filter(|_| !self.sequenced.contains(&lane)) {
+            self.store(next);
+        }
+        self.reset(if next.is_some() { Pace::OneByOne } else { Pace::SlowStart });
+    }
+
+    fn reject(&mut self, id: DeliveryId, message: Message) {
+        self.observations.push(Observation::RejectedAsPoison(message));
+        self.report(Report::Outcome(
+            id,
+            Outcome::Rejected(Failure::new(Class::Poison, "invalid").code("invalid")),
+        ));
+    }
+
+    fn complete(&mut self, index: usize, outcome: Outcome) {
+        let id = self.in_flight.remove(index).id;
+        self.report(Report::Outcome(id, outcome));
+    }
+
+    fn relane(&mut self, topic: Topic) {
+        (0..self.partitions)
+            .for_each(|number| self.report(Report::Relane(partition(topic, number))));
+    }
+
+    fn report(&mut self, report: Report) {
+        self.mailbox.put(report);
+        self.reported += 1;
+    }
+
+    /// The dead-letter topic accepts what only a broker rejected.
+    fn is_poison(&self, message: &Message) -> bool {
+        let is_invalid = message.value == payload(Kind::Unsendable)
+            || message.value == payload(Kind::Poison) && message.topic.is_some();
+        is_invalid && !self.conditions.accepts_poison
+    }
+
+    fn is_down(&self) -> bool {
+        self.conditions.is_down[self.broker as usize]
+    }
+
+    fn has_closed(&self, topic: Option<Topic>) -> bool {
+        topic.is_some_and(|topic| self.is_closed[topic])
+    }
+}
+
+fn partition(topic: Topic, number: u64) -> Lane {
+    Lane(topic as u64 * MAX_PARTITIONS + number)
+}
+
+fn topic(event: &RoutedEvent) -> Option<Topic> {
+    let name = event.destination.name();
+    TOPIC_NAMES.iter().position(|known| *known == name)
+}
+
+fn event_id(event: &RoutedEvent) -> usize {
+    String::from_utf8_lossy(&event.id).parse().unwrap_or(usize::MAX)
+}

@@ -1,0 +1,208 @@
+//! An in-memory store. [`crate::conformance`] tests it and the PostgreSQL store against the same expectations.
+
+use std::collections::BTreeMap;
+
+use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::outbox::Position;
+use pgoutbox::internals::parked::{
+    Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedUnit, Place, Refusal,
+};
+use pgoutbox::internals::relay::{ParkReceipt, ParkedRequest, StoreAnswer, StoreContent, StoreJob};
+
+use crate::source::Wal;
+
+#[derive(Default)]
+pub struct MemoryStore {
+    pub rows: BTreeMap<Place, ParkedEvent>,
+    epoch: u32,
+}
+
+/// A session's right to write, until the next session opens the store.
+#[derive(Clone, Copy)]
+pub struct Lease {
+    epoch: u32,
+    start: Position,
+}
+
+impl MemoryStore {
+    pub fn open(&mut self, start: Position, wal: &mut Wal) -> (Lease, StoreContent) {
+        self.epoch += 1;
+        self.rows.retain(|_, row| row.fate != Fate::Halted);
+        (Lease { epoch: self.epoch, start }, self.content(start, wal.advance()))
+    }
+
+    pub fn is_held_by(&self, lease: Lease) -> bool {
+        lease.epoch == self.epoch
+    }
+
+    pub fn execute(&mut self, lease: Lease, job: &StoreJob, wal: &mut Wal) -> Option<StoreAnswer> {
+        if is_write(job) && !self.is_held_by(lease) {
+            let fenced = StoreAnswer::Fenced(Failure::definite("another relay holds the slot"));
+            return (!matches!(job, StoreJob::Refuse(..))).then_some(fenced);
+        }
+        let end = if is_write(job) { wal.advance() } else { wal.end() };
+        Some(match job {
+            StoreJob::Park(events) => {
+                events.iter().for_each(|event| self.park(event));
+                StoreAnswer::Parked(Ok(ParkReceipt { missing: Vec::new(), barrier: Some(end) }))
+            }
+            StoreJob::Load(firsts, limit) => StoreAnswer::Loaded(Ok(firsts
+                .iter()
+                .map(|first| self.page(*first, *limit))
+                .collect())),
+            StoreJob::Remove(places, dead) => {
+                dead.iter()
+                    .for_each(|(place, refusal)| self.refuse(*place, refusal, Some(Fate::Dead)));
+                self.rows.retain(|place, row| !(is_waiting(row) && places.contains(place)));
+                StoreAnswer::Removed {
+                    events: places.len().saturating_sub(dead.len()),
+                    barrier: Some(end),
+                }
+            }
+            StoreJob::Refuse(place, refusal) => {
+                self.refuse(*place, refusal, None);
+                return None;
+            }
+            StoreJob::Ask(request) => {
+                let affected = match request {
+                    ParkedRequest::Refresh | ParkedRequest::Resend => Vec::new(),
+                    ParkedRequest::Retry(filter) => self.retry(filter),
+                    ParkedRequest::Skip { filter, .. } => self.skip(filter),
+                };
+                StoreAnswer::Asked(Ok((affected, self.content(lease.start, end))))
+            }
+        })
+    }
+
+    fn park(&mut self, event: &ParkedEvent) {
+        let row = self.rows.entry(event.place).or_insert_with(|| event.clone());
+        if let (Fate::Halted, _) | (Fate::Parked, Fate::Dead | Fate::Skipped) =
+            (row.fate, event.fate)
+        {
+            row.fate = event.fate;
+        }
+        row.refusal = event.refusal.clone().or(row.refusal.take());
+    }
+
+    fn refuse(&mut self, place: Place, refusal: &Refusal, fate: Option<Fate>) {
+        if let Some(row) = self.rows.get_mut(&place).filter(|row| is_waiting(row)) {
+            (row.refusal, row.fate) = (Some(refusal.clone()), fate.unwrap_or(row.fate));
+        }
+    }
+
+    fn page(&self, first: Place, limit: usize) -> ParkedPage {
+        let head = self.rows.get(&first);
+        let rows = self.rows.range(first..).map(|(_, row)| row);
+        let mut rows = rows.filter(|row| {
+            row.fate == Fate::Parked && head.is_some_and(|head| same_queue(head, row))
+        });
+        let events = rows.by_ref().take(limit).cloned().collect();
+        ParkedPage { first, events, next: rows.next().map(|row| row.place) }
+    }
+
+    fn skip(&mut self, filter: &ParkedFilter) -> Vec<Place> {
+        let rows =
+            self.rows.values_mut().filter(|row| row.fate != Fate::Skipped && selects(filter, row));
+        let skip = |row: &mut ParkedEvent| {
+            row.fate = Fate::Skipped;
+            row.place
+        };
+        rows.map(skip).collect()
+    }
+
+    fn retry(&mut self, filter: &ParkedFilter) -> Vec<Place> {
+        for row in
+            self.rows.values_mut().filter(|row| !is_waiting(row) && filter.ids.contains(&row.id))
+        {
+            row.fate = Fate::Parked;
+        }
+        let queues = self.queues(is_waiting).into_iter();
+        queues
+            .filter(|rows| rows.iter().any(|row| selects(filter, row)))
+            .map(|rows| rows[0].place)
+            .collect()
+    }
+
+    fn queues(&self, includes: fn(&ParkedEvent) -> bool) -> Vec<Vec<&ParkedEvent>> {
+        let mut queues: Vec<Vec<&ParkedEvent>> = Vec::new();
+        for row in self.rows.values().filter(|row| includes(row)) {
+            match queues.iter_mut().find(|rows| same_queue(rows[0], row)) {
+                Some(rows) => rows.push(row),
+                None => queues.push(vec![row]),
+            }
+        }
+        queues
+    }
+
+    fn content(&self, start: Position, end: Position) -> StoreContent {
+        let mut content = StoreContent { barrier: Some(end), ..StoreContent::default() };
+        for rows in self.queues(|row| row.fate == Fate::Parked) {
+            let ParkedEvent { place: first, event, id, sink, destination, key, refusal, .. } =
+                rows[0].clone();
+            let (schema, table, events) =
+                (event.shape.schema.clone(), event.shape.table.clone(), rows.len() as u64);
+            content.units.push(ParkedUnit {
+                sink,
+                schema,
+                table,
+                key,
+                first,
+                refusal,
+                destination,
+                id,
+                events,
+            });
+        }
+        for row in self.rows.values().filter(|row| row.fate != Fate::Halted) {
+            if row.fate != Fate::Skipped {
+                content.totals.events += 1;
+                content.totals.bytes += row.event.tuple.size() as u64;
+            }
+            if row.place.commit_lsn >= start.lsn() {
+                content.kept.insert((row.place, row.id.clone()));
+            }
+        }
+        content
+    }
+}
+
+pub fn is_write(job: &StoreJob) -> bool {
+    match job {
+        StoreJob::Load(..) | StoreJob::Ask(ParkedRequest::Refresh | ParkedRequest::Resend) => false,
+        StoreJob::Ask(ParkedRequest::Retry(filter)) => !filter.ids.is_empty(),
+        _ => true,
+    }
+}
+
+pub fn is_waiting(row: &ParkedEvent) -> bool {
+    matches!(row.fate, Fate::Parked | Fate::Halted)
+}
+
+fn same_queue(a: &ParkedEvent, b: &ParkedEvent) -> bool {
+    a.sink == b.sink && a.key == b.key && (a.key.is_some() || a.place == b.place)
+}
+
+/// Supports the filters of the requests below. The core passes the others through unread.
+fn selects(filter: &ParkedFilter, row: &ParkedEvent) -> bool {
+    filter.all || filter.ids.contains(&row.id)
+}
+
+fn by_ids(ids: &[usize]) -> ParkedFilter {
+    ParkedFilter { ids: ids.iter().map(usize::to_string).collect(), ..ParkedFilter::default() }
+}
+
+pub fn retry(ids: &[usize]) -> ParkedRequest {
+    ParkedRequest::Retry(by_ids(ids))
+}
+
+pub fn retry_all() -> ParkedRequest {
+    ParkedRequest::Retry(ParkedFilter { all: true, ..ParkedFilter::default() })
+}
+
+pub fn skip(ids: &[usize]) -> ParkedRequest {
+    ParkedRequest::Skip {
+        filter: by_ids(ids),
+        reason: "test".to_owned(),
+        by: "operator".to_owned(),
+    }
+}

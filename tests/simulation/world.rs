@@ -1,0 +1,167 @@
+//! The state that outlives a relay process, and the loop that restarts processes and sessions.
+
+use std::fmt::Debug;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::panic::catch_unwind;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pgoutbox::internals::config::Config;
+use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
+use pgoutbox::internals::sink::Sink;
+use pgoutbox::internals::timestamp::Timestamp;
+use tokio::time::Instant;
+
+use crate::actions::{Action, Broker, History, Setting};
+use crate::checks::{Check, Checked, Facts, Violation};
+use crate::coverage::Coverage;
+use crate::fixtures::{self, METRICS, SINKS};
+use crate::session::{Exit, Session};
+use crate::sinks::{Conditions, Message, SharedClient};
+use crate::source::Wal;
+use crate::store::MemoryStore;
+
+/// Repeated after a history until everything has drained. The wait is the longest backoff.
+const DRAIN_ROUND: [Action; 7] = [
+    Action::Heal,
+    Action::Run,
+    Action::Run,
+    Action::Wait(600_000),
+    Action::Run,
+    Action::Run,
+    Action::SkipUndeliverable,
+];
+const DRAIN_ROUNDS: usize = 100;
+
+pub struct World<'h> {
+    pub config: Rc<Config>,
+    pub now: Now,
+    pub wal: Wal,
+    pub store: MemoryStore,
+    pub conditions: Conditions,
+    /// What the brokers have stored, in order.
+    pub messages: Vec<Message>,
+    /// Indexed by event ID.
+    pub facts: Vec<Facts>,
+    pub confirmed_events: usize,
+    pub coverage: Coverage,
+    history: &'h History,
+    actions_taken: usize,
+    trace: DefaultHasher,
+    prints_trace: bool,
+}
+
+#[derive(Debug)]
+pub struct Summary {
+    pub coverage: Coverage,
+    /// A hash of the core's effects and the brokers' messages.
+    pub trace: u64,
+}
+
+pub fn run(history: &History) -> Checked<Summary> {
+    simulate(history, false)
+}
+
+/// Also prints each action and its effects.
+pub fn run_verbose(history: &History) -> Checked<Summary> {
+    simulate(history, true)
+}
+
+fn simulate(history: &History, prints_trace: bool) -> Checked<Summary> {
+    let run = || {
+        let mut world = World::new(history, prints_trace);
+        while world.run_process()? != Exit::Drained {}
+        Ok(Summary { coverage: world.coverage, trace: world.trace.finish() })
+    };
+    catch_unwind(run)
+        .unwrap_or_else(|_| Err(Violation { check: Check::Panic, detail: "see above".to_owned() }))
+}
+
+impl<'h> World<'h> {
+    fn new(history: &'h History, prints_trace: bool) -> Self {
+        Self {
+            config: fixtures::config(&history.settings),
+            now: Now { instant: Instant::now(), wall: Timestamp::from_micros(0) },
+            wal: Wal::default(),
+            store: MemoryStore::default(),
+            conditions: Conditions { partitions: 1, ..Conditions::default() },
+            messages: Vec::new(),
+            facts: Vec::new(),
+            confirmed_events: 0,
+            coverage: Coverage::default(),
+            history,
+            actions_taken: 0,
+            trace: DefaultHasher::new(),
+            prints_trace,
+        }
+    }
+
+    /// Plays the supervisor's part, until the process ends or the history has drained.
+    pub fn run_process(&mut self) -> Checked<Exit> {
+        let (journal, metrics) = (Journal::default(), METRICS.with(Arc::clone));
+        let clients = Broker::ALL.map(|broker| SharedClient::new(broker, self.conditions));
+        let mut dispatch = Dispatch::new(self.config.max_rate, journal.clone(), 0);
+        for (name, client) in SINKS.into_iter().zip(&clients) {
+            let (sink, mailbox) =
+                (Sink::Scripted(Box::new(client.clone())), client.0.lock().mailbox.clone());
+            dispatch.add_sink(
+                name.to_owned(),
+                sink,
+                mailbox,
+                metrics.sink(name).unwrap().clone(),
+                self.now.instant,
+            );
+        }
+        let mut pipeline = Pipeline::new(&self.config, dispatch, metrics, journal, Vec::new());
+        let mut start = self.wal.slot;
+        loop {
+            self.trace(("session", start));
+            start = match Session::open(self, &mut pipeline, &clients, start).run()? {
+                Exit::Reconnect(position) => position,
+                Exit::Reopen => {
+                    pipeline.dispatch.take_new_lanes();
+                    self.wal.slot
+                }
+                exit @ (Exit::Process | Exit::Drained) => return Ok(exit),
+            };
+        }
+    }
+
+    pub fn has(&self, setting: Setting) -> bool {
+        self.history.settings.contains(&setting)
+    }
+
+    pub fn is_healed(&self) -> bool {
+        self.actions_taken > self.history.actions.len()
+    }
+
+    /// `None` if the drain takes too long.
+    pub fn next_action(&mut self) -> Option<Action> {
+        let action = match self.actions_taken.checked_sub(self.history.actions.len()) {
+            None => self.history.actions[self.actions_taken],
+            Some(nth) if nth < DRAIN_ROUNDS * DRAIN_ROUND.len() => {
+                DRAIN_ROUND[nth % DRAIN_ROUND.len()]
+            }
+            Some(_) => return None,
+        };
+        self.actions_taken += 1;
+        if self.prints_trace {
+            println!("{action:?}");
+        }
+        Some(action)
+    }
+
+    pub fn wait(&mut self, duration: Duration) {
+        self.now.instant += duration;
+        self.now.wall =
+            Timestamp::from_micros(self.now.wall.as_micros() + duration.as_micros() as i64);
+    }
+
+    pub fn trace(&mut self, entry: impl Hash + Debug) {
+        entry.hash(&mut self.trace);
+        if self.prints_trace {
+            println!("    {entry:?}");
+        }
+    }
+}
