@@ -17,3 +17,24 @@ fn replay(settings: &[Setting], actions: &[Action]) {
     world::run_verbose(&History { settings: settings.to_vec(), actions: actions.to_vec() })
         .unwrap();
 }
+
+#[test]
+fn a_row_delivered_during_a_request_is_removed() {
+    replay(
+        &[Refused("halt")],
+        &[
+            Insert(0, 2, Unsendable),
+            Insert(0, 2, Valid),
+            Insert(0, 2, Valid),
+            Insert(0, 2, Valid),
+            RunSource,
+            RunSink(RabbitMq),
+            Skip(0),
+            Execute(Partial),
+            Answer,
+            Execute(Complete),
+            Answer,
+            Skip(1),
+        ],
+    );
+}

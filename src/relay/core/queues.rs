@@ -120,8 +120,10 @@ impl Parking {
     /// Begins anew as `fresh`, and gives what was in memory, in commit order, with what it waited for.
     pub fn replace(&mut self, fresh: Self) -> Vec<(QueueId, Cause, HeldEvent)> {
         let (page, era, is_abreast) = (self.page, self.era.wrapping_add(1), self.is_abreast);
+        // These rows are still in the store.
+        let delivered = (std::mem::take(&mut self.delivered.0), Vec::new());
         let Self { queues, awake, obstacles, .. } =
-            std::mem::replace(self, Self { page, era, is_abreast, ..fresh });
+            std::mem::replace(self, Self { page, era, is_abreast, delivered, ..fresh });
         let mut events = Vec::new();
         for (id, awake) in awake {
             let obstacle = queues.get(&id).and_then(|queue| obstacles.all.get(&queue.obstacle));
