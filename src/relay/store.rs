@@ -1,7 +1,7 @@
 //! The contract between the relay and the store of its parked events.
 //!
-//! A store runs jobs one at a time, in order, and answers each except [`StoreJob::Refuse`]. It never reports an uncertain
-//! outcome: it retries a write until it knows whether the write was applied. Once another process has opened the stream,
+//! A store runs jobs one at a time, in order, and answers each except [`StoreJob::Refuse`]. It retries
+//! [`StoreJob::Park`] and [`StoreJob::Remove`] until their outcome is certain. Once another process has opened the stream,
 //! every write is answered with [`StoreAnswer::Fenced`].
 //!
 //! A *barrier* is a position of the source from which on a write is as durable as the stream itself (guarantee 3). It is
@@ -43,7 +43,8 @@ pub enum StoreAnswer {
         events: usize,
         barrier: Option<Position>,
     },
-    /// The events that the request affected, and the store's content afterwards.
+    /// The events that the request affected, and the store's content afterwards. After an error, the request may or may
+    /// not have been applied.
     Asked(Result<(Vec<Place>, StoreContent), Failure>),
     /// Another process owns the stream.
     Fenced(Failure),

@@ -38,3 +38,8 @@ fn a_row_delivered_during_a_request_is_removed() {
         ],
     );
 }
+
+#[test]
+fn a_retry_that_commits_but_reports_an_error_takes_effect() {
+    replay(&[], &[Insert(0, 1, Poison), Run, Run, Skip(2), Run, Run, Retry(4), Execute(Uncertain)]);
+}

@@ -95,6 +95,10 @@ impl Parker {
         result: Result<(Vec<Place>, StoreContent), Failure>,
     ) -> Option<Result<ParkedAnswer, Failure>> {
         let request = self.request.take()?.request;
+        // The request may have committed before it failed.
+        if result.is_err() && request != ParkedRequest::Refresh {
+            self.queues.invalidate();
+        }
         Some(result.map(|(affected, content)| {
             let affected: HashSet<Place> = affected.into_iter().collect();
             match request {

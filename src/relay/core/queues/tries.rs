@@ -330,6 +330,11 @@ impl Parking {
         self.obstacles.hurry(sink, destination, now);
     }
 
+    /// The store may have changed in an unknown way, and must be read again.
+    pub fn invalidate(&mut self) {
+        self.is_unsure = true;
+    }
+
     /// Whether the table has to be read anew.
     pub fn is_unsure(&self) -> bool {
         self.is_unsure
