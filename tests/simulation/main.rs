@@ -28,7 +28,7 @@ use self::coverage::Coverage;
 
 const DEFAULT_HISTORIES: u64 = 2000;
 /// A thread stops after this many failed histories.
-const MAX_FAILURES: usize = 5;
+const MAX_FAILURES: usize = 10;
 
 fn setting(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().expect(name))

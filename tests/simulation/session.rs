@@ -281,6 +281,10 @@ impl<'a, 'h> Session<'a, 'h> {
 
     fn change(&mut self, change: impl FnOnce(&mut Conditions)) {
         change(&mut self.world.conditions);
+        let Conditions { is_down, is_denied, .. } = self.world.conditions;
+        for (topic, was_blocked) in self.world.was_blocked.iter_mut().enumerate() {
+            *was_blocked |= is_denied[topic] || is_down[Broker::of(topic) as usize];
+        }
         self.clients.iter().for_each(|client| client.0.lock().update(self.world.conditions));
     }
 
@@ -396,7 +400,9 @@ impl<'a, 'h> Session<'a, 'h> {
             match store.rows.get(&event.place).map(|row| row.fate) {
                 Some(Fate::Skipped) => false,
                 Some(Fate::Dead) => self.world.has(Setting::SmallStore),
-                Some(Fate::Parked | Fate::Halted) => is_unroutable,
+                Some(Fate::Parked | Fate::Halted) => {
+                    is_unroutable || self.world.may_have_two_queues(event.key)
+                }
                 None => is_unroutable && Position::of_commit(event.place) > self.effects.confirm,
             }
         };

@@ -13,7 +13,7 @@ use pgoutbox::internals::sink::Sink;
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::Instant;
 
-use crate::actions::{Action, Broker, History, Setting};
+use crate::actions::{Action, Broker, History, Setting, TOPICS};
 use crate::checks::{Check, Checked, Facts, Violation};
 use crate::coverage::Coverage;
 use crate::fixtures::{self, METRICS, SINKS};
@@ -40,6 +40,8 @@ pub struct World<'h> {
     pub wal: Wal,
     pub store: MemoryStore,
     pub conditions: Conditions,
+    /// Topics that have been denied or unreachable.
+    pub was_blocked: [bool; TOPICS],
     /// What the brokers have stored, in order.
     pub messages: Vec<Message>,
     /// Indexed by event ID.
@@ -86,6 +88,7 @@ impl<'h> World<'h> {
             wal: Wal::default(),
             store: MemoryStore::default(),
             conditions: Conditions { partitions: 1, ..Conditions::default() },
+            was_blocked: [false; TOPICS],
             messages: Vec::new(),
             facts: Vec::new(),
             confirmed_events: 0,
