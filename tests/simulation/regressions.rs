@@ -43,3 +43,24 @@ fn a_row_delivered_during_a_request_is_removed() {
 fn a_retry_that_commits_but_reports_an_error_takes_effect() {
     replay(&[], &[Insert(0, 1, Poison), Run, Run, Skip(2), Run, Run, Retry(4), Execute(Uncertain)]);
 }
+
+#[test]
+fn a_halted_event_before_a_parked_one_is_retried() {
+    replay(
+        &[Refused("halt")],
+        &[
+            Insert(3, 3, Valid),
+            Deny(3),
+            Run,
+            Wait(3000),
+            Run,
+            Wait(3000),
+            RunSink(RabbitMq),
+            Wait(11000),
+            Insert(3, 3, Valid),
+            Write(RabbitMq, 3),
+            RunSource,
+            Refresh,
+        ],
+    );
+}

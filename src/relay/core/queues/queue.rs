@@ -169,6 +169,15 @@ impl Awake {
         queue.stored > 0 && self.waiting.front().is_some_and(|event| event.place < queue.first)
     }
 
+    /// How many events of a halted queue precede its stored ones. They must be parked despite the halt: stored events
+    /// wait for earlier ones, and events in memory are retried only after the stored ones.
+    pub(super) fn halted_before(&self, queue: &ParkingQueue) -> usize {
+        if !self.is_late(queue) || !matches!(self.stage, ParkingStage::Rests) || !self.halts() {
+            return 0;
+        }
+        self.waiting.partition_point(|event| event.place < queue.first)
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.out == 0 && matches!(self.stage, ParkingStage::Rests)
     }

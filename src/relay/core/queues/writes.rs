@@ -45,7 +45,9 @@ impl Parking {
                 continue;
             };
             let is_late = self.queues.get(id).is_some_and(|queue| awake.is_late(queue));
+            let blocking = self.queues.get(id).map_or(0, |queue| awake.halted_before(queue));
             let is_ripe = match ripe {
+                _ if blocking > 0 => true,
                 _ if is_late && !(awake.halts() && awake.is_copied()) => true,
                 _ if is_full => false,
                 // Nothing waits for it but the position.
@@ -55,15 +57,17 @@ impl Parking {
                 Ripe::Copies => !awake.is_copied(),
             };
             if is_ripe {
-                queues.push((first.number, *id));
+                queues.push((first.number, *id, blocking));
             }
         }
         queues.sort_unstable();
         let ParkedTotals { events: most, bytes: most_bytes } = self.room(is_full);
         let (mut events, mut bytes) = (0, 0);
-        for (_, id) in queues {
+        for (_, id, blocking) in queues {
             let Some(awake) = self.awake.get_mut(&id) else { continue };
-            for event in &awake.waiting {
+            awake.waiting.iter_mut().take(blocking).for_each(|event| event.fate = Fate::Parked);
+            for event in awake.waiting.iter().take(if blocking > 0 { blocking } else { usize::MAX })
+            {
                 if events >= most || bytes >= most_bytes {
                     break;
                 }
@@ -75,7 +79,7 @@ impl Parking {
                 }
             }
             // What waits behind an event that halts is only copied as well.
-            awake.is_copying = awake.halts();
+            awake.is_copying = blocking == 0 && awake.halts();
             if awake.writing > 0 {
                 self.writing.push((id, awake.writing));
             }
