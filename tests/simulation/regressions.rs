@@ -64,3 +64,24 @@ fn a_halted_event_before_a_parked_one_is_retried() {
         ],
     );
 }
+
+#[test]
+fn a_full_store_drains_after_a_restart_within_a_large_transaction() {
+    replay(
+        &[SmallWindow, SmallStore],
+        &[
+            Insert(2, 1, Valid),
+            Insert(2, 1, Poison),
+            Insert(2, 0, Valid),
+            Insert(2, 0, Valid),
+            Insert(2, 0, Oversized),
+            Insert(2, 1, Valid),
+            Insert(2, 1, Oversized),
+            Insert(2, 0, Poison),
+            Insert(2, 1, Valid),
+            Insert(2, 1, Unsendable),
+            Insert(2, 1, Valid),
+            AddPartition,
+        ],
+    );
+}

@@ -100,7 +100,7 @@ impl Parker {
 
     /// Settles a live event if the store already has it.
     pub(super) fn settle_if_stored(
-        &self,
+        &mut self,
         cx: &mut Context<'_>,
         number: u64,
         place: Place,

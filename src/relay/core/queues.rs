@@ -166,9 +166,12 @@ impl Parking {
 
     /// Whether the WAL brings an event that the table has: waiting, given up, or delivered since. Gives the position
     /// from which on a copy of the server has it as well.
-    pub fn kept(&self, place: Place, id: &[u8]) -> Option<Position> {
+    pub fn kept(&mut self, place: Place, id: &[u8]) -> Option<Position> {
         let same = || (place, String::from_utf8_lossy(id).into_owned());
-        (place <= self.last_kept && self.kept.contains(&same())).then_some(self.kept_at)
+        let is_kept = place <= self.last_kept && self.kept.contains(&same());
+        // The rest of its transaction may not fit into the window.
+        self.is_abreast |= is_kept && place == self.last_kept;
+        is_kept.then_some(self.kept_at)
     }
 
     /// Where an event of the queue `own` has to wait, if it must not be sent now. `table` is the key of a queue that all

@@ -49,6 +49,8 @@ impl Parking {
             let is_ripe = match ripe {
                 _ if blocking > 0 => true,
                 _ if is_late && !(awake.halts() && awake.is_copied()) => true,
+                // The store cannot drain until the stream has reached its last event, which needs room in the window.
+                Ripe::All if !self.is_abreast => !awake.halts(),
                 _ if is_full => false,
                 // Nothing waits for it but the position.
                 _ if first.fate == Fate::Dead => true,
