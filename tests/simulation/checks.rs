@@ -157,7 +157,7 @@ impl World<'_> {
             self.facts[id].is_disposed = true;
             self.coverage.mark(Reached::DeadLetterSent);
         } else if !message.is_resent {
-            self.check_order(id)?;
+            self.check_order(message)?;
             self.facts[id].is_written = true;
             self.coverage.mark_if(Reached::Duplicate, facts.is_written);
             self.coverage.mark_if(Reached::DeliveredFromStore, facts.stored_at.is_some());
@@ -166,7 +166,8 @@ impl World<'_> {
     }
 
     /// Guarantee 5: per topic in Kafka, and across exchanges in RabbitMQ. An abandoned event may be retried out of order.
-    fn check_order(&self, id: usize) -> Checked {
+    fn check_order(&self, message: &Message) -> Checked {
+        let id = message.event;
         let event = &self.wal.events[id];
         if event.key == NO_KEY || self.facts[id].is_abandoned || self.may_have_two_queues(event.key)
         {
@@ -181,6 +182,25 @@ impl World<'_> {
                     || [other.topic, event.topic].map(Broker::of) == [Broker::RabbitMq; 2];
                 ensure!(Order, !is_ordered, "event {id} overtook event {earlier}");
             }
+        }
+        // A duplicate can be a first occurrence in its partition. A superseded relay may still use the old partitions.
+        if self.facts[id].is_written && self.conditions.partitions > 1 && !self.has_takeover() {
+            let ids = || {
+                self.messages
+                    .iter()
+                    .filter(|it| it.lane == message.lane && it.topic.is_some() && !it.is_resent)
+                    .map(|it| it.event)
+            };
+            let is_newer = |other: usize| {
+                other > id
+                    && self.wal.events[other].key == event.key
+                    && !self.facts[other].is_abandoned
+            };
+            ensure!(
+                Order,
+                ids().any(|other| other == id) || !ids().any(is_newer),
+                "event {id} reached a new partition after a later event"
+            );
         }
         Ok(())
     }

@@ -74,10 +74,11 @@ pub fn history(seed: u64) -> History {
         (0.1, Kind::Filtered),
     ];
     let settings = subset(&mut rng, &settings);
-    let weights =
-        CHOICES.iter().map(|(weight, share, _)| weight * u32::from(rng.random_bool(*share)));
+    let weights = CHOICES.iter().map(|(weight, share, _)| {
+        weight * pick(&mut rng, &[1, 2, 4]) * u32::from(rng.random_bool(*share))
+    });
     let weights = WeightedIndex::new(weights).unwrap();
-    let length = rng.random_range(20..160);
+    let length = rng.random_range(40..200);
     let mut generator = Generator {
         keys: (0..rng.random_range(1..=5)).map(|_| rng.random_range(0..=NO_KEY)).collect(),
         topics: (0..rng.random_range(1..=4)).map(|_| rng.random_range(0..TOPICS)).collect(),

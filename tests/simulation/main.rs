@@ -51,8 +51,9 @@ fn generated_histories_keep_the_guarantees() {
             failures.extend(failed);
         }
     });
-    assert!(failures.is_empty(), "\n{}", failures.into_values().collect::<String>());
     println!("{count} histories\n{coverage}");
+    assert!(failures.is_empty(), "\n{}", failures.into_values().collect::<String>());
+
     if count >= DEFAULT_HISTORIES {
         coverage.assert_each_at_least(count / 400);
     }

@@ -135,6 +135,10 @@ impl<'h> World<'h> {
         self.history.settings.contains(&setting)
     }
 
+    pub fn has_takeover(&self) -> bool {
+        self.history.actions.contains(&Action::Takeover)
+    }
+
     pub fn is_healed(&self) -> bool {
         self.actions_taken > self.history.actions.len()
     }
