@@ -317,7 +317,10 @@ impl Parking {
 
     /// Forgets obstacles that nothing waits for any more.
     pub fn forget(&mut self) {
-        self.obstacles.forget();
+        // A queue whose load found nothing is in no obstacle's list, but `replace` still needs its cause.
+        if !self.is_unsure {
+            self.obstacles.forget();
+        }
     }
 
     /// Whether [`Parking::took`] wants to know.
