@@ -105,8 +105,10 @@ pub(super) struct Awake {
     pub(super) stage: ParkingStage,
     /// The first of them cannot be written before then, and the others must not overtake it in the table.
     pub(super) stuck_until: Option<Instant>,
-    /// Where the table was last read from. What is earlier and still on its way was sent before that.
+    /// Where the table was last read from.
     pub(super) from: Place,
+    /// The last event of that page, or `from` while it loads. An earlier live event in flight was sent before the page.
+    pub(super) until: Place,
     /// Events from the table that are on their way, those of an earlier reading as well.
     pub(super) out: usize,
 }

@@ -100,6 +100,7 @@ impl Parking {
         }
         let awake = self.awake.entry(id).or_default();
         (awake.stage, awake.from) = (ParkingStage::Loads { first: queue.first }, queue.first);
+        awake.until = queue.first;
         self.queues.insert(id, ParkingQueue { first: NOWHERE, ..queue });
         self.loading.push(id);
         tries.load.push(queue.first);
@@ -132,7 +133,7 @@ impl Parking {
             let Some(queue) = self.queues.get(&id).copied() else { continue };
             let Some(awake) = self.awake.get_mut(&id) else { continue };
             let ParkingStage::Loads { first } = awake.stage else { continue };
-            let Some(page) = pages.remove(&first) else {
+            let Some(mut page) = pages.remove(&first) else {
                 // There was no room for it.
                 self.obstacles.back(queue.obstacle, 1);
                 self.rest(id, first);
@@ -140,7 +141,8 @@ impl Parking {
                 continue;
             };
             self.obstacles.back(queue.obstacle, 1);
-            if awake.waiting.front().is_some_and(|event| event.place < first) {
+            let first = page.events.first().map_or(first, |event| event.place);
+            if awake.waiting.iter().any(|event| event.place < first) {
                 // An earlier one was refused meanwhile.
                 self.rest(id, first);
                 self.obstacles.return_queue(queue.obstacle, id);
@@ -152,7 +154,11 @@ impl Parking {
                 self.is_unsure = true;
                 continue;
             }
-            let left = page.events.len();
+            // An event that was in flight while its neighbors were stored must be stored before the later ones are sent.
+            let held = awake.waiting.iter().map(|event| event.place).min().unwrap_or(NOWHERE);
+            let left = page.events.partition_point(|event| event.place <= held);
+            page.next = page.events.drain(left..).next().map(|event| event.place).or(page.next);
+            awake.until = page.events.last().map_or(first, |event| event.place);
             awake.stage = ParkingStage::Sends { page: page_id, left, next: page.next };
             awake.out = left;
             self.sending += left;
@@ -285,10 +291,10 @@ impl Parking {
         }
     }
 
-    /// Whether an event is before those of the table that are on their way: it was sent before them.
+    /// Whether an event precedes any stored event that is being retried: it was sent before that one.
     fn is_before(&self, id: QueueId, place: Place) -> bool {
         let of_it =
-            |awake: &Awake| !matches!(awake.stage, ParkingStage::Rests) && place < awake.from;
+            |awake: &Awake| !matches!(awake.stage, ParkingStage::Rests) && place < awake.until;
         self.awake.get(&id).is_some_and(of_it)
     }
 
