@@ -228,3 +228,41 @@ fn an_event_rejected_between_two_parked_ones_keeps_its_place() {
         ],
     );
 }
+
+#[test]
+fn retrying_a_dead_letter_keeps_the_order_of_its_key() {
+    replay(
+        &[Refused("dead_letter"), SmallWindow],
+        &[
+            Insert(1, 3, Poison),
+            Run,
+            Retry(4),
+            Insert(1, 3, Valid),
+            Insert(1, 3, Valid),
+            BrokerDown(RabbitMq),
+            Deny(3),
+            Wait(3000),
+            Run,
+            Wait(250),
+            BrokerUp(RabbitMq),
+            Run,
+        ],
+    );
+    replay(
+        &[DeadLetterTopic, SmallWindow],
+        &[
+            Insert(3, 0, Unsendable),
+            Run,
+            BrokerDown(RabbitMq),
+            Insert(3, 3, Poison),
+            Insert(3, 3, Valid),
+            Run,
+            Wait(1000),
+            Execute(Complete),
+            Answer,
+            Retry(0),
+            Run,
+            Crash,
+        ],
+    );
+}

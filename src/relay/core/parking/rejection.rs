@@ -164,7 +164,7 @@ impl Parker {
     fn hold(&mut self, cx: &mut Context<'_>, queue: QueueId, event: HeldEvent, cause: Cause) {
         match event.fate {
             Fate::Dead if self.has_store() => {
-                self.queues.join(Waits::In(QueueId::new(None, None, event.place)), event)
+                self.queues.join(Waits::In(QueueId::new(queue.sink(), None, event.place)), event);
             }
             Fate::Dead => {
                 warn!(
