@@ -88,6 +88,8 @@ pub enum Action {
     /// A message in flight reaches the broker, which stores or rejects it.
     Write(Broker, usize),
     Ack(Broker, usize),
+    /// Writes everything in flight, but acknowledges and reports only one message.
+    AckOnly(Broker, usize),
     /// RabbitMQ nacks a message.
     Nack(usize),
     /// The core takes the sinks' reports.

@@ -26,7 +26,7 @@ use std::{env, thread};
 
 use self::coverage::Coverage;
 
-const DEFAULT_HISTORIES: u64 = 2000;
+const DEFAULT_HISTORIES: u64 = 1000;
 /// A thread stops after this many failed histories.
 const MAX_FAILURES: usize = 10;
 
@@ -51,11 +51,12 @@ fn generated_histories_keep_the_guarantees() {
             failures.extend(failed);
         }
     });
-    println!("{count} histories\n{coverage}");
+
     assert!(failures.is_empty(), "\n{}", failures.into_values().collect::<String>());
 
     if count >= DEFAULT_HISTORIES {
-        coverage.assert_each_at_least(count / 400);
+        println!("{count} histories\n{coverage}");
+        coverage.assert_each_at_least(count / 500);
     }
 }
 

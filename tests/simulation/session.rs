@@ -142,6 +142,13 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::RunStore => self.run_store()?,
             Action::Write(broker, nth) => self.with_client(broker, |it| it.write(nth))?,
             Action::Ack(broker, nth) => self.with_client(broker, |it| it.ack(nth))?,
+            Action::AckOnly(broker, nth) => {
+                self.with_client(broker, |it| {
+                    (0..it.in_flight()).for_each(|_| it.write(0));
+                    it.ack(nth);
+                })?;
+                self.take_reports()?;
+            }
             Action::Nack(nth) => self.with_client(Broker::RabbitMq, |it| it.nack(nth))?,
             Action::Reports => self.take_reports()?,
             Action::ResetConnection(broker) => {
