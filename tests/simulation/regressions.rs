@@ -266,3 +266,24 @@ fn retrying_a_dead_letter_keeps_the_order_of_its_key() {
         ],
     );
 }
+
+#[test]
+fn a_queued_event_does_not_overtake_one_held_by_a_resend() {
+    replay(
+        &[Refused("halt")],
+        &[
+            Resend(0),
+            Insert(0, 2, Valid),
+            Run,
+            Resend(0),
+            Insert(0, 2, Valid),
+            Insert(0, 2, Oversized),
+            Insert(0, 2, Valid),
+            Run,
+            Skip(0),
+            Run,
+            Run,
+            Run,
+        ],
+    );
+}

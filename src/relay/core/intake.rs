@@ -139,9 +139,12 @@ fn deliver(
         return;
     }
     let event = Unsettled::new(event, place, Some(number), share.clone());
-    if let Some(queue) = parker.blocking_queue(&event.event, place) {
+    if parker.blocking_queue(&event.event, place).is_some() {
+        // The queue may be released before the resend ends, so the key's earlier events cannot stay with the resend.
+        let mut events = cx.resending.release_key(event.event.ordering_key);
         cx.resending.note(&event.event);
-        parker.wait_in(cx, queue, event, number);
+        events.push(event);
+        parker.release_live(cx, events);
     } else if let Some(event) = cx.resending.pass(event) {
         cx.send(event);
     }

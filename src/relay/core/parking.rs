@@ -130,13 +130,7 @@ impl Parker {
     }
 
     /// Queues a live event behind an earlier one.
-    pub(super) fn wait_in(
-        &mut self,
-        cx: &Context<'_>,
-        queue: Waits,
-        event: Unsettled,
-        number: u64,
-    ) {
+    fn wait_in(&mut self, cx: &Context<'_>, queue: Waits, event: Unsettled, number: u64) {
         let RoutedEvent { event: row, destination, .. } = &event.event;
         cx.pipeline.journal.see(row, &destination.name(), SeenOutcome::Waits, "");
         self.queues.join(queue, convert::held(cx, event, number, None, Fate::Parked));

@@ -150,6 +150,15 @@ impl Resending {
         free
     }
 
+    /// Releases the live events that are held for one key. They count as noted.
+    pub fn release_key(&mut self, key: Option<u64>) -> Vec<Unsettled> {
+        let held = key.and_then(|key| self.watched.get_mut(&key)?.held.take());
+        let Some((_, events)) = held else { return Vec::new() };
+        self.held -= events.len();
+        events.iter().for_each(|event| self.note(&event.event));
+        events
+    }
+
     /// Numbers an event, for a place of its own.
     pub fn number(&mut self) -> u32 {
         self.last.1 = self.last.1.wrapping_add(1);
