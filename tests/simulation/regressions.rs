@@ -19,271 +19,111 @@ fn replay(settings: &[Setting], actions: &[Action]) {
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_row_delivered_during_a_request_is_removed() {
-    replay(
-        &[Refused("halt")],
-        &[
-            Insert(0, 2, Unsendable),
-            Insert(0, 2, Valid),
-            Insert(0, 2, Valid),
-            Insert(0, 2, Valid),
-            RunSource,
-            RunSink(RabbitMq),
-            Skip(0),
-            Execute(Partial),
-            Answer,
-            Execute(Complete),
-            Answer,
-            Skip(1),
-        ],
-    );
+    replay(&[Refused("halt")], &[
+        Insert(0, 2, Unsendable), Insert(0, 2, Valid), Insert(0, 2, Valid), Insert(0, 2, Valid),
+        RunSource, RunSink(RabbitMq), Skip(0), Execute(Partial), Answer, Execute(Complete), Answer,
+        Skip(1),
+    ]);
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_retry_that_commits_but_reports_an_error_takes_effect() {
-    replay(&[], &[Insert(0, 1, Poison), Run, Run, Skip(2), Run, Run, Retry(4), Execute(Uncertain)]);
+    replay(&[], &[
+        Insert(0, 1, Poison), Run, Run, Skip(2), Run, Run, Retry(4), Execute(Uncertain),
+    ]);
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_halted_event_before_a_parked_one_is_retried() {
-    replay(
-        &[Refused("halt")],
-        &[
-            Insert(3, 3, Valid),
-            Deny(3),
-            Run,
-            Wait(3000),
-            Run,
-            Wait(3000),
-            RunSink(RabbitMq),
-            Wait(11000),
-            Insert(3, 3, Valid),
-            Write(RabbitMq, 3),
-            RunSource,
-            Refresh,
-        ],
-    );
+    replay(&[Refused("halt")], &[
+        Insert(3, 3, Valid), Deny(3), Run, Wait(3000), Run, Wait(3000), RunSink(RabbitMq),
+        Wait(11000), Insert(3, 3, Valid), Write(RabbitMq, 3), RunSource, Refresh,
+    ]);
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_full_store_drains_after_a_restart_within_a_large_transaction() {
-    replay(
-        &[SmallWindow, SmallStore],
-        &[
-            Insert(2, 1, Valid),
-            Insert(2, 1, Poison),
-            Insert(2, 0, Valid),
-            Insert(2, 0, Valid),
-            Insert(2, 0, Oversized),
-            Insert(2, 1, Valid),
-            Insert(2, 1, Oversized),
-            Insert(2, 0, Poison),
-            Insert(2, 1, Valid),
-            Insert(2, 1, Unsendable),
-            Insert(2, 1, Valid),
-            AddPartition,
-        ],
-    );
+    replay(&[SmallWindow, SmallStore], &[
+        Insert(2, 1, Valid), Insert(2, 1, Poison), Insert(2, 0, Valid), Insert(2, 0, Valid),
+        Insert(2, 0, Oversized), Insert(2, 1, Valid), Insert(2, 1, Oversized), Insert(2, 0, Poison),
+        Insert(2, 1, Valid), Insert(2, 1, Unsendable), Insert(2, 1, Valid), AddPartition,
+    ]);
 }
 
 #[test]
+#[rustfmt::skip]
 fn events_in_memory_keep_their_queue_when_a_load_finds_nothing() {
-    replay(
-        &[Refused("dead_letter")],
-        &[
-            Insert(4, 3, Poison),
-            Insert(0, 3, Valid),
-            Insert(0, 3, Valid),
-            Insert(4, 3, Poison),
-            Insert(0, 3, Poison),
-            Insert(0, 3, Valid),
-            Run,
-            Insert(4, 3, Valid),
-            Insert(0, 3, Poison),
-            RunSink(RabbitMq),
-            RunSink(RabbitMq),
-            Insert(0, 3, Valid),
-            Deny(3),
-            Retry(0),
-            Run,
-            Wait(11000),
-            Run,
-            Allow(3),
-            Run,
-            RunSink(RabbitMq),
-            Run,
-            Retry(0),
-            Wait(11000),
-            Run,
-            Insert(4, 3, Poison),
-            Insert(0, 3, Valid),
-            Retry(3),
-            Run,
-            Insert(0, 3, Valid),
-            Wait(11000),
-            RunStore,
-        ],
-    );
-    replay(
-        &[SmallWindow],
-        &[
-            BrokerDown(Kafka),
-            Insert(0, 1, Valid),
-            Insert(4, 1, Valid),
-            Insert(1, 1, Valid),
-            Insert(0, 1, Valid),
-            Insert(1, 1, Valid),
-            Run,
-            Insert(4, 1, Valid),
-            Takeover,
-            Insert(4, 1, Valid),
-            Insert(0, 1, Valid),
-            Insert(0, 1, Valid),
-            Insert(1, 1, Valid),
-            Run,
-            Insert(1, 1, Poison),
-            Wait(11000),
-            BrokerUp(Kafka),
-            Insert(1, 1, Poison),
-            Wait(30),
-            RunStore,
-            Insert(1, 1, Valid),
-            Run,
-            Insert(0, 1, Valid),
-            RunSink(Kafka),
-            RunStore,
-            RunStore,
-            Skip(4),
-            RunSink(Kafka),
-            Wait(11000),
-        ],
-    );
+    replay(&[Refused("dead_letter")], &[
+        Insert(4, 3, Poison), Insert(0, 3, Valid), Insert(0, 3, Valid), Insert(4, 3, Poison),
+        Insert(0, 3, Poison), Insert(0, 3, Valid), Run, Insert(4, 3, Valid), Insert(0, 3, Poison),
+        RunSink(RabbitMq), RunSink(RabbitMq), Insert(0, 3, Valid), Deny(3), Retry(0), Run,
+        Wait(11000), Run, Allow(3), Run, RunSink(RabbitMq), Run, Retry(0), Wait(11000), Run,
+        Insert(4, 3, Poison), Insert(0, 3, Valid), Retry(3), Run, Insert(0, 3, Valid), Wait(11000),
+        RunStore,
+    ]);
+    replay(&[SmallWindow], &[
+        BrokerDown(Kafka), Insert(0, 1, Valid), Insert(4, 1, Valid), Insert(1, 1, Valid),
+        Insert(0, 1, Valid), Insert(1, 1, Valid), Run, Insert(4, 1, Valid), Takeover,
+        Insert(4, 1, Valid), Insert(0, 1, Valid), Insert(0, 1, Valid), Insert(1, 1, Valid), Run,
+        Insert(1, 1, Poison), Wait(11000), BrokerUp(Kafka), Insert(1, 1, Poison), Wait(30),
+        RunStore, Insert(1, 1, Valid), Run, Insert(0, 1, Valid), RunSink(Kafka), RunStore, RunStore,
+        Skip(4), RunSink(Kafka), Wait(11000),
+    ]);
 }
 
 #[test]
+#[rustfmt::skip]
 fn an_event_rejected_between_two_parked_ones_keeps_its_place() {
-    replay(
-        &[SmallWindow],
-        &[
-            Deny(0),
-            Insert(1, 0, Valid),
-            Ack(Kafka, 1),
-            Reports,
-            Insert(1, 1, Valid),
-            RunSource,
-            RunSink(Kafka),
-            Wait(3000),
-            RunStore,
-            Retry(5),
-            RunStore,
-            ResetConnection(Kafka),
-            Reports,
-            Insert(3, 0, Unsendable),
-            Deny(1),
-            Insert(3, 1, Valid),
-            Insert(3, 1, Valid),
-            RunSource,
-            Write(Kafka, 1),
-            Wait(30),
-            RunStore,
-        ],
-    );
-    replay(
-        &[],
-        &[
-            Insert(3, 0, Poison),
-            Deny(1),
-            Insert(0, 1, Valid),
-            Insert(0, 1, Valid),
-            Insert(0, 0, Poison),
-            Insert(0, 0, Valid),
-            Ack(Kafka, 1),
-            RunSource,
-            Reports,
-            RunSink(Kafka),
-            RunSink(Kafka),
-            Wait(11000),
-            RunStore,
-            RunSink(Kafka),
-        ],
-    );
-    replay(
-        &[],
-        &[
-            Insert(1, 0, Valid),
-            RunSink(Kafka),
-            Insert(1, 1, Poison),
-            AddPartition,
-            Deny(0),
-            RunSource,
-            Wait(11000),
-            RunSink(Kafka),
-            Wait(11000),
-            Insert(1, 1, Valid),
-            RunSource,
-            Wait(3000),
-            RetryAll,
-            Wait(60000),
-            RunSink(Kafka),
-        ],
-    );
+    replay(&[SmallWindow], &[
+        Deny(0), Insert(1, 0, Valid), Ack(Kafka, 1), Reports, Insert(1, 1, Valid), RunSource,
+        RunSink(Kafka), Wait(3000), RunStore, Retry(5), RunStore, ResetConnection(Kafka), Reports,
+        Insert(3, 0, Unsendable), Deny(1), Insert(3, 1, Valid), Insert(3, 1, Valid), RunSource,
+        Write(Kafka, 1), Wait(30), RunStore,
+    ]);
+    replay(&[], &[
+        Insert(3, 0, Poison), Deny(1), Insert(0, 1, Valid), Insert(0, 1, Valid),
+        Insert(0, 0, Poison), Insert(0, 0, Valid), Ack(Kafka, 1), RunSource, Reports,
+        RunSink(Kafka), RunSink(Kafka), Wait(11000), RunStore, RunSink(Kafka),
+    ]);
+    replay(&[], &[
+        Insert(1, 0, Valid), RunSink(Kafka), Insert(1, 1, Poison), AddPartition, Deny(0), RunSource,
+        Wait(11000), RunSink(Kafka), Wait(11000), Insert(1, 1, Valid), RunSource, Wait(3000),
+        RetryAll, Wait(60000), RunSink(Kafka),
+    ]);
 }
 
 #[test]
+#[rustfmt::skip]
 fn retrying_a_dead_letter_keeps_the_order_of_its_key() {
-    replay(
-        &[Refused("dead_letter"), SmallWindow],
-        &[
-            Insert(1, 3, Poison),
-            Run,
-            Retry(4),
-            Insert(1, 3, Valid),
-            Insert(1, 3, Valid),
-            BrokerDown(RabbitMq),
-            Deny(3),
-            Wait(3000),
-            Run,
-            Wait(250),
-            BrokerUp(RabbitMq),
-            Run,
-        ],
-    );
-    replay(
-        &[DeadLetterTopic, SmallWindow],
-        &[
-            Insert(3, 0, Unsendable),
-            Run,
-            BrokerDown(RabbitMq),
-            Insert(3, 3, Poison),
-            Insert(3, 3, Valid),
-            Run,
-            Wait(1000),
-            Execute(Complete),
-            Answer,
-            Retry(0),
-            Run,
-            Crash,
-        ],
-    );
+    replay(&[Refused("dead_letter"), SmallWindow], &[
+        Insert(1, 3, Poison), Run, Retry(4), Insert(1, 3, Valid), Insert(1, 3, Valid),
+        BrokerDown(RabbitMq), Deny(3), Wait(3000), Run, Wait(250), BrokerUp(RabbitMq), Run,
+    ]);
+    replay(&[DeadLetterTopic, SmallWindow], &[
+        Insert(3, 0, Unsendable), Run, BrokerDown(RabbitMq), Insert(3, 3, Poison),
+        Insert(3, 3, Valid), Run, Wait(1000), Execute(Complete), Answer, Retry(0), Run, Crash,
+    ]);
 }
 
 #[test]
+#[rustfmt::skip]
 fn a_queued_event_does_not_overtake_one_held_by_a_resend() {
-    replay(
-        &[Refused("halt")],
-        &[
-            Resend(0),
-            Insert(0, 2, Valid),
-            Run,
-            Resend(0),
-            Insert(0, 2, Valid),
-            Insert(0, 2, Oversized),
-            Insert(0, 2, Valid),
-            Run,
-            Skip(0),
-            Run,
-            Run,
-            Run,
-        ],
-    );
+    replay(&[Refused("halt"), SmallWindow], &[
+        Insert(4, 0, Valid), Insert(0, 0, Valid), Insert(3, 0, Valid), Insert(4, 0, Valid), Commit,
+        Insert(1, 0, Valid), Insert(3, 0, Valid), Insert(4, 0, Oversized), Insert(1, 0, Oversized),
+        Insert(1, 0, Valid), Insert(0, 0, Valid), Insert(4, 0, Valid), RunSource,
+        Insert(0, 0, Oversized), Insert(0, 0, Oversized), Insert(1, 0, Valid), Insert(0, 0, Valid),
+        Insert(4, 0, Valid), Insert(3, 0, Valid), Insert(1, 0, Valid), Insert(0, 0, Valid),
+        Insert(0, 0, Valid), Insert(3, 0, Valid), Commit, Insert(0, 0, Valid), Insert(3, 0, Valid),
+        Insert(3, 0, Valid), Insert(0, 0, Valid), Insert(3, 0, Valid), Insert(1, 0, Valid),
+        Insert(4, 0, Valid), RunSource, Insert(3, 0, Oversized), Insert(1, 0, Valid),
+        Insert(0, 0, Valid), Insert(3, 0, Valid), Insert(3, 0, Valid), Insert(3, 0, Valid),
+        Insert(0, 0, Oversized), Resend(3), Commit, Insert(3, 0, Valid), Insert(4, 0, Valid),
+        Insert(3, 0, Oversized), Insert(3, 0, Valid),
+    ]);
 }
