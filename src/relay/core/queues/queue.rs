@@ -105,8 +105,10 @@ pub(super) struct Awake {
     pub(super) stage: ParkingStage,
     /// The first of them cannot be written before then, and the others must not overtake it in the table.
     pub(super) stuck_until: Option<Instant>,
-    /// Where the table was last read from. What is earlier and still on its way was sent before that.
+    /// Where the table was last read from.
     pub(super) from: Place,
+    /// The last event of that page, or `from` while it loads. An earlier live event in flight was sent before the page.
+    pub(super) until: Place,
     /// Events from the table that are on their way, those of an earlier reading as well.
     pub(super) out: usize,
 }
@@ -167,6 +169,15 @@ impl Awake {
     /// Whether the first event in memory belongs before those in the table.
     pub(super) fn is_late(&self, queue: &ParkingQueue) -> bool {
         queue.stored > 0 && self.waiting.front().is_some_and(|event| event.place < queue.first)
+    }
+
+    /// How many events of a halted queue precede its stored ones. They must be parked despite the halt: stored events
+    /// wait for earlier ones, and events in memory are retried only after the stored ones.
+    pub(super) fn halted_before(&self, queue: &ParkingQueue) -> usize {
+        if !self.is_late(queue) || !matches!(self.stage, ParkingStage::Rests) || !self.halts() {
+            return 0;
+        }
+        self.waiting.partition_point(|event| event.place < queue.first)
     }
 
     pub(super) fn is_idle(&self) -> bool {
