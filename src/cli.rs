@@ -131,6 +131,9 @@ impl ConfigArgs {
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
+    // Before librdkafka does it: this call registers no exit handler, which would free OpenSSL's locks while threads that
+    // the exit does not wait for still use them.
+    openssl::init();
     if let Some(share) = manual::wanted(env::args_os()) {
         return ended(manual::write(&share, &Cli::command()).map(|()| ExitCode::SUCCESS));
     }
