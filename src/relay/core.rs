@@ -75,12 +75,7 @@ pub struct Core<'a> {
 
 impl<'a> Core<'a> {
     /// Starts a session on a stream in which everything up to `start` is settled.
-    pub fn new(
-        pipeline: &'a mut Pipeline,
-        start: Position,
-        storage: Storage,
-        now: Now,
-    ) -> Self {
+    pub fn new(pipeline: &'a mut Pipeline, start: Position, storage: Storage, now: Now) -> Self {
         pipeline.dispatch.begin_session();
         pipeline.set_active(true);
         let cx = Context::new(pipeline, start, now);

@@ -46,7 +46,7 @@ pub enum StoreAnswer {
     /// The events that the request affected, and the store's content afterwards. After an error, the request may or may
     /// not have been applied.
     Asked(Result<(Vec<Place>, StoreContent), Failure>),
-    /// Another process owns the stream.
+    /// The session must end: another process owns the stream, or the outcome of a write cannot be determined.
     Fenced(Failure),
 }
 

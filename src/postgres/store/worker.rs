@@ -91,7 +91,7 @@ impl Work {
 
     async fn work(&mut self, job: StoreJob) -> Option<StoreAnswer> {
         let answer = match job {
-            StoreJob::Park(events) => StoreAnswer::Parked(self.park(&events).await),
+            StoreJob::Park(events) => self.park(&events).await,
             StoreJob::Load(firsts, rows) => {
                 let loaded = async {
                     let (slot, source) = (self.holder.slot.clone(), self.source.clone());
@@ -128,7 +128,7 @@ impl Work {
 
     /// Tries until it is certain whether they are in the table: if they were there without anybody's knowledge, a later
     /// start would send them after newer ones.
-    async fn park(&mut self, events: &[ParkedEvent]) -> Result<ParkReceipt, Failure> {
+    async fn park(&mut self, events: &[ParkedEvent]) -> StoreAnswer {
         sabotage::die_at(Fault::DieBeforeParking);
         let mut tries = 0;
         loop {
@@ -141,12 +141,13 @@ impl Work {
                     sleep(RETRY.after(tries)).await;
                     tries += 1;
                 }
+                // An earlier attempt may have committed. The next session reads what the table has.
+                Err(failure) if tries > 0 => return StoreAnswer::Fenced(failure),
                 parked => {
                     sabotage::die_at(Fault::DieAfterParking);
-                    return parked.map(|ParkedWrite { position, missing }| ParkReceipt {
-                        missing,
-                        barrier: Some(position.into()),
-                    });
+                    return StoreAnswer::Parked(parked.map(|ParkedWrite { position, missing }| {
+                        ParkReceipt { missing, barrier: Some(position.into()) }
+                    }));
                 }
             }
         }

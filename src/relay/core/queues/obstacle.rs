@@ -271,7 +271,7 @@ impl Obstacles {
             let stands = obstacle.trying > 0 || !obstacle.queues.is_empty();
             if !stands {
                 let Cause { destination, failure, .. } = &obstacle.cause;
-                info!(destination, was = %failure, "no events are waiting on this failure any more");
+                info!(destination, was = %failure, "delivery failure resolved");
             }
             stands
         });
