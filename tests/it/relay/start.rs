@@ -233,7 +233,7 @@ async fn a_new_timeline_with_the_slot_runs_and_is_remembered(server: Server) {
     Relay::init(&scene.settings, &scene.database.admin_url());
     let before = scene.marker().await;
     // As if the promotion lay between the two.
-    scene.database.sql().run("UPDATE pgoutbox.relay SET timeline = 0").await;
+    scene.database.sql().run("UPDATE pgoutbox.relay SET timeline = timeline + 1").await;
     let mut relay = scene.runs().await;
     relay.wait_for_log(&["promoted"]).await;
     let after = scene.marker().await;

@@ -20,9 +20,9 @@ async fn what_the_role_lacks_is_found(server: Server) {
     let revoke = format!("REVOKE pg_monitor FROM {name}");
     healthy.plant_and_mend(&revoke, &[&role, "lacks `pg_monitor`"]).await;
     let few = format!("ALTER ROLE {name} CONNECTION LIMIT 3");
-    healthy.plant_and_mend(&few, &[&role, "may have 3 connections"]).await;
+    healthy.plant_and_mend(&few, &[&role, "is limited to 3 connections"]).await;
     let few = format!("ALTER DATABASE {name} CONNECTION LIMIT 2");
-    let fix = healthy.plant(&few, &["database `", "may have 2 connections"]).await;
+    let fix = healthy.plant(&few, &["database `", "is limited to 2 connections"]).await;
     healthy.database.sql().run(&typed(&fix)[0]).await;
     // `VALID UNTIL` takes no expression.
     let soon = "to_char(now() + interval '3 days 1 hour', 'YYYY-MM-DD HH24:MI:SSOF')";

@@ -42,7 +42,9 @@ async fn a11_a_publication_that_endangers_the_application_is_a_warning(server: S
     let fix = checked.fix("warning", &["`public.outbox`", "no primary key or replica identity"]);
     database.sql().run(typed(&fix)[0]).await;
     database.sql().run("DELETE FROM outbox").await;
-    assert!(!check(&settings).await.of("warning").iter().any(|line| line.contains("identity")));
+    assert!(
+        !check(&settings).await.of("warning").iter().any(|line| line.contains("replica identity"))
+    );
 }
 
 async fn a19_a_publication_without_the_root_option_is_refused(server: Server) {

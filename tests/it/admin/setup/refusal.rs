@@ -50,7 +50,7 @@ async fn a34_each_cause_has_its_line_and_no_slot_is_made(server: Server) {
     database.sql().run(&format!("REVOKE USAGE ON SCHEMA pgoutbox FROM {name}")).await;
     let checked = check(&settings).await;
     assert_eq!(checked.of("error").len(), 1, "{checked:?}");
-    let slot = format!("slot `{name}` confirmed to");
+    let slot = format!("slot `{name}` confirmed up to");
     assert!(checked.of("ok").iter().any(|line| line.starts_with(&slot)), "{checked:?}");
     let grants = checked.fix("error", &["table `pgoutbox.relay`", "42501"]);
     let ended = command(&settings, "run", &[]).await;

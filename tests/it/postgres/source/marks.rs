@@ -91,7 +91,7 @@ async fn without_the_privilege_events_go_on_and_the_log_says_what_to_type(server
     database.insert("order", "a", 2).await;
     wait_unsent(&database, 0).await;
     assert_eq!(Reader::new(&topics).read_count(2).len(), 2);
-    assert_eq!(relay.log().matches("GRANT UPDATE").count(), 1);
+    assert_eq!(relay.log().lines().filter(|line| line.contains("GRANT UPDATE")).count(), 1);
 }
 
 async fn wait_unsent(database: &Database, rows: usize) {

@@ -32,7 +32,7 @@ async fn a_new_tenant_is_taken_up_while_the_relay_runs(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let checked = check(&settings).await;
     assert_eq!(checked.of("error"), [""; 0]);
-    assert!(checked.of("ok").iter().any(|line| line.contains("`tenant_*.outbox` (1 now)")));
+    assert!(checked.of("ok").iter().any(|line| line.contains("`tenant_*.outbox` (currently 1)")));
     let mut relay = Relay::streaming(&settings).await;
     sql.run(&insert(1)).await;
     relay.wait_printed(1).await;

@@ -26,7 +26,7 @@ async fn a04_confirm_before_ack_over_rabbitmq(version: RabbitVersion) {
         database.insert("order", "a", n).await;
     }
     let ends = database.commit_ends().await;
-    relay.wait_for_log(&["event rejected", EXCHANGE, "routing key order"]).await;
+    relay.wait_for_log(&["rejected", EXCHANGE, "routing key order"]).await;
     relay.wait_state("blocked").await;
     let (ready, reason) = relay.get("/readyz").await.unwrap();
     assert_eq!(ready, 503);
