@@ -287,7 +287,7 @@ pub(super) async fn tell(
         if state != told {
             match &state {
                 State::Streaming => {
-                    say("reading", &mem::replace(&mut streams, "resumed".to_owned()))
+                    say("reading", &mem::replace(&mut streams, "resumed".to_owned()));
                 }
                 // A warning says it.
                 State::Starting { .. } | State::Stopping { .. } => {}

@@ -114,7 +114,7 @@ impl Postgres {
             let is_held = report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
             match slot {
                 Some(slot) if is_held => {
-                    self.standby.wait_for_slot(context, &self.settings, &slot).await?
+                    self.standby.wait_for_slot(context, &self.settings, &slot).await?;
                 }
                 _ => return Ok(report),
             }

@@ -129,7 +129,7 @@ impl<B: Backend> Relay<B> {
             match started {
                 Ok(pipeline) => break pipeline,
                 Err(failure) => {
-                    self.back_off(self.report(failure, false)?, &mut attempts, &mut stop).await
+                    self.back_off(self.report(failure, false)?, &mut attempts, &mut stop).await;
                 }
             }
         };
@@ -150,7 +150,7 @@ impl<B: Backend> Relay<B> {
             match notice {
                 Notice::Info(message) => info!("{message}"),
                 Notice::Warning { message, fix } => {
-                    warn!(fix = fix.unwrap_or_default(), "{message}")
+                    warn!(fix = fix.unwrap_or_default(), "{message}");
                 }
             }
         }
@@ -240,7 +240,7 @@ impl<B: Backend> Relay<B> {
             OpenContext { config, window, metrics, journal, has_setback, waiting: &waiting };
         let publish = |state: State| {
             publisher.update(|status| {
-                (status.state, status.sinks) = (state, pipeline.dispatch.statuses())
+                (status.state, status.sinks) = (state, pipeline.dispatch.statuses());
             });
         };
         tokio::select! {

@@ -152,7 +152,7 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Nack(nth) => self.with_client(Broker::RabbitMq, |it| it.nack(nth))?,
             Action::Reports => self.take_reports()?,
             Action::ResetConnection(broker) => {
-                self.with_client(broker, |it| it.reset(Pace::SlowStart))?
+                self.with_client(broker, |it| it.reset(Pace::SlowStart))?;
             }
             Action::BrokerDown(broker) => self.change(|it| it.is_down[broker as usize] = true),
             Action::BrokerUp(broker) => self.change(|it| it.is_down[broker as usize] = false),
@@ -160,26 +160,26 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Allow(topic) => self.change(|it| it.is_denied[topic] = false),
             Action::AcceptPoison(accepts) => self.change(|it| it.accepts_poison = accepts),
             Action::AddPartition => {
-                self.change(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1))
+                self.change(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1));
             }
             Action::Execute(execution) => self.execute(execution)?,
             Action::Answer => self.answer()?,
             Action::Refresh => self.request(Some(ParkedRequest::Refresh))?,
             Action::RetryAll => self.request(Some(store::retry_all()))?,
             Action::Retry(nth) => {
-                self.request(self.troubled_event(nth).map(|id| store::retry(&[id])))?
+                self.request(self.troubled_event(nth).map(|id| store::retry(&[id])))?;
             }
             Action::Skip(nth) => {
-                self.request(self.troubled_event(nth).map(|id| store::skip(&[id])))?
+                self.request(self.troubled_event(nth).map(|id| store::skip(&[id])))?;
             }
             Action::SkipUndeliverable => self.request(self.skip_undeliverable())?,
             Action::Resend(key) if self.resend.is_none() => self.start_resend(key)?,
             Action::Resend(_) => self.continue_resend()?,
             Action::LoseSource if self.core.is_connected() => {
-                self.step(Input::SourceEnded(lost()))?
+                self.step(Input::SourceEnded(lost()))?;
             }
             Action::Disconnect if self.core.is_connected() => {
-                self.step(Input::Disconnect(lost()))?
+                self.step(Input::Disconnect(lost()))?;
             }
             Action::Stop if self.core.accepts_stop() => self.step(Input::Stop)?,
             Action::LoseSource | Action::Disconnect | Action::Stop => {}

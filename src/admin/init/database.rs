@@ -68,7 +68,7 @@ pub(super) async fn prepare(
     match &config.source.slot {
         Some(name) => init.slot(name, &places).await?,
         None => {
-            init.say("deferred", "slot: `run` creates a temporary slot that is dropped on exit")?
+            init.say("deferred", "slot: `run` creates a temporary slot that is dropped on exit")?;
         }
     }
     // Its attributes do not tell: clouds have roles of their own for it. `init` leaves that decision to a superuser.

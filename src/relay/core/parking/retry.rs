@@ -106,7 +106,7 @@ impl Parker {
                 self.queues.delivered(tried, place, false);
             }
             Routed::Undeliverable(event) => {
-                self.on_stored_unroutable(cx, &event, tried, place, refusal.as_ref())
+                self.on_stored_unroutable(cx, &event, tried, place, refusal.as_ref());
             }
         }
     }
