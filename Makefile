@@ -27,7 +27,8 @@ test-upgrade: ## Build each earlier release from git history and upgrade from it
 simulate: export SIMULATION_HISTORIES ?= 1000000
 simulate: ## Simulate the relay core under faults (SIMULATION_HISTORIES=1000000, SIMULATION_SEED=)
 	@dev/services install build
-	cargo test --locked --release --features internals --test simulation generated -- --nocapture
+	dev/cargo test --locked --config profile.dev.package.pgoutbox.opt-level=2 --features internals \
+		--test simulation generated -- --nocapture
 
 check: ## Run shellcheck, rustfmt and clippy
 	@dev/services install build shellcheck
