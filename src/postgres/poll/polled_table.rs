@@ -32,7 +32,9 @@ SELECT attribute.attname AS name,
         SELECT oid::bigint FROM behind WHERE typtype <> 'd') AS type_oid,
        format('%I.%I', type_schema.nspname, type.typname) AS type_name,
        NOT attribute.attnotnull AS is_nullable,
-       attribute.atthasdef OR type.typdefault IS NOT NULL AS has_default,
+       coalesce((SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef
+                 WHERE adrelid = class.oid AND adnum = attribute.attnum),
+                type.typdefault, 'NULL') !~ '^NULL(::|$)' AS has_default,
        type.typcategory AS category
 FROM pg_attribute AS attribute
 JOIN pg_class AS class ON class.oid = attribute.attrelid

@@ -52,7 +52,7 @@ async fn rows_that_share_an_id_are_all_delivered(server: Server) {
     for key in [", PRIMARY KEY (aggregate_id, id)", ", UNIQUE (aggregate_id, created_at)", ""] {
         let database = Database::create(server, "sharedid").await;
         let sql = database.sql();
-        sql.run(&format!("CREATE TABLE outbox (id int, {COLUMNS}, processed_at timestamptz {key}); ALTER TABLE outbox ALTER created_at SET NOT NULL")).await;
+        sql.run(&format!("CREATE TABLE outbox (id int, {COLUMNS}, processed_at timestamptz(0) DEFAULT NULL {key}); ALTER TABLE outbox ALTER created_at SET NOT NULL")).await;
         let settings = settings(&database, "table", json!("public.outbox"));
         let mut relay = start(&database, &settings).await;
         // More rows than one page has.
