@@ -11,6 +11,8 @@
 
 mod snapshot;
 mod statements;
+mod column;
+mod status_column;
 mod polled_table;
 mod places;
 mod page;

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
-use super::polled_table::{PolledTable, RowMark, ValueLength};
+use super::column::ValueLength;
+use super::polled_table::PolledTable;
 use super::snapshot::PgSnapshot;
+use super::status_column::RowMark;
 use crate::outbox::{OutboxEvent, Tuple, Value};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;

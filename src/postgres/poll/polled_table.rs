@@ -7,48 +7,16 @@ use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
+use super::column::{COLUMNS, PolledColumn, ValueLength};
 use super::snapshot::PgSnapshot;
-use super::statements::mark_grant_sql;
-use crate::config::{MarkConfig, SourceConfig, SourceMode, TableConfig};
-use crate::outbox::{Column, Role, RoleSource, Shape, types};
-use crate::postgres::client::{Settings, SqlSession};
+use super::status_column::{RowMark, identity, mark};
+use crate::config::{SourceConfig, SourceMode, TableConfig};
+use crate::outbox::{Column, Shape};
+use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::replication::rows::{Rows, unique_key};
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::rows::Rows;
 use crate::primitives::failure::{Class, Failure};
-
-// Of a domain the type behind it, as pgoutput says it. Generated columns are read even where they are not
-// published: what a route needs of them is an error there.
-const COLUMNS: &str = "\
-SELECT attribute.attname AS name,
-       attribute.atttypid::text AS own_type,
-       type.typlen > 0 AS is_short,
-       (WITH RECURSIVE behind AS (
-            SELECT type.oid, type.typtype, type.typbasetype
-            UNION ALL
-            SELECT base.oid, base.typtype, base.typbasetype
-            FROM behind JOIN pg_type AS base ON base.oid = behind.typbasetype
-            WHERE behind.typtype = 'd')
-        SELECT oid::bigint FROM behind WHERE typtype <> 'd') AS type_oid,
-       format('%I.%I', type_schema.nspname, type.typname) AS type_name,
-       NOT attribute.attnotnull AS is_nullable,
-       coalesce((SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef
-                 WHERE adrelid = class.oid AND adnum = attribute.attnum),
-                type.typdefault, 'NULL') !~ '^NULL(::|$)' AS has_default,
-       type.typcategory AS category
-FROM pg_attribute AS attribute
-JOIN pg_class AS class ON class.oid = attribute.attrelid
-JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
-JOIN pg_type AS type ON type.oid = attribute.atttypid
-JOIN pg_namespace AS type_schema ON type_schema.oid = type.typnamespace
-WHERE schema.nspname = $1::text::name
-  AND class.relname = $2::text::name
-  AND attribute.attnum > 0
-  AND NOT attribute.attisdropped
-ORDER BY attribute.attnum";
-
-/// The column that says by itself when a row was delivered.
-const PROCESSED_AT: &str = "processed_at";
 
 #[derive(Clone, Debug)]
 pub struct PolledTable {
@@ -65,17 +33,6 @@ pub struct PolledTable {
     pub is_unsent: Option<String>,
     /// Only rows that meet this condition are wanted in the round that begins with the snapshot.
     pub(super) only: Option<(PgSnapshot, String)>,
-}
-
-/// How long a column's values are as text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ValueLength {
-    /// No type of a fixed length has long ones.
-    Short,
-    /// As long as they are stored, once they are unpacked.
-    Stored,
-    /// Only the text itself tells.
-    Printed,
 }
 
 /// Tables that are read once, up to a slot, of a relay that has not polled them: no mark says which rows it has sent.
@@ -99,37 +56,6 @@ pub enum PollingWay {
     RowVersion { order: Option<String> },
     /// By a mark, which they get once they are delivered.
     Mark(RowMark),
-}
-
-/// All but the column's name is SQL.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RowMark {
-    pub column: String,
-    /// Whether a row is to be sent.
-    pub is_unsent: String,
-    /// What makes it sent.
-    pub set: String,
-    pub order: String,
-    /// The column with the event's id, and its type.
-    pub id: String,
-    pub id_type: String,
-    /// Text that tells rows with the same id apart; `None` if the id is unique.
-    pub identity: Option<String>,
-    /// Whether a row is an event without the "sent" value. Unlike `is_unsent`, it also holds for NULL and unknown values.
-    pub lacks_sent_value: String,
-}
-
-#[derive(Debug, Deserialize)]
-struct PolledColumn {
-    name: String,
-    own_type: String,
-    is_short: bool,
-    type_oid: u32,
-    type_name: String,
-    is_nullable: bool,
-    has_default: bool,
-    /// `pg_type.typcategory`.
-    category: char,
 }
 
 impl PolledTable {
@@ -249,61 +175,6 @@ impl PolledTable {
     }
 }
 
-impl PolledColumn {
-    /// A status column without explicit values must start as NULL and accept `now()`. Otherwise every row looks delivered.
-    fn check_null_means_unsent(&self, table: &TableName) -> Result<(), Failure> {
-        let problem = match self {
-            Self { is_nullable: false, .. } => "is NOT NULL",
-            Self { has_default: true, .. } => "has a default",
-            Self { category: 'D' | 'S', .. } => return Ok(()),
-            _ => "cannot hold a timestamp",
-        };
-        let (column, quoted) =
-            (escape_identifier(&self.name), serde_json::Value::from(&*self.name));
-        let values = |values: &str| {
-            format!(
-                "in the settings of table `{table}`, name its values: `mark: {{column: {quoted}, {values}}}`"
-            )
-        };
-        let fix = match self.category {
-            'B' => values("unsent: false, sent: true"),
-            'D' => format!(
-                "`ALTER TABLE {} ALTER {column} DROP NOT NULL, ALTER {column} DROP DEFAULT`, and set it to NULL in undelivered rows",
-                table.sql()
-            ),
-            _ => values("unsent: VALUE, sent: VALUE"),
-        };
-        Err(Failure::fixable(format!(
-            "status column `{}` of `{table}` {problem}, but the relay reads rows where it is NULL and sets it to the delivery time", self.name
-        )).fix(fix))
-    }
-
-    fn length(&self) -> ValueLength {
-        match self.type_oid {
-            _ if self.is_short => ValueLength::Short,
-            types::TEXT | types::VARCHAR | types::BPCHAR => ValueLength::Stored,
-            _ => ValueLength::Printed,
-        }
-    }
-}
-
-/// See [`RowMark::identity`].
-async fn identity(
-    session: &SqlSession,
-    table: &TableName,
-    id: &str,
-) -> Result<Option<String>, Failure> {
-    let columns = match unique_key(session, table, id).await? {
-        Some(key) if key == [id] => return Ok(None),
-        Some(key) => {
-            key.iter().map(|column| escape_identifier(column)).collect::<Vec<_>>().join(", ")
-        }
-        // The row version. A row that is updated or moved while in flight stays unmarked, and is redelivered.
-        None => "pg_relation_filenode(tableoid), ctid, xmin".to_owned(),
-    };
-    Ok(Some(format!("ROW({columns})::text")))
-}
-
 async fn way_once(
     session: &SqlSession,
     Rows { table, order, xid, .. }: Rows,
@@ -335,41 +206,6 @@ fn way(config: &TableConfig, rows: Rows, mark: Option<RowMark>) -> Result<Pollin
     }
 }
 
-/// The configured mark, or the column that is one by its name.
-fn mark(
-    config: &TableConfig,
-    rows: &Rows,
-    shape: &Shape,
-    columns: &[PolledColumn],
-) -> Result<Option<RowMark>, Failure> {
-    let name = &rows.table;
-    if let Some(mark) = &config.mark {
-        if !columns.iter().any(|column| column.name == mark.column) {
-            let message =
-                format!("table `{name}` has no status column `{}` (set by `mark`)", mark.column);
-            return Err(Failure::fixable(message)
-                .fix(format!("correct `mark: …` for `{name}`, or add the column")));
-        }
-        // The relay writes to it.
-        let is_content = |role: Role| match shape.role(role) {
-            RoleSource::Column(index) => {
-                columns.get(*index).is_some_and(|column| column.name == mark.column)
-            }
-            RoleSource::Literal(_) | RoleSource::Missing => false,
-        };
-        if Role::ALL.into_iter().any(is_content) {
-            let message = format!("column `{}` of `{name}` is part of the event", mark.column);
-            return Err(Failure::fixable(message).fix("set `mark` to a different column"));
-        }
-        return Ok(Some(RowMark::new(mark, rows, shape, columns)));
-    }
-    let is_time = |kind: u32| [types::TIMESTAMPTZ, types::TIMESTAMP].contains(&kind);
-    let is_mark = |it: &&PolledColumn| it.name == PROCESSED_AT && it.is_nullable;
-    let found = columns.iter().find(is_mark).filter(|it| is_time(it.type_oid));
-    let mark = MarkConfig { column: PROCESSED_AT.to_owned(), values: None };
-    Ok(found.map(|_| RowMark::new(&mark, rows, shape, columns)))
-}
-
 /// Nothing says which rows are new. Rows that are there stay as they are: without a transaction they are never read.
 fn unpollable(rows: &Rows) -> Failure {
     let (name, table) = (&rows.table, rows.table.sql());
@@ -395,52 +231,4 @@ fn unpollable(rows: &Rows) -> Failure {
          status column with `mark: processed_at` for `{name}`",
         columns.join(", ")
     ))
-}
-
-impl RowMark {
-    fn new(mark: &MarkConfig, rows: &Rows, shape: &Shape, columns: &[PolledColumn]) -> Self {
-        let column = escape_identifier(&mark.column);
-        let (is_unsent, value) = match &mark.values {
-            None => (format!("{column} IS NULL"), "now()".to_owned()),
-            Some([unsent, sent]) => (format!("{column} = {}", literal(unsent)), literal(sent)),
-        };
-        // An event without an id is none, so there is a column for it.
-        let id = match shape.role(Role::Id) {
-            RoleSource::Column(index) => columns.get(*index),
-            RoleSource::Literal(_) | RoleSource::Missing => None,
-        };
-        let (id, id_type) =
-            id.map(|it| (escape_identifier(&it.name), it.type_name.clone())).unwrap_or_default();
-        // Writers' clocks are the next best to a column that counts up.
-        let created_at = shape.created_at.and_then(|index| columns.get(index));
-        let order = match (&rows.order, created_at) {
-            (Some(order), _) => escape_identifier(order),
-            (None, Some(created_at)) => format!("{}, {id}", escape_identifier(&created_at.name)),
-            (None, None) => id.clone(),
-        };
-        let is_unsent = match rows.are_events() {
-            "true" => is_unsent,
-            are_events => format!("{is_unsent} AND {are_events}"),
-        };
-        let lacks_sent_value = match &mark.values {
-            None => is_unsent.clone(),
-            Some(_) => format!("{column} IS DISTINCT FROM {value} AND {}", rows.are_events()),
-        };
-        let set = format!("{column} = {value}");
-        Self {
-            column: mark.column.clone(),
-            is_unsent,
-            set,
-            order,
-            id,
-            id_type,
-            identity: None,
-            lacks_sent_value,
-        }
-    }
-
-    /// What lets the relay's role set it.
-    pub fn grant(&self, table: &TableName, settings: &Settings) -> String {
-        mark_grant_sql(table, &self.column, &settings.user)
-    }
 }

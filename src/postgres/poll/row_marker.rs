@@ -11,7 +11,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-use super::polled_table::{PolledTable, PollingWay, RowMark};
+use super::polled_table::{PolledTable, PollingWay};
+use super::status_column::RowMark;
 use crate::config::{Config, SourceConfig, SourceMode, TableConfig};
 use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
 use crate::postgres::replication::publication;

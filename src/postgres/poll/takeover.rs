@@ -4,8 +4,9 @@ use postgres_protocol::escape::escape_identifier;
 use tracing::{debug, info};
 
 use super::ledger::{Polled, Progress};
-use super::polled_table::{PolledTable, PollingWay, RowMark};
+use super::polled_table::{PolledTable, PollingWay};
 use super::snapshot::snapshot;
+use super::status_column::RowMark;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::parked::ParkingHolder;
