@@ -127,3 +127,23 @@ fn a_queued_event_does_not_overtake_one_held_by_a_resend() {
         Insert(3, 0, Oversized), Insert(3, 0, Valid),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_stored_queue_that_waits_for_the_stream_does_not_block_halted_ones() {
+    replay(&[Refused("halt"), SmallWindow], &[
+        Insert(0, 2, Valid), Insert(4, 3, Poison), Run, Insert(0, 2, Valid), RunSource,
+        Insert(0, 2, Valid), Insert(1, 2, Poison), Insert(4, 2, Poison), RunSource,
+        Insert(1, 2, Valid), Takeover, Run, AcceptPoison(true), Run, Deny(2), Run, Wait(60000), Run,
+        Wait(11000), Read(4), Refresh, Run, Execute(Complete), Crash, Refresh, Run, Run,
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn an_event_rejected_while_a_later_one_loads_is_not_overtaken() {
+    replay(&[], &[
+        Insert(1, 0, Valid), Insert(2, 0, Poison), Insert(2, 0, Valid), Run,
+        Insert(2, 0, Oversized), RunSink(Kafka), RunSource, Wait(60000), RunStore, Run,
+    ]);
+}

@@ -32,7 +32,8 @@ const DRAIN_ROUND: [Action; 7] = [
     Action::Run,
     Action::SkipUndeliverable,
 ];
-const DRAIN_ROUNDS: usize = 100;
+/// Under a rate limit, a round delivers only one event.
+const DRAIN_ROUNDS: usize = 500;
 
 pub struct World<'h> {
     pub config: Rc<Config>,

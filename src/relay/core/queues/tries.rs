@@ -53,7 +53,10 @@ impl Parking {
                 let queue = self.queues.get(&queue_id).copied();
                 // It may have been tried, or wait for something else by now.
                 let Some(queue) = queue.filter(|queue| queue.obstacle == id) else { continue };
-                if !self.start(queue_id, queue, &mut tries, most == usize::MAX) {
+                if queue.stored > 0 && !self.is_abreast {
+                    // It waits for the stream, which may need the room that the queues behind it take in the window.
+                    self.obstacles.add_queue(id, queue_id);
+                } else if !self.start(queue_id, queue, &mut tries, most == usize::MAX) {
                     self.obstacles.return_queue(id, queue_id);
                     break;
                 }
@@ -276,7 +279,13 @@ impl Parking {
     ) -> bool {
         match tried {
             Some(tried) if !is_live => !self.is_sent(tried),
-            _ => self.queues.contains_key(&id) && !self.is_before(id, place),
+            _ => self.queues.get(&id).is_some_and(|queue| {
+                // Even if it precedes the stored events being retried, an earlier one may have been rejected since.
+                let held = self.awake.get(&id).and_then(|awake| awake.waiting.front());
+                !self.is_before(id, place)
+                    || queue.first < place
+                    || held.is_some_and(|it| it.place < place)
+            }),
         }
     }
 
