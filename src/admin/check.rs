@@ -47,7 +47,8 @@ pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
         findings.extend(doctor::other_slots(&context).await);
     }
     if let Some(session) = &session {
-        findings.extend(doctor::cleaning(&Context { config, settings: &settings, session }).await);
+        findings
+            .extend(doctor::in_any_mode(&Context { config, settings: &settings, session }).await);
         reword(&mut findings, session).await;
     }
     findings.extend(sinks::ask(config, session.as_ref()).await?);

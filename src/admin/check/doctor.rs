@@ -10,6 +10,10 @@ mod failover;
 mod table;
 mod left_behind;
 mod clock;
+mod origin;
+mod partition_key;
+mod local_time;
+mod default_partition;
 mod cleaning;
 
 use std::time::Duration;
@@ -40,6 +44,7 @@ pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<F
     collect(&mut findings, "failover", failover::ask(context, slot)).await;
     collect(&mut findings, "tables", table::ask(context)).await;
     collect(&mut findings, "marks", polling::marks(context)).await;
+    collect(&mut findings, "partitioning", partition_key::ask(context)).await;
     collect(&mut findings, "other slots", left_behind::ask(context)).await;
     collect(&mut findings, "clock", clock::ask(context)).await;
     findings
@@ -52,9 +57,10 @@ pub(super) async fn other_slots(context: &Context<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Another, which does not depend on how the tables are read.
-pub(super) async fn cleaning(context: &Context<'_>) -> Vec<Finding> {
-    let mut findings = Vec::new();
+/// The checks that run in both source modes.
+pub(super) async fn in_any_mode(context: &Context<'_>) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(origin::ignored(&context.config.source));
+    collect(&mut findings, "time zone", local_time::ask(context)).await;
     collect(&mut findings, "cleaning", cleaning::ask(context)).await;
     findings
 }

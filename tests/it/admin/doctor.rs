@@ -11,7 +11,10 @@ use crate::support::{
 
 mod failover;
 mod kafka;
+mod local_time;
 mod managed;
+mod origin;
+mod partitions;
 mod postgres;
 mod rabbitmq;
 mod routes;
@@ -88,6 +91,11 @@ async fn is_silent(settings: &Settings) {
         complaints.is_empty().then_some(())
     })
     .await;
+}
+
+async fn assert_no_warning(settings: &Settings, words: &str) {
+    let warnings = check(settings).await.of("warning");
+    assert!(!warnings.iter().any(|line| line.contains(words)), "{warnings:#?}");
 }
 
 fn complaints(checked: &Checked) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! Whether old rows will go, and whether tomorrow's will have a partition.
 
+use super::default_partition::blocks_tomorrow;
 use crate::config::{RetentionConfig, TableConfig};
 use crate::postgres::preflight::{Context, Finding};
 use crate::postgres::replication::publication;
@@ -69,6 +70,9 @@ async fn next_partitions(
         let ahead = i64::from(AHEAD) + 1 - lacking.days;
         let message = format!("exist for {}", counted(ahead.unsigned_abs(), "day"));
         return Ok(Some(Finding::ok(subject, message)));
+    }
+    if let Some(blocked) = blocks_tomorrow(context, table, &subject).await? {
+        return Ok(Some(blocked));
     }
     let fix = with_file("`pgoutbox init`", context.config.file.as_deref());
     let message =

@@ -1,0 +1,52 @@
+//! Why tomorrow's partition is missing: PostgreSQL cannot create it while the default partition has rows of that day.
+
+use tokio_postgres::error::SqlState;
+
+use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::replication::quote::{TableName, literal};
+use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::unit::counted;
+
+// The session's time zone is UTC, like the bounds of the partitions.
+const DEFAULT_PARTITION: &str = "\
+SELECT partdefid::regclass::text, quote_ident(attname),
+       (current_date + 1)::timestamptz::text, (current_date + 2)::timestamptz::text
+FROM pg_partitioned_table
+JOIN pg_attribute ON attrelid = partrelid AND attnum = partattrs[0]
+WHERE partrelid = to_regclass($1) AND partdefid <> 0";
+
+/// The warning for a table without a partition for tomorrow, if `init` alone may not create it.
+pub(super) async fn blocks_tomorrow(
+    context: &Context<'_>,
+    table: &TableName,
+    subject: &str,
+) -> Result<Option<Finding>, Failure> {
+    let Context { config, session, .. } = context;
+    let doing = format!("inspecting the default partition of `{table}`");
+    let Some(row) = session.query_opt(&doing, DEFAULT_PARTITION, &[&table.sql()]).await? else {
+        return Ok(None);
+    };
+    let [partition, key, since, until] = [0_usize, 1, 2, 3].map(|index| row.get::<_, &str>(index));
+    // Through the parent, because the relay's role has no privileges on partitions.
+    let (since, until) = (literal(since), literal(until));
+    let rows = format!("FROM {} WHERE {key} >= {since} AND {key} < {until}", table.sql());
+    let count = session.query_one(&doing, &format!("SELECT count(*) {rows}"), &[]).await;
+    let cause = match count.map(|row| row.get::<_, i64>(0).unsigned_abs()) {
+        Ok(0) => return Ok(None),
+        Ok(count) => {
+            format!("because the default partition `{partition}` has {}", counted(count, "row"))
+        }
+        Err(failure) if failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code()) => {
+            format!("if the default partition `{partition}` has rows")
+        }
+        Err(failure) => return Err(failure),
+    };
+    let message =
+        format!("tomorrow's partition is missing, and cannot be created {cause} dated tomorrow");
+    let fix = format!(
+        "list the rows with `SELECT * {rows}`, delete them once they are published, and run {}; \
+         otherwise tomorrow's events go to the default partition, where only cleanup is slower",
+        with_file("`pgoutbox init`", config.file.as_deref())
+    );
+    Ok(Some(Finding::warning(subject, message).fix(fix)))
+}

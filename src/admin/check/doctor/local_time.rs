@@ -1,0 +1,103 @@
+//! Columns of type `timestamp` that probably hold local time, although the relay reads them as UTC.
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::partition_key::partitioned_by;
+use crate::config::TableConfig;
+use crate::postgres::client::SqlSession;
+use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::replication::publication;
+use crate::postgres::replication::quote::{TableName, literal};
+use crate::primitives::failure::Failure;
+
+const CREATED_AT: &str = "created_at";
+
+// The default zone of the database, unless its offset is zero all year. This session is pinned to UTC; `reset_val` is its
+// zone at login. That includes settings of the relay's role, so the database's own setting takes precedence.
+const LOCAL_ZONE: &str = "\
+SELECT name FROM coalesce(
+    (SELECT split_part(setting, '=', 2)
+     FROM pg_db_role_setting, unnest(setconfig) AS setting
+     WHERE setrole = 0 AND setting ILIKE 'timezone=%'
+       AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
+     ORDER BY setdatabase DESC LIMIT 1),
+    (SELECT reset_val FROM pg_settings WHERE name = 'TimeZone')) AS default_zone (name)
+WHERE EXISTS (SELECT FROM generate_series(now(), now() + interval '1 year', '1 month') AS moment
+              WHERE moment AT TIME ZONE name <> moment AT TIME ZONE 'UTC')";
+
+// A default that converts to UTC shows that the column holds UTC.
+const HOLDS_LOCAL_TIME: &str = "\
+SELECT FROM pg_class AS class
+JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
+JOIN pg_attribute ON attrelid = class.oid AND attname = $3::text::name
+LEFT JOIN pg_attrdef ON adrelid = class.oid AND adnum = attnum
+WHERE schema.nspname = $1::text::name AND class.relname = $2::text::name
+  AND atttypid = 'timestamp'::regtype
+  AND coalesce(pg_get_expr(adbin, adrelid), '') !~* $$'(etc/)?(utc|gmt)'$$";
+
+pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+    let Context { config, session, .. } = context;
+    let mut findings = Vec::new();
+    let Some(zone) = session.query_opt("reading the time zone", LOCAL_ZONE, &[]).await? else {
+        return Ok(findings);
+    };
+    let zone: &str = zone.get(0);
+    for table in &publication::tables(session, &config.source).await? {
+        let name = TableName::from(table);
+        for (column, effect) in time_columns(table) {
+            if holds_local_time(session, &name, column).await? {
+                let message = format!(
+                    "column `{column}` is a `timestamp` without time zone and is read as UTC, but \
+                     the database's time zone is `{zone}`: if it holds local time, {effect}"
+                );
+                let fix = fix(session, &name, column, zone).await?;
+                findings.push(Finding::warning(format!("table `{name}`"), message).fix(fix));
+            }
+        }
+    }
+    Ok(findings)
+}
+
+/// The columns that give a row's age, each with the effect of misreading it.
+fn time_columns(table: &TableConfig) -> Vec<(&str, String)> {
+    let resend = "`resend` selects the wrong time range";
+    let retention = "`retention` deletes published rows too early or too late";
+    match table.retention.as_ref().map(|it| it.column.as_deref().unwrap_or(CREATED_AT)) {
+        None => vec![(CREATED_AT, resend.to_owned())],
+        Some(CREATED_AT) => vec![(CREATED_AT, format!("{retention}, and {resend}"))],
+        Some(column) => vec![(column, retention.to_owned()), (CREATED_AT, resend.to_owned())],
+    }
+}
+
+async fn holds_local_time(
+    session: &SqlSession,
+    table: &TableName,
+    column: &str,
+) -> Result<bool, Failure> {
+    let doing = format!("reading the type of `{column}` in `{table}`");
+    let row = session
+        .query_opt(&doing, HOLDS_LOCAL_TIME, &[&table.schema, &table.table, &column])
+        .await?;
+    Ok(row.is_some())
+}
+
+async fn fix(
+    session: &SqlSession,
+    table: &TableName,
+    column: &str,
+    zone: &str,
+) -> Result<String, Failure> {
+    let quoted = escape_identifier(column);
+    let alter = format!("ALTER TABLE {} ALTER COLUMN {quoted}", table.sql());
+    let write_utc = format!("`{alter} SET DEFAULT (now() AT TIME ZONE 'UTC')`");
+    Ok(match partitioned_by(session, table, column).await? {
+        Some(_) => {
+            format!("the type of a partition key cannot change, so write UTC to it: {write_utc}")
+        }
+        None => format!(
+            "`{alter} TYPE timestamptz USING {quoted} AT TIME ZONE {}` (this rewrites the table \
+             under an exclusive lock); or, if the application already writes UTC, {write_utc}",
+            literal(zone)
+        ),
+    })
+}

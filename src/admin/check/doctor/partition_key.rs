@@ -1,0 +1,59 @@
+//! A status column in a partition key, which makes the relay's own update look like a new event.
+
+use crate::postgres::client::SqlSession;
+use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::replication::publication;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+
+// A key column has an internal dependency on its table, even if it appears only in an expression. Columns are matched by
+// name, because their numbers differ between partitions. Unlike `pg_partition_tree`, this locks no table.
+const PARTITIONED_BY: &str = "\
+WITH RECURSIVE tree (relid, level) AS (
+    SELECT class.oid, 0
+    FROM pg_class AS class
+    JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
+    WHERE schema.nspname = $1::text::name AND class.relname = $2::text::name AND class.relkind = 'p'
+    UNION ALL
+    SELECT inhrelid, level + 1 FROM tree JOIN pg_inherits ON inhparent = relid)
+SELECT relid::regclass::text
+FROM tree
+JOIN pg_attribute ON attrelid = relid AND attname = $3::text::name
+JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = relid AND objsubid = attnum
+              AND refclassid = classid AND refobjid = relid AND refobjsubid = 0 AND deptype = 'i'
+ORDER BY level, 1
+LIMIT 1";
+
+/// Applies to WAL mode only: polling ignores a marked row in any partition.
+pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+    let Context { config, session, .. } = context;
+    let mut findings = Vec::new();
+    // Rows are not marked with a temporary slot.
+    if config.source.slot.is_none() {
+        return Ok(findings);
+    }
+    for table in &publication::tables(session, &config.source).await? {
+        let Some(mark) = &table.mark else { continue };
+        let (name, column) = (TableName::from(table), &mark.column);
+        let Some(parent) = partitioned_by(session, &name, column).await? else { continue };
+        let message = format!(
+            "has its status column `{column}` in the partition key of `{parent}`: a marked row \
+             that moves to another partition appears in the WAL as an insert and is sent twice"
+        );
+        let fix = "remove this table's `mark`, set `mode: table`, or partition by another column";
+        findings.push(Finding::warning(format!("table `{name}`"), message).fix(fix));
+    }
+    Ok(findings)
+}
+
+/// The topmost table in the partition tree of `table` whose partition key uses `column`.
+pub(super) async fn partitioned_by(
+    session: &SqlSession,
+    table: &TableName,
+    column: &str,
+) -> Result<Option<String>, Failure> {
+    let doing = format!("reading the partition keys of `{table}`");
+    let row =
+        session.query_opt(&doing, PARTITIONED_BY, &[&table.schema, &table.table, &column]).await?;
+    Ok(row.map(|row| row.get(0)))
+}

@@ -1,0 +1,47 @@
+//! `timestamp` columns in a database whose time zone is not UTC.
+
+use super::*;
+
+on_each_postgres!(local_time_is_reported_until_the_fix_is_applied);
+on_postgres!(the_servers_zone_counts_unless_the_database_overrides_it);
+
+const WARNING: &str = "read as UTC";
+
+const TABLE: &str = "\
+CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
+                     created_at timestamp DEFAULT now(), \"Written\" timestamp DEFAULT now())
+PARTITION BY RANGE (\"Written\")";
+
+async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
+    let database = Database::create(server, "local_time").await;
+    let (sql, name) = (database.sql(), database.name());
+    sql.run(TABLE).await;
+    sql.run(&format!("ALTER DATABASE {name} SET timezone = 'America/Los_Angeles'")).await;
+    sql.run(&format!("ALTER ROLE {name} SET timezone = 'UTC'")).await;
+    let retaining = |retention| {
+        let tables = json!([{"table": "public.outbox", "retention": retention}]);
+        Settings::stdout(&database).with("source.postgres.tables", tables)
+    };
+    let polling = retaining(json!({"keep": "6h"})).with("source.postgres.mode", "table");
+    check(&polling).await.fix("warning", &[WARNING, "`created_at`", "`retention`", "`resend`"]);
+
+    let settings = retaining(json!({"keep": "6h", "column": "Written"}));
+    let checked = check(&settings).await;
+    for (column, reader) in [("`created_at`", "`resend`"), ("`Written`", "`retention`")] {
+        let fix = checked.fix("warning", &[WARNING, column, reader, "America/Los_Angeles"]);
+        sql.run(&typed(&fix)[0]).await;
+    }
+    assert_no_warning(&settings, WARNING).await;
+}
+
+async fn the_servers_zone_counts_unless_the_database_overrides_it(server: Server) {
+    // London's offset is zero in winter only, and Reykjavik's all year.
+    let postgres = PrivatePostgres::start(server, &[("timezone", "Europe/London")]).await;
+    let database = Database::create_on(&postgres.cluster(), "server_zone").await;
+    let (sql, settings) = (database.sql(), Settings::stdout(&database));
+    sql.run(TABLE).await;
+    check(&settings).await.fix("warning", &[WARNING, "Europe/London"]);
+    let name = database.name();
+    sql.run(&format!("ALTER DATABASE {name} SET timezone = 'Atlantic/Reykjavik'")).await;
+    assert_no_warning(&settings, WARNING).await;
+}
