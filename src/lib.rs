@@ -49,12 +49,15 @@ pub mod internals {
     }
     pub mod parked {
         pub use crate::outbox::Place;
+        pub use crate::postgres::replication::quote::TableName;
+        pub use crate::postgres::replication::rows::Rows;
         pub use crate::postgres::store::parked::{
-            OTHER_HOLDER, ParkingHolder, find, kept_since, load, park, refuse, remove, revive,
-            show, skip, totals, units,
+            OTHER_HOLDER, ParkingHolder, find, kept_since, load, needed_rows, park, refuse, remove,
+            rename_tables, reroute, revive, show, skip, totals, units,
         };
         pub use crate::relay::parked::{
-            Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedTotals, ParkedUnit, Refusal,
+            Assignment, Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedTotals, ParkedUnit,
+            Refusal, Rerouter,
         };
     }
     pub mod pgoutput {

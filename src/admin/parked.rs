@@ -38,7 +38,18 @@ impl ParkedTable {
         parked::find(&self.session, &self.slot, filter, fates, after, limit).await
     }
 
-    pub async fn show(&self, id: &str) -> Result<Vec<ParkedRow>, Failure> {
-        parked::show(&self.session, &self.slot, id).await
+    pub async fn check_unambiguous(
+        &self,
+        filter: &ParkedFilter,
+        fates: &[Fate],
+    ) -> Result<(), Failure> {
+        parked::check_unambiguous(&self.session, &self.slot, filter, fates).await
+    }
+
+    pub async fn show(&self, id: &str, table: Option<String>) -> Result<Vec<ParkedRow>, Failure> {
+        let filter = ParkedFilter { table, ..ParkedFilter::default() };
+        let mut rows = parked::show(&self.session, &self.slot, id).await?;
+        rows.retain(|row| filter.includes_table(&row.line.schema, &row.line.table));
+        Ok(rows)
     }
 }

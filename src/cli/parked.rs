@@ -95,7 +95,7 @@ enum ParkedCommand {
     /// Skip parked events, so that later events with the same ordering key are delivered.
     ///
     /// Skipped events stay in `pgoutbox.parked` with the user and the reason. Select events with --id or --cause.
-    /// --key and --to also skip deliverable events that are waiting behind a rejected one, so use --dry-run first.
+    /// --table, --key and --to also skip deliverable events that are waiting behind a rejected one, so use --dry-run first.
     #[command(after_help = SKIP_EXAMPLES)]
     Skip(SkipArgs),
 }
@@ -139,6 +139,9 @@ struct ParkedShowArgs {
     /// The event ID.
     #[arg(allow_hyphen_values = true)]
     id: String,
+    /// Only events of this table (`schema.table`) or logical message prefix.
+    #[arg(long, value_name = "TABLE", allow_hyphen_values = true)]
+    table: Option<String>,
     /// Print one line of JSON, without truncating values.
     #[arg(long)]
     json: bool,
@@ -229,10 +232,9 @@ async fn list(
 async fn show(
     config: &Config,
     line: Result<RelayLine, Failure>,
-    ParkedShowArgs { id, json, .. }: ParkedShowArgs,
+    ParkedShowArgs { id, table, json, .. }: ParkedShowArgs,
 ) -> Result<(), Failure> {
-    let table = open_table(config, line).await?;
-    let rows = table.show(&id).await?;
+    let rows = open_table(config, line).await?.show(&id, table).await?;
     if rows.is_empty() {
         return Err(Failure::definite(format!("event `{id}` is not parked"))
             .fix("list parked events: `pgoutbox parked list`"));
@@ -324,6 +326,7 @@ async fn preview(
     what: &str,
 ) -> Result<(), Failure> {
     let table = open_table(config, line).await?;
+    table.check_unambiguous(filter, fates).await?;
     let (mut events, mut keys, mut after) = (0, HashSet::new(), None);
     loop {
         let found = table.find(filter, fates, after, PAGE).await?;
@@ -342,8 +345,13 @@ async fn preview(
 
 fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
     let mut screen = Screen::new(false);
+    let tables: HashSet<_> = events.iter().map(|it| (&it.schema, &it.table)).collect();
     for event in events {
-        let shown = if json { print(&json_line(event)) } else { screen.show(&block(event)) };
+        let shown = if json {
+            print(&json_line(event))
+        } else {
+            screen.show(&block(event, tables.len() > 1))
+        };
         shown.map_err(unwritable)?;
     }
     Ok(())

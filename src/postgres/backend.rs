@@ -129,6 +129,7 @@ impl Postgres {
         holder: ParkingHolder,
         position: Lsn,
     ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
+        store::parked::reroute(session, &holder, config).await?;
         let content = store::worker::content(session, &holder.slot, position).await?;
         let is_open = resend::read(session, &holder.slot).await?.is_some_and(|it| it.is_open());
         let resender =

@@ -38,6 +38,8 @@ pub enum Fault {
     ReturnEarly,
     /// The first Kafka producer has no address of a broker, as librdkafka after one said that the cluster has none.
     ForgetBrokers,
+    /// Leaves parked events under the sink and ordering key of an earlier configuration.
+    SkipReroute,
 }
 
 /// Whether this build can commit faults at all.

@@ -77,7 +77,7 @@ impl ParkedRequest {
         };
         if *filter == ParkedFilter::default() {
             return Err(Failure::configuration("no events selected")
-                .fix("select events with --id, --key, --to or --cause, or use --all"));
+                .fix("select events with --id, --table, --key, --to or --cause, or use --all"));
         }
         match self {
             // Our own fixes have `WHY` where the reason belongs.

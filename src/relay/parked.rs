@@ -1,9 +1,12 @@
 //! Parked events, as the relay and its store exchange them.
 
+mod rerouting;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::outbox::{OutboxEvent, Place, Transaction};
+pub use self::rerouting::{Assignment, Rerouter};
+use crate::outbox::{OutboxEvent, Place, Shape, Transaction};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -107,5 +110,35 @@ pub struct ParkedFilter {
     pub to: Option<String>,
     /// The code of the event's own refusal, in any case; those that only wait behind it have none.
     pub cause: Option<String>,
+    /// A table, with or without its schema, or a logical message prefix. Older relays reject the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub table: Option<String>,
     pub all: bool,
+    /// The events in memory that `ids` and `table` select. The core adds them, so that the store can detect an ambiguous ID.
+    #[serde(skip)]
+    pub held: Vec<EventName>,
+}
+
+impl ParkedFilter {
+    /// Whether `ids` and `table` select this event.
+    pub fn names(&self, id: &str, shape: &Shape) -> bool {
+        self.ids.iter().any(|it| it == id) && self.includes_table(&shape.schema, &shape.table)
+    }
+
+    pub fn includes_table(&self, schema: &str, table: &str) -> bool {
+        self.table.as_ref().is_none_or(|it| it == table || *it == qualified_name(schema, table))
+    }
+}
+
+/// Identifies an event for an operator: IDs are unique only within a table.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub struct EventName {
+    pub id: String,
+    /// See [`qualified_name`].
+    pub table: String,
+}
+
+/// `schema.table`, or the prefix of a logical message, which has no schema.
+pub fn qualified_name(schema: &str, table: &str) -> String {
+    if schema.is_empty() { table.to_owned() } else { format!("{schema}.{table}") }
 }

@@ -4,6 +4,8 @@
 //! [`StoreJob::Park`] and [`StoreJob::Remove`] until their outcome is certain. Once another process has opened the stream,
 //! every write is answered with [`StoreAnswer::Fenced`].
 //!
+//! Before a session, the store assigns its events to queues with a [`Rerouter`](super::parked::Rerouter).
+//!
 //! A *barrier* is a position of the source from which on a write is as durable as the stream itself (guarantee 3). It is
 //! `None` if the write already is.
 

@@ -7,18 +7,21 @@ use crate::postgres::store::parked::{ParkedColumn, ParkedLine, ParkedRow};
 use crate::primitives::shell;
 use crate::primitives::terminal::cut;
 use crate::primitives::unit::{counted, show_bytes};
-use crate::relay::parked::Fate;
+use crate::relay::parked::{Fate, qualified_name};
 
 /// Characters of a value that are shown.
 const BEGINNING: usize = 300;
 
 /// One event of a list.
-pub(super) fn block(event: &ParkedLine) -> Vec<StatusLine> {
+pub(super) fn block(event: &ParkedLine, with_table: bool) -> Vec<StatusLine> {
     let key = event.key.as_ref().map_or_else(String::new, |key| format!(", key {key}"));
     let mut lines = vec![
         StatusLine::new("event", format!("{}{key}", name(event))),
         StatusLine::new("to", to(event)),
     ];
+    lines.extend(
+        with_table.then(|| StatusLine::new("table", qualified_name(&event.schema, &event.table))),
+    );
     lines.extend(state(event));
     lines
 }
@@ -120,10 +123,14 @@ fn column(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusL
 /// Commands that make an end of it, each with what it does.
 fn ways_out(event: &ParkedLine, file: Option<&Path>) -> Vec<(&'static str, String)> {
     let file = file.map(Path::to_string_lossy);
+    let table = qualified_name(&event.schema, &event.table);
     let command = |verb| {
         let config = file.as_deref().into_iter().flat_map(|file| ["-c", file]);
         shell::command(
-            ["pgoutbox", "parked", verb].into_iter().chain(config).chain(["--id", &event.id]),
+            ["pgoutbox", "parked", verb]
+                .into_iter()
+                .chain(config)
+                .chain(["--table", &table, "--id", &event.id]),
         )
     };
     let (retry, skip) = (command("retry"), command("skip") + " --reason 'WHY'");
@@ -173,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_list_says_why_and_since_when() {
-        insta::assert_snapshot!(text(&block(&event())), @r"
+        insta::assert_snapshot!(text(&block(&event(), false)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
         reason      not authorized (TOPIC_AUTHORIZATION_FAILED)
@@ -184,7 +191,7 @@ mod tests {
     #[test]
     fn an_event_without_a_refusal_waits_behind_another_one() {
         let none = ParkedLine { reason: None, code: None, first_tried_at: None, ..event() };
-        insta::assert_snapshot!(text(&block(&none)), @r"
+        insta::assert_snapshot!(text(&block(&none, false)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
         waiting     behind an earlier event with the same ordering key
@@ -193,7 +200,7 @@ mod tests {
         let (at, why) = (Some(event().parked_at), Some("test order".to_owned()));
         let gone = ParkedLine { skipped_by: by, skipped_at: at, skip_reason: why, ..none };
         let gone = ParkedLine { fate: Fate::Skipped, ..gone };
-        insta::assert_snapshot!(text(&block(&gone)), @r"
+        insta::assert_snapshot!(text(&block(&gone, false)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
         skipped     2026-01-02T03:04:16.000000Z, by ann: test order
@@ -229,9 +236,9 @@ mod tests {
                     payload = (3MiB, stored only in the outbox table)
         fix         allow the relay's user to write to the topic `refund`
         to retry it now:
-          pgoutbox parked retry -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
+          pgoutbox parked retry -c orders.yaml --table public.outbox --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
         to skip it:
-          pgoutbox parked skip -c orders.yaml --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --reason 'WHY'
+          pgoutbox parked skip -c orders.yaml --table public.outbox --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --reason 'WHY'
         ");
     }
 }

@@ -10,6 +10,9 @@ pub(super) struct ParkedWanted {
     /// Only the event with this ID; can be repeated.
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     id: Vec<String>,
+    /// Only events of this table (`schema.table`) or logical message prefix.
+    #[arg(long, value_name = "TABLE", allow_hyphen_values = true)]
+    table: Option<String>,
     /// Only events with this aggregate ID, or this ordering key as shown by `list`.
     #[arg(long, allow_hyphen_values = true)]
     key: Option<String>,
@@ -23,23 +26,23 @@ pub(super) struct ParkedWanted {
 
 impl ParkedWanted {
     pub(super) fn filter(self) -> ParkedFilter {
-        let Self { id: ids, key, to, cause } = self;
-        let all = ids.is_empty() && key.is_none() && to.is_none() && cause.is_none();
-        ParkedFilter { ids, key, to, cause, all }
+        let Self { id: ids, table, key, to, cause } = self;
+        let all = ids.is_empty() && [&table, &key, &to, &cause].iter().all(|it| it.is_none());
+        ParkedFilter { ids, key, to, cause, table, all, held: Vec::new() }
     }
 }
 
 /// The same for what changes something: there, everything has to be asked for.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("chosen")
-    .args(["id", "key", "to", "cause", "all"])
+    .args(["id", "table", "key", "to", "cause", "all"])
     .required(true)
     .multiple(true))]
 pub(super) struct Chosen {
     #[command(flatten)]
     wanted: ParkedWanted,
     /// Select all parked events.
-    #[arg(long, conflicts_with_all = ["id", "key", "to", "cause"])]
+    #[arg(long, conflicts_with_all = ["id", "table", "key", "to", "cause"])]
     all: bool,
 }
 

@@ -9,10 +9,15 @@ mod holder;
 mod own_row;
 mod write;
 mod read;
+mod renamed_columns;
+mod rerouting;
 mod operator;
 
 pub use holder::{OTHER_HOLDER, ParkingHolder};
-pub use operator::{ParkedColumn, ParkedLine, ParkedRow, find, revive, show, skip};
+pub use operator::{
+    ParkedColumn, ParkedLine, ParkedRow, check_unambiguous, find, revive, show, skip,
+};
 pub use own_row::{needed_rows, parked_ids};
 pub use read::{kept, kept_since, load, totals, units};
+pub use rerouting::{rename_tables, reroute};
 pub use write::{ParkedWrite, bury, park, refuse, remove};

@@ -26,7 +26,7 @@ use crate::relay::backend::Storage;
 use crate::relay::parked::{Fate, Refusal};
 use crate::relay::report::journal::SeenOutcome;
 use crate::relay::store::{ParkReceipt, StoreAnswer, StoreJob};
-use crate::routing::{RoutedEvent, ordering_hash};
+use crate::routing::RoutedEvent;
 
 const DROP_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -122,11 +122,8 @@ impl Parker {
         if self.queues.is_empty() {
             return None;
         }
-        let shape = &event.event.shape;
-        // An unreadable logical message may have any key of its prefix.
-        let prefix = shape.schema.is_empty().then(|| ordering_hash("", &shape.table, &[]));
         let own = QueueId::new(Some(event.sink), event.ordering_key, place);
-        self.queues.waits(own, &event.destination, prefix, is_retry)
+        self.queues.waits(own, place, &event.destination, convert::prefix_key(event), is_retry)
     }
 
     /// Queues a live event behind an earlier one.

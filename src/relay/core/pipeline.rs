@@ -35,6 +35,7 @@ pub struct Pipeline {
 pub(super) struct Limits {
     pub(super) window_events: usize,
     pub(super) window_bytes: usize,
+    pub(super) max_event_size: usize,
     pub(super) parked: ParkedTotals,
     pub(super) grace_period: Duration,
     pub(super) on_halt: OnHalt,
@@ -52,6 +53,7 @@ impl Pipeline {
         let limits = Limits {
             window_events: config.source.window_events,
             window_bytes: config.source.window_bytes,
+            max_event_size: config.source.max_event_size,
             parked: ParkedTotals {
                 events: config.parking.max_events as u64,
                 bytes: config.parking.max_bytes,

@@ -15,6 +15,7 @@
 
 mod obstacle;
 mod queue;
+mod precedence;
 mod report;
 mod tries;
 mod writes;
@@ -77,7 +78,7 @@ pub struct Parking {
 #[derive(Clone, Copy, Debug)]
 pub enum Waits {
     In(QueueId),
-    /// In a new queue, since its destination refuses everything.
+    /// In a new queue, since its destination refuses everything or another queue precedes it.
     For(u32, QueueId),
 }
 
@@ -111,7 +112,9 @@ impl Parking {
     }
 
     fn add_stored(&mut self, StoredQueue { id, first, events, cause }: StoredQueue, now: Instant) {
-        let obstacle = self.obstacles.know(cause, now);
+        let predecessor = self.predecessor(id, id, None, first).and_then(|it| self.queues.get(&it));
+        let obstacle =
+            predecessor.map_or_else(|| self.obstacles.know(cause, now), |it| it.obstacle);
         let stored = u32::try_from(events).unwrap_or(u32::MAX);
         self.queues.insert(id, ParkingQueue { obstacle, stored, first });
         self.obstacles.add_queue(obstacle, id);
@@ -158,6 +161,11 @@ impl Parking {
         self.waiting
     }
 
+    /// The events that wait in memory, in no particular order.
+    pub fn held(&self) -> impl Iterator<Item = &HeldEvent> {
+        self.awake.values().flat_map(|awake| &awake.waiting)
+    }
+
     /// The WAL has been read up to `position`. Before it has got past what it repeats, nothing of the table is sent: an
     /// event that was delivered and removed comes again, and must come before those that are still there.
     pub fn got_to(&mut self, position: Position) {
@@ -175,10 +183,11 @@ impl Parking {
     }
 
     /// Where an event of the queue `own` has to wait, if it must not be sent now. `table` is the key of a queue that all
-    /// events of its table wait in. One that is tried may go to a destination that refuses everything.
+    /// events of its table wait for. One that is tried may go to a destination that refuses everything.
     pub fn waits(
         &self,
         own: QueueId,
+        place: Place,
         destination: &Destination,
         table: Option<u64>,
         is_tried: bool,
@@ -186,10 +195,13 @@ impl Parking {
         if self.is_empty() {
             return None;
         }
-        let keys = [Some(own.key), table].into_iter().flatten();
-        let mut known = keys.flat_map(|key| [None, own.sink].map(|sink| QueueId { sink, key }));
-        if let Some(id) = known.find(|id| self.queues.contains_key(id)) {
-            return Some(Waits::In(id));
+        if self.queues.contains_key(&own) {
+            return Some(Waits::In(own));
+        }
+        if let Some(queue) =
+            self.predecessor(own, own, table, place).and_then(|id| self.queues.get(&id))
+        {
+            return Some(Waits::For(queue.obstacle, own));
         }
         if is_tried {
             return None;

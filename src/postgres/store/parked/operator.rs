@@ -1,16 +1,20 @@
 //! What an operator sees of the parked events, and decides about them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 use tokio_postgres::types::ToSql;
 
 use super::ParkingHolder;
+use super::stored::text_of;
 use super::text::TextColumn;
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
+use crate::primitives::shell;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::{Fate, ParkedFilter};
+use crate::relay::parked::{EventName, Fate, ParkedFilter};
 
 const DOING: &str = "reading `pgoutbox.parked`";
 
@@ -19,6 +23,9 @@ const LINE: &str = "\
 id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
 table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
 last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, size AS bytes";
+
+/// As `qualified_name` formats it.
+const TABLE: &str = "concat_ws('.', nullif(table_schema, ''), table_name)";
 
 /// One event without its values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +85,7 @@ struct Sought {
     key: Option<Vec<String>>,
     to: Option<Vec<String>>,
     cause: Option<Vec<String>>,
+    table: Option<Vec<String>>,
 }
 
 impl Sought {
@@ -88,24 +96,25 @@ impl Sought {
             let stored = texts.iter().map(|text| column.escape(text.as_bytes()).into_owned());
             (!texts.is_empty()).then(|| plain.map(str::to_owned).chain(stored).collect())
         };
-        let ParkedFilter { ids, key, to, cause, all } = filter;
-        let [key, to, cause] = [key, to, cause].map(|text| forms(text.as_slice()));
-        let sought = Self { ids: forms(ids), key, to, cause };
-        let has_any =
-            [&sought.ids, &sought.key, &sought.to, &sought.cause].iter().any(|it| it.is_some());
+        let ParkedFilter { ids, key, to, cause, table, all, held: _ } = filter;
+        let has_any = !ids.is_empty() || [key, to, cause, table].iter().any(|it| it.is_some());
+        let [key, to, cause, table] = [key, to, cause, table].map(|text| forms(text.as_slice()));
+        let sought = Self { ids: forms(ids), key, to, cause, table };
         (*all || has_any).then_some(sought)
     }
 
-    fn parameters(&self) -> [&(dyn ToSql + Sync); 4] {
-        [&self.ids, &self.key, &self.to, &self.cause]
+    fn parameters(&self) -> [&(dyn ToSql + Sync); 5] {
+        [&self.ids, &self.key, &self.to, &self.cause, &self.table]
     }
 
     /// A condition in SQL on a parked event; its parameters begin with `$first`. Destinations read as
     /// `routing::Destination::name` has them.
     fn condition(first: usize) -> String {
-        let [ids, key, to, cause] = [0, 1, 2, 3].map(|offset| format!("${}", first + offset));
+        let [ids, key, to, cause, table] =
+            [0, 1, 2, 3, 4].map(|offset| format!("${}", first + offset));
         format!(
             "({ids}::text[] IS NULL OR id = ANY ({ids}))
+             AND ({table}::text[] IS NULL OR table_name = ANY ({table}) OR {TABLE} = ANY ({table}))
              AND ({key}::text[] IS NULL OR aggregate_id = ANY ({key})
                   OR array_to_string(key, '/', '') = ANY ({key}))
              AND ({cause}::text[] IS NULL OR upper(code) IN (SELECT upper(cause) FROM unnest({cause}) AS cause))
@@ -154,6 +163,40 @@ pub async fn find(
     session.read(DOING, &sql, &[&ours[..], &sought.parameters()].concat()).await
 }
 
+/// Fails if one of the filter's IDs selects events of several tables.
+pub async fn check_unambiguous(
+    session: &SqlSession,
+    slot: &str,
+    filter: &ParkedFilter,
+    fates: &[Fate],
+) -> Result<(), Failure> {
+    if filter.ids.is_empty() {
+        return Ok(());
+    }
+    let Some(sought) = Sought::new(filter, text_column(session).await?) else { return Ok(()) };
+    let fates: Vec<&str> = fates.iter().map(|fate| fate.name()).collect();
+    let sql = format!(
+        "SELECT DISTINCT id, {TABLE} AS table FROM pgoutbox.parked WHERE slot = $1 AND fate = ANY ($2) AND {}",
+        Sought::condition(3)
+    );
+    let ours: [&(dyn ToSql + Sync); 2] = [&slot, &fates];
+    let stored =
+        session.read::<EventName>(DOING, &sql, &[&ours[..], &sought.parameters()].concat()).await?;
+    let stored =
+        stored.iter().map(|it| EventName { id: text_of(&it.id), table: text_of(&it.table) });
+    let mut tables: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for EventName { id, table } in stored.chain(filter.held.iter().cloned()) {
+        tables.entry(id).or_default().insert(table);
+    }
+    let Some((id, tables)) = tables.iter().find(|(_, tables)| tables.len() > 1) else {
+        return Ok(());
+    };
+    let option = |table: &String| format!("`{}`", shell::command(["--table", table]));
+    let examples: Vec<_> = tables.iter().take(3).map(option).collect();
+    Err(Failure::configuration(format!("ID `{id}` matches events of {} tables", tables.len()))
+        .fix(format!("select one table, for example with {}", examples.join(" or "))))
+}
+
 /// All events with this id: mostly one.
 pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<ParkedRow>, Failure> {
     #[derive(Deserialize)]
@@ -191,6 +234,8 @@ pub async fn skip(
     by: &str,
 ) -> Result<Vec<Place>, Failure> {
     let Some(sought) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
+    check_unambiguous(session, &holder.slot, filter, &[Fate::Parked, Fate::Halted, Fate::Dead])
+        .await?;
     let sql = format!(
         "UPDATE pgoutbox.parked AS kept
          SET fate = 'skipped', skipped_at = now(), skip_reason = $3, skipped_by = $4
@@ -216,6 +261,8 @@ pub async fn revive(
     }
     let Some(sought) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
     if sought.ids.is_some() {
+        let fates = [Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped];
+        check_unambiguous(session, &holder.slot, filter, &fates).await?;
         // The relay knows them by their places, which are not always theirs alone.
         let sql = format!(
             "UPDATE pgoutbox.parked AS kept

@@ -55,9 +55,23 @@ pub(super) async fn values(
 
 /// The ids, as a query, of rows that have to stay: values of their events are only there.
 ///
-/// The events may be of any table, because theirs may have been renamed since they were parked.
+/// The events may be of any table, because theirs may have been renamed since they were parked. So may the ID column:
+/// if an event has no column of that name, each of its values with the ID's type counts.
 pub fn needed_rows(rows: &Rows) -> String {
-    ids(rows, "table_schema <> '' AND column_lengths IS NOT NULL")
+    let by_reference = "table_schema <> '' AND column_lengths IS NOT NULL";
+    format!(
+        "{} UNION ALL
+         SELECT CASE WHEN is_escaped THEN {} ELSE value END
+         FROM pgoutbox.parked, unnest(column_types, column_values) AS stored (type_oid, value)
+         WHERE {by_reference} AND value IS NOT NULL AND NOT column_names && ARRAY[{}]
+           AND type_oid = (SELECT atttypid::bigint FROM pg_attribute
+                           WHERE attrelid = to_regclass({}) AND attname = {})",
+        ids(rows, by_reference),
+        unescaped("value"),
+        stored_forms(&rows.id),
+        literal(&rows.table.sql()),
+        literal(&rows.id),
+    )
 }
 
 /// The ids, as a query, of the table's events that the relay with this `slot` has yet to deliver.
@@ -76,7 +90,6 @@ pub fn parked_ids(rows: &Rows, slot: &str) -> String {
 ///
 /// The stored column value comes first, because the event's id may be formatted differently (`char(n)`, timestamps).
 fn ids(rows: &Rows, condition: &str) -> String {
-    let unescaped = |text: &str| format!("convert_from(decode({text}, 'escape'), {ENCODING})");
     format!(
         "SELECT coalesce((SELECT CASE WHEN is_escaped THEN {} ELSE value END
                           FROM unnest(column_names, column_values) AS stored (name, value)
@@ -86,6 +99,10 @@ fn ids(rows: &Rows, condition: &str) -> String {
         stored_forms(&rows.id),
         unescaped("id")
     )
+}
+
+fn unescaped(text: &str) -> String {
+    format!("convert_from(decode({text}, 'escape'), {ENCODING})")
 }
 
 /// An SQL list of the escaped forms that `name` can have, depending on the database's encoding.

@@ -11,7 +11,7 @@ use super::own_row;
 use super::stored::{COLUMNS, StoredEvent, StoredRefusal, key_of, text_of};
 use super::write::columns;
 use crate::config::SourceConfig;
-use crate::outbox::{Column, OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
+use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -143,7 +143,8 @@ pub async fn load(
             .map_err(|error| Failure::definite(DOING).cause(error))?;
         let first = usize::try_from(row.get::<_, i64>(0)).ok().and_then(|nth| firsts.get(nth - 1));
         let Some(first) = first.copied() else { continue };
-        let event = event(session, source, &stored, &mut shapes).await?;
+        let mut event = event(source, &stored, &mut shapes);
+        fetch_omitted(session, source, &stored, &mut event).await?;
         let next = row.get::<_, Option<&str>>(1).and_then(|place| place.parse().ok());
         match pages.last_mut().filter(|page| page.first == first) {
             Some(page) => {
@@ -204,41 +205,48 @@ fn with_gone(firsts: &[Place], mut pages: Vec<ParkedPage>) -> Vec<ParkedPage> {
     pages
 }
 
-async fn event(
+/// Adds the values that are stored only in the outbox row, if that exists and they fit `max_event_size`.
+pub(super) async fn fetch_omitted(
     session: &SqlSession,
     source: &SourceConfig,
     stored: &StoredEvent<'_>,
-    shapes: &mut Vec<Arc<Shape>>,
-) -> Result<ParkedEvent, Failure> {
-    let shape = shape(source, stored, shapes);
-    let mut event = OutboxEvent { shape, tuple: tuple(stored, &[]) };
-    let id = text_of(&stored.id);
+    ParkedEvent { event, id, .. }: &mut ParkedEvent,
+) -> Result<(), Failure> {
     if let Some(lengths) = &stored.column_lengths {
         let omitted = || lengths.iter().zip(&event.shape.columns).filter(|(it, _)| it.is_some());
         let names: Vec<_> = omitted().map(|(_, column)| &*column.name).collect();
         let left = source.max_event_size.saturating_sub(event.tuple.size());
         let length = omitted().filter_map(|(length, _)| *length).map(u64::from).sum::<u64>();
         if usize::try_from(length).is_ok_and(|length| length <= left)
-            && let Some(values) = own_row::values(session, &event, &id, &names, left).await?
+            && let Some(values) = own_row::values(session, event, id, &names, left).await?
         {
             event.tuple = tuple(stored, &values);
         }
     }
-    Ok(ParkedEvent {
+    Ok(())
+}
+
+/// Decodes a row, without its oversized values.
+pub(super) fn event(
+    source: &SourceConfig,
+    stored: &StoredEvent<'_>,
+    shapes: &mut Vec<Arc<Shape>>,
+) -> ParkedEvent {
+    ParkedEvent {
         place: stored.place(),
         transaction: Transaction {
             xid: stored.xid,
             commit_lsn: stored.commit_lsn,
             commit_time_micros: stored.committed_at.as_micros(),
         },
-        event,
-        id,
+        event: OutboxEvent { shape: shape(source, stored, shapes), tuple: tuple(stored, &[]) },
+        id: text_of(&stored.id),
         sink: stored.sink.as_deref().map(text_of),
         destination: text_of(&stored.destination),
         key: key_of(stored.key.as_deref()),
         refusal: stored.refusal.refusal(),
         fate: stored.fate,
-    })
+    }
 }
 
 /// The row; `large` are the values that are not in the table, in order, if they could be read.
@@ -262,12 +270,7 @@ fn shape(
     shapes: &mut Vec<Arc<Shape>>,
 ) -> Arc<Shape> {
     let (schema, table) = (text_of(&stored.table_schema), text_of(&stored.table_name));
-    let typed = stored.column_names.iter().zip(&stored.column_types);
-    let column = |(name, type_oid): (&Cow<'_, str>, &u32)| Column {
-        name: text_of(name),
-        type_oid: *type_oid,
-    };
-    let columns: Vec<Column> = typed.map(column).collect();
+    let columns = stored.columns();
     let is_same =
         |it: &&Arc<Shape>| it.schema == schema && it.table == table && it.columns == columns;
     if let Some(known) = shapes.iter().rev().take(KNOWN_SHAPES).find(is_same) {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::text::{TextColumn, unescape};
-use crate::outbox::{Place, Role, Value};
+use crate::outbox::{Column, Place, Role, Value};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -140,6 +140,11 @@ impl<'a> StoredEvent<'a> {
     /// Whether a value has to be read from the event's own row.
     pub(super) fn is_partial(&self) -> bool {
         self.column_lengths.is_some()
+    }
+
+    pub(super) fn columns(&self) -> Vec<Column> {
+        let typed = self.column_names.iter().zip(&self.column_types);
+        typed.map(|(name, oid)| Column { name: text_of(name), type_oid: *oid }).collect()
     }
 
     pub(super) fn place(&self) -> Place {

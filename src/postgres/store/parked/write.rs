@@ -22,7 +22,7 @@ pub struct ParkedWrite {
 }
 
 /// Keeps these events. One that is there stays as it is, but takes the newer refusal; it can become dead, and never
-/// comes back to life here.
+/// comes back to life here. A halted copy also takes the new fate and queue.
 pub async fn park(
     session: &SqlSession,
     holder: &ParkingHolder,
@@ -63,12 +63,13 @@ fn insert() -> String {
             "{name} = CASE WHEN excluded.reason IS NULL THEN kept.{name} ELSE excluded.{name} END"
         )
     });
+    let queue = ["sink", "destination", "key", "unit_hash"].map(|name| {
+        format!("{name} = CASE WHEN kept.fate = 'halted' THEN excluded.{name} ELSE kept.{name} END")
+    });
+    let hash = unit_hash("given", "given");
     format!(
         "INSERT INTO pgoutbox.parked AS kept (slot, {names}, id_hash, unit_hash)
-         SELECT holder.slot, {given}, hashtextextended(given.id, 0), hashtextextended(
-                    ROW(given.sink, given.table_schema, given.table_name, given.key,
-                        CASE WHEN given.key IS NULL THEN (given.commit_lsn, given.ordinal) END)::text,
-                    0)
+         SELECT holder.slot, {given}, hashtextextended(given.id, 0), {hash}
          FROM holder CROSS JOIN json_to_recordset($3::text::json) AS given ({typed})
          WHERE NOT EXISTS (
              SELECT FROM pgoutbox.parked AS other
@@ -82,8 +83,19 @@ fn insert() -> String {
                  WHEN kept.fate = 'parked' AND excluded.fate IN ('dead', 'skipped') THEN excluded.fate
                  ELSE kept.fate
              END,
-             {}",
+             {}, {}",
+        queue.join(", "),
         refusal.join(", ")
+    )
+}
+
+/// The SQL expression for `unit_hash`. The relation `route` has the sink, key and place, and `table` has the table's name.
+pub(super) fn unit_hash(route: &str, table: &str) -> String {
+    format!(
+        "hashtextextended(
+             ROW({route}.sink, {table}.table_schema, {table}.table_name, {route}.key,
+                 CASE WHEN {route}.key IS NULL THEN ({route}.commit_lsn, {route}.ordinal) END)::text,
+             0)"
     )
 }
 

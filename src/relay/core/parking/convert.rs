@@ -97,7 +97,7 @@ pub(super) fn queues(cx: &Context<'_>, content: StoreContent) -> Parking {
 
 fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {
     let ParkedUnit { sink, schema, table, key, first, refusal, destination, id, events } = unit;
-    // A sink that is no longer configured counts as none: the key waits in every sink until its events have a route.
+    // The store was rerouted before the session, so it names only configured sinks.
     let sink =
         cx.pipeline.dispatch.sinks().find(|it| Some(&it.name) == sink.as_ref()).map(|it| it.index);
     let key = key.map(|parts| ordering_hash(&schema, &table, &parts));
@@ -105,6 +105,12 @@ fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {
         refusal.map_or_else(|| (behind(), cx.now.wall), |it| (it.failure, it.first_at));
     let cause = Cause { sink, destination, failure, event: id, since };
     StoredQueue { id: QueueId::new(sink, key, first), first, events, cause }
+}
+
+/// The key of unreadable logical messages with this event's prefix. Their real key may be any.
+pub(super) fn prefix_key(event: &RoutedEvent) -> Option<u64> {
+    let shape = &event.event.shape;
+    shape.schema.is_empty().then(|| ordering_hash("", &shape.table, &[]))
 }
 
 pub(super) fn cause(cx: &Context<'_>, event: &RoutedEvent, failure: Failure) -> Cause {

@@ -17,7 +17,8 @@ use crate::relay::backend::Storage;
 use crate::relay::control::{ParkedAnswer, ParkedRequest};
 use crate::relay::core::context::Context;
 use crate::relay::core::interface::Effects;
-use crate::relay::core::queues::Ripe;
+use crate::relay::core::queues::{HeldEvent, Ripe};
+use crate::relay::parked::{EventName, qualified_name};
 use crate::relay::report::journal::Tone;
 use crate::relay::store::{StoreContent, StoreJob};
 
@@ -84,6 +85,11 @@ impl Parker {
         let is_busy = self.queues.is_busy() || rebuilds_queues && self.queues.is_trying();
         if let Some(pending) = self.request.as_mut().filter(|_| is_overdue || !is_busy) {
             pending.flush_deadline = None;
+            if let ParkedRequest::Skip { filter, .. } = &mut pending.request {
+                let selected =
+                    self.queues.held().filter(|it| filter.names(&it.id, &it.event.shape));
+                filter.held = selected.map(event_name).collect();
+            }
             self.jobs.push(StoreJob::Ask(pending.request.clone()));
         }
     }
@@ -108,7 +114,7 @@ impl Parker {
                 ParkedRequest::Retry(_) => self.complete_retry(cx, &affected, content),
                 ParkedRequest::Skip { filter, reason, by } => {
                     let events =
-                        affected.len() as u64 + self.rebuild_queues(cx, content, &filter.ids);
+                        affected.len() as u64 + self.rebuild_queues(cx, content, &filter.held);
                     info!(events, reason, by, "an operator skipped parked events");
                     cx.pipeline.journal.note(
                         Tone::Warning,
@@ -159,14 +165,14 @@ impl Parker {
         &mut self,
         cx: &mut Context<'_>,
         content: StoreContent,
-        skipped: &[String],
+        skipped: &[EventName],
     ) -> u64 {
         let mut skipped_in_memory = 0;
         for (queue, cause, event) in self.queues.replace(convert::queues(cx, content)) {
             if self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
                 continue;
             }
-            if skipped.contains(&event.id) {
+            if skipped.contains(&event_name(&event)) {
                 cx.marks.settle(event.number);
                 skipped_in_memory += 1;
             } else {
@@ -178,4 +184,8 @@ impl Parker {
         self.recall_blocked(cx);
         skipped_in_memory
     }
+}
+
+fn event_name(HeldEvent { id, event, .. }: &HeldEvent) -> EventName {
+    EventName { id: id.clone(), table: qualified_name(&event.shape.schema, &event.shape.table) }
 }

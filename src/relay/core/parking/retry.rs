@@ -3,14 +3,15 @@
 use tracing::warn;
 
 use super::{Parker, convert};
-use crate::outbox::Position;
+use crate::outbox::{Position, Value};
+use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
 use crate::relay::core::context::Context;
-use crate::relay::core::queues::{HeldEvent, Tried, behind};
+use crate::relay::core::queues::{Cause, HeldEvent, QueueId, Tried, behind};
 use crate::relay::core::unsettled::Unsettled;
-use crate::relay::parked::{ParkedEvent, ParkedPage};
+use crate::relay::parked::{Fate, ParkedEvent, ParkedPage};
 use crate::relay::store::StoreJob;
-use crate::routing::Routed;
+use crate::routing::{Routed, Undeliverable};
 
 impl Parker {
     /// Sends the queues whose backoff has expired, and loads those that are stored.
@@ -63,6 +64,12 @@ impl Parker {
         match cx.pipeline.router.route(event, &transaction) {
             Routed::Deliver(event) => {
                 let event = Unsettled::new(event, place, Some(number), share).retry(tried, refusal);
+                if let Some(cause) = self.predecessor_cause(cx, event.queue(), &event) {
+                    self.queues.called_back(tried, place, true);
+                    let (queue, held) =
+                        (event.queue(), convert::held(cx, event, number, None, Fate::Parked));
+                    return self.queues.hold(queue, held, cause, cx.now.instant);
+                }
                 match self.find_queue(&event.event, place, true) {
                     Some(queue) => {
                         self.queues.called_back(tried, place, true);
@@ -93,9 +100,7 @@ impl Parker {
             Routed::Deliver(event) => {
                 let event =
                     Unsettled::new(event, place, None, Share::default()).retry(tried, refusal);
-                if self.queues.is_behind(tried, event.queue()) {
-                    // The event had no route, and another one of its key already waits for the sink that it has now.
-                    let cause = convert::cause(cx, &event.event, behind());
+                if let Some(cause) = self.predecessor_cause(cx, tried.queue, &event) {
                     self.queues.put_back(tried, place, cause, cx.now.instant);
                 } else {
                     cx.send(event);
@@ -106,9 +111,22 @@ impl Parker {
                 self.queues.delivered(tried, place, false);
             }
             Routed::Undeliverable(event) => {
+                let event = explain_missing_row(event, cx.pipeline.limits.max_event_size);
                 self.on_stored_unroutable(cx, &event, tried, place, refusal.as_ref());
             }
         }
+    }
+
+    /// Why an event from the queue `from` must wait for another queue, if it must.
+    fn predecessor_cause(
+        &self,
+        cx: &Context<'_>,
+        from: QueueId,
+        event: &Unsettled,
+    ) -> Option<Cause> {
+        let prefix = convert::prefix_key(&event.event);
+        let queue = self.queues.predecessor(from, event.queue(), prefix, event.place)?;
+        Some(self.queues.cause(queue).unwrap_or_else(|| convert::cause(cx, &event.event, behind())))
     }
 
     /// The current routes drop an event that was waiting.
@@ -123,4 +141,24 @@ impl Parker {
             warn!(event, suppressed, "dropped a waiting event, as {setting} now specifies");
         }
     }
+}
+
+/// If a stored event fits the size limit and still lacks a value, the store could not read its outbox row.
+fn explain_missing_row(event: Undeliverable, max_event_size: usize) -> Undeliverable {
+    let (shape, tuple) = (&event.event.shape, &event.event.tuple);
+    let omitted = tuple.values().map(|value| match value {
+        Value::Omitted(length) => u64::from(length),
+        _ => 0,
+    });
+    let size = omitted.sum::<u64>() + tuple.size() as u64;
+    if event.word != "too_large" || shape.schema.is_empty() || size > max_event_size as u64 {
+        return event;
+    }
+    let message = format!(
+        "its oversized value is stored only in `{}.{}`, where the row is missing, changed or unreadable",
+        shape.schema, shape.table
+    );
+    let fix =
+        "restore the row, its column names and the relay's SELECT privilege, or skip the event";
+    Undeliverable { reason: Failure::new(event.reason.class(), message).fix(fix), ..event }
 }

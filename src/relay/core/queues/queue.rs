@@ -11,8 +11,7 @@ use crate::primitives::window::Share;
 use crate::relay::parked::{Fate, Refusal};
 use crate::routing::SinkIndex;
 
-/// The events of one ordering key on their way to one sink. Without a sink: those on their way to any, since an
-/// earlier one of the key has no route.
+/// The events of one ordering key on their way to one sink. Without a sink: those of the key that have no route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueId {
     pub(super) sink: Option<SinkIndex>,
@@ -28,6 +27,11 @@ impl QueueId {
 
     pub fn sink(self) -> Option<SinkIndex> {
         self.sink
+    }
+
+    /// The queue for this key's events that have no route.
+    pub(super) fn unrouted(self) -> Self {
+        Self { sink: None, ..self }
     }
 
     /// Whether the event at `place` has it for itself.

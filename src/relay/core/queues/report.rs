@@ -103,8 +103,8 @@ impl Parking {
 
     /// Number, ID, destination and failure of each event that waits under `refused: halt`, oldest first.
     fn halting(&self) -> Vec<(u64, &String, &String, &Failure)> {
-        let in_memory = self.awake.values().flat_map(|awake| &awake.waiting);
-        let mut halting: Vec<_> = in_memory
+        let mut halting: Vec<_> = self
+            .held()
             .filter(|event| event.fate == Fate::Halted)
             .filter_map(|event| {
                 let failure = &event.refusal.as_ref()?.failure;

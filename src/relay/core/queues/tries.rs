@@ -66,6 +66,8 @@ impl Parking {
         if !tries.load.is_empty() && tries.rows > 1 {
             tries.rows = ((LOADED - self.sending.min(LOADED)) / tries.load.len()).max(1);
         }
+        // An unrouted event must be back in its queue before later events of its key look for it.
+        tries.events.sort_by_key(|(_, event)| event.number);
         tries
     }
 
@@ -134,6 +136,7 @@ impl Parking {
             pages.into_iter().map(|page| (page.first, page)).collect();
         for id in std::mem::take(&mut self.loading) {
             let Some(queue) = self.queues.get(&id).copied() else { continue };
+            let unrouted = self.first_unrouted(id).unwrap_or(NOWHERE);
             let Some(awake) = self.awake.get_mut(&id) else { continue };
             let ParkingStage::Loads { first } = awake.stage else { continue };
             let Some(mut page) = pages.remove(&first) else {
@@ -159,7 +162,9 @@ impl Parking {
             }
             // An event that was in flight while its neighbors were stored must be stored before the later ones are sent.
             let held = awake.waiting.iter().map(|event| event.place).min().unwrap_or(NOWHERE);
-            let left = page.events.partition_point(|event| event.place <= held);
+            // Putting back an event that follows an unrouted one would recall the earlier events of its page.
+            let last = held.min(unrouted.max(first));
+            let left = page.events.partition_point(|event| event.place <= last);
             page.next = page.events.drain(left..).next().map(|event| event.place).or(page.next);
             awake.until = page.events.last().map_or(first, |event| event.place);
             awake.stage = ParkingStage::Sends { page: page_id, left, next: page.next };
@@ -279,6 +284,7 @@ impl Parking {
     ) -> bool {
         match tried {
             Some(tried) if !is_live => !self.is_sent(tried),
+            _ if self.is_blocked_after(id, place) => false,
             _ => self.queues.get(&id).is_some_and(|queue| {
                 // Even if it precedes the stored events being retried, an earlier one may have been rejected since.
                 let held = self.awake.get(&id).and_then(|awake| awake.waiting.front());
@@ -368,11 +374,6 @@ impl Parking {
         !self.delivered.0.is_empty()
     }
 
-    /// Whether earlier events of the queue `own` wait, for one that was sent from another queue.
-    pub fn is_behind(&self, tried: Tried, own: QueueId) -> bool {
-        tried.queue != own && self.queues.contains_key(&own)
-    }
-
     /// Delivered events to be removed from the table, if that is not under way; at the end of a queue that may be none.
     pub fn take_delivered(&mut self) -> Option<Vec<Place>> {
         let (places, queues) = &mut self.delivered;
@@ -389,7 +390,9 @@ impl Parking {
         let left = before.saturating_sub(events as u64);
         self.totals = ParkedTotals { events: left, bytes: bytes / before.max(1) * left };
         let mut released = Vec::new();
-        for id in self.removing.take().unwrap_or_default() {
+        let advanced = self.removing.take().unwrap_or_default();
+        self.wake_successors(&advanced);
+        for id in advanced {
             let Some(queue) = self.queues.get(&id).copied() else { continue };
             self.obstacles.back(queue.obstacle, 1);
             let Some(awake) = self.awake.get_mut(&id) else { continue };
@@ -402,6 +405,7 @@ impl Parking {
                 None => released.extend(self.release(id, queue)),
             }
         }
+        released.sort_by_key(|(_, event)| event.number);
         released
     }
 

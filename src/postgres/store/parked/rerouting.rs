@@ -1,0 +1,184 @@
+//! Updates stored events after a change of the configuration, or a rename of their table or its columns.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tracing::{info, warn};
+
+use super::renamed_columns::Catalog;
+use super::stored::{COLUMNS, StoredEvent};
+use super::text::TextColumn;
+use super::write::unit_hash;
+use super::{ParkingHolder, read};
+use crate::config::Config;
+use crate::outbox::{Role, RoleSource};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::relay::parked::{Assignment, Fate, ParkedEvent, Rerouter, qualified_name};
+
+const DOING: &str = "rerouting parked events";
+/// The limits of a page. Its last event may exceed the size.
+const PAGE_EVENTS: usize = 1000;
+const PAGE_BYTES: usize = 4 << 20;
+
+/// A row's primary key within its slot: `commit_lsn`, `ordinal` and `id_hash`.
+type Cursor = (Lsn, i64, i64);
+
+#[derive(Deserialize)]
+struct PageRow {
+    id_hash: i64,
+    #[serde(flatten)]
+    stored: StoredEvent<'static>,
+}
+
+/// Gives every stored event its current column names, sink, destination and ordering key. This includes dead and skipped
+/// events, which an operator can requeue at any time.
+///
+/// It must complete before each session. Rows are independent of each other, so the next call finishes an interrupted one.
+pub async fn reroute(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    config: &Config,
+) -> Result<(), Failure> {
+    let (mut rerouter, mut catalog) = (Rerouter::new(config), Catalog::default());
+    let (mut cursor, mut events, mut unmapped) = ((Lsn::ZERO, -1, 0), 0, BTreeSet::new());
+    loop {
+        let rows = page(session, &holder.slot, cursor).await?;
+        let Some(last) = rows.last() else { break };
+        cursor = (last.stored.commit_lsn, last.stored.ordinal.into(), last.id_hash);
+        let (mut shapes, mut changes) = (Vec::new(), Vec::new());
+        for mut row in rows {
+            let is_renamed = catalog.rename(session, &mut row.stored, holder.column).await?;
+            let mut event = read::event(&config.source, &row.stored, &mut shapes);
+            let mut assignment = rerouter.assign(&event);
+            // The route or the key may depend on an oversized value.
+            if row.stored.is_partial() && (assignment.sink.is_none() || assignment.key.is_none()) {
+                read::fetch_omitted(session, &config.source, &row.stored, &mut event).await?;
+                assignment = rerouter.assign(&event);
+            }
+            if is_renamed || assignment != Assignment::of(&event) {
+                changes.push(change(&row, &assignment, holder.column));
+            }
+            unmapped.extend(unmapped_table(&event));
+        }
+        if !changes.is_empty() {
+            events += changes.len();
+            update(session, holder, changes).await?;
+        }
+    }
+    if events > 0 {
+        info!(events, "rerouted parked events");
+    }
+    for table in unmapped {
+        warn!(
+            table,
+            fix = "restore the table's entry in `source.postgres.tables` and its column names, or skip the events",
+            "parked events cannot be delivered: the configuration does not map their ID or payload column"
+        );
+    }
+    Ok(())
+}
+
+/// Moves the stored events of each table from its old name to its new one. Call [`reroute`] afterwards.
+///
+/// This is one statement, so tables can swap names, and it can be part of the transaction that records the new names.
+pub async fn rename_tables(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    renames: &[(TableName, TableName)],
+) -> Result<(), Failure> {
+    if renames.is_empty() {
+        return Ok(());
+    }
+    let text = |name: &str| holder.column.escape(name.as_bytes()).into_owned();
+    let rename = |(old, new): &(TableName, TableName)| {
+        json!({
+            "old_schema": text(&old.schema), "old_name": text(&old.table),
+            "table_schema": text(&new.schema), "table_name": text(&new.table),
+        })
+    };
+    let renames = renames.iter().map(rename).collect::<Value>().to_string();
+    let sql = format!(
+        "UPDATE pgoutbox.parked AS kept
+         SET table_schema = given.table_schema, table_name = given.table_name, unit_hash = {}
+         FROM holder, json_to_recordset($3::text::json)
+              AS given (old_schema text, old_name text, table_schema text, table_name text)
+         WHERE kept.slot = holder.slot
+           AND (kept.table_schema, kept.table_name) = (given.old_schema, given.old_name)",
+        unit_hash("kept", "given")
+    );
+    holder
+        .change(session, "renaming the tables of parked events", &sql, &[&renames])
+        .await
+        .map(drop)
+}
+
+async fn page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<PageRow>, Failure> {
+    let names = COLUMNS.map(|(name, _)| name).join(", ");
+    let sql = format!(
+        "SELECT id_hash, {names}
+         FROM (SELECT *, sum(size) OVER (ORDER BY commit_lsn, ordinal, id_hash) - size AS bytes_before
+               FROM (SELECT * FROM pgoutbox.parked
+                     WHERE slot = $1
+                       AND (commit_lsn, ordinal, id_hash) > ($2::text::pg_lsn, $3::bigint, $4::bigint)
+                     ORDER BY commit_lsn, ordinal, id_hash LIMIT {PAGE_EVENTS}) AS candidates) AS page
+         WHERE bytes_before < {PAGE_BYTES}
+         ORDER BY commit_lsn, ordinal, id_hash"
+    );
+    session.read(DOING, &sql, &[&slot, &after.0.to_string(), &after.1, &after.2]).await
+}
+
+/// One record for [`update`].
+fn change(PageRow { id_hash, stored }: &PageRow, to: &Assignment, column: TextColumn) -> Value {
+    let key: Option<Vec<_>> = to.key.as_ref().map(|parts| {
+        parts.iter().map(|part| part.as_ref().map(|part| column.escape(part))).collect()
+    });
+    json!({
+        "commit_lsn": stored.commit_lsn, "ordinal": stored.ordinal, "id_hash": id_hash,
+        "sink": to.sink.as_ref().map(|sink| column.escape(sink.as_bytes())),
+        "destination": column.escape(to.destination.as_bytes()),
+        "key": key, "column_names": stored.column_names,
+    })
+}
+
+/// Looks each row up by itself, which keeps the plan linear on a table that has not been analyzed.
+async fn update(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    changes: Vec<Value>,
+) -> Result<(), Failure> {
+    let sql = format!(
+        "UPDATE pgoutbox.parked AS kept
+         SET sink = given.sink, destination = given.destination, key = given.key,
+             column_names = given.column_names, unit_hash = {}
+         FROM holder, json_to_recordset($3::text::json) AS given (
+                  commit_lsn pg_lsn, ordinal bigint, id_hash bigint,
+                  sink text, destination text, key text[], column_names text[])
+         CROSS JOIN LATERAL (
+             SELECT own.ctid FROM pgoutbox.parked AS own
+             WHERE (own.slot, own.commit_lsn, own.ordinal, own.id_hash)
+                 = ($1, given.commit_lsn, given.ordinal, given.id_hash)
+             OFFSET 0) AS found
+         WHERE kept.ctid = found.ctid",
+        unit_hash("given", "kept")
+    );
+    let (expected, changes) = (changes.len(), Value::from(changes).to_string());
+    if holder.change(session, DOING, &sql, &[&changes]).await?.len() < expected {
+        return Err(Failure::transient(format!(
+            "{DOING}: `pgoutbox.parked` was modified concurrently"
+        )));
+    }
+    Ok(())
+}
+
+/// The table of a waiting event whose stored columns lack a required role.
+fn unmapped_table(event: &ParkedEvent) -> Option<String> {
+    let shape = &event.event.shape;
+    let lacks_role =
+        [Role::Id, Role::Payload].iter().any(|it| *shape.role(*it) == RoleSource::Missing);
+    (lacks_role && event.fate == Fate::Parked && !shape.schema.is_empty())
+        .then(|| qualified_name(&shape.schema, &shape.table))
+}
