@@ -33,7 +33,7 @@ pub enum Broker {
     RabbitMq,
 }
 
-/// Topics 0 and 1 belong to Kafka; 2 and 3 stand for RabbitMQ exchanges.
+/// Initially, topics 0 and 1 belong to Kafka; 2 and 3 stand for RabbitMQ exchanges.
 pub type Topic = usize;
 pub const TOPICS: usize = 4;
 
@@ -122,8 +122,21 @@ pub enum Action {
     Crash,
     /// The process freezes and another takes over. The first resumes when the second exits.
     Takeover,
+    /// Restarts the process with a changed configuration.
+    Reconfigure(Edit),
+    /// Starts a session that reads up to this many unconfirmed events from their table instead of the WAL.
+    ReadTable(usize),
     /// Ends all faults.
     Heal,
+}
+
+/// A change of the configuration. Repeating it undoes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Edit {
+    RenameSinks,
+    MoveRoute(Topic),
+    RemoveRoute(Topic),
+    ChangeKey,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

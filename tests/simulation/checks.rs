@@ -72,15 +72,28 @@ impl Facts {
 impl World<'_> {
     pub fn commit(&mut self) {
         self.wal.commit();
-        for event in &self.wal.events[self.facts.len()..] {
+        let first = self.facts.len();
+        for event in &self.wal.events[first..] {
             let (is_abandoned, is_disposed) = match event.kind {
-                Kind::Valid | Kind::Poison | Kind::Unsendable => (false, false),
+                Kind::Valid | Kind::Poison | Kind::Unsendable | Kind::Unmatched => (false, false),
                 Kind::Oversized => (self.abandons_poison(), self.has(Setting::Refused("drop"))),
-                Kind::Unmatched => [self.has(Setting::OnUnmatched("drop")); 2].into(),
                 Kind::Filtered => (true, true),
             };
-            let was_rejected = matches!(event.kind, Kind::Oversized | Kind::Unmatched);
+            let was_rejected = event.kind == Kind::Oversized;
             self.facts.push(Facts { is_abandoned, is_disposed, was_rejected, ..Facts::default() });
+        }
+        self.observe_routes(first);
+    }
+
+    /// Records which events from the ID `first` on have no route.
+    pub fn observe_routes(&mut self, first: usize) {
+        let drops = self.has(Setting::OnUnmatched("drop"));
+        for (event, facts) in self.wal.events.iter().zip(&mut self.facts).skip(first) {
+            if self.routing.is_unmatched(event) {
+                facts.was_rejected = true;
+                facts.is_abandoned |= drops;
+                facts.is_disposed |= drops;
+            }
         }
     }
 
@@ -123,10 +136,25 @@ impl World<'_> {
                 (facts.is_abandoned, facts.is_disposed) = (true, true);
             }
         }
+        self.observe_store();
+        let parked =
+            || self.store.rows.values().filter(|row| row.fate == Fate::Parked && row.key.is_some());
+        let is_mixed = parked().any(|row| {
+            row.sink.is_none() && parked().any(|it| it.sink.is_some() && it.key == row.key)
+        });
+        self.coverage.mark_if(Reached::UnroutedAndRouted, is_mixed);
+        self.coverage.mark_if(
+            Reached::TableReadParked,
+            self.wal.table_read.is_some() && matches!(job, StoreJob::Park(_)),
+        );
+    }
+
+    pub fn observe_store(&mut self) {
+        let barrier = self.wal.barrier().unwrap_or_default();
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
             let fate = self.store.rows.get(&event.place).map(|row| row.fate);
             let is_stored = fate.is_some_and(|fate| fate != Fate::Halted);
-            facts.stored_at = is_stored.then_some(facts.stored_at.unwrap_or(self.wal.end()));
+            facts.stored_at = is_stored.then_some(facts.stored_at.unwrap_or(barrier));
             self.coverage.mark(match fate {
                 None => continue,
                 Some(Fate::Parked) if event.kind == Kind::Unmatched => Reached::ParkedUnroutable,
@@ -146,7 +174,7 @@ impl World<'_> {
         let is_intact = message.value == payload(event.kind)
             && message.topic.is_none_or(|topic| topic == event.topic)
             && (message.is_resent
-                || message.timestamp == Some(event.place.commit_lsn.as_u64() as i64));
+                || message.timestamp == Some(event.transaction.commit_time_micros));
         ensure!(Delivery, is_intact, "event {id} was altered: {message:?}");
         if message.topic.is_none() {
             ensure!(
@@ -169,8 +197,7 @@ impl World<'_> {
     fn check_order(&self, message: &Message) -> Checked {
         let id = message.event;
         let event = &self.wal.events[id];
-        if event.key == NO_KEY || self.facts[id].is_abandoned || self.may_have_two_queues(event.key)
-        {
+        if event.key == NO_KEY || self.facts[id].is_abandoned {
             return Ok(());
         }
         for (earlier, (other, facts)) in
@@ -178,13 +205,16 @@ impl World<'_> {
         {
             if other.key == event.key && !facts.is_written && !facts.is_abandoned {
                 let is_ordered = other.topic == event.topic
-                    || other.kind == Kind::Unmatched
-                    || [other.topic, event.topic].map(Broker::of) == [Broker::RabbitMq; 2];
+                    || self.routing.is_unmatched(other)
+                    || [other.topic, event.topic].map(|it| self.routing.broker(it))
+                        == [Some(Broker::RabbitMq); 2];
                 ensure!(Order, !is_ordered, "event {id} overtook event {earlier}");
             }
         }
         // A duplicate can be a first occurrence in its partition. A superseded relay may still use the old partitions.
-        if self.facts[id].is_written && self.conditions.partitions > 1 && !self.has_takeover() {
+        let is_partitioned = self.conditions.partitions > 1
+            && self.routing.broker(event.topic) == Some(Broker::Kafka);
+        if self.facts[id].is_written && is_partitioned && !self.has_takeover() {
             let ids = || {
                 self.messages
                     .iter()
@@ -203,18 +233,6 @@ impl World<'_> {
             );
         }
         Ok(())
-    }
-
-    /// A known limitation: a key with both unrouted and rejected events waits in two queues, which are not ordered.
-    pub fn may_have_two_queues(&self, key: Key) -> bool {
-        let events =
-            || self.wal.events.iter().zip(&self.facts).filter(|(event, _)| event.key == key);
-        !self.has(Setting::OnUnmatched("drop"))
-            && events().any(|(event, _)| event.kind == Kind::Unmatched)
-            && events().any(|(event, facts)| {
-                event.kind != Kind::Unmatched
-                    && (facts.was_rejected || self.was_blocked[event.topic])
-            })
     }
 
     /// Guarantees 1 and 3, when a session's confirmed position changes.

@@ -14,7 +14,7 @@ situations! {
     Duplicate, ReorderedAck, AckAfterGiveBack, Nack, ResetInFlight, SinkFull, DeniedTopic, DeadLetterSent, NewPartition,
     Parked, ParkedUnroutable, HaltedCopy, DeadLetterStored, Discarded, DeliveredFromStore, FailedJob, UncertainWrite,
     MissingRow, Fenced, Skipped, Retried, ResendChecked, ResendCaughtUp, WindowFull, CrashWithPendingJob,
-    WriteAfterTakeover, CleanStop, Reconnect,
+    WriteAfterTakeover, CleanStop, Reconnect, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
 }
 
 #[derive(Debug, Default)]

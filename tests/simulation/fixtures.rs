@@ -11,14 +11,17 @@ use pgoutbox::internals::metrics::Metrics;
 use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
 use pgoutbox::lsn::Lsn;
 
-use crate::actions::{Key, Kind, NO_KEY, Setting, TOPICS, Topic};
+use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPICS, Topic};
+use crate::routing::Routing;
 
-pub const SINKS: [&str; 2] = ["kafka", "rabbitmq"];
+pub const SINKS: [&str; 3] = ["kafka", "rabbitmq", "renamed"];
 pub const TOPIC_NAMES: [&str; TOPICS] = ["t0", "t1", "t2", "t3"];
+
+type Variant = (Vec<Setting>, Routing);
 
 thread_local! {
     pub static METRICS: Arc<Metrics> = Arc::new(Metrics::new("simulation", SINKS.into_iter()).unwrap());
-    static CONFIGS: RefCell<HashMap<Vec<Setting>, Rc<Config>>> = RefCell::default();
+    static CONFIGS: RefCell<HashMap<Variant, Rc<Config>>> = RefCell::default();
     static SHAPE: Arc<Shape> = {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
         let columns = names.map(|name| Column { name: name.to_owned(), type_oid: 25 });
@@ -27,12 +30,19 @@ thread_local! {
 }
 
 pub fn config(settings: &[Setting]) -> Rc<Config> {
+    routed_config(settings, Routing::default())
+}
+
+pub fn routed_config(settings: &[Setting], routing: Routing) -> Rc<Config> {
     CONFIGS.with_borrow_mut(|all| {
-        Rc::clone(all.entry(settings.to_vec()).or_insert_with(|| parse(settings).into()))
+        Rc::clone(
+            all.entry((settings.to_vec(), routing))
+                .or_insert_with(|| parse(settings, routing).into()),
+        )
     })
 }
 
-fn parse(settings: &[Setting]) -> Config {
+fn parse(settings: &[Setting], routing: Routing) -> Config {
     let (mut policy, mut rest, mut window) = ("refused: park".to_owned(), String::new(), 64);
     for setting in settings {
         match setting {
@@ -44,18 +54,27 @@ fn parse(settings: &[Setting]) -> Config {
             Setting::RateLimit => rest += "max_rate: 20\n",
         }
     }
+    let route = |topic| {
+        let (name, sink) = (TOPIC_NAMES[topic], routing.sink_name(routing.broker(topic)?));
+        Some(format!(
+            "  - {{match: {{event_type: {name}}}, sink: {sink}, topic: {name}, {policy}}}\n"
+        ))
+    };
+    let routes: String = (0..TOPICS).filter_map(route).collect();
+    let [first, second] = Broker::ALL.map(|broker| routing.sink_name(broker));
     // The core learns how a sink behaves from the sink, so both can be configured with topics.
     let text = format!(
         "source: {{postgres: {{url: unused, slot: simulation}}}}
-sinks: {{kafka: {{kafka: {{brokers: 'unused:1'}}}}, rabbitmq: {{kafka: {{brokers: 'unused:1'}}}}}}
+sinks: {{{first}: {{kafka: {{brokers: 'unused:1'}}}}, {second}: {{kafka: {{brokers: 'unused:1'}}}}}}
 routes:
-  - {{match: {{event_type: [t0, t1]}}, sink: kafka, topic: '${{event_type}}', {policy}}}
-  - {{match: {{event_type: [t2, t3]}}, sink: rabbitmq, topic: '${{event_type}}', {policy}}}
-  - {{match: {{event_type: filtered}}, drop: true}}
+{routes}  - {{match: {{event_type: filtered}}, drop: true}}
 {rest}"
     );
     let mut config = Config::parse(&text, None, &|_| None).unwrap();
     (config.source.window_events, config.source.window_bytes) = (window, window * 2048);
+    if routing.has_short_key {
+        config.source.tables[0].order_by = vec!["aggregate_id".to_owned()];
+    }
     config
 }
 

@@ -5,7 +5,7 @@ use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::actions::{Action, Broker, Execution, History, Kind, NO_KEY, Setting, TOPICS};
+use crate::actions::{Action, Broker, Edit, Execution, History, Kind, NO_KEY, Setting, TOPICS};
 use crate::source::MAX_BATCH;
 
 struct Generator {
@@ -55,6 +55,8 @@ const CHOICES: &[Choice] = &[
     (1, 0.25, |_| Action::Stop),
     (2, 0.4, |_| Action::Crash),
     (1, 0.3, |_| Action::Takeover),
+    (2, 0.4, |it| Action::Reconfigure(it.edit())),
+    (2, 0.25, |it| Action::ReadTable(1 + it.nth())),
 ];
 
 pub fn history(seed: u64) -> History {
@@ -71,7 +73,7 @@ pub fn history(seed: u64) -> History {
         (0.6, Kind::Poison),
         (0.3, Kind::Unsendable),
         (0.15, Kind::Oversized),
-        (0.15, Kind::Unmatched),
+        (0.25, Kind::Unmatched),
         (0.1, Kind::Filtered),
     ];
     let settings = subset(&mut rng, &settings);
@@ -97,6 +99,11 @@ impl Generator {
             self.topic(),
             pick(&mut self.rng, &self.kinds),
         )
+    }
+
+    fn edit(&mut self) -> Edit {
+        let (moved, removed) = (Edit::MoveRoute(self.topic()), Edit::RemoveRoute(self.topic()));
+        pick(&mut self.rng, &[Edit::RenameSinks, Edit::ChangeKey, moved, removed, removed])
     }
 
     fn topic(&mut self) -> usize {

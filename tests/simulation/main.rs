@@ -7,6 +7,7 @@ mod generate;
 mod fixtures;
 mod coverage;
 mod source;
+mod routing;
 mod store;
 mod worker;
 mod sinks;

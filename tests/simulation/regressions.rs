@@ -5,6 +5,7 @@
 use crate::actions::{
     Action::{self, *},
     Broker::*,
+    Edit::*,
     Execution::*,
     History,
     Kind::*,
@@ -145,5 +146,14 @@ fn an_event_rejected_while_a_later_one_loads_is_not_overtaken() {
     replay(&[], &[
         Insert(1, 0, Valid), Insert(2, 0, Poison), Insert(2, 0, Valid), Run,
         Insert(2, 0, Oversized), RunSink(Kafka), RunSource, Wait(60000), RunStore, Run,
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn an_event_that_gains_a_route_precedes_an_oversized_one() {
+    replay(&[], &[
+        Reconfigure(RemoveRoute(2)), Insert(0, 2, Valid), Insert(0, 3, Oversized), Insert(0, 3, Valid),
+        Run, Wait(11000), Run, Run, Run, Reconfigure(RemoveRoute(2)),
     ]);
 }

@@ -25,7 +25,11 @@ pub struct Resend {
 impl Session<'_, '_> {
     pub fn start_resend(&mut self, key: Key) -> Checked {
         let Some(parts) = key_parts(key) else { return Ok(()) };
-        let hash = ordering_hash("public", "outbox", &parts);
+        let hash = ordering_hash(
+            "public",
+            "outbox",
+            &parts[usize::from(self.world.routing.has_short_key)..],
+        );
         if self.watch(vec![hash])? {
             let events = &self.world.wal.events;
             let rows = (0..events.len()).filter(|id| events[*id].key == key).collect();

@@ -17,6 +17,7 @@ fn every_sabotage_of_the_core_is_caught() {
         (Fault::ChangeCopy, Check::Delivery),
         (Fault::InventEvent, Check::Delivery),
         (Fault::EndStale, Check::Resend),
+        (Fault::SkipReroute, Check::Order),
     ] {
         THREAD_FAULT.set(Some(fault));
         let caught = (0..DEFAULT_HISTORIES).map(generate::history).find_map(|history| {

@@ -79,6 +79,9 @@ impl<'a, 'h> Session<'a, 'h> {
                 return Ok(exit);
             } else if let Some(end) = self.effects.end.take() {
                 return self.finish(&end);
+            } else if self.has_read_table() {
+                self.world.wal.end_table_read();
+                return Ok(Exit::Reopen);
             } else if self.world.is_healed() && self.undrained().is_none() {
                 ensure!(Memory, self.window.held() == 0, "an idle core holds a buffer");
                 self.resent_key.map_or(Ok(()), |key| self.world.check_resend(key))?;
@@ -193,6 +196,16 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.exit = Some(self.world.run_process()?).filter(|exit| *exit == Exit::Drained);
                 self.change(|_| {});
             }
+            // The checks assume that all running processes have the same routes.
+            Action::Reconfigure(_) if self.world.has_takeover() => {}
+            Action::Reconfigure(edit) => {
+                self.world.reconfigure(edit);
+                self.exit = Some(Exit::Process);
+            }
+            Action::ReadTable(limit) => {
+                self.world.begin_table_read(limit);
+                self.exit = Some(Exit::Reopen);
+            }
             Action::Heal => self.heal()?,
         }
         Ok(())
@@ -243,6 +256,11 @@ impl<'a, 'h> Session<'a, 'h> {
         Ok(exit)
     }
 
+    fn has_read_table(&self) -> bool {
+        let wal = &self.world.wal;
+        wal.table_read.is_some() && self.is_owner() && self.effects.confirm == wal.source_end()
+    }
+
     fn is_owner(&self) -> bool {
         self.world.store.is_held_by(self.worker.lease)
     }
@@ -254,7 +272,7 @@ impl<'a, 'h> Session<'a, 'h> {
     }
 
     fn next_batch(&mut self, limit: usize) -> Option<Batch> {
-        if !self.is_owner() || self.stream.received() == self.world.wal.end() {
+        if !self.is_owner() || self.stream.received() == self.world.wal.source_end() {
             return None;
         }
         Some(Batch {
@@ -288,10 +306,6 @@ impl<'a, 'h> Session<'a, 'h> {
 
     fn change(&mut self, change: impl FnOnce(&mut Conditions)) {
         change(&mut self.world.conditions);
-        let Conditions { is_down, is_denied, .. } = self.world.conditions;
-        for (topic, was_blocked) in self.world.was_blocked.iter_mut().enumerate() {
-            *was_blocked |= is_denied[topic] || is_down[Broker::of(topic) as usize];
-        }
         self.clients.iter().for_each(|client| client.0.lock().update(self.world.conditions));
     }
 
@@ -403,14 +417,13 @@ impl<'a, 'h> Session<'a, 'h> {
         let World { wal, store, .. } = &*self.world;
         let needs_skip = |id: &usize| {
             let event = &wal.events[*id];
-            let is_unroutable = matches!(event.kind, Kind::Oversized | Kind::Unmatched);
+            let is_unroutable =
+                event.kind == Kind::Oversized || self.world.routing.is_unmatched(event);
             match store.rows.get(&event.place).map(|row| row.fate) {
                 Some(Fate::Skipped) => false,
                 Some(Fate::Dead) => self.world.has(Setting::SmallStore),
-                Some(Fate::Parked | Fate::Halted) => {
-                    is_unroutable || self.world.may_have_two_queues(event.key)
-                }
-                None => is_unroutable && Position::of_commit(event.place) > self.effects.confirm,
+                Some(Fate::Parked | Fate::Halted) => is_unroutable,
+                None => is_unroutable && event.place >= self.effects.confirm.next_row(),
             }
         };
         let ids: Vec<usize> = (0..wal.events.len()).filter(needs_skip).collect();

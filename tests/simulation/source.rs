@@ -1,6 +1,10 @@
 //! A write-ahead log with one replication slot. An event's ID is its index in commit order.
+//!
+//! A table read takes the oldest unconfirmed events out of the log, and numbers them just below the slot's position.
 
-use pgoutbox::internals::outbox::{OutboxEvent, Position};
+use std::ops::Range;
+
+use pgoutbox::internals::outbox::{OutboxEvent, Position, Transaction};
 use pgoutbox::internals::parked::Place;
 use pgoutbox::internals::relay::Change;
 use pgoutbox::lsn::Lsn;
@@ -11,11 +15,15 @@ use crate::fixtures::{row, transaction};
 /// The most changes in one batch.
 pub const MAX_BATCH: usize = 4;
 
+/// Leaves an LSN for table reads between a commit and its end.
+const RECORD: u64 = 3;
+
 pub struct Event {
     pub key: Key,
     pub topic: Topic,
     pub kind: Kind,
     pub place: Place,
+    pub transaction: Transaction,
     pub row: OutboxEvent,
 }
 
@@ -29,7 +37,11 @@ enum Entry {
 pub struct Wal {
     pub events: Vec<Event>,
     pub uncommitted: Vec<(Key, Topic, Kind)>,
+    /// During a table read, its stored cursor.
     pub slot: Position,
+    /// The IDs of the events of an unfinished table read.
+    pub table_read: Option<Range<usize>>,
+    rows_read: u32,
     /// Each with the LSN of its commit record.
     entries: Vec<(u64, Entry)>,
     end: u64,
@@ -41,7 +53,7 @@ pub struct Stream {
     /// The start, and every commit and keepalive position sent since.
     pub positions: Vec<Position>,
     /// The IDs of the events sent.
-    pub events: std::ops::Range<usize>,
+    pub events: Range<usize>,
 }
 
 impl Wal {
@@ -51,7 +63,7 @@ impl Wal {
 
     /// Appends a commit record, and returns the position after it.
     pub fn advance(&mut self) -> Position {
-        self.end += 2;
+        self.end += RECORD;
         self.end()
     }
 
@@ -63,15 +75,48 @@ impl Wal {
         self.entries.push((lsn, Entry::Begin));
         for (ordinal, (key, topic, kind)) in (0..).zip(self.uncommitted.drain(..)) {
             let (id, place) = (self.events.len(), Place { commit_lsn: Lsn::new(lsn), ordinal });
-            self.events.push(Event { key, topic, kind, place, row: row(id, key, topic, kind) });
+            self.events.push(Event {
+                key,
+                topic,
+                kind,
+                place,
+                transaction: transaction(lsn),
+                row: row(id, key, topic, kind),
+            });
             self.entries.push((lsn, Entry::Event(id)));
         }
         self.entries.push((lsn, Entry::Commit));
         self.advance();
     }
 
+    pub fn begin_table_read(&mut self, ids: Range<usize>) {
+        let lsn = self.slot.lsn().as_u64() - 1;
+        self.slot = Position::new(lsn, self.rows_read.into());
+        for event in &mut self.events[ids.clone()] {
+            event.place = Place { commit_lsn: Lsn::new(lsn), ordinal: self.rows_read };
+            event.transaction.commit_lsn = Lsn::new(lsn);
+            self.rows_read += 1;
+        }
+        self.entries.retain(|(_, entry)| !matches!(entry, Entry::Event(id) if ids.contains(id)));
+        self.table_read = Some(ids);
+    }
+
+    pub fn end_table_read(&mut self) {
+        (self.slot, self.table_read) = (Position::new(self.slot.lsn().as_u64() + 1, 0), None);
+    }
+
+    /// The last position that the current source can send.
+    pub fn source_end(&self) -> Position {
+        self.table_read.as_ref().map_or(self.end(), |ids| after_row(self.events[ids.end - 1].place))
+    }
+
+    /// The store's barrier for a write that has just committed.
+    pub fn barrier(&self) -> Option<Position> {
+        self.table_read.is_none().then(|| self.end())
+    }
+
     pub fn events_before(&self, position: Position) -> usize {
-        self.events.partition_point(|event| event.place.commit_lsn < position.lsn())
+        self.events.partition_point(|event| event.place < position.next_row())
     }
 
     pub fn stream(&self, start: Position) -> Stream {
@@ -87,6 +132,16 @@ impl Stream {
     }
 
     pub fn read(&mut self, wal: &Wal, limit: usize) -> Vec<Change> {
+        if wal.table_read.is_some() {
+            let Event { place, transaction, row, .. } = &wal.events[self.events.end];
+            self.events.end += 1;
+            self.positions.push(after_row(*place));
+            return vec![
+                Change::Begin(*transaction, place.ordinal),
+                Change::Event(row.clone()),
+                Change::Commit(self.received()),
+            ];
+        }
         if self.next == wal.entries.len() {
             self.positions.push(wal.end());
             return vec![Change::Progress(wal.end())];
@@ -94,16 +149,24 @@ impl Stream {
         let entries = wal.entries[self.next..].iter().take(limit);
         self.next += entries.len();
         let change = |(lsn, entry): &(u64, Entry)| match entry {
-            Entry::Begin => Change::Begin(transaction(*lsn), 0),
+            Entry::Begin => {
+                // A table read may have taken the transaction's first events.
+                let next = wal.events.get(self.events.end);
+                Change::Begin(transaction(*lsn), next.map_or(0, |event| event.place.ordinal))
+            }
             Entry::Event(id) => {
                 self.events.end = id + 1;
                 Change::Event(wal.events[*id].row.clone())
             }
             Entry::Commit => {
-                self.positions.push(Position::new(lsn + 1, 0));
+                self.positions.push(Position::new(lsn + RECORD - 1, 0));
                 Change::Commit(self.received())
             }
         };
         entries.map(change).collect()
     }
+}
+
+fn after_row(place: Place) -> Position {
+    Position::new(place.commit_lsn.as_u64(), u64::from(place.ordinal) + 1)
 }

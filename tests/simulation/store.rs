@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox::internals::config::Config;
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::parked::{
-    Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedUnit, Place, Refusal,
+    Assignment, Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedUnit, Place, Refusal, Rerouter,
 };
 use pgoutbox::internals::relay::{ParkReceipt, ParkedRequest, StoreAnswer, StoreContent, StoreJob};
 
@@ -28,7 +29,26 @@ impl MemoryStore {
     pub fn open(&mut self, start: Position, wal: &mut Wal) -> (Lease, StoreContent) {
         self.epoch += 1;
         self.rows.retain(|_, row| row.fate != Fate::Halted);
-        (Lease { epoch: self.epoch, start }, self.content(start, wal.advance()))
+        wal.advance();
+        (Lease { epoch: self.epoch, start }, self.content(start, wal.barrier()))
+    }
+
+    /// Returns whether any row changed.
+    pub fn reroute(&mut self, config: &Config) -> bool {
+        let (mut rerouter, mut has_changed) = (Rerouter::new(config), false);
+        for row in self.rows.values_mut() {
+            let assignment = rerouter.assign(row);
+            has_changed |= assignment != Assignment::of(row);
+            assign(row, assignment);
+        }
+        has_changed
+    }
+
+    /// Removes the rows that a table read parked from its cursor on, since it reads them again.
+    pub fn forget_from(&mut self, cursor: Place) {
+        self.rows.retain(|place, row| {
+            place.commit_lsn != cursor.commit_lsn || *place < cursor || row.fate == Fate::Skipped
+        });
     }
 
     pub fn is_held_by(&self, lease: Lease) -> bool {
@@ -40,11 +60,14 @@ impl MemoryStore {
             let fenced = StoreAnswer::Fenced(Failure::definite("another relay holds the slot"));
             return (!matches!(job, StoreJob::Refuse(..))).then_some(fenced);
         }
-        let end = if is_write(job) { wal.advance() } else { wal.end() };
+        if is_write(job) {
+            wal.advance();
+        }
+        let barrier = wal.barrier();
         Some(match job {
             StoreJob::Park(events) => {
                 events.iter().for_each(|event| self.park(event));
-                StoreAnswer::Parked(Ok(ParkReceipt { missing: Vec::new(), barrier: Some(end) }))
+                StoreAnswer::Parked(Ok(ParkReceipt { missing: Vec::new(), barrier }))
             }
             StoreJob::Load(firsts, limit) => StoreAnswer::Loaded(Ok(firsts
                 .iter()
@@ -54,10 +77,7 @@ impl MemoryStore {
                 dead.iter()
                     .for_each(|(place, refusal)| self.refuse(*place, refusal, Some(Fate::Dead)));
                 self.rows.retain(|place, row| !(is_waiting(row) && places.contains(place)));
-                StoreAnswer::Removed {
-                    events: places.len().saturating_sub(dead.len()),
-                    barrier: Some(end),
-                }
+                StoreAnswer::Removed { events: places.len().saturating_sub(dead.len()), barrier }
             }
             StoreJob::Refuse(place, refusal) => {
                 self.refuse(*place, refusal, None);
@@ -69,13 +89,16 @@ impl MemoryStore {
                     ParkedRequest::Retry(filter) => self.retry(filter),
                     ParkedRequest::Skip { filter, .. } => self.skip(filter),
                 };
-                StoreAnswer::Asked(Ok((affected, self.content(lease.start, end))))
+                StoreAnswer::Asked(Ok((affected, self.content(lease.start, barrier))))
             }
         })
     }
 
     fn park(&mut self, event: &ParkedEvent) {
         let row = self.rows.entry(event.place).or_insert_with(|| event.clone());
+        if row.fate == Fate::Halted {
+            assign(row, Assignment::of(event));
+        }
         if let (Fate::Halted, _) | (Fate::Parked, Fate::Dead | Fate::Skipped) =
             (row.fate, event.fate)
         {
@@ -134,8 +157,8 @@ impl MemoryStore {
         queues
     }
 
-    fn content(&self, start: Position, end: Position) -> StoreContent {
-        let mut content = StoreContent { barrier: Some(end), ..StoreContent::default() };
+    fn content(&self, start: Position, barrier: Option<Position>) -> StoreContent {
+        let mut content = StoreContent { barrier, ..StoreContent::default() };
         for rows in self.queues(|row| row.fate == Fate::Parked) {
             let ParkedEvent { place: first, event, id, sink, destination, key, refusal, .. } =
                 rows[0].clone();
@@ -176,6 +199,10 @@ pub fn is_write(job: &StoreJob) -> bool {
 
 pub fn is_waiting(row: &ParkedEvent) -> bool {
     matches!(row.fate, Fate::Parked | Fate::Halted)
+}
+
+fn assign(row: &mut ParkedEvent, Assignment { sink, destination, key }: Assignment) {
+    (row.sink, row.destination, row.key) = (sink, destination, key);
 }
 
 fn same_queue(a: &ParkedEvent, b: &ParkedEvent) -> bool {

@@ -13,10 +13,11 @@ use pgoutbox::internals::sink::Sink;
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::Instant;
 
-use crate::actions::{Action, Broker, History, Setting, TOPICS};
+use crate::actions::{Action, Broker, Edit, History, Setting};
 use crate::checks::{Check, Checked, Facts, Violation};
-use crate::coverage::Coverage;
-use crate::fixtures::{self, METRICS, SINKS};
+use crate::coverage::{Coverage, Reached};
+use crate::fixtures::{self, METRICS};
+use crate::routing::Routing;
 use crate::session::{Exit, Session};
 use crate::sinks::{Conditions, Message, SharedClient};
 use crate::source::Wal;
@@ -41,8 +42,7 @@ pub struct World<'h> {
     pub wal: Wal,
     pub store: MemoryStore,
     pub conditions: Conditions,
-    /// Topics that have been denied or unreachable.
-    pub was_blocked: [bool; TOPICS],
+    pub routing: Routing,
     /// What the brokers have stored, in order.
     pub messages: Vec<Message>,
     /// Indexed by event ID.
@@ -74,6 +74,7 @@ pub fn run_verbose(history: &History) -> Checked<Summary> {
 fn simulate(history: &History, prints_trace: bool) -> Checked<Summary> {
     let run = || {
         let mut world = World::new(history, prints_trace);
+        world.wal.slot = world.wal.advance();
         while world.run_process()? != Exit::Drained {}
         Ok(Summary { coverage: world.coverage, trace: world.trace.finish() })
     };
@@ -89,7 +90,7 @@ impl<'h> World<'h> {
             wal: Wal::default(),
             store: MemoryStore::default(),
             conditions: Conditions { partitions: 1, ..Conditions::default() },
-            was_blocked: [false; TOPICS],
+            routing: Routing::default(),
             messages: Vec::new(),
             facts: Vec::new(),
             confirmed_events: 0,
@@ -106,7 +107,9 @@ impl<'h> World<'h> {
         let (journal, metrics) = (Journal::default(), METRICS.with(Arc::clone));
         let clients = Broker::ALL.map(|broker| SharedClient::new(broker, self.conditions));
         let mut dispatch = Dispatch::new(self.config.max_rate, journal.clone(), 0);
-        for (name, client) in SINKS.into_iter().zip(&clients) {
+        for (name, client) in
+            Broker::ALL.map(|it| self.routing.sink_name(it)).into_iter().zip(&clients)
+        {
             let (sink, mailbox) =
                 (Sink::Scripted(Box::new(client.clone())), client.0.lock().mailbox.clone());
             dispatch.add_sink(
@@ -121,7 +124,9 @@ impl<'h> World<'h> {
         let mut start = self.wal.slot;
         loop {
             self.trace(("session", start));
+            self.prepare_store();
             start = match Session::open(self, &mut pipeline, &clients, start).run()? {
+                Exit::Reconnect(_) if self.wal.table_read.is_some() => self.wal.slot,
                 Exit::Reconnect(position) => position,
                 Exit::Reopen => {
                     pipeline.dispatch.take_new_lanes();
@@ -130,6 +135,34 @@ impl<'h> World<'h> {
                 exit @ (Exit::Process | Exit::Drained) => return Ok(exit),
             };
         }
+    }
+
+    pub fn reconfigure(&mut self, edit: Edit) {
+        self.routing.apply(edit);
+        self.config = fixtures::routed_config(&self.history.settings, self.routing);
+        self.observe_routes(0);
+    }
+
+    /// The read ends before the first stored event, which keeps its place.
+    pub fn begin_table_read(&mut self, limit: usize) {
+        let first = self.wal.events_before(self.wal.slot);
+        let events = self.wal.events[first..].iter().take(limit);
+        let count = events.take_while(|it| !self.store.rows.contains_key(&it.place)).count();
+        if count > 0 && self.wal.table_read.is_none() {
+            let mut later = self.store.rows.range(self.wal.slot.next_row()..);
+            self.coverage.mark_if(Reached::TableReadBeforeParked, later.next().is_some());
+            self.wal.begin_table_read(first..first + count);
+        }
+    }
+
+    /// Plays the backend's part before a session.
+    fn prepare_store(&mut self) {
+        if self.wal.table_read.is_some() {
+            self.store.forget_from(self.wal.slot.next_row());
+            self.confirmed_events = self.wal.events_before(self.wal.slot);
+            self.observe_store();
+        }
+        self.coverage.mark_if(Reached::Rerouted, self.store.reroute(&self.config));
     }
 
     pub fn has(&self, setting: Setting) -> bool {

@@ -1,6 +1,7 @@
 //! `pgoutbox.parked`, written and read as the relay does it, but without one.
 
 mod operator;
+mod rerouting;
 mod values;
 
 use std::sync::Arc;

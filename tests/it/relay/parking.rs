@@ -10,6 +10,7 @@ mod summary;
 mod limits;
 mod brokers;
 mod restarts;
+mod rerouting;
 mod marks;
 #[cfg(feature = "sabotage")]
 mod crashes;

@@ -1,0 +1,176 @@
+//! Parked events keep their order and payload through changes of the configuration and of their table.
+
+use serde_json::{Value, json};
+
+use crate::support::{Database, Relay, Server, Settings, listed, parked, run_parked};
+
+on_postgres!(
+    new_events_wait_after_a_route_moves,
+    new_events_wait_after_the_ordering_key_changes,
+    a_key_stays_in_order_after_its_sink_is_renamed,
+    a_key_with_unrouted_and_oversized_events_stays_in_order,
+    an_oversized_event_is_delivered_after_its_columns_are_renamed,
+    a_missing_outbox_row_is_reported,
+    an_id_in_several_tables_needs_a_table,
+);
+
+const LIMIT: &str = "source.postgres.max_event_size";
+const TABLES: &str = "source.postgres.tables";
+const OVERSIZED: usize = 200_000;
+
+/// A relay with two sinks, which both write to standard output.
+struct Outbox {
+    database: Database,
+    settings: Settings,
+}
+
+impl Outbox {
+    async fn new(server: Server) -> Self {
+        let database = Database::create(server, "reroute").await;
+        database.create_outbox().await;
+        let settings = Settings::stdout(&database)
+            .with("sinks", json!({"old": {"stdout": {}}, "new": {"stdout": {}}}))
+            .with("routes", json!([{"sink": "old"}]))
+            .with(LIMIT, "4KiB");
+        Relay::init(&settings, &database.admin_url());
+        Self { database, settings }
+    }
+
+    /// Parks the oversized event 1, and event 2 behind it.
+    async fn with_parked(server: Server) -> Self {
+        let outbox = Self::new(server).await;
+        outbox.write("a", 1, OVERSIZED).await;
+        outbox.write("a", 2, 0).await;
+        outbox.parks(2).await;
+        outbox
+    }
+
+    fn set(&mut self, path: &str, value: impl Into<Value>) {
+        self.settings = self.settings.clone().with(path, value);
+    }
+
+    async fn write(&self, key: &str, n: u32, size: usize) {
+        let insert = format!(
+            "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+             VALUES ('order', '{key}', 'e{n}', jsonb_build_object('n', {n}, 'p', repeat('p', {size})))"
+        );
+        self.database.sql().run(&insert).await;
+    }
+
+    /// Runs the relay until it has delivered event 0 of another key. Events 1 to `last` must then be parked.
+    async fn parks(&self, last: u32) {
+        self.write("other", 0, 0).await;
+        let mut relay = Relay::streaming(&self.settings).await;
+        relay.wait_printed(1).await;
+        let end = self.database.wal_end().await;
+        listed(&self.settings, &[]);
+        self.database.wait_confirmed(end).await;
+        assert!(relay.terminate().await.success());
+        assert_eq!(self.database.parked("parked").await, Vec::from_iter(1..=last));
+    }
+
+    /// Raises the size limit, and expects events 1 to `last` in order.
+    async fn delivers(&mut self, last: usize) -> Vec<Value> {
+        self.set(LIMIT, "1MiB");
+        let printed = Relay::streaming(&self.settings).await.wait_printed(last).await;
+        let payloads: Vec<Value> =
+            printed.iter().map(|it| it["payload"].as_str().unwrap().parse().unwrap()).collect();
+        let numbers: Vec<_> = payloads.iter().map(|it| it["n"].clone()).collect();
+        assert_eq!(numbers, Vec::from_iter(1..=last));
+        payloads
+    }
+
+    async fn keeps_order(&mut self) {
+        self.write("a", 3, 0).await;
+        self.parks(3).await;
+        self.delivers(3).await;
+    }
+}
+
+async fn new_events_wait_after_a_route_moves(server: Server) {
+    let mut outbox = Outbox::with_parked(server).await;
+    outbox.set("routes.0.sink", "new");
+    outbox.keeps_order().await;
+}
+
+async fn new_events_wait_after_the_ordering_key_changes(server: Server) {
+    let mut outbox = Outbox::with_parked(server).await;
+    outbox.set(TABLES, json!([{"table": "public.outbox", "order_by": ["aggregate_id"]}]));
+    outbox.keeps_order().await;
+}
+
+async fn a_key_stays_in_order_after_its_sink_is_renamed(server: Server) {
+    let mut outbox = Outbox::with_parked(server).await;
+    outbox.set("sinks", json!({"new": {"stdout": {}}}));
+    outbox.set("routes.0.sink", "new");
+    outbox.write("a", 3, 0).await;
+    outbox.parks(3).await;
+    assert_eq!(listed(&outbox.settings, &["--to", "new"]).len(), 3);
+    outbox.delivers(3).await;
+}
+
+async fn a_key_with_unrouted_and_oversized_events_stays_in_order(server: Server) {
+    let mut outbox = Outbox::new(server).await;
+    outbox.set("routes.0.match", json!({"event_type": ["e0", "e2", "e3"]}));
+    for (n, size) in [(1, 0), (2, OVERSIZED), (3, 0)] {
+        outbox.write("a", n, size).await;
+    }
+    outbox.parks(3).await;
+    outbox.set(LIMIT, "1MiB");
+    outbox.parks(3).await;
+    outbox.set("routes", json!([{"sink": "old"}]));
+    outbox.delivers(3).await;
+}
+
+async fn an_oversized_event_is_delivered_after_its_columns_are_renamed(server: Server) {
+    let mut outbox = Outbox::with_parked(server).await;
+    let columns = json!({"id": "event_id", "aggregate_id": "owner", "payload": "body"});
+    for (old, new) in columns.as_object().unwrap() {
+        outbox.database.sql().run(&format!("ALTER TABLE outbox RENAME {old} TO {new}")).await;
+    }
+    outbox.set(TABLES, json!([{"table": "public.outbox", "columns": columns}]));
+    assert_eq!(outbox.delivers(2).await[0]["p"], "p".repeat(OVERSIZED));
+}
+
+async fn a_missing_outbox_row_is_reported(server: Server) {
+    let mut outbox = Outbox::with_parked(server).await;
+    outbox.database.sql().run("DELETE FROM outbox").await;
+    outbox.set(LIMIT, "1MiB");
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    let is_reported = |it: &Value| it["parked"]["obstacles"].to_string().contains("row is missing");
+    relay.wait_status("the missing row", is_reported).await;
+    assert!(relay.printed().is_empty());
+}
+
+/// The store has room for one of the two events, so the other exists only in memory.
+async fn an_id_in_several_tables_needs_a_table(server: Server) {
+    let mut outbox = Outbox::new(server).await;
+    outbox.database.sql().run("CREATE TABLE second (LIKE outbox)").await;
+    outbox.set(TABLES, json!(["public.outbox", "public.second"]));
+    outbox.set("routes.0.match", json!({"event_type": "e0"}));
+    outbox.set("parking", json!({"max_events": 1}));
+    let Outbox { database, settings } = &outbox;
+    Relay::init(settings, &database.admin_url());
+    let mut relay = Relay::streaming(settings).await;
+    outbox.write("a", 1, 0).await;
+    database.sql().run("INSERT INTO second SELECT * FROM outbox").await;
+    outbox.write("other", 0, 0).await;
+    relay.wait_printed(1).await;
+
+    let id = database.id(1).await;
+    let skip = ["skip", "--id", &id, "--reason", "a test"];
+    let is_refused = |words: &[&str]| {
+        let output = run_parked(settings, words);
+        !output.status.success()
+            && String::from_utf8_lossy(&output.stderr).contains("--table public.second")
+    };
+    assert!(is_refused(&skip));
+    assert!(
+        parked(settings, &[&skip[..], &["--table", "public.outbox"]].concat()).contains("1 event")
+    );
+    assert_eq!(listed(settings, &["--table", "second"]).len(), 1);
+    assert!(listed(settings, &["--table", "outbox"]).is_empty());
+    assert!(is_refused(&["retry", "--id", &id]));
+    assert!(is_refused(&["retry", "--id", &id, "--dry-run"]));
+    assert!(!parked(settings, &["show", &id, "--table", "second"]).contains("public.outbox"));
+}
