@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-slow test-upgrade simulate check bench parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
+.PHONY: help demo test test-slow test-upgrade simulate chaos check bench parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -29,6 +29,9 @@ simulate: ## Simulate the relay core under faults (SIMULATION_HISTORIES=1000000,
 	@dev/services install build
 	dev/cargo test --locked --config profile.dev.package.pgoutbox.opt-level=2 --features internals \
 		--test simulation generated -- --nocapture
+
+chaos: ## Run random faults and operations against real servers (CHAOS_SEED=, CHAOS_FAULTS=)
+	@dev/chaos
 
 check: ## Run shellcheck, rustfmt and clippy
 	@dev/services install build shellcheck

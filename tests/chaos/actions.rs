@@ -1,0 +1,90 @@
+//! Everything that a walk can do, with relative frequencies.
+
+mod commands;
+mod deployment;
+mod parking;
+mod processes;
+mod releases;
+mod servers;
+mod tables;
+mod writes;
+
+use crate::Result;
+use crate::walk::Walk;
+
+/// Takes a randomly chosen relay, and returns whether the action was possible.
+type Run = fn(&mut Walk, usize) -> Result<bool>;
+
+pub struct Action {
+    pub group: &'static str,
+    pub name: &'static str,
+    pub weight: u32,
+    pub run: Run,
+}
+
+impl Action {
+    /// Released versions are known to lose or reorder events under the other actions.
+    pub fn suits_old_binary(&self) -> bool {
+        ["processes", "writes", "releases"].contains(&self.group)
+            || ["unrouted", "retry", "rolling_restart", "standby", "clean"].contains(&self.name)
+    }
+}
+
+macro_rules! actions {
+    ($($group:ident::$name:ident $weight:literal,)*) => {
+        &[$(Action {
+            group: stringify!($group),
+            name: stringify!($name),
+            weight: $weight,
+            run: $group::$name,
+        }),*]
+    };
+}
+
+pub static ACTIONS: &[Action] = actions![
+    processes::kill 30,
+    processes::freeze 25,
+    processes::cut 35,
+    processes::stall 25,
+    processes::terminate_backend 20,
+    processes::stop 15,
+    processes::crash_postgres 6,
+    writes::open_transaction 45,
+    writes::savepoint 25,
+    writes::rollback 20,
+    writes::update 25,
+    writes::lock_rows 15,
+    parking::unrouted 18,
+    parking::oversized 18,
+    parking::unpark 12,
+    parking::skip 30,
+    parking::retry 10,
+    tables::add_table 10,
+    tables::add_tenant 18,
+    tables::lock_table 25,
+    tables::rename_table 10,
+    tables::rename_column 12,
+    tables::alter_table 20,
+    tables::add_partition 15,
+    tables::add_child 15,
+    tables::change_publication 30,
+    deployment::rename_sink 12,
+    deployment::move_route 12,
+    deployment::switch_mode 14,
+    deployment::rolling_restart 14,
+    deployment::reload 10,
+    deployment::standby 10,
+    deployment::second_relay 6,
+    servers::drop_slot 10,
+    servers::recreate_slot 14,
+    servers::failover 5,
+    servers::restore 4,
+    servers::pg_upgrade 2,
+    commands::init 14,
+    commands::recover 14,
+    commands::clean 40,
+    commands::resend 14,
+    commands::drop 8,
+    releases::upgrade 40,
+    releases::downgrade 12,
+];

@@ -1,0 +1,71 @@
+//! Commands at arbitrary moments. They may fail or be interrupted, but must not lose events.
+
+use rand::Rng;
+
+use super::deployment::second_relay;
+use crate::Result;
+use crate::operator::UNINTERRUPTED;
+use crate::system::pause;
+use crate::table::MAX_RELAYS;
+use crate::walk::Walk;
+
+impl Walk<'_> {
+    pub fn try_command(&mut self, relay: usize, args: &[&str]) -> Result<bool> {
+        let limit = self.command_limit();
+        self.cli(relay, args, limit).map(|_| true)
+    }
+}
+
+pub fn init(walk: &mut Walk, relay: usize) -> Result<bool> {
+    walk.try_command(relay, &["init"])
+}
+
+pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let limit = walk.command_limit();
+    walk.recover(relay, limit).map(|()| true)
+}
+
+pub fn clean(walk: &mut Walk, relay: usize) -> Result<bool> {
+    walk.try_command(relay, &["clean", "--keep", "1m"])
+}
+
+pub fn resend(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let Some(event) = walk.events.iter().rfind(|event| event.has_row()) else { return Ok(false) };
+    let key = event.key.clone();
+    walk.try_command(relay, &["resend", "--no-wait", "--key", &key])
+}
+
+/// Without `--force`, `drop` may succeed only if the relay owes nothing.
+pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
+    if walk.relays.len() == MAX_RELAYS {
+        return Ok(false);
+    }
+    walk.end_all_faults()?;
+    pause(walk.rng.random_range(0..800));
+    if walk.rng.random_bool(0.7) {
+        walk.stop(relay);
+    }
+    // Skips must be recorded before `drop` deletes them.
+    walk.check()?;
+    let limit = walk.command_limit();
+    let first = walk.cli(relay, &["drop"], limit)?.code;
+    let code =
+        if first.is_some() { first } else { walk.cli(relay, &["drop"], UNINTERRUPTED)?.code };
+    if code != Some(0) && first.is_some() {
+        return Ok(true);
+    }
+    walk.stop(relay);
+    walk.consume(true)?;
+    let mut owed = walk.pending();
+    owed.retain(|it| it.0 == relay);
+    if code == Some(0) {
+        walk.reject("lost: `drop` discarded events without --force", &owed)?;
+    }
+    // The operator finishes an interrupted `drop` by force, since the relay may be half removed.
+    walk.cli(relay, &["drop", "--force"], UNINTERRUPTED)?;
+    for (_, number) in owed {
+        walk.events[number].duties.entry(relay).or_default().may_be_lost = Some("`drop --force`");
+    }
+    walk.relays[relay].dropped = true;
+    Ok(!walk.live_relays().is_empty() || second_relay(walk, relay)?)
+}

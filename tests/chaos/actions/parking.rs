@@ -1,0 +1,45 @@
+//! Undeliverable events, and the ways to resolve them.
+
+use crate::Result;
+use crate::ledger::Kind;
+use crate::walk::Walk;
+
+fn write(walk: &mut Walk, kind: Kind) -> Result<bool> {
+    let table = walk.pick_table(|_| true);
+    Ok(table.is_some() && walk.write_to(table, kind, 1)?)
+}
+
+pub fn unrouted(walk: &mut Walk, _: usize) -> Result<bool> {
+    write(walk, Kind::Unrouted(walk.generation))
+}
+
+pub fn oversized(walk: &mut Walk, _: usize) -> Result<bool> {
+    write(walk, Kind::Oversized(walk.generation))
+}
+
+pub fn unpark(walk: &mut Walk, _: usize) -> Result<bool> {
+    if !walk.events.iter().any(|event| event.is_undeliverable(walk.generation)) {
+        return Ok(false);
+    }
+    walk.generation += 1;
+    walk.deploy_all()
+}
+
+/// Skips only events that no configuration so far could deliver, so none can be in flight.
+pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let mut candidates = walk.pending();
+    candidates.retain(|it| it.0 == relay && walk.events[it.1].is_undeliverable(walk.generation));
+    let (Some((_, number)), Some(_)) = (walk.pick(&candidates), walk.relays[relay].streaming())
+    else {
+        return Ok(false);
+    };
+    let event = &mut walk.events[number];
+    event.duties.entry(relay).or_default().skip_requested = true;
+    let (id, key) = (event.id.clone(), event.key.clone());
+    walk.try_command(relay, &["parked", "skip", "--id", &id, "--key", &key, "--reason", "chaos"])
+}
+
+pub fn retry(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let has_parked = walk.parked().unwrap_or_default().keys().any(|owed| owed.0 == relay);
+    Ok(has_parked && walk.try_command(relay, &["parked", "retry", "--all"])?)
+}

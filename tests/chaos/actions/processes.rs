@@ -1,0 +1,79 @@
+//! Kills, freezes and network faults.
+
+use rand::Rng;
+use rustix::process::Signal;
+
+use crate::Result;
+use crate::faults::Fault;
+use crate::walk::Walk;
+
+const POSTGRES_LINK: usize = 2;
+
+/// Signals a random instance, and returns its index if it was running.
+fn signal(walk: &mut Walk, relay: usize, signal: Signal) -> Option<usize> {
+    let index = walk.pick(&Vec::from_iter(0..walk.relays[relay].instances.len()))?;
+    let instance = &mut walk.relays[relay].instances[index];
+    let is_repeat = instance.frozen && signal == Signal::STOP;
+    (!is_repeat && instance.process.signal(signal)).then_some(index)
+}
+
+pub fn kill(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let Some(index) = signal(walk, relay, Signal::KILL) else { return Ok(false) };
+    walk.relays[relay].instances.remove(index);
+    if walk.rng.random_bool(0.3) {
+        walk.hold(Fault::Down { relay });
+    }
+    Ok(true)
+}
+
+pub fn freeze(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let Some(index) = signal(walk, relay, Signal::STOP) else { return Ok(false) };
+    walk.relays[relay].instances[index].frozen = true;
+    walk.hold(Fault::Frozen { relay });
+    Ok(true)
+}
+
+pub fn stop(walk: &mut Walk, relay: usize) -> Result<bool> {
+    if walk.relays[relay].instances.is_empty() {
+        return Ok(false);
+    }
+    walk.stop(relay);
+    walk.hold(Fault::Down { relay });
+    Ok(true)
+}
+
+fn pick_link(walk: &mut Walk, relay: usize) -> Option<usize> {
+    walk.relays[relay].instances.first()?;
+    let link = walk.pick(&[walk.relays[relay].sink, POSTGRES_LINK])?;
+    walk.note(format!(
+        "link {link} ({})",
+        if link == POSTGRES_LINK { "PostgreSQL" } else { "sink" }
+    ));
+    Some(link)
+}
+
+pub fn cut(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let Some(link) = pick_link(walk, relay) else { return Ok(false) };
+    walk.link(link).cut();
+    Ok(true)
+}
+
+pub fn stall(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let Some(link) = pick_link(walk, relay) else { return Ok(false) };
+    walk.hold(Fault::Stalled { link });
+    Ok(!walk.link(link).stall(true))
+}
+
+pub fn terminate_backend(walk: &mut Walk, _: usize) -> Result<bool> {
+    let rows =
+        walk.sql.rows("SELECT pid FROM pg_stat_activity WHERE usename = 'relay' ORDER BY pid")?;
+    let Some(row) = walk.pick(&Vec::from_iter(&rows)) else { return Ok(false) };
+    walk.alter(&format!("SELECT pg_terminate_backend({})", row[0]))
+}
+
+pub fn crash_postgres(walk: &mut Walk, _: usize) -> Result<bool> {
+    walk.server.stop(Signal::QUIT);
+    walk.abort_transactions();
+    walk.sql = walk.server.start()?;
+    Ok(true)
+}

@@ -1,0 +1,107 @@
+//! Lost slots and replaced servers.
+
+use rand::Rng;
+
+use crate::Result;
+use crate::faults::Fault;
+use crate::ledger::Outcome;
+use crate::postgres::{Cluster, Server, Version};
+use crate::system::pause;
+use crate::walk::Walk;
+
+impl Walk<'_> {
+    pub fn abort_transactions(&mut self) {
+        self.faults
+            .retain(|(_, it)| !matches!(it, Fault::Transaction { .. } | Fault::TableLock { .. }));
+    }
+
+    /// Creates a slot as a failover manager would. The relay may have been faster.
+    fn create_slot(&mut self, relay: usize) -> bool {
+        let sql = format!("SELECT pg_create_logical_replication_slot('r{relay}', 'pgoutput')");
+        self.alter(&sql).unwrap_or(false)
+    }
+
+    /// Keeps the relays running but disconnected until the new server is complete.
+    fn replace_server(&mut self, replace: impl FnOnce(&mut Server) -> Result) -> Result<bool> {
+        let slots = self.sql.rows("SELECT slot_name FROM pg_replication_slots")?.concat();
+        self.proxy.stall(true);
+        self.proxy.cut();
+        self.abort_transactions();
+        replace(&mut self.server)?;
+        self.sql = self.server.connect()?;
+        for relay in self.live_relays() {
+            self.record_slot_loss(relay);
+        }
+        // These reuse transaction IDs that the relays saw on the old server.
+        for _ in 0..4 {
+            self.write()?;
+        }
+        for relay in self.live_relays() {
+            if self.rng.random_bool(0.4) && slots.contains(&format!("r{relay}")) {
+                self.create_slot(relay);
+            }
+        }
+        self.proxy.stall(false);
+        Ok(true)
+    }
+}
+
+pub fn drop_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let slot = format!("FROM pg_replication_slots WHERE slot_name = 'r{relay}'");
+    if walk.sql.rows(&format!("SELECT 1 {slot}"))?.is_empty() {
+        return Ok(false);
+    }
+    if walk.rng.random() {
+        walk.note("kill all instances");
+        walk.relays[relay].instances.clear();
+    }
+    walk.sql.execute(&format!("SELECT pg_terminate_backend(active_pid, 1000) {slot}"))?;
+    // Fails if the relay has reconnected already.
+    let dropped =
+        walk.alter(&format!("SELECT pg_drop_replication_slot('r{relay}')")).unwrap_or(false);
+    if dropped {
+        walk.record_slot_loss(relay);
+        walk.write()?;
+    }
+    Ok(dropped)
+}
+
+pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let would_wait =
+        walk.has_fault(|it| matches!(it, Fault::Transaction { .. } | Fault::TableLock { .. }));
+    Ok(!would_wait && drop_slot(walk, relay)? && walk.create_slot(relay))
+}
+
+pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
+    let standby = walk.server.standby()?;
+    let replicated = walk.events.len();
+    for _ in 0..walk.rng.random_range(0..8) {
+        walk.write()?;
+        pause(80);
+    }
+    for event in walk.events[replicated..].iter_mut().filter(|it| it.outcome == Outcome::Committed)
+    {
+        event.outcome = Outcome::LostInFailover;
+    }
+    walk.replace_server(|server| server.replace(standby)?.execute("SELECT pg_promote()"))
+}
+
+pub fn restore(walk: &mut Walk, _: usize) -> Result<bool> {
+    let version = walk.server.cluster.version;
+    let target = if walk.rng.random_bool(0.4) {
+        walk.note("into a new cluster");
+        Cluster::initdb(version)?
+    } else {
+        walk.note("into a cluster with the template's system identifier");
+        walk.templates.copy(version)?
+    };
+    walk.replace_server(|server| server.restore_into(target))
+}
+
+pub fn pg_upgrade(walk: &mut Walk, _: usize) -> Result<bool> {
+    if walk.server.cluster.version == Version::Newest {
+        return Ok(false);
+    }
+    let target = walk.templates.copy(Version::Newest)?;
+    walk.replace_server(|server| server.upgrade_into(target))
+}

@@ -1,0 +1,57 @@
+//! Application transactions other than plain inserts.
+
+use rand::Rng;
+
+use crate::Result;
+use crate::faults::Fault;
+use crate::walk::Walk;
+use crate::writer::Batch;
+
+fn leave_open(walk: &mut Walk, Batch { sql, events }: Batch) -> Result<bool> {
+    let session = walk.server.connect()?;
+    if sql.is_empty() || !session.attempt(&format!("BEGIN; {sql}"))? {
+        return Ok(false);
+    }
+    walk.note(format!("events {events:?}"));
+    let commits = walk.rng.random_bool(0.85);
+    walk.hold(Fault::Transaction { session, events, commits });
+    Ok(true)
+}
+
+pub fn open_transaction(walk: &mut Walk, _: usize) -> Result<bool> {
+    let batch = walk.random_batch();
+    leave_open(walk, batch)
+}
+
+pub fn savepoint(walk: &mut Walk, _: usize) -> Result<bool> {
+    let (undone, Batch { sql, events }) = (walk.random_batch().sql, walk.random_batch());
+    let sql = format!("SAVEPOINT a; {undone} ROLLBACK TO a; SAVEPOINT b; {sql} RELEASE b");
+    Ok(!events.is_empty() && leave_open(walk, Batch { sql, events })?)
+}
+
+pub fn rollback(walk: &mut Walk, _: usize) -> Result<bool> {
+    let sql = walk.random_batch().sql;
+    let written = !sql.is_empty() && walk.sql.attempt(&format!("BEGIN; {sql}"))?;
+    walk.sql.execute("ROLLBACK")?;
+    Ok(written)
+}
+
+/// A table's name, and a condition that selects some of its recent rows.
+fn pick_rows(walk: &mut Walk) -> Option<(String, String)> {
+    let table = walk.pick_table(|_| true)?;
+    let recent = Vec::from_iter(walk.present(table).ok()?.into_iter().rev().take(8));
+    let (first, second) = (walk.pick(&recent)?, walk.pick(&recent)?);
+    Some((walk.tables[table].name.clone(), format!("event_type ~ '-({first}|{second})$'")))
+}
+
+pub fn update(walk: &mut Walk, _: usize) -> Result<bool> {
+    let Some((name, rows)) = pick_rows(walk) else { return Ok(false) };
+    walk.alter(&format!("UPDATE {name} SET note = {} WHERE {rows}", walk.step))
+}
+
+pub fn lock_rows(walk: &mut Walk, _: usize) -> Result<bool> {
+    let Some((name, rows)) = pick_rows(walk) else { return Ok(false) };
+    let sql = format!("SELECT FROM {name} WHERE {rows} FOR UPDATE");
+    walk.note(&sql);
+    leave_open(walk, Batch { sql, events: Vec::new() })
+}

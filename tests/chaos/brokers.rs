@@ -1,0 +1,166 @@
+//! A walk's Kafka topic or RabbitMQ queue, and its independent consumer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use lapin::options::{BasicGetOptions, QueueDeclareOptions, QueueDeleteOptions};
+use lapin::types::FieldTable;
+use lapin::{Channel, Connection, ConnectionProperties};
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::client::DefaultClientContext;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::message::Headers;
+use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::Result;
+use crate::options::variable;
+use crate::proxy::Proxy;
+use crate::system::{pause, wait};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug)]
+pub enum Broker {
+    Kafka,
+    RabbitMq,
+}
+
+pub struct Record {
+    pub headers: BTreeMap<String, String>,
+    pub payload: Vec<u8>,
+}
+
+enum Reader {
+    Kafka { consumer: BaseConsumer, next: i64 },
+    RabbitMq { connection: Box<Connection>, channel: Box<Channel> },
+}
+
+pub struct Destination {
+    pub proxy: Proxy,
+    /// The configuration of a sink that connects through the proxy.
+    pub sink: Value,
+    /// The broker-specific keys of a route to this destination.
+    pub route: Value,
+    name: String,
+    reader: Reader,
+}
+
+impl Destination {
+    pub fn create(broker: Broker) -> Result<Self> {
+        let name = format!("chaos-{}", uuid::Uuid::new_v4().simple());
+        match broker {
+            Broker::Kafka => Self::topic(name),
+            Broker::RabbitMq => Self::queue(name),
+        }
+    }
+
+    fn topic(name: String) -> Result<Self> {
+        let (proxy, address) = proxied(&variable("KAFKA_BROKERS")?)?;
+        let topic = NewTopic::new(&name, 1, TopicReplication::Fixed(1));
+        let created = wait(admin()?.create_topics([&topic], &AdminOptions::new()))?.remove(0);
+        created.map_err(|error| format!("creating a topic: {error:?}"))?;
+        let consumer: BaseConsumer = kafka()?.set("group.id", &name).create()?;
+        end_offset(&consumer, &name)?;
+        let mut partitions = TopicPartitionList::new();
+        partitions.add_partition_offset(&name, 0, Offset::Offset(0))?;
+        consumer.assign(&partitions)?;
+        let (sink, route) = (json!({"kafka": {"brokers": address}}), json!({"topic": name}));
+        Ok(Self { proxy, sink, route, name, reader: Reader::Kafka { consumer, next: 0 } })
+    }
+
+    fn queue(name: String) -> Result<Self> {
+        let url = variable("AMQP_URL")?;
+        let (proxy, address) = proxied(&url)?;
+        let connection =
+            Box::new(wait(Connection::connect(&url, ConnectionProperties::default()))?);
+        let channel = Box::new(wait(connection.create_channel())?);
+        let options = QueueDeclareOptions { durable: true, ..Default::default() };
+        wait(channel.queue_declare(name.as_str().into(), options, FieldTable::default()))?;
+        let sink = json!({"rabbitmq": {"url": address}});
+        let route = json!({"exchange": "", "routing_key": name});
+        Ok(Self { proxy, sink, route, name, reader: Reader::RabbitMq { connection, channel } })
+    }
+
+    /// Returns new records; with `to_end`, all that the broker has acknowledged.
+    pub fn read(&mut self, to_end: bool) -> Result<Vec<Record>> {
+        let text = |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or_default()).into();
+        let mut records = Vec::new();
+        match &mut self.reader {
+            Reader::Kafka { consumer, next } => {
+                let end = if to_end { end_offset(consumer, &self.name)? } else { 0 };
+                while let Some(message) =
+                    consumer.poll(if *next < end { TIMEOUT } else { Duration::ZERO })
+                {
+                    let message = message?;
+                    *next = message.offset() + 1;
+                    let headers = message.headers().into_iter().flat_map(Headers::iter);
+                    records.push(Record {
+                        headers: headers.map(|it| (it.key.to_owned(), text(it.value))).collect(),
+                        payload: message.payload().unwrap_or_default().to_vec(),
+                    });
+                }
+            }
+            Reader::RabbitMq { channel, .. } => {
+                let (name, options) = (self.name.as_str(), BasicGetOptions { no_ack: true });
+                while let Some(message) = wait(channel.basic_get(name.into(), options))? {
+                    let headers = message.properties.headers().iter().flat_map(FieldTable::inner);
+                    let headers = headers.map(|(name, value)| {
+                        let value = value.as_long_string().map(ToString::to_string);
+                        (name.to_string(), value.unwrap_or_default())
+                    });
+                    records
+                        .push(Record { headers: headers.collect(), payload: message.data.clone() });
+                }
+            }
+        }
+        Ok(records)
+    }
+
+    fn delete(&self) -> Result {
+        let Reader::RabbitMq { connection, channel } = &self.reader else {
+            return wait(admin()?.delete_topics(&[&self.name], &AdminOptions::new())).map(drop);
+        };
+        wait(channel.queue_delete(self.name.as_str().into(), QueueDeleteOptions::default()))?;
+        wait(connection.close(200, "done".into()))
+    }
+}
+
+impl Drop for Destination {
+    fn drop(&mut self) {
+        if let Err(error) = self.delete() {
+            println!("warning: cannot delete {}: {error}", self.name);
+        }
+    }
+}
+
+/// Starts a proxy for a loopback address or URL, and returns the address that goes through it.
+fn proxied(address: &str) -> Result<(Proxy, String)> {
+    let (before, after) = address.split_once("127.0.0.1:").ok_or("brokers must be on 127.0.0.1")?;
+    let (port, path) = after.split_at(after.find('/').unwrap_or(after.len()));
+    let proxy = Proxy::start(port.parse()?)?;
+    let address = format!("{before}127.0.0.1:{}{path}", proxy.port);
+    Ok((proxy, address))
+}
+
+fn kafka() -> Result<ClientConfig> {
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", variable("KAFKA_BROKERS")?).set("enable.auto.commit", "false");
+    Ok(config)
+}
+
+fn admin() -> Result<AdminClient<DefaultClientContext>> {
+    Ok(kafka()?.create()?)
+}
+
+/// Retries, because a new topic has no leader at first.
+fn end_offset(consumer: &BaseConsumer, topic: &str) -> Result<i64> {
+    let started = Instant::now();
+    loop {
+        match consumer.fetch_watermarks(topic, 0, TIMEOUT) {
+            Err(_) if started.elapsed() < TIMEOUT => pause(100),
+            result => return Ok(result?.1),
+        }
+    }
+}

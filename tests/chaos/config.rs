@@ -1,0 +1,68 @@
+//! A relay's configuration file.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::ledger::size_limit;
+use crate::table::Mark;
+use crate::walk::Walk;
+
+impl Walk<'_> {
+    /// The configuration that new instances get, without the HTTP address.
+    pub fn config(&self, index: usize, postgres_port: u16) -> Value {
+        let relay = &self.relays[index];
+        let mut source = json!({
+            "url": format!("postgres://relay@127.0.0.1:{postgres_port}/postgres?sslmode=disable"),
+            "slot": format!("r{index}"),
+            "publication": format!("r{index}"),
+            "max_event_size": size_limit(self.generation),
+            "tables": self.table_configs(index),
+        });
+        if relay.polls {
+            source["mode"] = json!("table");
+            source["poll_interval"] = json!("250ms");
+        } else if self.scenario.messages {
+            source["messages"] = json!([{"prefix": "outbox"}]);
+        }
+        let destination = &self.destinations[relay.sink];
+        let sink = |sink: usize| format!("sink{sink}_{}", relay.sink_renames);
+        let mut sinks = json!({sink(relay.sink): destination.sink});
+        if relay.keeps_unused_sink {
+            sinks[sink(1 - relay.sink)] = self.destinations[1 - relay.sink].sink.clone();
+        }
+        let types = (0..self.generation).fold("event".to_owned(), |all, n| format!("{all}|new{n}"));
+        let mut route = destination.route.clone();
+        route["sink"] = json!(sink(relay.sink));
+        route["match"] = json!({"event_type": {"regex": format!("({types})-[0-9]+")}});
+        route["headers"] = json!({"relay": index.to_string()});
+        json!({
+            "name": format!("r{index}"),
+            "source": {"postgres": source},
+            "sinks": sinks,
+            "routes": [route],
+            "grace_period": "1s",
+            "monitor": {"interval": "1s"},
+        })
+    }
+
+    fn table_configs(&self, relay: usize) -> Vec<Value> {
+        let mut configs = BTreeMap::new();
+        for table in &self.tables {
+            let name = if table.is_tenant() { "tenant_*.outbox" } else { &table.name };
+            let (mut config, column) = (json!({"table": name}), format!("mark_{relay}"));
+            match table.shape.mark {
+                Mark::None => {}
+                Mark::Timestamp => config["mark"] = json!(column),
+                Mark::Status => {
+                    config["mark"] = json!({"column": column, "unsent": "new", "sent": "done"})
+                }
+            }
+            if self.scenario.retention {
+                config["retention"] = json!({"keep": "1m"});
+            }
+            configs.insert(name, config);
+        }
+        configs.into_values().collect()
+    }
+}

@@ -1,0 +1,131 @@
+//! The harness's own record of events, of what each relay owes, and of the documented exemptions.
+
+use std::collections::BTreeMap;
+
+/// An index into the walk's tables, or `None` for logical messages.
+pub type Source = Option<usize>;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Kind {
+    Plain,
+    NullPayload,
+    NullKey,
+    /// Inserted and deleted in one transaction.
+    Deleted,
+    Message,
+    /// Has no route until the configuration passes this generation.
+    Unrouted(usize),
+    /// Exceeds `max_event_size` until the configuration passes this generation.
+    Oversized(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Outcome {
+    /// Still open, or rolled back.
+    Uncommitted,
+    Committed,
+    LostInFailover,
+}
+
+pub struct Event {
+    /// Index in the ledger. Writers serialize per key, so this is also the order within a key.
+    pub number: usize,
+    pub id: String,
+    pub source: Source,
+    pub key: String,
+    pub kind: Kind,
+    pub has_sequence: bool,
+    pub outcome: Outcome,
+    pub history: Vec<String>,
+    /// By relay.
+    pub duties: BTreeMap<usize, Duty>,
+}
+
+/// One relay's obligation to deliver one event.
+#[derive(Debug, Default)]
+pub struct Duty {
+    pub may_be_lost: Option<&'static str>,
+    pub may_be_late: Option<&'static str>,
+    pub skip_requested: bool,
+    pub skipped: bool,
+    pub was_parked: bool,
+    pub was_late: bool,
+    /// The sink of each delivery.
+    pub deliveries: Vec<usize>,
+}
+
+/// How a source departs from uninterrupted streaming, until the next settle point.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Exposure {
+    /// Rows may be read from the table, but the slot still receives every event.
+    TableRead,
+    /// Events do not reach the slot.
+    Gap,
+}
+
+pub fn size_limit(generation: usize) -> usize {
+    4096 + 1024 * generation
+}
+
+impl Duty {
+    pub fn is_pending(&self) -> bool {
+        self.deliveries.is_empty() && !self.skipped && self.may_be_lost.is_none()
+    }
+}
+
+impl Event {
+    /// Identifies the event in tables, in `pgoutbox.parked` and at the brokers.
+    pub fn event_type(&self) -> String {
+        match self.kind {
+            Kind::Unrouted(generation) => format!("new{generation}-{}", self.number),
+            _ => format!("event-{}", self.number),
+        }
+    }
+
+    pub fn number_in(event_type: &str) -> Option<usize> {
+        event_type.split_once('-')?.1.parse().ok()
+    }
+
+    pub fn payload(&self) -> String {
+        match self.kind {
+            Kind::NullPayload => String::new(),
+            Kind::Oversized(generation) => {
+                format!("{:x<1$}", self.number, size_limit(generation) + 100)
+            }
+            _ => format!("body {}", self.number),
+        }
+    }
+
+    pub fn has_row(&self) -> bool {
+        !matches!(self.kind, Kind::Deleted | Kind::Message)
+    }
+
+    pub fn is_undeliverable(&self, generation: usize) -> bool {
+        self.kind == Kind::Unrouted(generation) || self.kind == Kind::Oversized(generation)
+    }
+
+    pub fn is_pending(&self, relay: usize) -> bool {
+        self.outcome == Outcome::Committed && self.duties.get(&relay).is_some_and(Duty::is_pending)
+    }
+
+    /// Applies the documented limits. A row with a sequence value is never exempt.
+    pub fn expose(&mut self, relay: usize, exposure: Exposure) {
+        let has_row = self.has_row();
+        let Some(duty) = self.duties.get_mut(&relay).filter(|duty| duty.is_pending()) else {
+            return;
+        };
+        if !has_row && exposure == Exposure::Gap {
+            duty.may_be_lost = Some("deleted row or message in a gap or while polling");
+        } else if self.kind == Kind::Deleted {
+            duty.may_be_late = Some("deleted row overtaken by a table read");
+        } else if has_row && !self.has_sequence {
+            duty.may_be_late = Some("table read without a sequence");
+        }
+    }
+
+    pub fn describe(&self) -> String {
+        let Self { key, kind, outcome, id, .. } = self;
+        let (name, history) = (self.event_type(), self.history.join("; "));
+        format!("\n    {name} ({kind:?}, key {key}, id {id}, {outcome:?}): {history}")
+    }
+}

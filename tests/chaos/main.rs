@@ -1,0 +1,64 @@
+//! Seeded random walks over the real binary, PostgreSQL, Kafka and RabbitMQ. See docs/chaos.md.
+
+#![allow(clippy::print_stdout, clippy::indexing_slicing)]
+
+mod actions;
+mod brokers;
+mod config;
+mod faults;
+mod ledger;
+mod operator;
+mod options;
+mod oracle;
+mod postgres;
+mod proxy;
+mod relay;
+mod report;
+mod system;
+mod table;
+mod walk;
+mod writer;
+
+use std::process::ExitCode;
+use std::thread;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use options::Options;
+use postgres::Templates;
+use report::Totals;
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+fn main() -> Result<ExitCode> {
+    let options = Options::from_env()?;
+    let templates = Templates::create()?;
+    let started = Instant::now();
+    let seeds = Mutex::new(options.seeds.iter());
+    let next_seed = || seeds.lock().next().copied();
+    let totals = Mutex::new(Totals::default());
+    let failed = Mutex::new(Vec::new());
+    thread::scope(|scope| {
+        for _ in 0..options.jobs {
+            scope.spawn(|| {
+                while let Some(seed) = next_seed() {
+                    if let Err(error) = report::run_walk(seed, &options, &templates, &totals) {
+                        println!("seed {seed} FAILED: {error}\n");
+                        failed.lock().push(seed);
+                    }
+                }
+            });
+        }
+    });
+    let mut failed = failed.into_inner();
+    failed.sort_unstable();
+    totals.lock().print();
+    let (walks, seconds) = (options.seeds.len(), started.elapsed().as_secs());
+    println!("{} of {walks} walks passed in {seconds} s", walks - failed.len());
+    if failed.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    println!("failed seeds: {failed:?}");
+    Ok(ExitCode::FAILURE)
+}

@@ -1,0 +1,207 @@
+//! The operator, who runs the fixes that pgoutbox prints and waits for the relays to settle.
+
+use std::time::Duration;
+
+use rand::Rng;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::Result;
+use crate::ledger::{Duty, Exposure, Kind, Outcome};
+use crate::relay::Instance;
+use crate::system::pause;
+use crate::walk::Walk;
+
+/// Milliseconds for a command that no fault obstructs.
+pub const UNINTERRUPTED: u64 = 60_000;
+
+fn gaps(status: &Value) -> Vec<&Value> {
+    let tables =
+        [&status["gaps"], &status["monitor"]["gaps"]].into_iter().filter_map(Value::as_array);
+    tables.flatten().chain([&status["publication_gap"]]).filter(|gap| !gap.is_null()).collect()
+}
+
+impl Walk<'_> {
+    /// Runs `init` until it succeeds. Faults may obstruct or interrupt the first attempt.
+    pub fn init(&mut self, relay: usize, flags: &[&str]) -> Result {
+        let args = [&["init"], flags].concat();
+        let limit = if self.step == 0 { UNINTERRUPTED } else { self.command_limit() };
+        let mut output = self.cli(relay, &args, limit)?;
+        for attempt in 0..5 {
+            if output.code == Some(0) {
+                return Ok(());
+            }
+            self.end_all_faults()?;
+            if output.code.is_some() && output.text.contains("pgoutbox recover") {
+                self.recover(relay, UNINTERRUPTED)?;
+            }
+            pause(500 * attempt);
+            output = self.cli(relay, &args, UNINTERRUPTED)?;
+        }
+        Err(format!("stuck: init keeps failing (r{relay})\n{}", output.text).into())
+    }
+
+    /// Runs `init` for tables that are new to a relay, and records which existing rows it owes.
+    pub fn register(&mut self, relay: usize, tables: &[usize], send: bool) -> Result {
+        let existing = self.events.iter().filter(|it| it.outcome == Outcome::Committed);
+        let existing: Vec<_> = existing.map(|event| event.number).collect();
+        self.init(relay, &["--existing", if send { "send" } else { "skip" }])?;
+        for &table in tables {
+            let present = self.present(table)?;
+            for &number in &existing {
+                let event = &mut self.events[number];
+                if event.source == Some(table) {
+                    event.duties.remove(&relay);
+                }
+                if present.contains(&number) {
+                    let may_be_lost = (!send).then_some("row existed at `init --existing skip`");
+                    event.duties.insert(relay, Duty { may_be_lost, ..Duty::default() });
+                }
+            }
+            // A backfill may precede the slot, and an outgoing instance ignores a new table.
+            if send || !self.relays[relay].instances.is_empty() {
+                self.expose(relay, Some(table), Exposure::Gap);
+            }
+        }
+        Ok(())
+    }
+
+    /// A time limit that interrupts some commands, and any that a fault blocks.
+    pub fn command_limit(&mut self) -> u64 {
+        if self.rng.random_bool(0.3) { self.rng.random_range(20..250) } else { 3000 }
+    }
+
+    pub fn recover(&mut self, relay: usize, limit: u64) -> Result {
+        self.expose(relay, None, Exposure::TableRead);
+        self.cli(relay, &["recover"], limit).map(drop)
+    }
+
+    /// The problems and fixes that a relay reports in its status, or reported when it exited.
+    fn complaints(&self, relay: usize) -> String {
+        let mut text = self.relays[relay].exit_message.clone();
+        for status in self.relays[relay].instances.iter().filter_map(Instance::status) {
+            for report in gaps(&status).into_iter().chain([&status]) {
+                let fields =
+                    ["state", "table", "reason", "fix"].map(|field| report[field].as_str());
+                text +=
+                    &format!("\n{}", fields.into_iter().flatten().collect::<Vec<_>>().join(": "));
+            }
+        }
+        text
+    }
+
+    /// Applies the fixes that a relay reports, and those in `findings`.
+    pub fn apply_fixes(&mut self, relay: usize, findings: &str) -> Result {
+        let text = format!("{}\n{findings}", self.complaints(relay));
+        self.relays[relay].exit_message.clear();
+        let limit = if self.faults.is_empty() { UNINTERRUPTED } else { 2000 };
+        let is_halted = text.contains("\nhalted");
+        for (start, _) in text.match_indices("ALTER PUBLICATION") {
+            // The statement may be a repeat or out of date. If it is needed, it is reported again.
+            self.alter(text[start..].split([';', '`', '\n']).next().unwrap_or_default()).ok();
+        }
+        if self.relays[relay].polls && self.scenario.messages && text.contains("mode: wal") {
+            self.note(format!("r{relay} returns to WAL mode for the messages in its slot"));
+            self.relays[relay].polls = false;
+            return self.restart(relay);
+        }
+        if text.contains("pgoutbox recover") {
+            self.recover(relay, limit)?;
+        }
+        if text.contains("pgoutbox init") {
+            self.cli(relay, &["init"], limit)?;
+        }
+        // A halted relay may take a minute to retry.
+        if is_halted { self.restart(relay) } else { Ok(()) }
+    }
+
+    fn findings(&mut self, relay: usize) -> Result<String> {
+        let output = self.cli(relay, &["check", "--json"], UNINTERRUPTED)?;
+        let findings: Vec<Value> = serde_json::from_str(&output.text).unwrap_or_default();
+        Ok(findings.iter().filter_map(|it| it["fix"].as_str()).collect::<Vec<_>>().join("\n"))
+    }
+
+    fn is_healthy(&self, relay: usize) -> Result<bool> {
+        let Some((_, status)) = self.relays[relay].streaming() else { return Ok(false) };
+        let slot = format!(
+            "SELECT 1 FROM pg_replication_slots \
+             WHERE slot_name = 'r{relay}' AND active AND confirmed_flush_lsn IS NOT NULL"
+        );
+        let has_source = self.relays[relay].polls || !self.sql.rows(&slot)?.is_empty();
+        Ok(has_source && !status["monitor"].is_null() && gaps(&status).is_empty())
+    }
+
+    /// Ends all faults, then requires every event to be delivered or skipped, and no gap to remain.
+    pub fn settle(&mut self) -> Result {
+        self.begin_step("settle");
+        self.end_all_faults()?;
+        self.deploy_binary(false)?;
+        if self.events.iter().any(|event| event.is_undeliverable(self.generation)) {
+            self.generation += 1;
+        }
+        for relay in self.live_relays() {
+            let config = self.config(relay, self.proxy.port);
+            if self.relays[relay].instances.iter().any(|instance| instance.config != config) {
+                self.stop(relay);
+            }
+            self.supervise(relay)?;
+        }
+        for source in self.sources() {
+            self.write_to(source, Kind::Plain, 1)?;
+        }
+        self.await_delivery()?;
+        for relay in &mut self.relays {
+            relay.exposed = None;
+            relay.exposed_tables.clear();
+            relay.exit_message.clear();
+        }
+        self.totals.add("walks", "settle points", 1);
+        self.consume(true)
+    }
+
+    fn await_delivery(&mut self) -> Result {
+        let (mut progressed, mut fewest) = (Instant::now(), usize::MAX);
+        let (mut next_visit, mut visits) = (progressed + Duration::from_millis(500), 0);
+        loop {
+            pause(150);
+            self.check()?;
+            let (pending, mut waiting) = (self.pending(), Vec::new());
+            for relay in self.live_relays() {
+                if pending.iter().any(|owed| owed.0 == relay) || !self.is_healthy(relay)? {
+                    waiting.push(relay);
+                }
+            }
+            let Some(&first) = waiting.first() else { return Ok(()) };
+            if pending.len() < fewest {
+                (progressed, fewest) = (Instant::now(), pending.len());
+            } else if progressed.elapsed() > self.options.timeout {
+                return self.reject_unsettled(first);
+            }
+            if Instant::now() < next_visit {
+                continue;
+            }
+            visits += 1;
+            for relay in waiting {
+                self.supervise(relay)?;
+                let findings = if visits % 5 == 0 { self.findings(relay)? } else { String::new() };
+                self.apply_fixes(relay, &findings)?;
+                let parked = self.parked().unwrap_or_default();
+                if visits > 1 && pending.iter().any(|it| it.0 == relay && parked.contains_key(it)) {
+                    self.cli(relay, &["parked", "retry", "--all"], UNINTERRUPTED)?;
+                }
+            }
+            next_visit = Instant::now() + Duration::from_millis(500 + 500 * visits);
+        }
+    }
+
+    fn reject_unsettled(&mut self, relay: usize) -> Result {
+        self.supervise(relay)?;
+        let what = if self.is_healthy(relay)? {
+            "lost: a healthy relay never delivered events".to_owned()
+        } else {
+            format!("stuck: r{relay} reports: {}", self.complaints(relay).trim())
+        };
+        self.reject(&what, &self.pending())?;
+        Err(what.into())
+    }
+}

@@ -1,0 +1,80 @@
+//! The `CHAOS_*` environment variables.
+
+use std::path::{PathBuf, absolute};
+use std::time::Duration;
+
+use crate::Result;
+use crate::actions::{ACTIONS, Action};
+
+pub struct Options {
+    pub seeds: Vec<u64>,
+    pub jobs: u64,
+    pub actions: u64,
+    pub faults: String,
+    pub enabled: Vec<&'static Action>,
+    pub binary: PathBuf,
+    pub old_binary: Option<PathBuf>,
+    pub logs: PathBuf,
+    /// How long a settle point waits without progress.
+    pub timeout: Duration,
+}
+
+impl Options {
+    pub fn from_env() -> Result<Self> {
+        let seeds = variable("CHAOS_SEED").or_else(|_| variable("CHAOS_SEEDS"));
+        let faults = text("CHAOS_FAULTS", "all");
+        Ok(Self {
+            seeds: parse_seeds(seeds.as_deref().unwrap_or("1-8"))?,
+            jobs: positive("CHAOS_JOBS", "4")?,
+            actions: positive("CHAOS_ACTIONS", "100")?,
+            enabled: select(&faults)?,
+            faults,
+            binary: absolute(text("CHAOS_BIN", env!("CARGO_BIN_EXE_pgoutbox")))?,
+            old_binary: variable("CHAOS_OLD_BIN").ok().map(absolute).transpose()?,
+            logs: absolute(text("CHAOS_LOGS", "target/chaos"))?,
+            timeout: Duration::from_secs(positive("CHAOS_TIMEOUT", "60")?),
+        })
+    }
+}
+
+pub fn variable(name: &str) -> Result<String> {
+    let value = std::env::var(name).ok().filter(|value| !value.is_empty());
+    Ok(value.ok_or_else(|| format!("{name} is not set; run `make chaos`"))?)
+}
+
+fn text(name: &str, default: &str) -> String {
+    variable(name).unwrap_or_else(|_| default.to_owned())
+}
+
+fn positive(name: &str, default: &str) -> Result<u64> {
+    let number = text(name, default).parse().ok().filter(|&number| number > 0);
+    Ok(number.ok_or_else(|| format!("{name} must be a positive integer"))?)
+}
+
+fn parse_seeds(list: &str) -> Result<Vec<u64>> {
+    let mut seeds = Vec::new();
+    for item in list.split(',') {
+        let (first, last) = item.split_once('-').unwrap_or((item, item));
+        match (first.parse::<u64>(), last.parse()) {
+            (Ok(first), Ok(last)) if first <= last => seeds.extend(first..=last),
+            _ => return Err(format!("`{item}` is not a seed or a range such as 1-8").into()),
+        }
+    }
+    Ok(seeds)
+}
+
+fn select(list: &str) -> Result<Vec<&'static Action>> {
+    let mut selected: Vec<&Action> = Vec::new();
+    for item in list.split(',') {
+        let name = item.trim_start_matches('-');
+        let matches = |action: &&Action| ["all", action.group, action.name].contains(&name);
+        if !ACTIONS.iter().any(|action| matches(&action)) {
+            return Err(format!("CHAOS_FAULTS: unknown action `{name}`; see docs/chaos.md").into());
+        }
+        selected.retain(|action| !matches(action));
+        if name == item {
+            selected.extend(ACTIONS.iter().filter(matches));
+        }
+    }
+    if selected.is_empty() { Err("CHAOS_FAULTS selects nothing".into()) } else { Ok(selected) }
+}

@@ -1,0 +1,169 @@
+//! Compares the ledger with the brokers, the outbox tables and `pgoutbox.parked`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::Result;
+use crate::brokers::Record;
+use crate::ledger::{Event, Exposure, Kind, Outcome};
+use crate::walk::Walk;
+
+/// A relay and an event number.
+pub type Owed = (usize, usize);
+
+/// An event that first reached a sink after a later event of its key.
+struct Overtaking {
+    owed: Owed,
+    sink: usize,
+    by: usize,
+}
+
+impl Walk<'_> {
+    pub fn pending(&self) -> Vec<Owed> {
+        let of_relay = |relay| {
+            let events = self.events.iter().filter(move |event| event.is_pending(relay));
+            events.map(move |event| (relay, event.number))
+        };
+        self.live_relays().into_iter().flat_map(of_relay).collect()
+    }
+
+    /// Fails with the history of the given events, if there are any.
+    pub fn reject(&self, what: &str, events: &[Owed]) -> Result {
+        let Some((relay, _)) = events.first() else { return Ok(()) };
+        let own: Vec<_> = events.iter().filter(|owed| owed.0 == *relay).collect();
+        let details: String = own.iter().take(8).map(|it| self.events[it.1].describe()).collect();
+        Err(format!("{what} (r{relay}, {} events){details}", own.len()).into())
+    }
+
+    /// Checks everything that must hold after each step.
+    pub fn check(&mut self) -> Result {
+        self.consume(false)?;
+        // An event moves from its table to the parked table to the broker. Reading in that order
+        // cannot miss one that is in transit.
+        let (pending, mut missing) = (self.pending(), Vec::new());
+        for table in (0..self.tables.len()).filter(|&table| !self.is_unavailable(table)) {
+            let mut needed = pending.clone();
+            needed
+                .retain(|&(_, n)| self.events[n].source == Some(table) && self.events[n].has_row());
+            // A lock timeout postpones the table's check to the next step.
+            if !needed.is_empty()
+                && let Ok(present) = self.present(table)
+            {
+                missing.extend(needed.into_iter().filter(|(_, number)| !present.contains(number)));
+            }
+        }
+        let Ok(parked) = self.parked() else { return Ok(()) };
+        missing.retain(|owed| parked.get(owed) != Some(&true));
+        if !missing.is_empty() {
+            self.consume(true)?;
+        }
+        missing.retain(|&(relay, number)| self.events[number].is_pending(relay));
+        self.reject("deleted: rows were removed before delivery", &missing)
+    }
+
+    pub fn present(&self, table: usize) -> Result<BTreeSet<usize>> {
+        let rows = self.sql.rows(&format!("SELECT event_type FROM {}", self.tables[table].name))?;
+        Ok(rows.iter().filter_map(|row| Event::number_in(&row[0])).collect())
+    }
+
+    /// Records skips, and returns for each parked event whether its payload is stored with it.
+    pub fn parked(&mut self) -> Result<BTreeMap<Owed, bool>> {
+        let sql = "SELECT substr(slot, 2), event_type, fate, column_values FROM pgoutbox.parked";
+        let (mut parked, now) = (BTreeMap::new(), self.now());
+        for row in self.sql.rows(sql)? {
+            let (Ok(relay), Some(number)) = (row[0].parse(), Event::number_in(&row[1])) else {
+                continue;
+            };
+            let event = &mut self.events[number];
+            *parked.entry((relay, number)).or_default() |= row[3].contains(&event.payload());
+            let Some(duty) = event.duties.get_mut(&relay) else { continue };
+            let skipped = row[2] == "skipped" && duty.skip_requested;
+            if !duty.was_parked || skipped && !duty.skipped {
+                event.history.push(format!("{} by r{relay} {now}", row[2]));
+            }
+            duty.was_parked = true;
+            duty.skipped |= skipped;
+        }
+        Ok(parked)
+    }
+
+    /// Records new deliveries and checks their order.
+    pub fn consume(&mut self, to_end: bool) -> Result {
+        let mut suspects = Vec::new();
+        for sink in 0..self.destinations.len() {
+            for record in self.destinations[sink].read(to_end)? {
+                suspects.extend(self.record_delivery(sink, &record)?);
+            }
+        }
+        if !suspects.is_empty() {
+            self.consume(true)?;
+        }
+        for Overtaking { owed: (relay, number), sink, by } in suspects {
+            // After a route moved, this may be a duplicate of a delivery to the other sink.
+            if self.events[number].duties[&relay].deliveries.iter().all(|&to| to == sink) {
+                return self.reject(
+                    "reordered: a later event came first",
+                    &[(relay, number), (relay, by)],
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn record_delivery(&mut self, sink: usize, record: &Record) -> Result<Option<Overtaking>> {
+        let header = |name: &str| record.headers.get(name).map_or("", String::as_str);
+        let number = Event::number_in(header("eventType")).filter(|&n| n < self.events.len());
+        let (Some(number), Ok(relay)) = (number, header("relay").parse()) else {
+            return Err(format!("corrupted: unknown record {:?}", record.headers).into());
+        };
+        let (owed, resent) = ((relay, number), record.headers.contains_key("pgoutbox-resent"));
+        let verb = if resent { "resent" } else { "delivered" };
+        let entry = format!("{verb} by r{relay} to sink {sink} {}", self.now());
+        self.events[number].history.push(entry);
+        let event = &self.events[number];
+        if event.outcome == Outcome::Uncommitted {
+            self.reject("phantom: an uncommitted event was delivered", &[owed])?;
+        } else if record.payload != event.payload().as_bytes() || header("id") != event.id {
+            self.reject("corrupted: the payload or ID differs", &[owed])?;
+        } else if !resent && event.duties.get(&relay).is_some_and(|duty| duty.skipped) {
+            self.reject("unskipped: a skipped event was delivered", &[owed])?;
+        }
+        let event = &mut self.events[number];
+        let is_first = event.is_pending(relay);
+        let Some(duty) = event.duties.get_mut(&relay) else { return Ok(None) };
+        duty.deliveries.push(sink);
+        if event.kind == Kind::NullKey || event.outcome != Outcome::Committed {
+            return Ok(None);
+        }
+        let newest = self.newest.entry((relay, sink, event.key.clone())).or_default();
+        *newest = number.max(*newest);
+        let is_late = is_first && *newest > number;
+        duty.was_late |= is_late;
+        Ok((is_late && duty.may_be_late.is_none()).then_some(Overtaking {
+            owed,
+            sink,
+            by: *newest,
+        }))
+    }
+
+    /// Applies the documented limits to one table, or to all sources, until the next settle point.
+    /// Events that are already in the slot must still be delivered.
+    pub fn expose(&mut self, relay: usize, table: Option<usize>, exposure: Exposure) {
+        let current = match table {
+            Some(table) => self.relays[relay].exposed_tables.entry(table).or_insert(exposure),
+            None => self.relays[relay].exposed.get_or_insert(exposure),
+        };
+        *current = exposure.max(*current);
+        for event in self.events.iter_mut().filter(|it| table.is_none() || it.source == table) {
+            event.expose(relay, Exposure::TableRead);
+        }
+    }
+
+    /// Also exempts the events whose only copy was in the slot.
+    pub fn record_slot_loss(&mut self, relay: usize) {
+        self.expose(relay, None, Exposure::Gap);
+        let parked = self.parked().unwrap_or_default();
+        for event in self.events.iter_mut().filter(|it| !parked.contains_key(&(relay, it.number))) {
+            event.expose(relay, Exposure::Gap);
+        }
+    }
+}

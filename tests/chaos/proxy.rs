@@ -1,0 +1,94 @@
+//! A TCP proxy between the relays and one server, which can stall or cut connections.
+
+use std::io;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+
+use crate::Result;
+use crate::system::{RUNTIME, wait};
+
+pub struct Proxy {
+    pub port: u16,
+    stalled: watch::Sender<bool>,
+    cuts: watch::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl Proxy {
+    pub fn start(upstream: u16) -> Result<Self> {
+        let listener = wait(TcpListener::bind("127.0.0.1:0"))?;
+        let port = listener.local_addr()?.port();
+        let (stalled, gate) = watch::channel(false);
+        let (cuts, mut cut) = watch::channel(());
+        let task = RUNTIME.spawn(async move {
+            let mut connections = JoinSet::new();
+            loop {
+                tokio::select! {
+                    Ok((client, _)) = listener.accept() => {
+                        connections.spawn(Link { gate: gate.clone(), upstream, port }.serve(client));
+                    }
+                    Ok(()) = cut.changed() => connections.shutdown().await,
+                    else => break,
+                }
+            }
+        });
+        Ok(Self { port, stalled, cuts, task })
+    }
+
+    /// Returns the previous setting.
+    pub fn stall(&self, stalled: bool) -> bool {
+        self.stalled.send_replace(stalled)
+    }
+
+    pub fn cut(&self) {
+        self.cuts.send_replace(());
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+#[derive(Clone)]
+struct Link {
+    gate: watch::Receiver<bool>,
+    upstream: u16,
+    port: u16,
+}
+
+impl Link {
+    async fn serve(self, mut client: TcpStream) -> io::Result<()> {
+        let mut server = TcpStream::connect(("127.0.0.1", self.upstream)).await?;
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+        tokio::select! {
+            result = self.clone().copy(from_client, to_server) => result,
+            result = self.copy(from_server, to_client) => result,
+        }
+    }
+
+    async fn copy(mut self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+        // Kafka advertises its address in metadata. Unless that is replaced, clients bypass the proxy.
+        let address = |port: u16| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat();
+        let (advertised, own) = (address(self.upstream), address(self.port));
+        let mut buffer = vec![0; 1 << 16];
+        loop {
+            let length = from.read(&mut buffer).await?;
+            if length == 0 || self.gate.wait_for(|stalled| !stalled).await.is_err() {
+                return Ok(());
+            }
+            let head = &buffer[..length.min(48)];
+            if let Some(at) = head.windows(own.len()).position(|bytes| bytes == advertised) {
+                buffer[at..at + own.len()].copy_from_slice(&own);
+            }
+            to.write_all(&buffer[..length]).await?;
+        }
+    }
+}

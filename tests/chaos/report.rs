@@ -1,0 +1,108 @@
+//! Totals, and the evidence of a failed walk.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use parking_lot::Mutex;
+
+use crate::Result;
+use crate::ledger::{Event, Outcome};
+use crate::options::Options;
+use crate::postgres::Templates;
+use crate::relay::Instance;
+use crate::system::run;
+use crate::walk::Walk;
+
+/// Counters by section and name.
+#[derive(Default)]
+pub struct Totals(BTreeMap<(&'static str, String), usize>);
+
+impl Totals {
+    pub fn add(&mut self, section: &'static str, name: impl Into<String>, count: usize) {
+        *self.0.entry((section, name.into())).or_default() += count;
+    }
+
+    pub fn print(&self) {
+        let mut previous = "";
+        for ((section, name), count) in &self.0 {
+            if std::mem::replace(&mut previous, section) != *section {
+                println!("{section}");
+            }
+            println!("{count:>9}  {name}");
+        }
+    }
+
+    fn add_event(&mut self, event: &Event) {
+        let outcome = match event.outcome {
+            Outcome::Committed => "committed",
+            Outcome::Uncommitted => "rolled back",
+            Outcome::LostInFailover => "undone by a failover",
+        };
+        self.add("events", outcome, 1);
+        for duty in event.duties.values().filter(|_| event.outcome == Outcome::Committed) {
+            let deliveries = duty.deliveries.len();
+            self.add("events per relay", "delivered", deliveries.min(1));
+            self.add("events per relay", "duplicates and resends", deliveries.saturating_sub(1));
+            self.add("events per relay", "parked", duty.was_parked.into());
+            self.add("events per relay", "skipped", duty.skipped.into());
+            if let Some(reason) = duty.may_be_lost {
+                self.add("exempt and not delivered", reason, (deliveries == 0).into());
+            } else if let Some(reason) = duty.may_be_late {
+                self.add("exempt and out of order", reason, duty.was_late.into());
+            }
+        }
+    }
+}
+
+/// Runs a walk and adds it to the totals. Its logs are kept only if it fails.
+pub fn run_walk(
+    seed: u64,
+    options: &Options,
+    templates: &Templates,
+    totals: &Mutex<Totals>,
+) -> Result {
+    let logs = options.logs.join(format!("seed-{seed}-{}", std::process::id()));
+    fs::create_dir_all(&logs)?;
+    let mut walk = Walk::new(seed, options, templates, logs.clone())?;
+    let result = walk.run();
+    for event in &walk.events {
+        walk.totals.add_event(event);
+    }
+    for action in &options.enabled {
+        walk.totals.add("actions", action.name, 0);
+    }
+    for ((section, name), count) in &walk.totals.0 {
+        totals.lock().add(section, name, *count);
+    }
+    let Err(error) = result else {
+        println!("seed {seed} passed: {} actions, {} events", walk.step, walk.events.len());
+        drop(walk);
+        return Ok(fs::remove_dir_all(logs)?);
+    };
+    let Options { actions, faults, .. } = options;
+    let old = options.old_binary.as_ref().map(|path| format!(" CHAOS_OLD_BIN={}", path.display()));
+    let report = format!(
+        "{error}\n  {:?}\n  steps:{}\n  logs: {}\n  \
+         repeat: make chaos CHAOS_SEED={seed} CHAOS_ACTIONS={actions} CHAOS_FAULTS={faults}{}",
+        walk.scenario,
+        walk.steps,
+        logs.display(),
+        old.unwrap_or_default(),
+    );
+    if let Err(error) = save_evidence(&walk, &report) {
+        println!("warning: the evidence for seed {seed} is incomplete: {error}");
+    }
+    Err(report.into())
+}
+
+fn save_evidence(walk: &Walk, report: &str) -> Result {
+    let save = |name: &str, text: String| fs::write(walk.logs.join(name), text + "\n");
+    save("report.txt", report.to_owned())?;
+    save("events.txt", walk.events.iter().map(Event::describe).collect())?;
+    let statuses = walk.relays.iter().flat_map(|it| &it.instances).filter_map(Instance::status);
+    save("status.json", format!("{:#}", statuses.collect::<serde_json::Value>()))?;
+    let slots = walk.sql.rows("SELECT json_agg(slot) FROM pg_replication_slots slot")?;
+    save("slots.json", slots.concat().concat())?;
+    let mut dump = walk.server.cluster.tool("pg_dump")?;
+    Ok(save("database.sql", run(dump.args(["--lock-wait-timeout=1000", &walk.server.url()]))?)?)
+}

@@ -1,0 +1,123 @@
+//! The variations of an outbox table.
+
+use rand::Rng;
+use rand::rngs::StdRng;
+
+/// Relays per walk, including dropped ones. Each has its own status column.
+pub const MAX_RELAYS: usize = 6;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Layout {
+    Plain,
+    Partitioned,
+    Inherited,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Mark {
+    None,
+    Timestamp,
+    Status,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Shape {
+    pub xid: bool,
+    pub seq: bool,
+    pub mark: Mark,
+    /// IDs are unique only within an aggregate.
+    pub composite: bool,
+    /// Rows that predate `init` have NULL in `xid` and `seq`.
+    pub nulls: bool,
+    pub layout: Layout,
+}
+
+impl Shape {
+    /// With `for_old_binary`, avoids the shapes on which released versions lose events.
+    pub fn random(rng: &mut StdRng, polled: bool, for_old_binary: bool) -> Self {
+        let layouts = [Layout::Plain, Layout::Plain, Layout::Partitioned, Layout::Inherited];
+        let mark = [Mark::None, Mark::None, Mark::None, Mark::Timestamp, Mark::Status]
+            [rng.random_range(0..5)];
+        let by_snapshot = polled && mark == Mark::None;
+        Self {
+            xid: rng.random_bool(0.6) || by_snapshot,
+            seq: rng.random_bool(0.8) || by_snapshot,
+            mark,
+            composite: rng.random_bool(0.25) && !for_old_binary,
+            nulls: rng.random_bool(0.25) && !for_old_binary,
+            layout: layouts[rng.random_range(0..4 - usize::from(for_old_binary))],
+        }
+    }
+
+    pub fn is_pollable(self) -> bool {
+        self.mark != Mark::None || self.xid && self.seq
+    }
+
+    fn primary_key(self) -> String {
+        let aggregate = if self.composite { "aggregate_id, " } else { "" };
+        let part = if self.layout == Layout::Partitioned { ", part" } else { "" };
+        format!("PRIMARY KEY ({aggregate}id{part})")
+    }
+}
+
+#[derive(Debug)]
+pub struct Table {
+    pub index: usize,
+    pub name: String,
+    pub shape: Shape,
+    /// Partitions or children, not counting the default partition.
+    pub children: usize,
+}
+
+impl Table {
+    pub fn is_tenant(&self) -> bool {
+        self.name.starts_with("tenant_")
+    }
+
+    pub fn create_sql(&self) -> String {
+        let Self { name, shape, .. } = self;
+        let id = if shape.composite { "bigint" } else { "uuid" };
+        // Rows are backdated, so that only their delivery protects them from retention.
+        let mut sql = format!(
+            "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \
+             aggregate_id text, event_type text NOT NULL, payload text, part int, note int, \
+             created_at timestamptz NOT NULL DEFAULT clock_timestamp() - interval '10 min', "
+        );
+        if shape.xid {
+            let constraint = if shape.nulls { "" } else { "NOT NULL" };
+            sql += &format!("xid xid8 {constraint} DEFAULT pg_current_xact_id(), ");
+        }
+        if shape.seq {
+            sql += "seq bigserial, ";
+        }
+        for relay in 0..MAX_RELAYS {
+            match shape.mark {
+                Mark::None => {}
+                Mark::Timestamp => sql += &format!("mark_{relay} timestamptz, "),
+                Mark::Status => sql += &format!("mark_{relay} text NOT NULL DEFAULT 'new', "),
+            }
+        }
+        sql += &format!("{})", shape.primary_key());
+        if shape.layout == Layout::Partitioned {
+            let default = self.child(0);
+            sql += &format!(
+                " PARTITION BY LIST (part); CREATE TABLE {default} PARTITION OF {name} DEFAULT"
+            );
+        }
+        sql
+    }
+
+    pub fn child(&self, number: usize) -> String {
+        format!("public.child_{}_{number}", self.index)
+    }
+
+    pub fn next_child_sql(&self) -> String {
+        let (name, number) = (&self.name, self.children + 1);
+        let child = self.child(number);
+        if self.shape.layout == Layout::Partitioned {
+            format!("CREATE TABLE {child} PARTITION OF {name} FOR VALUES IN ({number})")
+        } else {
+            format!("CREATE TABLE {child} ({}) INHERITS ({name})", self.shape.primary_key())
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! One walk: its scenario, its state and its main loop.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use time::OffsetDateTime;
+
+use crate::Result;
+use crate::actions::Action;
+use crate::brokers::{Broker, Destination};
+use crate::faults::Fault;
+use crate::ledger::Event;
+use crate::options::Options;
+use crate::postgres::{Server, Session, Templates, Version};
+use crate::proxy::Proxy;
+use crate::relay::Relay;
+use crate::report::Totals;
+use crate::system::pause;
+use crate::table::{Shape, Table};
+
+const ACTIONS_PER_SETTLE_POINT: u64 = 25;
+
+#[derive(Debug)]
+pub struct Scenario {
+    pub polls: bool,
+    pub sinks: [Broker; 2],
+    pub postgres: Version,
+    pub tenants: bool,
+    pub messages: bool,
+    pub retention: bool,
+}
+
+pub struct Walk<'a> {
+    pub options: &'a Options,
+    pub templates: &'a Templates,
+    pub scenario: Scenario,
+    pub rng: StdRng,
+    pub relays: Vec<Relay>,
+    pub tables: Vec<Table>,
+    pub events: Vec<Event>,
+    /// The latest event delivered, by relay, sink and key.
+    pub newest: BTreeMap<(usize, usize, String), usize>,
+    /// Each with the step that ends it.
+    pub faults: Vec<(u64, Fault)>,
+    /// Raising it adds routes and raises `max_event_size`, so all earlier events are deliverable.
+    pub generation: usize,
+    pub runs_old_binary: bool,
+    pub sql: Session,
+    pub proxy: Proxy,
+    pub server: Server,
+    pub destinations: [Destination; 2],
+    /// Actions performed, including the current one.
+    pub step: u64,
+    pub steps: String,
+    pub processes: usize,
+    pub logs: PathBuf,
+    pub totals: Totals,
+}
+
+impl<'a> Walk<'a> {
+    pub fn new(
+        seed: u64,
+        options: &'a Options,
+        templates: &'a Templates,
+        logs: PathBuf,
+    ) -> Result<Self> {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let broker = |is_kafka| if is_kafka { Broker::Kafka } else { Broker::RabbitMq };
+        // Any four consecutive seeds cover both modes with both brokers.
+        let scenario = Scenario {
+            polls: seed & 1 == 0,
+            sinks: [broker(seed & 2 == 0), broker(rng.random())],
+            postgres: if rng.random() { Version::Oldest } else { Version::Newest },
+            tenants: rng.random_bool(0.6),
+            messages: rng.random_bool(0.4),
+            retention: rng.random_bool(0.3),
+        };
+        let server = Server::create(templates.copy(scenario.postgres)?, &logs)?;
+        Ok(Self {
+            options,
+            templates,
+            relays: Vec::new(),
+            tables: Vec::new(),
+            events: Vec::new(),
+            newest: BTreeMap::new(),
+            faults: Vec::new(),
+            generation: 0,
+            runs_old_binary: rng.random_bool(0.7) && options.old_binary.is_some(),
+            sql: server.connect()?,
+            proxy: Proxy::start(server.port)?,
+            server,
+            destinations: [
+                Destination::create(scenario.sinks[0])?,
+                Destination::create(scenario.sinks[1])?,
+            ],
+            step: 0,
+            steps: String::new(),
+            processes: 0,
+            logs,
+            totals: Totals::default(),
+            scenario,
+            rng,
+        })
+    }
+
+    pub fn run(&mut self) -> Result {
+        let mut draws = StdRng::from_rng(&mut self.rng);
+        self.set_up()?;
+        for _ in 0..self.options.actions * 50 {
+            // Each draw has its own generator, so timing in one step does not shift later draws.
+            self.rng = StdRng::from_rng(&mut draws);
+            let action = *self.options.enabled.choose_weighted(&mut self.rng, |it| it.weight)?;
+            if self.runs_old_binary && !action.suits_old_binary() || !self.perform(action)? {
+                continue;
+            }
+            self.let_relays_work()?;
+            self.check()?;
+            if self.step == self.options.actions {
+                break;
+            } else if self.step.is_multiple_of(ACTIONS_PER_SETTLE_POINT) {
+                self.settle()?;
+            }
+        }
+        self.settle()
+    }
+
+    fn set_up(&mut self) -> Result {
+        self.begin_step(if self.runs_old_binary { "set up with the old binary" } else { "set up" });
+        let (polls, for_old_binary) = (self.scenario.polls, self.options.old_binary.is_some());
+        for index in 0..=usize::from(self.scenario.tenants) {
+            let shape = Shape::random(&mut self.rng, polls, for_old_binary);
+            let table = self.create_table(index > 0, shape)?;
+            self.write_existing_rows(table)?;
+        }
+        let may_send = self.options.enabled.iter().any(|action| action.name == "init");
+        let send = self.rng.random() && may_send;
+        self.add_relay(polls, 0, send)?;
+        self.await_streaming();
+        Ok(())
+    }
+
+    fn perform(&mut self, action: &Action) -> Result<bool> {
+        let index = self.pick(&self.live_relays()).ok_or("no relay is left")?;
+        let relay = &self.relays[index];
+        let mode = if relay.polls { "polling" } else { "WAL" };
+        let broker = self.scenario.sinks[relay.sink];
+        let state = if relay.streaming().is_some() { "streaming" } else { "not streaming" };
+        let before = self.steps.len();
+        self.step += 1;
+        self.begin_step(&format!("{} r{index} ({mode})", action.name));
+        let heading = self.steps.len();
+        // Written just before the fault, so that events are in flight.
+        self.write()?;
+        if !(action.run)(self, index)? {
+            self.step -= 1;
+            if self.steps.len() == heading {
+                self.steps.truncate(before);
+            } else {
+                self.note("not counted");
+            }
+            return Ok(false);
+        }
+        self.totals.add("actions", action.name, 1);
+        self.totals.add("actions by mode and broker", format!("{mode}, {broker:?}"), 1);
+        self.totals.add("actions by relay state", state, 1);
+        self.totals.add("walks", "actions", 1);
+        Ok(true)
+    }
+
+    fn let_relays_work(&mut self) -> Result {
+        if self.rng.random() {
+            self.write()?;
+        }
+        self.end_faults(self.step)?;
+        let is_attended = self.rng.random_bool(0.6);
+        for relay in self.live_relays() {
+            self.supervise(relay)?;
+            if is_attended && !self.runs_old_binary {
+                self.apply_fixes(relay, "")?;
+            }
+        }
+        if is_attended {
+            self.await_streaming();
+        }
+        pause(self.rng.random_range(0..150));
+        Ok(())
+    }
+
+    /// Gives relays that can run a moment to start, so that the next fault hits them at work.
+    fn await_streaming(&mut self) {
+        let is_starting = |relay: &mut Relay| {
+            relay.instances.iter_mut().any(|it| !it.frozen && it.process.is_running())
+                && relay.streaming().is_none()
+        };
+        for _ in 0..if self.faults.is_empty() { 15 } else { 5 } {
+            if !self.relays.iter_mut().any(is_starting) {
+                return;
+            }
+            pause(100);
+        }
+    }
+
+    pub fn live_relays(&self) -> Vec<usize> {
+        (0..self.relays.len()).filter(|&relay| !self.relays[relay].dropped).collect()
+    }
+
+    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
+        choices.choose(&mut self.rng).copied()
+    }
+
+    /// Runs and records a statement. Returns false if a lock prevented it.
+    pub fn alter(&mut self, sql: &str) -> Result<bool> {
+        let done = self.sql.attempt(sql)?;
+        if done {
+            self.note(sql);
+        }
+        Ok(done)
+    }
+
+    /// The step, and the time as in the logs.
+    pub fn now(&self) -> String {
+        let (hour, minute, second, milli) = OffsetDateTime::now_utc().to_hms_milli();
+        format!("#{} {hour:02}:{minute:02}:{second:02}.{milli:03}", self.step)
+    }
+
+    pub fn begin_step(&mut self, name: &str) {
+        self.steps += &format!("\n    {} {name}", self.now());
+    }
+
+    pub fn note(&mut self, detail: impl AsRef<str>) {
+        self.steps += " | ";
+        self.steps += detail.as_ref();
+    }
+}

@@ -1,0 +1,130 @@
+//! The application: transactions that write events and record them in the ledger.
+
+use std::collections::BTreeMap;
+
+use rand::Rng;
+use serde_json::json;
+
+use crate::Result;
+use crate::ledger::{Duty, Event, Kind, Outcome, Source};
+use crate::table::Layout;
+use crate::walk::Walk;
+
+const KEYS_PER_SOURCE: usize = 4;
+
+/// Statements that have yet to commit, and the events that they write.
+#[derive(Default)]
+pub struct Batch {
+    pub sql: String,
+    pub events: Vec<usize>,
+}
+
+impl Walk<'_> {
+    pub fn sources(&self) -> Vec<Source> {
+        (0..self.tables.len()).map(Some).chain(self.scenario.messages.then_some(None)).collect()
+    }
+
+    /// Adds an event, unless its table is unavailable or an open transaction holds its key.
+    pub fn append(&mut self, batch: &mut Batch, source: Source, kind: Kind) {
+        let prefix = source.map_or("m".to_owned(), |table| format!("t{table}"));
+        let key = format!("{prefix}k{}", self.rng.random_range(0..KEYS_PER_SOURCE));
+        if self.is_key_held(&key) || source.is_some_and(|table| self.is_unavailable(table)) {
+            return;
+        }
+        let table = source.map(|table| &self.tables[table]);
+        let composite = table.is_some_and(|table| table.shape.composite);
+        let id = if composite {
+            self.events.iter().filter(|event| event.key == key).count().to_string()
+        } else {
+            uuid::Uuid::from_u128(self.rng.random()).to_string()
+        };
+        let kind = match kind {
+            _ if table.is_none() => Kind::Message,
+            Kind::NullKey if composite => Kind::Plain,
+            kind => kind,
+        };
+        let event = Event {
+            number: self.events.len(),
+            id,
+            source,
+            key,
+            kind,
+            has_sequence: table.is_some_and(|table| table.shape.seq),
+            outcome: Outcome::Uncommitted,
+            history: vec![format!("written {}", self.now())],
+            duties: BTreeMap::new(),
+        };
+        batch.sql += &self.insert_sql(&event);
+        batch.events.push(event.number);
+        self.events.push(event);
+    }
+
+    fn insert_sql(&mut self, event: &Event) -> String {
+        let (id, event_type, payload) = (&event.id, event.event_type(), event.payload());
+        let key = if event.kind == Kind::NullKey { "" } else { &event.key };
+        let Some(table) = event.source.map(|table| &self.tables[table]) else {
+            let content = json!({"id": id, "aggregate_type": "order", "aggregate_id": key,
+                "event_type": event_type, "payload": payload});
+            return format!("SELECT pg_logical_emit_message(true, 'outbox', '{content}');");
+        };
+        let part = self.rng.random_range(0..=table.children);
+        let is_child = part > 0 && table.shape.layout == Layout::Inherited;
+        let name = if is_child { table.child(part) } else { table.name.clone() };
+        let mut sql = format!(
+            "INSERT INTO {name} (id, aggregate_id, event_type, payload, part) \
+             VALUES ('{id}', nullif('{key}', ''), '{event_type}', nullif('{payload}', ''), {part});"
+        );
+        if event.kind == Kind::Deleted {
+            sql += &format!("DELETE FROM {name} WHERE event_type = '{event_type}';");
+        }
+        sql
+    }
+
+    pub fn random_batch(&mut self) -> Batch {
+        let (mut batch, sources) = (Batch::default(), self.sources());
+        for _ in 0..self.rng.random_range(1..=4) {
+            let source = self.pick(&sources).flatten();
+            let unusual = [Kind::NullPayload, Kind::NullKey, Kind::Deleted];
+            let kind = unusual.get(self.rng.random_range(0..16)).copied();
+            self.append(&mut batch, source, kind.unwrap_or(Kind::Plain));
+        }
+        batch
+    }
+
+    /// Runs a batch as one transaction, and returns whether it committed.
+    pub fn commit(&mut self, batch: &Batch) -> Result<bool> {
+        let committed = !batch.events.is_empty() && self.sql.attempt(&batch.sql)?;
+        if committed {
+            self.record_commit(&batch.events);
+        }
+        Ok(committed)
+    }
+
+    pub fn write(&mut self) -> Result {
+        let batch = self.random_batch();
+        self.commit(&batch).map(drop)
+    }
+
+    pub fn write_to(&mut self, source: Source, kind: Kind, count: usize) -> Result<bool> {
+        let mut batch = Batch::default();
+        for _ in 0..count {
+            self.append(&mut batch, source, kind);
+        }
+        self.commit(&batch)
+    }
+
+    pub fn record_commit(&mut self, events: &[usize]) {
+        let (now, relays) = (self.now(), self.live_relays());
+        for &number in events {
+            let event = &mut self.events[number];
+            event.outcome = Outcome::Committed;
+            event.history.push(format!("committed {now}"));
+            for &relay in &relays {
+                event.duties.insert(relay, Duty::default());
+                if let Some(exposure) = self.relays[relay].exposure(event.source) {
+                    event.expose(relay, exposure);
+                }
+            }
+        }
+    }
+}
