@@ -55,7 +55,7 @@ impl Walk<'_> {
                 Mark::None => {}
                 Mark::Timestamp => config["mark"] = json!(column),
                 Mark::Status => {
-                    config["mark"] = json!({"column": column, "unsent": "new", "sent": "done"})
+                    config["mark"] = json!({"column": column, "unsent": "new", "sent": "done"});
                 }
             }
             if self.scenario.retention {

@@ -63,8 +63,9 @@ pub enum Exposure {
     Gap,
 }
 
+/// Above 8 KiB, because smaller values never make an event undeliverable.
 pub fn size_limit(generation: usize) -> usize {
-    4096 + 1024 * generation
+    (10 + generation) * 1024
 }
 
 impl Duty {
@@ -90,7 +91,7 @@ impl Event {
         match self.kind {
             Kind::NullPayload => String::new(),
             Kind::Oversized(generation) => {
-                format!("{:x<1$}", self.number, size_limit(generation) + 100)
+                format!("{}{}", self.number, "x".repeat(size_limit(generation) + 100))
             }
             _ => format!("body {}", self.number),
         }

@@ -103,6 +103,7 @@ impl Walk<'_> {
         if self.relays[relay].polls && self.scenario.messages && text.contains("mode: wal") {
             self.note(format!("r{relay} returns to WAL mode for the messages in its slot"));
             self.relays[relay].polls = false;
+            self.expose(relay, None, Exposure::Gap);
             return self.restart(relay);
         }
         if text.contains("pgoutbox recover") {
@@ -186,7 +187,8 @@ impl Walk<'_> {
                 let findings = if visits % 5 == 0 { self.findings(relay)? } else { String::new() };
                 self.apply_fixes(relay, &findings)?;
                 let parked = self.parked().unwrap_or_default();
-                if visits > 1 && pending.iter().any(|it| it.0 == relay && parked.contains_key(it)) {
+                let has_parked = pending.iter().any(|it| it.0 == relay && parked.contains_key(it));
+                if has_parked && self.relays[relay].streaming().is_some() {
                     self.cli(relay, &["parked", "retry", "--all"], UNINTERRUPTED)?;
                 }
             }

@@ -114,6 +114,11 @@ impl<'a> Walk<'a> {
             self.rng = StdRng::from_rng(&mut draws);
             let action = *self.options.enabled.choose_weighted(&mut self.rng, |it| it.weight)?;
             if self.runs_old_binary && !action.suits_old_binary() || !self.perform(action)? {
+                // A relay that is down can make every enabled action impossible.
+                if self.rng.random_bool(0.05) {
+                    self.end_faults(u64::MAX)?;
+                    self.let_relays_work()?;
+                }
                 continue;
             }
             self.let_relays_work()?;
@@ -175,7 +180,7 @@ impl<'a> Walk<'a> {
             self.write()?;
         }
         self.end_faults(self.step)?;
-        let is_attended = self.rng.random_bool(0.6);
+        let is_attended = self.rng.random_bool(0.75);
         for relay in self.live_relays() {
             self.supervise(relay)?;
             if is_attended && !self.runs_old_binary {

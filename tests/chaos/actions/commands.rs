@@ -51,21 +51,16 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     let first = walk.cli(relay, &["drop"], limit)?.code;
     let code =
         if first.is_some() { first } else { walk.cli(relay, &["drop"], UNINTERRUPTED)?.code };
-    if code != Some(0) && first.is_some() {
+    if code != Some(0) {
         return Ok(true);
     }
     walk.stop(relay);
     walk.consume(true)?;
     let mut owed = walk.pending();
     owed.retain(|it| it.0 == relay);
-    if code == Some(0) {
-        walk.reject("lost: `drop` discarded events without --force", &owed)?;
-    }
-    // The operator finishes an interrupted `drop` by force, since the relay may be half removed.
+    walk.reject("lost: `drop` discarded events without --force", &owed)?;
+    // An instance that was still running may have recreated its slot.
     walk.cli(relay, &["drop", "--force"], UNINTERRUPTED)?;
-    for (_, number) in owed {
-        walk.events[number].duties.entry(relay).or_default().may_be_lost = Some("`drop --force`");
-    }
     walk.relays[relay].dropped = true;
     Ok(!walk.live_relays().is_empty() || second_relay(walk, relay)?)
 }

@@ -36,6 +36,8 @@ pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
     let event = &mut walk.events[number];
     event.duties.entry(relay).or_default().skip_requested = true;
     let (id, key) = (event.id.clone(), event.key.clone());
+    // Listing flushes the events that still wait in memory.
+    walk.try_command(relay, &["parked", "list"])?;
     walk.try_command(relay, &["parked", "skip", "--id", &id, "--key", &key, "--reason", "chaos"])
 }
 
