@@ -100,8 +100,8 @@ impl Walk<'_> {
             // The statement may be a repeat or out of date. If it is needed, it is reported again.
             self.alter(text[start..].split([';', '`', '\n']).next().unwrap_or_default()).ok();
         }
-        if self.relays[relay].polls && self.scenario.messages && text.contains("mode: wal") {
-            self.note(format!("r{relay} returns to WAL mode for the messages in its slot"));
+        if self.relays[relay].polls && text.contains("with its previous configuration") {
+            self.note(format!("r{relay} returns to WAL mode to drain its slot"));
             self.relays[relay].polls = false;
             self.expose(relay, None, Exposure::Gap);
             return self.restart(relay);
