@@ -118,7 +118,8 @@ impl Walk<'_> {
 
     fn findings(&mut self, relay: usize) -> Result<String> {
         let output = self.cli(relay, &["check", "--json"], UNINTERRUPTED)?;
-        let findings: Vec<Value> = serde_json::from_str(&output.text).unwrap_or_default();
+        let findings: Vec<Value> =
+            output.text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         Ok(findings.iter().filter_map(|it| it["fix"].as_str()).collect::<Vec<_>>().join("\n"))
     }
 
