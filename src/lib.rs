@@ -53,7 +53,7 @@ pub mod internals {
         pub use crate::postgres::replication::rows::Rows;
         pub use crate::postgres::store::parked::{
             OTHER_HOLDER, ParkingHolder, find, kept_since, load, needed_rows, park, refuse, remove,
-            rename_tables, reroute, revive, show, skip, totals, units,
+            reroute, revive, show, skip, totals, units,
         };
         pub use crate::relay::parked::{
             Assignment, Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedTotals, ParkedUnit,

@@ -19,5 +19,5 @@ pub use operator::{
 };
 pub use own_row::{needed_rows, parked_ids};
 pub use read::{kept, kept_since, load, totals, units};
-pub use rerouting::{rename_tables, reroute};
+pub use rerouting::reroute;
 pub use write::{ParkedWrite, bury, park, refuse, remove};
