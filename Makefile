@@ -39,6 +39,7 @@ check: ## Run shellcheck, rustfmt and clippy
 	cargo fmt --check
 	dev/cargo clippy --locked --all-targets -- -D warnings
 	dev/cargo clippy --locked --all-targets $(FEATURES) -- -D warnings
+	dev/cargo clippy --locked --test chaos $(FEATURES) -- -D warnings
 
 bench: ## Measure throughput, latency and memory; write the results to target/bench.jsonl
 	@dev/services install
