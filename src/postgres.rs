@@ -3,6 +3,7 @@
 pub mod client;
 mod schema;
 pub mod danger;
+pub mod gap;
 pub mod pgoutput;
 pub mod replication;
 pub mod store;

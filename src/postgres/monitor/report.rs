@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::postgres::client::Managed;
 use crate::postgres::danger::Danger;
+use crate::postgres::gap::TableGap;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 
@@ -45,6 +46,8 @@ pub struct SlotReport {
     /// Rows that are not sent yet, where tables are polled; there is no slot then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsent_events: Option<u64>,
+    /// Tables with rows that the source will not deliver without a backfill.
+    pub gaps: Vec<TableGap>,
     /// Copies that the consumers' inbox in this database has known; `None` if there is no inbox.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inbox_duplicates: Option<u64>,
