@@ -336,6 +336,32 @@ tests:
       - eval_time: 12m
         alertname: PgoutboxPublicationGap
         exp_alerts: []
+  - name: PgoutboxTableGap
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_manual_table_gaps{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 2x40 0x20"
+      - series: 'pgoutbox_manual_table_gaps{job="pgoutbox", instance="b:7432", relay="payments"}'
+        values: "0x60"
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: PgoutboxTableGap
+        exp_alerts: []
+      - eval_time: 30s
+        alertname: PgoutboxTableGap
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: table gaps that need an operator: 2"
+              description: "The relay cannot backfill these rows automatically. `pgoutbox status` names the tables, the row counts and the commands to run."
+              runbook_url: docs/runbooks/table-gap.md
+      - eval_time: 12m
+        alertname: PgoutboxTableGap
+        exp_alerts: []
   - name: PgoutboxSlotLagBytes
     interval: 15s
     input_series:

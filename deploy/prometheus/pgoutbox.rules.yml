@@ -124,6 +124,15 @@ groups:
           summary: "{{ $labels.relay }}: the publication is incomplete"
           description: "Events written now may never be readable from the WAL. Nothing is confirmed until the publication is repaired."
           runbook_url: docs/runbooks/publication-gap.md
+      - alert: PgoutboxTableGap
+        expr: pgoutbox_manual_table_gaps > 0
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: table gaps that need an operator: {{ $value }}"
+          description: "The relay cannot backfill these rows automatically. `pgoutbox status` names the tables, the row counts and the commands to run."
+          runbook_url: docs/runbooks/table-gap.md
   - name: pgoutbox-slot
     rules:
       - alert: PgoutboxSlotLagBytes

@@ -4,6 +4,7 @@
 //! must grow all the same.
 
 mod alert_status;
+mod gaps;
 mod gauges;
 mod headline;
 mod line;
@@ -26,6 +27,7 @@ use crate::relay::report::state::{RelayStatus, State};
 
 pub use crate::relay::report::journal::Tone;
 pub use alert_status::AlertStatus;
+pub use gaps::{GapSummary, RankedGaps};
 pub use headline::{Headline, WalRoom};
 pub use line::StatusLine;
 pub use lines::lines;

@@ -149,5 +149,7 @@ alerts:
     - halted: {above: 0}
     - walsender_synchronous: {above: 0}
     - publication_gap: {above: 0}
+    - table_gaps: {above: 0}
+    - manual_table_gaps: {above: 0}
     - holding_transaction_seconds: {above: 1m}
     - monitor_up: {above: 0}

@@ -57,6 +57,10 @@ pub enum AlertMetric {
     /// 1 while commits wait for the relay.
     WalsenderSynchronous,
     PublicationGap,
+    /// Gaps that wait for a backfill or an operator.
+    TableGaps,
+    /// Gaps that the relay cannot repair automatically.
+    ManualTableGaps,
     /// Age of the oldest transaction that holds the slot back.
     HoldingTransactionSeconds,
     /// 1 while the slot monitor can query the server.
@@ -83,7 +87,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 34] = {
+const METRICS: [(AlertMetric, &str, Unit); 36] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -118,6 +122,8 @@ const METRICS: [(AlertMetric, &str, Unit); 34] = {
         (M::Halted, "halted", Unit::Flag),
         (M::WalsenderSynchronous, "walsender_synchronous", Unit::Flag),
         (M::PublicationGap, "publication_gap", Unit::Flag),
+        (M::TableGaps, "table_gaps", Unit::Count),
+        (M::ManualTableGaps, "manual_table_gaps", Unit::Count),
         (M::HoldingTransactionSeconds, "holding_transaction_seconds", Unit::Seconds),
         (M::MonitorUp, "monitor_up", Unit::Flag),
     ]

@@ -36,7 +36,7 @@ type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u6
 
 /// `deploy/prometheus` has the same rules.
 #[rustfmt::skip]
-const DEFAULTS: [DefaultRule; 28] = {
+const DEFAULTS: [DefaultRule; 29] = {
     use Bound::{Above, Below};
     use Severity::{Critical, Warning};
     [
@@ -66,6 +66,7 @@ const DEFAULTS: [DefaultRule; 28] = {
         ("PgoutboxHalted", "halted", Critical, M::Halted, Above, 0.0, 0.0, 0),
         ("PgoutboxSynchronousWalsender", "synchronous-walsender", Critical, M::WalsenderSynchronous, Above, 0.0, 0.0, 0),
         ("PgoutboxPublicationGap", "publication-gap", Critical, M::PublicationGap, Above, 0.0, 0.0, 0),
+        ("PgoutboxTableGap", "table-gap", Critical, M::ManualTableGaps, Above, 0.0, 0.0, 15),
         ("PgoutboxTransactionHoldsSlot", "transaction-holds-slot", Warning, M::HoldingTransactionSeconds, Above, 30.0 * MINUTE, MINUTE, 0),
         ("PgoutboxMonitorDown", "monitor-down", Warning, M::MonitorUp, Below, 1.0, 1.0, 120),
     ]

@@ -10,10 +10,13 @@ use crate::postgres::danger::{limit_wal, retain_more_wal};
 use crate::postgres::monitor::SlotFigures;
 use crate::primitives::unit::show_bytes;
 use crate::relay::report::state::{PublicationGap, SinkStatus, State};
-use crate::service::status::confirmed_lag;
+use crate::service::status::{RankedGaps, confirmed_lag};
 
 /// It tries the same connections, and finds out more about what is wrong with them.
 const CHECK: &str = "`pgoutbox check`";
+
+/// An alert describes at most this many gaps.
+const DESCRIBED_GAPS: usize = 3;
 
 const LARGER_VOLUME: &str = "enlarge the volume, or fix what holds the slot back; as a last resort, drop the slot: `SELECT \
  pg_drop_replication_slot('…')`";
@@ -64,6 +67,8 @@ impl Readings {
             M::RelayActive => flag(self.is_active || matches!(relay.state, State::Standby { .. })),
             M::Halted => flag(matches!(relay.state, State::Halted { .. })),
             M::PublicationGap => flag(relay.publication_gap.is_some()),
+            M::TableGaps => Some(monitor?.gaps.len() as f64),
+            M::ManualTableGaps => Some(RankedGaps::manual(&monitor?.gaps).count() as f64),
             M::SlotConfirmedLagBytes => confirmed_lag(relay, report).map(|bytes| bytes as f64),
             M::SlotRetainedWalBytes => slot?.retained_wal_bytes.map(|bytes| bytes as f64),
             M::SlotUnlimitedWalBytes => match monitor?.max_slot_wal_keep_size {
@@ -243,6 +248,8 @@ impl Readings {
                  advance while idle";
                 (reason.clone(), vec![(effect.to_owned(), None)], fix.clone())
             }
+            M::TableGaps => words_of_gaps(&RankedGaps::all(&report.gaps))?,
+            M::ManualTableGaps => words_of_gaps(&RankedGaps::manual(&report.gaps))?,
             M::WalsenderSynchronous => {
                 let danger = report.synchronous()?;
                 (
@@ -274,6 +281,12 @@ impl Readings {
     pub(super) fn blocked(&self) -> impl Iterator<Item = &SinkStatus> {
         self.relay.sinks.iter().filter(|sink| sink.connected && self.relay.is_blocked(sink))
     }
+}
+
+fn words_of_gaps(gaps: &RankedGaps<'_>) -> Option<Words> {
+    let headline = gaps.headline()?;
+    let causes = gaps.causes(DESCRIBED_GAPS).map(|cause| (cause, None));
+    Some((headline.text, causes.collect(), headline.fix))
 }
 
 fn flag(is_set: bool) -> Option<f64> {

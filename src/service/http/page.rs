@@ -20,7 +20,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::{Happening, HourPoint, SeenEvent, Traffic};
 use crate::relay::report::state::{ObstacleStatus, SinkStatus};
-use crate::service::status::{Headline, StatusLine, WalRoom, lines};
+use crate::service::status::{GapSummary, Headline, RankedGaps, StatusLine, WalRoom, lines};
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
@@ -39,6 +39,8 @@ struct PageAnswer {
     room: Option<WalRoom>,
     sinks: Vec<SinkStatus>,
     traffic: Vec<Traffic>,
+    gaps: Vec<GapSummary>,
+    more_gaps: Option<String>,
     parked: Vec<ParkedCause>,
     more_parked: u64,
     events: Vec<SeenEvent>,
@@ -123,6 +125,8 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
         destination: it.destination.clone(),
         code: it.code.clone(),
     };
+    let gaps = RankedGaps::all(&answer.monitor.gaps);
+    let gap = |it: GapSummary| GapSummary { fix: it.fix.as_deref().map(fixed), ..it };
     let before = served.before.lock().0.clone();
     PageAnswer {
         headline: Headline { fix: headline.fix.as_deref().map(fixed), ..headline },
@@ -133,6 +137,8 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
         unsettled_events: answer.relay.window_events,
         room: WalRoom::of(&answer.monitor),
         traffic: journal.traffic(),
+        gaps: gaps.top(GAPS).map(gap).collect(),
+        more_gaps: gaps.omitted(GAPS).as_deref().map(fixed),
         parked: parked.obstacles.iter().take(PARKED).map(cause).collect(),
         more_parked: parked.obstacles.len().saturating_sub(PARKED) as u64 + parked.more_obstacles,
         events: journal.events(after),
@@ -146,6 +152,9 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
         last,
     }
 }
+
+/// Further gaps are only counted.
+const GAPS: usize = 10;
 
 /// More causes than these are counted.
 const PARKED: usize = 20;

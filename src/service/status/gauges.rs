@@ -3,7 +3,7 @@
 
 use prometheus::{Error, GaugeVec, Opts};
 
-use super::{confirmed_lag, oldest_age};
+use super::{RankedGaps, confirmed_lag, oldest_age};
 use crate::config::WAL_STATUSES;
 use crate::postgres::monitor::{SlotFigures, SlotReport};
 use crate::primitives::timestamp::Timestamp;
@@ -24,7 +24,13 @@ pub(super) fn gauges(
     // What was seen before the server went away may be long out of date.
     let unknown = SlotReport::default();
     let monitor = if monitor.failure.is_none() { monitor } else { &unknown };
-    let gauges = [vec![up, lag], of_relay(relay, now), of_slot(monitor), of_server(monitor)];
+    let gauges = [
+        vec![up, lag],
+        of_relay(relay, now),
+        of_slot(monitor),
+        of_server(monitor),
+        of_gaps(monitor),
+    ];
     gauges.into_iter().flatten().collect()
 }
 
@@ -190,6 +196,17 @@ fn of_server(monitor: &SlotReport) -> Gauges {
             "Bytes of WAL that can be written before another slot may be lost",
             |slot| number(slot.safe_wal_size),
         ),
+    ]
+}
+
+/// Without a label per table, since there may be thousands.
+fn of_gaps(monitor: &SlotReport) -> Gauges {
+    let (all, manual) = (RankedGaps::all(&monitor.gaps), RankedGaps::manual(&monitor.gaps));
+    let seen = |figure: Option<u64>| monitor.looked_at.and(number(figure));
+    vec![
+        one("table_gaps", "Gaps that wait for a backfill or an operator", seen(Some(all.count()))),
+        one("manual_table_gaps", "Gaps that need an operator", seen(Some(manual.count()))),
+        one("table_gap_rows", "Lower bound of the unpublished rows in gaps", seen(all.rows())),
     ]
 }
 

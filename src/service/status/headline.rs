@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::StatusAnswer;
+use super::{RankedGaps, StatusAnswer};
 use crate::postgres::monitor::SlotReport;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::Tone;
@@ -24,6 +24,12 @@ impl Headline {
     /// The state's own reason; of a relay that streams, what is wrong all the same.
     pub fn of(status: &StatusAnswer) -> Self {
         let StatusAnswer { relay, alerts, .. } = status;
+        let (state, since) = (relay.state.name(), relay.state_since);
+        if relay.state.is_ready()
+            && let Some(gap) = RankedGaps::all(&status.monitor.gaps).headline()
+        {
+            return Self { state, tone: gap.tone, text: gap.text, fix: gap.fix, since };
+        }
         let fix_of_alert = alerts.iter().find_map(|alert| alert.fix.clone());
         let (tone, text, fix) = match &relay.state {
             State::Streaming => trouble(status).map_or_else(
@@ -38,7 +44,7 @@ impl Headline {
             ),
             state => (state.tone(), relay.reason(), fix_of_alert),
         };
-        Self { state: relay.state.name(), tone, text, fix, since: relay.state_since }
+        Self { state, tone, text, fix, since }
     }
 }
 

@@ -3,16 +3,22 @@
 mod parked;
 mod slot;
 
-use super::{AlertStatus, StatusAnswer, StatusLine, Tone};
+use super::{AlertStatus, GapSummary, RankedGaps, StatusAnswer, StatusLine, Tone};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::{HoldsBack, RelayStatus, SinkStatus, State};
+
+/// Further gaps are only counted.
+const LISTED_GAPS: usize = 5;
 
 /// Everything about one relay, what a reader wants to know first at the top; `before` is an earlier answer,
 /// for rates.
 pub fn lines(status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<StatusLine> {
     let mut lines = vec![relay(status)];
-    lines.extend(state(&status.relay));
+    let ranked = RankedGaps::all(&status.monitor.gaps);
+    lines.push(state(&status.relay.state, &ranked));
+    lines.extend(reasons(&status.relay));
+    lines.extend(gaps(&ranked));
     lines.extend([events(status, before), unsettled(status), held_by(&status.relay)]);
     lines.extend(parked::lines(status));
     lines.extend(slot::lines(status));
@@ -41,7 +47,15 @@ fn relay(status: &StatusAnswer) -> StatusLine {
     StatusLine::new("relay", format!("{name}, version {version}, up for {uptime}{reconnects}"))
 }
 
-fn state(relay: &RelayStatus) -> impl Iterator<Item = StatusLine> {
+fn state(state: &State, gaps: &RankedGaps<'_>) -> StatusLine {
+    let Some(gap) = gaps.headline() else {
+        return StatusLine::new("state", state.name()).tone(state.tone());
+    };
+    let text = format!("{}, with {}", state.name(), counted(gaps.count(), "gap"));
+    StatusLine::new("state", text).tone(if state.is_ready() { gap.tone } else { state.tone() })
+}
+
+fn reasons(relay: &RelayStatus) -> impl Iterator<Item = StatusLine> {
     let state = &relay.state;
     let (label, fix) = match state {
         State::Halted { fix, .. } => ("reason", fix.as_deref()),
@@ -49,15 +63,20 @@ fn state(relay: &RelayStatus) -> impl Iterator<Item = StatusLine> {
         _ => ("reason", None),
     };
     let gap = relay.publication_gap.as_ref().map(|gap| gap.reason.as_str());
-    let lines = [
-        ("state", Some(state.name())),
-        (label, state.reason()),
-        ("fix", fix),
-        ("publication", gap),
-    ];
+    let lines = [(label, state.reason()), ("fix", fix), ("publication", gap)];
     lines
         .into_iter()
         .filter_map(move |(label, text)| Some(StatusLine::new(label, text?).tone(state.tone())))
+}
+
+fn gaps(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
+    let mut lines = Vec::new();
+    for GapSummary { text, tone, fix } in gaps.top(LISTED_GAPS) {
+        lines.push(StatusLine::new("gaps", text).tone(tone));
+        lines.extend(fix.map(|fix| StatusLine::new("gaps", format!("  fix: {fix}"))));
+    }
+    lines.extend(gaps.omitted(LISTED_GAPS).map(|text| StatusLine::new("gaps", text)));
+    lines
 }
 
 fn events(status: &StatusAnswer, before: Option<&StatusAnswer>) -> StatusLine {
@@ -85,15 +104,23 @@ fn unsettled(status: &StatusAnswer) -> StatusLine {
     StatusLine::new("unsettled", format!("{events} ({bytes}), the oldest committed {age} ago"))
 }
 
-/// Where the WAL ended at the monitor's last look, if everything up to there is delivered: what an operator waits for
-/// once the application has stopped.
+/// Reports that everything up to the monitor's last sample is delivered. Operators wait for this after stopping the
+/// application.
 fn drained(status: &StatusAnswer) -> Option<String> {
-    let RelayStatus { confirmed, parked, .. } = &status.relay;
-    let (end, looked_at) = (status.monitor.wal_position, status.monitor.looked_at?);
-    let is_drained = Lsn::ZERO < end && end <= confirmed.lsn();
-    let has_parked = parked.waiting > 0 || !parked.obstacles.is_empty();
-    (is_drained && !has_parked)
-        .then(|| format!("drained at {end}, 0 unsent events committed by {looked_at}"))
+    let StatusAnswer { relay, monitor, .. } = status;
+    let parked = &relay.parked;
+    let has_parked = parked.events > 0 || parked.waiting > 0 || !parked.obstacles.is_empty();
+    if has_parked || !monitor.gaps.is_empty() || relay.publication_gap.is_some() {
+        return None;
+    }
+    let end = monitor.wal_position;
+    let position = match monitor.unsent_events {
+        // Only the active relay knows what is parked.
+        Some(0) if matches!(relay.state, State::Streaming) => "the last poll".to_owned(),
+        None if Lsn::ZERO < end && end <= relay.confirmed.lsn() => end.to_string(),
+        _ => return None,
+    };
+    Some(format!("drained at {position}, 0 unsent events committed by {}", monitor.looked_at?))
 }
 
 /// The event that holds the confirmed position.

@@ -1,6 +1,7 @@
 //! The page at `/`, read in a real browser.
 
 mod attacks;
+mod gaps;
 mod pictures;
 
 use serde_json::json;

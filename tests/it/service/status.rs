@@ -13,6 +13,7 @@ on_postgres!(
     a_relay_that_streams_is_shown_and_ready,
     a_relay_that_an_event_halts_is_shown_with_the_way_out,
     a_parked_event_is_shown_with_what_to_type_and_the_relay_is_ready,
+    a_polling_relay_is_drained_until_an_event_is_parked,
     watching_goes_on_while_the_relay_is_away_and_ends_cleanly,
     watching_on_a_terminal_keeps_the_state_in_sight,
 );
@@ -219,4 +220,26 @@ impl Watch {
         })
         .await;
     }
+}
+
+async fn a_polling_relay_is_drained_until_an_event_is_parked(server: Server) {
+    let database = Database::create(server, "status").await;
+    database.create_outbox().await;
+    database.sql().run("ALTER TABLE outbox ADD processed_at timestamptz").await;
+    let settings = Settings::stdout(&database)
+        .with("source.postgres.mode", "table")
+        .with("monitor.interval", "100ms")
+        .with("routes", json!([{"match": {"aggregate_type": "order"}}]));
+    Relay::init(&settings, &database.admin_url());
+    let shown = || String::from_utf8(Relay::command(&settings, "status", &[]).stdout).unwrap();
+    database.insert("order", "a", 1).await;
+    let mut relay = Relay::start(&settings);
+    relay.wait_printed(1).await;
+    wait_until("the relay to be drained", async || shown().contains("; drained at ").then_some(()))
+        .await;
+
+    database.insert("unmatched", "b", 2).await;
+    relay.wait_status("a parked event", |status| status["parked"]["events"] == 1).await;
+    let shown = shown();
+    assert!(shown.contains("parked") && !shown.contains("drained"), "{shown}");
 }

@@ -4,6 +4,7 @@ use super::super::readings::{History, Moment};
 use super::*;
 use crate::config::AlertRule;
 use crate::postgres::client::{Managed, Manager};
+use crate::postgres::gap::TableGap;
 use crate::postgres::monitor::{HoldingTransaction, SlotReport, Walsender};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
@@ -395,8 +396,33 @@ fn what_the_slot_shows_is_named() {
 }
 
 #[test]
+fn the_gap_alert_names_only_gaps_that_need_an_operator() {
+    let gap = |table: &str, fix: Option<&str>| TableGap {
+        table: Some(table.to_owned()),
+        rows: Some(20),
+        reason: "no order column".to_owned(),
+        fix: fix.map(str::to_owned),
+    };
+    let mut slot = SlotReport { gaps: vec![gap("a.automatic", None)], ..report() };
+    check(&read(relay(), slot.clone()), M::TableGaps, 1.0);
+    check(&read(relay(), slot.clone()), M::ManualTableGaps, 0.0);
+
+    slot.gaps.extend(vec![gap("a.b", Some("`pgoutbox recover`")); 1000]);
+    let readings = read(relay(), slot.clone());
+    check(&readings, M::ManualTableGaps, 1000.0);
+    let Explanation { headline, cause, fix } = readings.explain(M::ManualTableGaps);
+    assert_eq!(headline, "table `a.b` has a gap of 20 unpublished rows (and 999 more gaps)");
+    assert_eq!(cause.matches("no order column").count(), DESCRIBED_GAPS);
+    assert_eq!(fix.as_deref(), Some("`pgoutbox recover`"));
+
+    slot.failure = Some("timed out".to_owned());
+    assert_eq!(read(relay(), slot).value(M::ManualTableGaps), None);
+}
+
+#[test]
 fn whatever_is_wrong_has_words() {
     let mut slot = open_transaction();
+    slot.gaps.push(TableGap { fix: Some(CHECK.to_owned()), ..TableGap::default() });
     let figures = slot.slot.as_mut().unwrap();
     figures.wal_status = Some("extended".to_owned());
     slot.walsender =

@@ -102,6 +102,7 @@ function display(said) {
   find("#name").textContent = said.name;
   find("#version").textContent = `pgoutbox ${said.version}`;
   displayHeadline(said.headline, said.now);
+  displayGaps(said);
   displayPosition(said);
   displaySinks(said);
   displayEvents(said.events);
@@ -130,6 +131,15 @@ function displayAbsence({ message, fix: toType }) {
   find("#since").textContent = "";
   write(find("#sentence"), toType ? message : "The relay is not running or is unreachable");
   show(find("#fix"), toType, () => (toType ? fix(toType) : []));
+}
+
+function displayGaps({ gaps, more_gaps: more }) {
+  find("#gaps").hidden = !gaps.length;
+  show(find("#gaps ul"), [gaps, more], () => [
+    ...gaps.map((it) => toned(it.tone, make("div", {}, make("p", {}, ...prose(it.text)),
+      it.fix ? make("div", { class: "fix" }, ...fix(it.fix)) : null))),
+    ...(more ? [make("li", { class: "note" }, make("span", {}, ...prose(more)))] : []),
+  ]);
 }
 
 function displayPosition({ lines, room, unsettled_events: unsettled }) {
@@ -204,7 +214,7 @@ function displayEvents(news) {
       it.payload === null ? null : make("code", { class: "payload" }, it.payload)))));
 }
 
-function displayParked({ parked, more_parked: more }) {
+function displayParked({ parked, more_parked: more, gaps }) {
   const retry = (it) => question(
     { title: `Retry ${it.events === 1 ? "this event" : `${it.events} events`} now?`, text: it.text, button: "Retry" },
     () => ask("parked", { retry: { cause: it.code, ...(it.destination && { to: it.destination }) } }));
@@ -213,8 +223,8 @@ function displayParked({ parked, more_parked: more }) {
     (reason) => ask("parked", { skip: { filter: { ids: [it.event] }, reason, by: "" } }));
   const button = (it, what, text, act) =>
     make("button", { type: "button", "data-key": `${what} ${it.event}`, onclick: () => act(it).then(look) }, text);
-  // While events are parked, the causes directly follow the headline.
-  const above = find(parked.length ? "#now" : "#events");
+  // While events are parked, the causes directly follow the headline and any gaps.
+  const above = find(!parked.length ? "#events" : gaps.length ? "#gaps" : "#now");
   if (above.nextElementSibling !== find("#parked")) above.after(find("#parked"));
   show(find("#parked ul"), [parked, more], () => [
     ...(parked.length ? [] : [make("li", { class: "note" }, "Nothing is parked")]),

@@ -23,7 +23,11 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
         let oldest = figure(monitor.lag_seconds, show_seconds);
         let text =
             format!("{} unpublished, the oldest written {oldest} ago", counted(unsent, "row"));
-        let text = if unsent == 0 { "no unpublished rows".to_owned() } else { text };
+        let text = match unsent {
+            0 if monitor.gaps.is_empty() => "no unpublished rows".to_owned(),
+            0 => "no backlog apart from the gaps".to_owned(),
+            _ => text,
+        };
         return std::iter::once(StatusLine::new("tables", text))
             .chain(monitor_itself(monitor))
             .collect();

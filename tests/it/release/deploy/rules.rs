@@ -114,6 +114,7 @@ fn threshold(rule: &AlertRule) -> String {
         AlertMetric::SinksDisconnected => "pgoutbox_sink_connected == 0".to_owned(),
         AlertMetric::ParkedEvents => "pgoutbox_parked_events > 0".to_owned(),
         AlertMetric::MissingPartitions => "pgoutbox_missing_partitions > 0".to_owned(),
+        AlertMetric::ManualTableGaps => "pgoutbox_manual_table_gaps > 0".to_owned(),
         // Yes or no.
         _ if sign == '>' && *threshold == 0.0 => "== 1".to_owned(),
         _ if sign == '<' && *threshold == 1.0 => "== 0".to_owned(),

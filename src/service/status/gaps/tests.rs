@@ -1,0 +1,106 @@
+//! Gaps in the status lines, the headline and the gauges, and their effect on "drained".
+
+use tokio::sync::watch;
+
+use super::*;
+use crate::postgres::monitor::SlotReport;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::report::state::{PublicationGap, RelayStatus, State};
+use crate::service::status::{Headline, Status, StatusAnswer, lines};
+
+const RECOVER: &str = "`pgoutbox recover`";
+
+fn gap(table: &str, rows: Option<u64>, fix: Option<&str>) -> TableGap {
+    let (table, fix) = (Some(table.to_owned()), fix.map(str::to_owned));
+    TableGap { table, rows, reason: "added late".to_owned(), fix }
+}
+
+fn streaming(gaps: Vec<TableGap>) -> StatusAnswer {
+    StatusAnswer {
+        relay: RelayStatus { state: State::Streaming, ..RelayStatus::default() },
+        monitor: SlotReport { looked_at: Some(Timestamp::now()), gaps, ..SlotReport::default() },
+        ..StatusAnswer::default()
+    }
+}
+
+#[test]
+fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
+    let mut gaps = vec![gap("a.small", Some(1), None); 996];
+    gaps.extend([
+        gap("a.large", Some(100_000), None),
+        gap("a.manual", Some(20), Some(RECOVER)),
+        gap("a.denied", None, Some("`GRANT SELECT`")),
+        TableGap { table: None, ..gap("", Some(0), Some(RECOVER)) },
+    ]);
+    let lines = lines(&streaming(gaps), None);
+    assert_eq!(lines[1].tone, Tone::Bad);
+    let shown = lines[1..].iter().take_while(|line| line.label != Some("events"));
+    let shown = Vec::from_iter(shown.map(|line| line.show(false, usize::MAX)));
+    insta::assert_snapshot!(shown.join("\n"), @r"
+    state       streaming, with 1000 gaps
+    gaps        the slot has a gap of 0 unpublished rows: added late
+                  fix: `pgoutbox recover`
+                table `a.denied` has a gap of unknown size: added late
+                  fix: `GRANT SELECT`
+                table `a.manual` has a gap of 20 unpublished rows: added late
+                  fix: `pgoutbox recover`
+                table `a.large` has a gap of at least 100000 unpublished rows: added late (the relay repairs this automatically)
+                table `a.small` has a gap of 1 unpublished row: added late (the relay repairs this automatically)
+                and 995 more gaps (0 needing an operator); `pgoutbox status --json` lists all
+    ");
+}
+
+#[test]
+fn the_headline_of_a_ready_relay_names_the_gap() {
+    for state in [State::Streaming, State::Standby { holder: "pid 7".to_owned() }] {
+        for (fix, tone) in [(None, Tone::Warning), (Some(RECOVER), Tone::Bad)] {
+            let mut status = streaming(vec![gap("a.b", Some(2), fix)]);
+            status.relay.state = state.clone();
+            let headline = Headline::of(&status);
+            assert_eq!(headline.text, "table `a.b` has a gap of 2 unpublished rows");
+            assert_eq!((headline.tone, headline.fix.as_deref()), (tone, fix));
+        }
+    }
+}
+
+#[test]
+fn neither_mode_is_drained_while_events_may_remain() {
+    let (mut wal, mut polling) = (streaming(Vec::new()), streaming(Vec::new()));
+    (wal.monitor.wal_position, wal.relay.confirmed) = (Lsn::new(8), Lsn::new(8).into());
+    polling.monitor.unsent_events = Some(0);
+    let is_drained = |status: &StatusAnswer, change: fn(&mut StatusAnswer)| {
+        let mut status = status.clone();
+        change(&mut status);
+        lines(&status, None).iter().any(|line| line.text.contains("drained"))
+    };
+    for status in [&wal, &polling] {
+        assert!(is_drained(status, |_| ()));
+        assert!(!is_drained(status, |it| it.monitor.gaps.push(gap("a.b", Some(0), None))));
+        assert!(!is_drained(status, |it| it.relay.parked.events = 1));
+        assert!(!is_drained(status, |it| {
+            it.relay.publication_gap = Some(PublicationGap::new(String::new(), None));
+        }));
+    }
+    assert!(!is_drained(&polling, |it| it.monitor.unsent_events = Some(1)));
+    assert!(!is_drained(&polling, |it| it.relay.state = State::Standby { holder: String::new() }));
+}
+
+#[tokio::test]
+async fn gauges_count_gaps_and_omit_what_is_unknown() {
+    let samples = |monitor: SlotReport| {
+        let relay = watch::Sender::new(RelayStatus::default()).subscribe();
+        let slots = watch::Sender::new(monitor).subscribe();
+        let text = Status { slots, ..Status::example(relay).unwrap() }.metrics().unwrap();
+        ["table_gaps", "manual_table_gaps", "table_gap_rows"].map(|name| {
+            let prefix = format!("pgoutbox_{name}{{relay=\"orders\"}} ");
+            text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse::<u64>().ok())
+        })
+    };
+    let gaps =
+        vec![gap("a", None, None), gap("b", Some(3), Some(RECOVER)), gap("c", Some(4), None)];
+    assert_eq!(samples(streaming(gaps[..1].to_vec()).monitor), [Some(1), Some(0), None]);
+    assert_eq!(samples(streaming(gaps).monitor), [3, 1, 7].map(Some));
+    assert_eq!(samples(streaming(Vec::new()).monitor), [Some(0); 3]);
+    assert_eq!(samples(SlotReport::default()), [None; 3]);
+}

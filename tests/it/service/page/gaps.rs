@@ -1,0 +1,31 @@
+//! The list of table gaps.
+
+use super::*;
+
+/// Adds gaps to the relay's responses.
+const WITH_GAPS: &str = "
+window.realFetch = fetch;
+window.fetch = async (...request) => Response.json({
+  ...await (await realFetch(...request)).json(),
+  gaps: [{text: 'table `a.<img>` has a gap', tone: 'bad', fix: '`pgoutbox recover`'},
+         {text: 'table `a.b` has a gap', tone: 'warning', fix: null}],
+  more_gaps: 'and 3 more gaps',
+}); true";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gaps_are_listed_with_their_commands_until_they_close() {
+    let (_database, settings) = scene("page_gaps").await;
+    let _relay = Relay::streaming(&settings).await;
+    let mut browser = Browser::start().await;
+    browser.open(&address(&settings)).await;
+    browser.wait_for("#state", &["streaming"]).await;
+    browser.evaluate(WITH_GAPS).await;
+    browser.wait_for("#gaps:not([hidden])", &["a.<img>", "a.b", "and 3 more gaps"]).await;
+    browser.wait_for("#gaps .command", &["pgoutbox recover", "Copy"]).await;
+
+    browser.evaluate("window.fetch = realFetch; true").await;
+    wait_until("the list to be hidden", async || {
+        (browser.evaluate("document.querySelector('#gaps').hidden").await == true).then_some(())
+    })
+    .await;
+}
