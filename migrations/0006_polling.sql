@@ -4,8 +4,7 @@ INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, crea
                             published_from, published_to, published_at, polled)
 SELECT $slot$,
        system_identifier::text,
-       ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::bigint,
-       pg_current_wal_insert_lsn(), now(), pg_current_snapshot(), pg_current_snapshot(), now(),
+       1, '0/0', now(), pg_current_snapshot(), pg_current_snapshot(), now(),
        json_build_object('lsn', '0/0', 'rows', 0)
 FROM pg_control_system()
 ON CONFLICT DO NOTHING;

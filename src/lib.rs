@@ -50,11 +50,11 @@ pub mod internals {
     pub mod parked {
         pub use crate::outbox::Place;
         pub use crate::postgres::replication::quote::TableName;
-        pub use crate::postgres::replication::rows::Rows;
         pub use crate::postgres::store::parked::{
             OTHER_HOLDER, ParkingHolder, find, kept_since, load, needed_rows, park, refuse, remove,
-            reroute, revive, show, skip, totals, units,
+            rename_tables, reroute, revive, show, skip, totals, units,
         };
+        pub use crate::postgres::table::Catalog;
         pub use crate::relay::parked::{
             Assignment, Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedTotals, ParkedUnit,
             Refusal, Rerouter,

@@ -22,7 +22,6 @@ pub struct CleanPlan<'a> {
     session: SqlSession,
     config: &'a Config,
     settings: Settings,
-    slot: &'a str,
     tables: Vec<(TableConfig, RetentionConfig)>,
 }
 
@@ -41,7 +40,7 @@ type CleanObserver<'a> = &'a mut dyn FnMut(CleanEvent<'_>) -> Result<(), Failure
 
 /// Selects the tables that have a retention period; `keep` overrides it for all tables.
 pub async fn plan(config: &Config, keep: Option<Duration>) -> Result<CleanPlan<'_>, Failure> {
-    let slot = config.source.slot.as_deref().ok_or_else(|| {
+    config.source.slot.as_deref().ok_or_else(|| {
         Failure::configuration(
             "`clean` requires `source.postgres.slot` to determine which rows are published",
         )
@@ -55,7 +54,7 @@ pub async fn plan(config: &Config, keep: Option<Duration>) -> Result<CleanPlan<'
         let message = "no outbox table has `retention` configured";
         return Err(Failure::configuration(message).fix("`pgoutbox clean --keep 3d`"));
     }
-    Ok(CleanPlan { session, config, settings, slot, tables })
+    Ok(CleanPlan { session, config, settings, tables })
 }
 
 /// Deletes the expired rows and partitions, and returns one report per table.
@@ -80,7 +79,7 @@ impl CleanPlan<'_> {
         dry_run: bool,
         observe: CleanObserver<'_>,
     ) -> Result<Vec<CleaningReport>, Failure> {
-        let Self { session, config, settings, slot, tables } = self;
+        let Self { session, config, settings, tables } = self;
         let mut reports = Vec::new();
         for (table, retention) in tables {
             let described =
@@ -92,10 +91,10 @@ impl CleanPlan<'_> {
                 denied => denied?,
             }
             if table.way == CleaningWay::Partman {
-                observe(CleanEvent::ManagedByPartman(&table.rows.table))?;
+                observe(CleanEvent::ManagedByPartman(&table.table.name))?;
                 continue;
             }
-            let mut cleaning = Cleaning::begin(session, slot, table, dry_run).await?;
+            let mut cleaning = Cleaning::begin(session, &config.source, table, dry_run).await?;
             observe(CleanEvent::Started)?;
             loop {
                 let began = Instant::now();

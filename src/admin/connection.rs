@@ -3,7 +3,7 @@
 use crate::config::{Config, Secret};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::preflight::suitable_server;
-use crate::postgres::store::marker::StateFormat;
+use crate::postgres::store::StateFormat;
 use crate::primitives::failure::{Class, Failure};
 
 /// Who connects: the administrator of `--url`, if it is given, or else the relay's own role.

@@ -25,13 +25,15 @@ pub struct InitOptions {
     pub partitioned: bool,
     pub notify: bool,
     pub share_publication: bool,
+    /// Forgets tables and row filters that are no longer configured.
+    pub prune: bool,
     /// Maximum time that slot creation waits for open transactions.
     pub timeout: Duration,
     /// Whether to backfill existing rows; `None` leaves the decision to the observer.
     pub backfill: Option<bool>,
     /// SQL condition that selects the rows to backfill.
     pub existing_where: Option<String>,
-    /// An operator ran the command and reads its output, so a publication gap counts as settled once reported.
+    /// An operator ran the command and reads its output.
     pub is_manual: bool,
     /// Reports only changes and warnings.
     pub is_brief: bool,

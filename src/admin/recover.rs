@@ -1,28 +1,31 @@
-//! `pgoutbox recover`: from a slot that is lost, gone or not the relay's own to events that flow again.
+//! `pgoutbox recover`: requests the backfills that the relay does not start by itself.
 //!
-//! It changes one row: the next session of the relay begins with the tables, with what is not known to be published, and
-//! makes its slot where they end. So a relay that runs or is halted goes on by itself, and a crash costs nothing.
+//! It changes only the stored state, in one transaction. A running or halted relay continues from there.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::connection::{self, administrator};
 use crate::config::{Config, Secret, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, functions};
-use crate::postgres::poll::Recovery;
 use crate::postgres::preflight::wrong_kind;
-use crate::postgres::replication::publication;
-use crate::postgres::replication::rows::Rows;
-use crate::postgres::replication::slot::{self, Holder};
-use crate::postgres::store::marker::{self, Marker, Published, StateFormat, TableState, Unsent};
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::slot;
+use crate::postgres::store::state::{Repair, Selection, Source, State};
+use crate::postgres::store::{Edit, StateFormat, Unsent, View};
+use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
+
+const REQUESTED: &str = "`recover` requested a backfill";
 
 pub struct RecoverOptions {
     /// The administrator's URL; without it, the relay's role connects.
     pub url: Option<Secret>,
     /// Backfills the rows that are not visible in this `pg_snapshot`.
     pub from: Option<String>,
-    /// Treats all existing rows as sent.
+    /// Treats all existing rows as sent, and discards the slot.
     pub skip: bool,
+    /// Trusts state that appears to come from a dump.
+    pub accept: bool,
     /// IDs of events to exclude.
     pub without: Vec<String>,
 }
@@ -30,13 +33,21 @@ pub struct RecoverOptions {
 pub struct RecoverPlan<'a> {
     session: SqlSession,
     config: &'a Config,
-    from: Option<String>,
-    is_copy: bool,
-    without: Vec<String>,
-    holder: Option<Holder>,
+    request: Request,
     pub slot: &'a str,
     /// The rows to backfill.
     pub unsent: Unsent,
+    /// The tables among them whose order is unknown.
+    pub unordered: Vec<TableName>,
+    pub fate: SlotFate,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SlotFate {
+    /// The relay polls.
+    None,
+    Kept,
+    Created,
 }
 
 /// When the relay starts the recovery.
@@ -46,108 +57,143 @@ pub enum RecoveryStart {
     NextConnection,
 }
 
-/// Chooses the snapshot to recover from. `None` if a backfill is already pending or in progress.
-pub async fn plan(
-    config: &Config,
+struct Request {
     options: RecoverOptions,
-) -> Result<Option<RecoverPlan<'_>>, Failure> {
-    let settings = Settings::of(config)?;
-    let admin = administrator(&settings, options.url.as_ref())?;
-    let session = connection::to_primary(config, &admin, "pgoutbox recover").await?;
-    let (name, marker) = relay_marker(&session, config).await?;
-    let server = marker::server(&session).await?;
-    let is_known = marker.system_identifier == server.system_identifier
-        || marker.home.is_some() && marker.home == server.home;
-    if marker.polls && is_known && options.without.is_empty() {
-        return Ok(None);
-    }
-    let slot = slot::describe(&session, name).await?;
-    if let Some(failure) = slot.as_ref().and_then(|slot| wrong_kind(name, slot, &settings.dbname)) {
-        return Err(failure);
-    }
-    let holder = own_reader(name, slot.and_then(|slot| slot.holder))?;
-    // What was published by another server says nothing about the rows of this one.
-    let published = marker.published.clone().filter(|_| is_known);
-    let from = match &published {
-        _ if options.skip || options.from.is_some() => {
-            Some(functions::snapshot(&session, options.from.as_deref()).await?)
-        }
-        published => published.as_ref().map(|published| published.snapshot.clone()),
-    };
-    let published = from.clone().zip(published).map(|(snapshot, known)| {
-        // Only of the stored one it is known when it was taken.
-        let at = if snapshot == known.snapshot { known.at } else { format!("snapshot {snapshot}") };
-        Published { snapshot, at, of: known.of }
-    });
-    let counted = Marker { published, ..marker };
-    let unsent = Unsent::count(&session, &config.source, Some(&counted)).await?;
-    let (is_copy, without) = (!is_known, options.without);
-    Ok(Some(RecoverPlan { session, config, from, is_copy, without, holder, slot: name, unsent }))
+    /// Replaces the progress of every configured table.
+    from: Option<Progress>,
 }
 
-/// Records the recovery request.
+pub async fn plan(config: &Config, options: RecoverOptions) -> Result<RecoverPlan<'_>, Failure> {
+    let (source, settings) = (&config.source, Settings::of(config)?);
+    let Some(name) = &source.slot else {
+        return Err(Failure::definite(
+            "nothing to recover: without `slot`, the relay uses a temporary slot",
+        ));
+    };
+    let admin = administrator(&settings, options.url.as_ref())?;
+    let session = connection::to_primary(config, &admin, "pgoutbox recover").await?;
+    StateFormat::require_current(&session, name).await?;
+    let mut view = View::require(&session, source).await?;
+    if source.mode == SourceMode::Wal
+        && let Some(slot) = slot::describe(&session, name).await?
+    {
+        wrong_kind(name, &slot, &settings.dbname).map_or(Ok(()), Err)?;
+    }
+    own_reader(&view)?;
+    let request = Request { from: start(&session, &options).await?, options };
+    request.apply_to(config, &mut view);
+    let View { state, catalog, .. } = &view;
+    let pinned: Vec<_> = catalog
+        .tables
+        .values()
+        .filter(|it| state.pin_of(it.oid).is_some())
+        .map(Arc::clone)
+        .collect();
+    let unordered =
+        pinned.iter().filter(|it| it.order.is_none()).map(|it| it.name.clone()).collect();
+    let unsent = Unsent::count_in(&session, source, state, pinned).await;
+    let fate = match (state.checkpoint.source, source.mode) {
+        (Source::Slot, _) => SlotFate::Kept,
+        (Source::Tables, SourceMode::Wal) => SlotFate::Created,
+        (Source::Tables, SourceMode::Table) => SlotFate::None,
+    };
+    Ok(RecoverPlan { session, config, request, slot: name, unsent, unordered, fate })
+}
+
+/// Applies the request to the state as it is now, and fences the running session.
 pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
-    let RecoverPlan { session, config, from, is_copy, without, holder, slot, .. } = plan;
-    let only = wanted(&session, config, &without).await?;
-    Recovery { from, is_copy, only }.write(&session, slot).await?;
-    let Some(Holder { pid, .. }) = holder else { return Ok(RecoveryStart::NextConnection) };
-    // The relay reads its stored state whenever it connects.
+    let RecoverPlan { session, config, request, slot, .. } = plan;
+    let mut edit = Edit::begin(&session, slot).await?;
+    let mut view = View::require(&session, &config.source).await?;
+    let reader = own_reader(&view)?;
+    request.apply_to(config, &mut view);
+    let checkpoint = &mut view.state.checkpoint;
+    if config.source.mode == SourceMode::Wal || checkpoint.source == Source::Slot {
+        checkpoint.replace_before = functions::wal_end(&session).await?;
+        if checkpoint.discards_slot {
+            checkpoint.position = checkpoint.replace_before;
+        }
+    }
+    let holder = edit.take(&mut view.state, &view.catalog).await?;
+    if !view.stored.is_trusted {
+        holder.renumber(&session).await?;
+    }
+    if !view.stored.is_trusted || request.options.skip {
+        edit.set_origin(request.from.as_ref().map(|from| &from.snapshot)).await?;
+    }
+    edit.commit(&view.state).await?;
+    let Some(pid) = reader else { return Ok(RecoveryStart::NextConnection) };
     functions::terminate_backend(&session, "forcing the relay to reconnect", pid).await?;
     Ok(RecoveryStart::Now)
 }
 
-/// Conditions that leave out what is not wanted, by the tables' names in SQL.
-async fn wanted(
-    session: &SqlSession,
-    config: &Config,
-    without: &[String],
-) -> Result<BTreeMap<String, String>, Failure> {
-    let mut wanted = BTreeMap::new();
-    for table in publication::tables(session, &config.source).await? {
-        let rows = Rows::describe(session, &config.source, &table).await?;
-        let others: Vec<_> = without.iter().map(|id| rows.other_than(id)).collect();
-        if !others.is_empty() {
-            wanted.insert(rows.table.sql(), others.join(" AND "));
+impl Request {
+    fn apply_to(&self, config: &Config, view: &mut View) {
+        if self.options.accept {
+            view.accept(&config.source);
+        }
+        view.doubt_imported_slot();
+        let has_slot = view.state.checkpoint.source == Source::Slot;
+        if has_slot && !view.has_usable_slot()
+            || self.options.skip && (has_slot || config.source.mode == SourceMode::Wal)
+        {
+            view.state.abandon_slot(REQUESTED);
+        }
+        view.state.checkpoint.replaced_at = None;
+        for table in view.catalog.tables.values() {
+            self.apply_to_table(&mut view.state, table);
         }
     }
-    Ok(wanted)
+
+    fn apply_to_table(&self, state: &mut State, table: &Table) {
+        let (oid, without) = (table.oid, &self.options.without);
+        if self.from.is_some() || !without.is_empty() && state.pin_of(oid).is_none() {
+            state.pin(oid, Repair::Requested, REQUESTED);
+        }
+        if let Some(from) = &self.from {
+            // A polling relay then marks what this covers.
+            state.edit(oid, |entry| (entry.progress, entry.mark) = (from.clone(), None));
+        }
+        // A backfill under way continues from its cursor.
+        state.edit_pin(oid, |pin| {
+            pin.repair = Repair::Requested;
+            pin.selections.extend(
+                without.iter().map(|id| Selection { condition: table.other_than(id), scope: None }),
+            );
+        });
+    }
 }
 
-/// The relay's name in `pgoutbox.relay`, and what that says.
-async fn relay_marker<'a>(
+async fn start(
     session: &SqlSession,
-    config: &'a Config,
-) -> Result<(&'a str, Marker), Failure> {
-    let name = match (&config.source.slot, config.source.mode) {
-        (Some(name), SourceMode::Wal) => name,
-        (_, SourceMode::Table) => {
-            return Err(Failure::definite("nothing to recover: a polling relay has no slot"));
-        }
-        (None, _) => {
-            return Err(Failure::definite(
-                "nothing to recover: without `slot`, the relay uses a temporary slot",
-            ));
-        }
+    options: &RecoverOptions,
+) -> Result<Option<Progress>, Failure> {
+    let now = Progress::now(session).await?;
+    let Some(from) = &options.from else { return Ok(options.skip.then_some(now)) };
+    let from = Progress::of(
+        functions::snapshot(session, Some(from)).await?.parse().map_err(Failure::definite)?,
+    );
+    if now.snapshot.covers(&from.snapshot) {
+        return Ok(Some(from));
+    }
+    let message = format!(
+        "snapshot `{}` is ahead of this server, which is at `{}`: future rows would be skipped",
+        from.snapshot, now.snapshot
+    );
+    Err(Failure::definite(message).fix("use a snapshot of this server, or omit `--from`"))
+}
+
+/// The relay process that streams from the slot; fails if another client holds it.
+fn own_reader(view: &View) -> Result<Option<i32>, Failure> {
+    let holder = view.slot.as_ref().and_then(|slot| slot.holder.as_ref());
+    let Some(holder) = holder.filter(|_| view.stored.source() == Source::Slot) else {
+        return Ok(None);
     };
-    StateFormat::require_current(session, name).await?;
-    let states = marker::table_states(session).await?;
-    let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
-    match marker::read(session, name).await?.filter(|_| is_ready) {
-        Some(marker) => Ok((name, marker)),
-        None => {
-            let message = format!("`pgoutbox.relay` has no relay with slot `{name}`");
-            Err(Failure::fixable(message).fix("`pgoutbox init`"))
-        }
-    }
-}
-
-/// The process that holds the slot for a relay; fails if it is anybody else's.
-fn own_reader(name: &str, holder: Option<Holder>) -> Result<Option<Holder>, Failure> {
-    let Some(holder) = holder else { return Ok(None) };
     let application = holder.application_name.as_deref().unwrap_or("no application name");
     if application.starts_with("pgoutbox:") {
-        return Ok(Some(holder));
+        return Ok(Some(holder.pid));
     }
-    let message = format!("slot `{name}` is in use by pid {} ({application})", holder.pid);
+    let message =
+        format!("slot `{}` is in use by pid {} ({application})", view.stored.row.slot, holder.pid);
     Err(Failure::fixable(message).fix("stop that process first"))
 }

@@ -6,11 +6,11 @@ use super::connection;
 use crate::admin::check::{compacted, destinations_of};
 use crate::config::{Config, SinkConfig, TargetConfig, is_topic};
 use crate::postgres::client::functions::parse_time;
+use crate::postgres::client::functions::wal_end;
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::resend::{
     self, ResendFilter, ResendJob, ResendProgress, ResendTable, ResendTotals,
 };
-use crate::postgres::store::marker::wal_end;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;

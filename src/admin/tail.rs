@@ -8,7 +8,7 @@ use crate::config::{Config, SourceMode};
 use crate::postgres::backend::PostgresSource;
 use crate::postgres::client::Settings;
 use crate::postgres::preflight::{Reading, preflight};
-use crate::postgres::store::marker::StateFormat;
+use crate::postgres::store::StateFormat;
 use crate::postgres::wal::{Subscription, Wal};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
@@ -44,6 +44,7 @@ pub async fn start(
         interval: config.monitor.interval,
         source: config.source,
         format: StateFormat::default(),
+        drain: None,
     };
     let metrics = Metrics::new(&config.name, []).map_err(|error| {
         Failure::configuration("cannot register metrics for this relay name").cause(error)

@@ -103,7 +103,7 @@ pub async fn verify(
         ));
     }
     let (began, router) = (Timestamp::now(), Router::new(config));
-    let notes = RelayNotes::read(session, slot).await?;
+    let notes = RelayNotes::read(session, config, slot).await?;
     let span = (wish.since, wish.until);
     let tables = ComparedTable::all(session, config, &router, &notes, span).await?;
     if let Some(table) = tables.iter().find(|it| !it.has_time && span != (None, None)) {

@@ -74,10 +74,13 @@ struct SetupArgs {
     /// Allow using a publication that another relay also reads
     #[arg(long)]
     share_publication: bool,
+    /// Forget tables and row filters that are no longer configured; unpublished rows of those tables are not sent
+    #[arg(long, conflicts_with_all = ["print", "inbox"])]
+    prune: bool,
     /// Maximum time that slot creation waits for open transactions
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     timeout: Duration,
-    /// How to handle rows that exist before the relay's first start
+    /// How to handle rows that exist before the relay first reads a table
     #[arg(long, value_name = "WHAT")]
     existing: Option<Existing>,
     /// SQL condition that selects the rows to backfill [default: rows that are unsent according to `processed_at` or
@@ -94,6 +97,7 @@ impl SetupArgs {
             partitioned: self.partitioned,
             notify: self.notify,
             share_publication: self.share_publication,
+            prune: self.prune,
             timeout: self.timeout,
             backfill: self.existing.map(|existing| existing == Existing::Send),
             existing_where: self.existing_where,

@@ -6,14 +6,15 @@ use clap::Args;
 
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::recover::{self, RecoverOptions, RecoveryStart};
+use crate::admin::recover::{self, RecoverOptions, RecoveryStart, SlotFate};
 use crate::config::{Config, Secret};
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 
 const EXAMPLES: &str = "\
-Use this when the slot was invalidated, dropped, replaced or lost in a failover. The command records a recovery
-request. The relay then backfills the rows that are not known to be published, in insertion order, and resumes on
-a new slot. Some events may be delivered twice. Deleted rows and logical messages cannot be recovered.
+Use this when the slot was invalidated, dropped or lost in a failover, after restoring a dump, or when `status` reports
+a gap. The command records a recovery request. The relay then backfills the rows that are not known to be published,
+in insertion order. It keeps a usable slot, and otherwise creates a new one. Some events may be delivered twice.
+Deleted rows and logical messages within a gap cannot be recovered.
 
 Recovery starts only after this command: immediately on a running relay, within a minute on a halted relay,
 and otherwise at the next `pgoutbox run`.
@@ -34,10 +35,13 @@ pub(super) struct RecoverArgs {
     /// Backfill all rows not visible in this `pg_snapshot`, instead of those not known to be published
     #[arg(long, value_name = "SNAPSHOT", conflicts_with = "skip")]
     from: Option<String>,
-    /// Skip the backfill and treat all existing rows as sent
+    /// Treat all existing rows as sent, and discard the slot's backlog
     #[arg(long)]
     skip: bool,
-    /// Exclude the event with this ID; can be repeated
+    /// Keep the stored progress after `pg_repack` or a manual edit of `pgoutbox.relay`; never use it on a restored dump
+    #[arg(long)]
+    accept: bool,
+    /// Exclude the event with this ID from the backfill; can be repeated
     #[arg(long, value_name = "ID")]
     without: Vec<String>,
     /// Show what would be done, without changing anything
@@ -53,17 +57,27 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
 
 impl RecoverArgs {
     async fn recover(self, config: &Config) -> Result<(), Failure> {
-        let Self { url, from, skip, without, dry_run, .. } = self;
-        let options = RecoverOptions { url, from, skip, without };
-        let Some(plan) = recover::plan(config, options).await? else {
-            let what = "a backfill is already pending or in progress; the relay creates its slot \
-                 afterwards";
-            return say(&[("exists", what.to_owned())]);
-        };
+        let Self { url, from, skip, accept, without, dry_run, .. } = self;
+        let options = RecoverOptions { url, from, skip, accept, without };
+        let plan = recover::plan(config, options).await?;
         let (name, unsent) = (plan.slot, &plan.unsent);
         let mut lines = vec![("send", unsent.to_string())];
-        lines.extend(unsent.lost().map(|lost| ("lost", lost)));
-        lines.push(("create", format!("slot {name}, after the backfill")));
+        for table in plan.unordered.iter().filter(|_| !unsent.is_none()) {
+            lines.push((
+                "warning",
+                format!(
+                    "table {table} has no identity or serial column, so its order is not guaranteed"
+                ),
+            ));
+        }
+        match plan.fate {
+            SlotFate::None => {}
+            SlotFate::Kept => lines.push(("keep", format!("slot {name} with its backlog; it is replaced only if the server cannot decode it"))),
+            SlotFate::Created => {
+                lines.extend(unsent.lost().map(|lost| ("lost", lost)));
+                lines.push(("create", format!("slot {name}, after the backfill")));
+            }
+        }
         if dry_run {
             return say(&lines);
         }

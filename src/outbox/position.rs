@@ -10,7 +10,7 @@ use crate::primitives::lsn::Lsn;
 /// A point up to which everything can be confirmed. The relay only compares positions and hands them back.
 ///
 /// It has two ordered 64-bit halves, enough for a time-based UUID. For the WAL the first is a commit's `end_lsn` or a
-/// keepalive's `wal_end`. For polling it is the end of the WAL at the time of the poll, and the second counts the rows
+/// keepalive's `wal_end`. For table reads it is a point before the next commit to stream, and the second counts the rows
 /// read. Logs and the status show only the first half.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize,

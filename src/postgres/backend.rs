@@ -3,21 +3,22 @@
 mod source;
 mod lost;
 mod standby;
+mod take;
 mod streaming;
 mod polling;
-
-use tracing::warn;
 
 use self::lost::Lost;
 pub use self::source::PostgresSource;
 use self::standby::Standby;
+use self::take::Overlap;
 use crate::config::{Config, SourceMode};
 use crate::outbox::Position;
-use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::client::{self, Settings, SqlSession, functions};
 use crate::postgres::preflight::{Finding, Preflight, Reading, preflight};
 use crate::postgres::replication::publication;
-use crate::postgres::store::marker::{self, Decision, Mismatch, Unsent};
 use crate::postgres::store::parked::ParkingHolder;
+use crate::postgres::store::state::Action;
+use crate::postgres::store::{Decision, Edit, Unsent, View};
 use crate::postgres::{resend, store};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
@@ -33,6 +34,7 @@ pub struct Postgres {
     /// The last failure that was not transient, until a stream gets past it.
     setback: Option<Lost>,
     standby: Standby,
+    overlap: Overlap,
 }
 
 impl Backend for Postgres {
@@ -52,12 +54,16 @@ impl Backend for Postgres {
 
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<PostgresSource>, Failure> {
         self.setback.take_if(|_| !context.has_setback);
-        let report = self.checked_and_free(context).await?;
-        let polls = context.config.source.mode == SourceMode::Table
-            || matches!(report.decision, Some(Decision::RunFromTables));
-        let opened = match polls {
-            true => self.start_polling(context, &report).await?,
-            false => self.start_streaming(context, &report).await?,
+        let mut report = self.checked_and_free(context).await?;
+        let opened = match report
+            .view
+            .as_mut()
+            .map_or(Action::Stream, |view| take::plan(&context.config.source, view))
+        {
+            action @ (Action::Poll | Action::Backfill) => {
+                self.start_polling(context, action).await?
+            }
+            action => self.start_streaming(context, &report, action).await?,
         };
         if matches!(opened, Opened::Stream(_)) {
             (self.lost, self.standby) = (None, Standby::default());
@@ -74,8 +80,18 @@ impl Backend for Postgres {
     ) -> (Failure, Option<Setback>) {
         let mut lost = Lost { failure, position: confirmed, left: source.abandon().await };
         let is_lasting = lost.failure.class() != Class::Transient;
-        let failure =
-            self.explain(config, &lost, is_lasting && lost.left.unsendable.is_some()).await;
+        let is_row = is_lasting && lost.left.unsendable.is_some();
+        self.overlap = Overlap::default();
+        if (is_row || publication::is_missing(&lost.failure))
+            && self.replace_slot(config, &lost).await.unwrap_or(false)
+        {
+            (self.lost, self.setback) = (None, None);
+            return (
+                Failure::transient("replacing the slot as `recover` requested").cause(lost.failure),
+                None,
+            );
+        }
+        let failure = self.explain(config, &lost, is_row).await;
         if failure.class() != Class::Transient {
             lost.failure = failure.clone();
         }
@@ -100,25 +116,49 @@ impl Postgres {
             lost: None,
             setback: None,
             standby: Standby::default(),
+            overlap: Overlap::default(),
         })
     }
 
-    /// The same as [`checked`], once no other process holds the slot.
+    /// The same as [`checked`], once no other process holds the lease or the slot.
     async fn checked_and_free(&mut self, context: OpenContext<'_>) -> Result<Preflight, Failure> {
         loop {
-            let slot = context.config.source.slot.clone();
-            if let (Some(lost), Some(slot)) = (&self.lost, &slot) {
-                lost.raise_limit(&self.settings, slot).await;
-            }
             let report = checked(context.config, &self.settings).await?;
-            let is_held = report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
-            match slot {
-                Some(slot) if is_held => {
-                    self.standby.wait_for_slot(context, &self.settings, &slot).await?;
-                }
-                _ => return Ok(report),
+            let Some(slot) = &context.config.source.slot else { return Ok(report) };
+            let needs_slot = !matches!(report.decision, Some(Decision::RunFromTables));
+            if report.lease_holder.is_some() {
+                standby::wait_for_lease(context, &self.settings, slot).await?;
+            } else if needs_slot && report.slot.as_ref().is_some_and(|slot| slot.holder.is_some()) {
+                self.standby.wait_for_slot(context, &self.settings, slot).await?;
+            } else {
+                return Ok(report);
             }
         }
+    }
+
+    /// Gives up a slot that the server cannot decode any further, if `recover` has permitted that.
+    async fn replace_slot(&self, config: &Config, lost: &Lost) -> Result<bool, Failure> {
+        let Some((slot, (epoch, _))) = config.source.slot.as_ref().zip(lost.left.written) else {
+            return Ok(false);
+        };
+        let session = client::connect(&self.settings, "pgoutbox check").await?;
+        let mut edit = Edit::begin(&session, slot).await?;
+        let View { stored, mut state, catalog, .. } =
+            View::require(&session, &config.source).await?;
+        let failed_at = lost.left.unsendable.unwrap_or(lost.left.heard.max(lost.position.lsn()));
+        // What was read before the failure may exist nowhere else.
+        let is_drained = lost.left.eventful <= lost.position.lsn() || self.setback.is_some();
+        if !(is_drained
+            && stored.is_trusted
+            && stored.row.epoch == epoch
+            && failed_at < state.checkpoint.replace_before)
+        {
+            return Ok(false);
+        }
+        state.abandon_slot("the server cannot decode the slot");
+        state.checkpoint.position = functions::wal_end(&session).await?;
+        edit.take(&mut state, &catalog).await?;
+        edit.commit(&state).await.map(|()| true)
     }
 
     /// Reads the parked events, which `holder` now owns, and starts the workers. `position` is where the source begins.
@@ -129,8 +169,7 @@ impl Postgres {
         holder: ParkingHolder,
         position: Lsn,
     ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
-        store::parked::reroute(session, &holder, config).await?;
-        let content = store::worker::content(session, &holder.slot, position).await?;
+        let content = store::worker::content(session, &holder, position).await?;
         let is_open = resend::read(session, &holder.slot).await?.is_some_and(|it| it.is_open());
         let resender =
             resend::worker::start(self.settings.clone(), config, holder.clone(), is_open);
@@ -157,13 +196,13 @@ impl Postgres {
         }
         let explained = async {
             let session = client::connect(&self.settings, "pgoutbox check").await?;
-            let marker = marker::read(&session, slot).await?;
-            let unsent = Unsent::count(&session, source, marker.as_ref()).await?;
+            let view = View::read(&session, source).await?;
+            let unsent = Unsent::count(&session, source, view.as_ref()).await?;
             if is_row {
                 return unsent.unsendable(&session, failure).await;
             }
             let (name, position) = (&source.publication, lost.position.lsn());
-            let explained = marker::made_after_slot(name, slot, position, &unsent);
+            let explained = store::made_after_slot(name, slot, position, &unsent);
             Ok::<_, Failure>(explained.cause(failure.clone()))
         };
         explained.await.unwrap_or_else(|_| failure.clone())
@@ -173,18 +212,6 @@ impl Postgres {
 /// Everything that `run` needs of PostgreSQL, or the first thing that is missing.
 async fn checked(config: &Config, settings: &Settings) -> Result<Preflight, Failure> {
     let (report, _) = preflight(config, settings, Reading::Old).await?;
-    if let (Some(Decision::Stop(Mismatch::Gone, _)), Some(slot)) =
-        (&report.decision, &config.source.slot)
-        && report.marker.as_ref().is_some_and(|marker| marker.limit != Some(Lsn::ZERO))
-    {
-        let closed = async {
-            let session = client::connect(settings, "pgoutbox check").await?;
-            marker::close(&session, slot).await
-        };
-        if let Err(failure) = closed.await {
-            warn!(%slot, %failure, "cannot record the loss of the slot in `pgoutbox.relay`");
-        }
-    }
     match report.first_error() {
         Some(failure) => Err(failure),
         None => Ok(report),

@@ -16,6 +16,7 @@ mod look;
 mod age;
 mod forecast;
 mod watcher;
+mod tables;
 
 use std::time::Duration;
 
@@ -27,7 +28,6 @@ pub use report::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
 
 use super::client::{Settings, connect, renew_after};
 use super::danger::Danger;
-use super::poll::{Backlog, PolledTable};
 use crate::config::{Config, SourceMode, WalVolume};
 use crate::postgres::backend::Postgres;
 use crate::primitives::backoff::Pauses;
@@ -37,6 +37,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::Relay;
 use crate::relay::report::state::RelayStatus;
 use look::{Looker, free_bytes, inbox_duplicates};
+use tables::TableMonitor;
 use watcher::{Disk, Watcher};
 
 /// Between a look and the next one, if a change of the relay's state causes that.
@@ -113,6 +114,7 @@ async fn changed(relay: &mut Receiver<RelayStatus>, state: &str) {
 struct Monitor {
     reports: Sender<SlotReport>,
     watcher: Watcher,
+    tables: TableMonitor,
     /// The watcher's time counts from here.
     began: Instant,
     synchronous: LogLimit,
@@ -124,6 +126,7 @@ impl Monitor {
         Self {
             reports,
             watcher: Watcher::new(job.config.monitor.clone(), job.settings.user.clone()),
+            tables: TableMonitor::default(),
             began: Instant::now(),
             synchronous: LogLimit::new(LOGGED_AGAIN),
             wal_status: LogLimit::new(LOGGED_AGAIN),
@@ -147,7 +150,7 @@ impl Monitor {
             } else {
                 self.watcher = Watcher::new(config, role);
             }
-            job = next;
+            (job, self.tables) = (next, TableMonitor::default());
         }
     }
 
@@ -198,24 +201,25 @@ impl Monitor {
         }
     }
 
-    /// The same for tables that are polled; their columns are looked up once for each connection.
+    /// The same for tables that are polled.
     async fn count_on(&mut self, job: &Job, failures: &mut u32) -> Result<(), Failure> {
         let (config, source) = (&job.config, &job.config.source);
         let session = connect(&job.settings, &format!("pgoutbox:{} monitor", config.name)).await?;
-        let (tables, _) = PolledTable::survey(&session, source, None).await?;
         let renew_at = Instant::now() + renew_after(source.wal_sender_timeout);
         let mut ticks = interval(config.monitor.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while Instant::now() < renew_at {
             ticks.tick().await;
-            let name = source.slot.as_deref().unwrap_or_default();
-            let counted = timeout(PATIENCE, Backlog::count(&session, name, &tables)).await;
+            let looked_at = Some(Timestamp::now());
+            let counted =
+                timeout(PATIENCE, self.tables.look(&session, config, &job.settings.user)).await;
             let silent = |_| Failure::transient("counting unpublished rows: timed out");
-            let Backlog { rows, oldest_seconds } = counted.map_err(silent)??;
+            let (gaps, backlog) = counted.map_err(silent)??;
             self.reports.send_replace(SlotReport {
-                looked_at: Some(Timestamp::now()),
-                unsent_events: Some(rows),
-                lag_seconds: oldest_seconds,
+                looked_at,
+                unsent_events: backlog.map(|it| it.rows),
+                lag_seconds: backlog.and_then(|it| it.oldest_seconds),
+                gaps,
                 inbox_duplicates: inbox_duplicates(&session).await?,
                 ..SlotReport::default()
             });
@@ -235,7 +239,16 @@ impl Monitor {
         if let Some(WalVolume::Path(path)) = &job.config.monitor.wal_volume {
             disk.free = Some(free_bytes(path.clone()).await);
         }
-        Ok(self.watcher.report(now, look, &disk, &relay))
+        let mut report = self.watcher.report(now, look, &disk, &relay);
+        // The slot's figures matter most when other queries fail.
+        match self.tables.look(&looker.session, &job.config, &job.settings.user).await {
+            Ok((gaps, _)) => report.gaps = gaps,
+            Err(failure) => {
+                report.gaps.clone_from(&self.reports.borrow().gaps);
+                report.missing.push(format!("table gaps: {failure}"));
+            }
+        }
+        Ok(report)
     }
 
     fn publish(&mut self, report: SlotReport) {

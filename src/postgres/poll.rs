@@ -1,4 +1,4 @@
-//! The outbox tables as a source: polled where the WAL is out of reach.
+//! The outbox tables as a source: for polling, and for backfills in either mode.
 //!
 //! ```text
 //!  poller (task; ordinary connection, or a pooler's) ══ batches ══▶ relay
@@ -9,166 +9,101 @@
 //!
 //! Each statement stands by itself: no session holds anything, so a pooler may run each on another one.
 
-mod snapshot;
-mod statements;
-mod column;
-mod status_column;
-mod polled_table;
-mod places;
-mod page;
-mod incarnation;
-mod lease;
+mod marks;
 mod ledger;
-mod round;
-mod takeover;
-mod recovery;
-mod handover;
+mod feed;
+mod places;
+mod probe;
 mod wakeup;
-mod held;
 mod poller;
+mod tables;
+mod round;
+mod backfill;
+mod new_slot;
 mod backlog;
-mod chosen;
 mod row_marker;
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
 
-use self::handover::Handover;
+pub use self::backlog::{Backlog, BacklogCounter};
+use self::feed::Feed;
 use self::ledger::Ledger;
-use self::places::RowPlaces;
-use self::poller::{Poller, SHORTEST};
-use self::round::Round;
-pub use self::statements::{create_index_sql, mark_grant_sql};
-use self::wakeup::Wakeup;
-use super::store::parked::ParkingHolder;
-use super::wal::{Remains, Written};
-use crate::config::{SourceConfig, SourceMode};
+use self::poller::Poller;
+pub use self::row_marker::RowMarker;
+pub use self::wakeup::WakeupTrigger;
+use super::store::Owner;
+use super::table::Catalog;
+use super::wal::Remains;
+use crate::config::SourceConfig;
 use crate::outbox::Position;
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::replication::Identity;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Health};
 
-pub use backlog::Backlog;
-pub use chosen::{ChosenRow, read_chosen, until_seen};
-pub use incarnation::Incarnation;
-pub use lease::take as take_lease;
-pub use ledger::Progress;
-pub use page::PINNED as READING;
-pub use polled_table::{PolledTable, PollingWay};
-pub use recovery::Recovery;
-pub use row_marker::{RowMarker, marked_tables};
-pub use takeover::Takeover;
-pub use wakeup::WakeupTrigger;
-
-/// Classes of SQLSTATEs for values that cannot be sent: their encoding, their size, and what the server itself did not expect.
-const IN_A_ROW: [&str; 3] = ["22", "54", "XX"];
-
 /// Batches on their way to the relay.
 const BATCHES: usize = 4;
 
-/// What is polled, and where. If the source's mode is the WAL, the tables are only read up to the slot, which is made.
+/// What is read, and where.
 #[derive(Clone, Debug)]
 pub struct Polling {
     pub settings: Settings,
     pub application_name: String,
     pub source: SourceConfig,
+    /// Receives the digests of the latest settled events, if a slot may stream them again.
+    pub overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
 }
 
-/// What the relay wants of the poller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PollerOrder {
-    Poll,
-    /// Read nothing more, and say where that is.
-    Rest,
-    End,
-}
-
-/// How long that may take.
-const RESTING: Duration = Duration::from_millis(500);
-
-/// What the poller has come by.
-#[derive(Debug, Default)]
-struct Heard {
-    position: Mutex<Position>,
-    turns: AtomicU64,
-}
-
-impl Heard {
-    fn hear(&self, position: Position) {
-        *self.position.lock() = position;
-    }
-}
-
-/// Tables that are being polled. Their changes come through a channel of their own.
+/// Tables that are being read. Their changes come through a channel of their own.
 #[derive(Debug)]
 pub struct TableSource {
-    seen: Arc<Heard>,
-    confirmed: watch::Sender<Position>,
-    order: watch::Sender<PollerOrder>,
-    /// Where the poller rests.
-    rested: watch::Receiver<Option<Position>>,
+    health: Arc<Mutex<Health>>,
+    /// Dropping it ends the poller.
+    confirmed: Option<watch::Sender<Position>>,
     /// `None` once the outcome was taken.
     ended: Option<oneshot::Receiver<Result<(), Failure>>>,
-    /// Where it has ended at a row that the server cannot send.
-    unsendable: Option<Lsn>,
+    /// It has ended at a row that the server cannot send.
+    is_unsendable: bool,
 }
 
 impl TableSource {
-    /// Goes on from `progress`. First comes the lease, then `holder`, and only then can that be known.
+    /// Numbers its events from `start` on.
     pub fn start(
         polling: Polling,
         session: SqlSession,
-        holder: ParkingHolder,
-        incarnation: Incarnation,
-        progress: Progress,
+        owner: Owner,
+        catalog: Catalog,
+        start: Position,
         window: Window,
-    ) -> Result<(Self, mpsc::Receiver<Batch>), Failure> {
-        let (changes_to, changes) = mpsc::channel(BATCHES);
-        let start = progress.position();
+    ) -> (Self, mpsc::Receiver<Batch>) {
+        let (batches_to, batches) = mpsc::channel(BATCHES);
         let (confirmed, confirmed_seen) = watch::channel(start);
-        let (order, order_seen) = watch::channel(PollerOrder::Poll);
-        let (rests_at, rested) = watch::channel(None);
         let (ended_to, ended) = oneshot::channel();
-        let seen = Arc::new(Heard::default());
-        seen.hear(start);
-        let slot = progress.slot().cloned();
-        let poller = Poller {
-            ledger: Ledger::new(holder, incarnation, progress.clone(), &polling.source),
+        let health = Arc::new(Mutex::new(Health { heard: start, ..Health::default() }));
+        let ledger = Ledger::new(owner, start, polling.overlap.clone());
+        let feed = Feed {
+            ledger,
             window,
-            changes: changes_to,
+            batches: batches_to,
             confirmed: confirmed_seen,
-            order: order_seen,
-            rests_at,
-            seen: Arc::clone(&seen),
-            round: Round::resume(&progress)?,
-            places: RowPlaces::default(),
-            progress,
-            session: Some(Arc::new(session)),
-            tables: Vec::new(),
-            listed: None,
-            denied: BTreeSet::new(),
-            unreadable: Vec::new(),
-            looked_at: None,
-            pause: SHORTEST,
-            wakeup: Wakeup::default(),
-            handover: (polling.source.mode == SourceMode::Wal).then(|| Handover::new(slot)),
-            polling,
+            health: Arc::clone(&health),
         };
-        tokio::spawn(async move { drop(ended_to.send(Box::pin(poller.run()).await)) });
-        Ok((Self { seen, confirmed, order, rested, ended: Some(ended), unsendable: None }, changes))
+        let poller = Poller::new(polling, feed, catalog);
+        tokio::spawn(async move { drop(ended_to.send(Box::pin(poller.run(session)).await)) });
+        (
+            Self { health, confirmed: Some(confirmed), ended: Some(ended), is_unsendable: false },
+            batches,
+        )
     }
 
     pub fn confirm(&self, position: Position) {
-        self.confirmed.send_if_modified(|confirmed| {
+        let Some(sender) = &self.confirmed else { return };
+        sender.send_if_modified(|confirmed| {
             let is_news = *confirmed < position;
             *confirmed = position.max(*confirmed);
             is_news
@@ -176,46 +111,26 @@ impl TableSource {
     }
 
     pub fn health(&self) -> Health {
-        let heard = *self.seen.position.lock();
-        Health {
-            heard,
-            gap: None,
-            needs_reopen: false,
-            turns: self.seen.turns.load(Ordering::Relaxed),
-        }
+        self.health.lock().clone()
     }
 
     pub async fn ended(&mut self) -> Failure {
-        match self.outcome().await {
-            Err(failure) => {
-                let heard = self.seen.position.lock().lsn();
-                let code = failure.peer_code().unwrap_or_default();
-                let is_row = IN_A_ROW.iter().any(|class| code.starts_with(class));
-                self.unsendable = Some(heard).filter(|_| is_row);
-                failure
-            }
-            Ok(()) => Failure::transient("polling stopped"),
-        }
-    }
-
-    /// What depends on a later position than the last event's needs one more.
-    pub async fn close(&mut self) -> Option<Position> {
-        self.order.send_replace(PollerOrder::Rest);
-        let rested = self.rested.wait_for(Option::is_some);
-        timeout(RESTING, rested).await.ok()?.ok().and_then(|position| *position)
+        let failure =
+            self.outcome().await.err().unwrap_or_else(|| Failure::transient("polling stopped"));
+        self.is_unsendable = is_unsendable(&failure);
+        failure
     }
 
     pub async fn finish(mut self) -> Result<(), Failure> {
-        self.order.send_replace(PollerOrder::End);
+        self.confirmed = None;
         self.outcome().await
     }
 
-    /// What matters is in `pgoutbox.relay`.
+    /// The next session resumes from the stored state.
     pub async fn abandon(self) -> Remains {
-        let (heard, unsendable) = (self.seen.position.lock().lsn(), self.unsendable);
+        let unsendable = self.is_unsendable.then_some(Lsn::ZERO);
         drop(self.finish().await);
-        let (server, written) = (Identity::default(), Written::default());
-        Remains { server, written, heard, eventful: Lsn::ZERO, unsendable }
+        Remains { unsendable, ..Remains::default() }
     }
 
     async fn outcome(&mut self) -> Result<(), Failure> {
@@ -224,4 +139,17 @@ impl TableSource {
         self.ended = None;
         outcome
     }
+}
+
+/// Whether the SQLSTATE is that of a value that cannot be sent: its encoding, its size, or an internal error.
+fn is_unsendable(failure: &Failure) -> bool {
+    failure
+        .peer_code()
+        .is_some_and(|code| ["22", "54", "XX"].iter().any(|class| code.starts_with(class)))
+}
+
+/// Whether a statement failed because of its table, so that the connection and other tables are unaffected.
+fn is_of_table(failure: &Failure) -> bool {
+    let ends_session = |code: &str| code.starts_with("08") || code.starts_with("57P");
+    !Owner::is_fenced(failure) && failure.peer_code().is_some_and(|code| !ends_session(code))
 }

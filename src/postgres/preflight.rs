@@ -9,12 +9,12 @@ pub mod polling;
 pub use finding::{Finding, Level, command_by_line};
 pub use polling::missing_index;
 pub use server::suitable_server;
-pub use slot::{judge, passed_over, wrong_kind};
-pub use table::{Reading, columns, coverage, endangered};
+pub use slot::{judge, wrong_kind};
+pub use table::{Reading, coverage, endangered};
 
 use std::collections::HashMap;
 
-use super::store::marker::{Decision, Marker};
+use super::store::{Decision, StateFormat, View, lease};
 use crate::config::{Config, SourceMode};
 use crate::postgres::client::{self, Managed, Settings, SqlSession};
 use crate::postgres::replication::publication::Coverage;
@@ -44,7 +44,9 @@ pub struct Preflight {
     pub restricted: Vec<Finding>,
     /// The slot, where it is configured and exists.
     pub slot: Option<SlotInfo>,
-    pub marker: Option<Marker>,
+    pub view: Option<View>,
+    /// The other process that reads the tables.
+    pub lease_holder: Option<String>,
     /// What slot and marker mean together; `None` without a configured slot, or where they could
     /// not be read.
     pub decision: Option<Decision>,
@@ -76,13 +78,33 @@ impl Preflight {
             return Ok(());
         }
         if mode == SourceMode::Table {
-            return polling::ask(context, router, self).await;
+            polling::ask(context, router, self).await?;
+            return self.ask_state(context, reading).await;
         }
         table::ask(context, router, reading, self).await?;
         if let Some(name) = &context.config.source.slot {
             slot::ask(context, name, self).await?;
         }
         self.findings.extend(server::settings(context, self.slot.as_ref()).await?);
+        self.ask_state(context, reading).await
+    }
+
+    async fn ask_state(&mut self, context: &Context<'_>, reading: Reading) -> Result<(), Failure> {
+        let Context { config, settings, session } = context;
+        let Some(View { stored, state, catalog, .. }) =
+            self.view.as_ref().filter(|it| it.stored.is_trusted)
+        else {
+            return Ok(());
+        };
+        if StateFormat::of_table(session).await? == StateFormat::V0 {
+            return Ok(());
+        }
+        self.lease_holder = lease::other_holder(session, &stored.row.slot).await?;
+        // A starting relay leaves the counting to its monitor.
+        if reading == Reading::New {
+            let gaps = state.gaps(session, &config.source, catalog, &settings.user).await;
+            self.findings.extend(gaps.into_iter().map(|gap| slot::gap(&stored.row.slot, gap)));
+        }
         Ok(())
     }
 }

@@ -5,6 +5,7 @@
 
 mod job;
 mod rows;
+mod delivered;
 pub mod worker;
 
 pub use job::{ResendCursor, ResendFilter, ResendJob, ResendProgress, ask, cancel, note, read};

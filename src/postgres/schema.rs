@@ -1,7 +1,4 @@
-//! Which state tables exist, and lookups that tolerate missing ones.
-
-use serde::de::DeserializeOwned;
-use tokio_postgres::types::ToSql;
+//! Which state tables exist.
 
 use super::client::SqlSession;
 use crate::primitives::failure::Failure;
@@ -67,18 +64,4 @@ pub(super) async fn table_state(
     };
     let lacking: Vec<String> = row.get(0);
     Ok(if lacking.is_empty() { TableState::Ready } else { TableState::Lacks(lacking) })
-}
-
-/// The first row of `sql`, which reads the marker table; none if that is not ready.
-pub(super) async fn ask<T: DeserializeOwned>(
-    session: &SqlSession,
-    doing: &str,
-    sql: &str,
-    parameters: &[&(dyn ToSql + Sync)],
-) -> Result<Option<T>, Failure> {
-    let [(name, added), _] = TABLES;
-    match table_state(session, name, added).await? {
-        TableState::Ready => Ok(session.read(doing, sql, parameters).await?.into_iter().next()),
-        TableState::Missing | TableState::Lacks(_) => Ok(None),
-    }
 }

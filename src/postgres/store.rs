@@ -1,5 +1,29 @@
-//! The stored state: `pgoutbox.relay` and `pgoutbox.parked`.
+//! The only module that reads or writes `pgoutbox.relay` and `pgoutbox.parked` (docs/state.md).
 
-pub mod marker;
+pub mod format;
+pub mod state;
+mod import;
+mod stored;
+pub mod lease;
 pub mod parked;
+mod mirror;
+mod write;
+mod owner;
+mod view;
+mod unsent;
+mod gaps;
+mod decision;
+mod inactive;
+pub mod relays;
 pub mod worker;
+
+pub use decision::{Decision, judge};
+pub use format::StateFormat;
+pub use inactive::LeftBehind;
+pub use owner::Owner;
+pub use stored::Stored;
+pub use unsent::{Unsent, count_rows, made_after_slot};
+pub use view::{View, no_relay};
+pub use write::{Edit, check_writable, create_relay, record_slot, set_timeline};
+
+pub use super::schema::{TableState, table_states};

@@ -12,7 +12,8 @@
 
 mod feedback;
 mod watermarks;
-mod record;
+mod repairs;
+mod keeper;
 mod guard;
 mod relation;
 mod start;
@@ -29,10 +30,12 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use self::guard::Guard;
+use self::keeper::Keeper;
+pub use self::keeper::Moment;
 use self::reader::{Channels, Reader};
-pub use self::record::Written;
 use self::watermarks::Watermarks;
-use super::store::marker::{Marker, StateFormat};
+use super::store::{Owner, StateFormat};
+use super::table::{Catalog, Digests};
 use crate::config::SourceConfig;
 use crate::outbox::Position;
 use crate::postgres::client::{Settings, SqlSession, connect};
@@ -68,6 +71,8 @@ pub struct Subscription {
     /// How often the catalogue is looked at while nothing requires it.
     pub interval: Duration,
     pub format: StateFormat,
+    /// Set if the relay switches to polling once it has streamed up to here.
+    pub drain: Option<Moment>,
 }
 
 impl Subscription {
@@ -92,12 +97,12 @@ enum Ending {
 }
 
 /// What a session leaves to the next one.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Remains {
     /// The server that it read from.
     pub server: Identity,
-    /// What the slot's marker has.
-    pub written: Written,
+    /// Its epoch, and the last position that it stored.
+    pub written: Option<(i64, Lsn)>,
     /// The newest position that it had heard of.
     pub heard: Lsn,
     /// End of the newest transaction with events that it read.
@@ -116,6 +121,8 @@ pub struct Wal {
     marks: Arc<Watermarks>,
     /// And what accompanies it. Empty before [`Wal::watch`], and once that has ended.
     guard: JoinSet<()>,
+    close: Option<oneshot::Sender<oneshot::Sender<Position>>>,
+    epoch: Option<i64>,
     confirmed: watch::Sender<Position>,
     ending: watch::Sender<Option<Ending>>,
     /// `None` once the outcome was taken.
@@ -138,8 +145,9 @@ impl Wal {
         let (started_to, started) = oneshot::channel();
         let (ended_to, ended) = oneshot::channel();
         let marks = Arc::new(Watermarks::default());
-        if subscription.checkpointed_slot().is_none() {
-            marks.lift_limit();
+        match subscription.checkpointed_slot() {
+            Some(_) => marks.barrier.set(Lsn::new(u64::MAX)),
+            None => marks.stored.set(Lsn::new(u64::MAX)),
         }
         let channels = Channels {
             changes: changes_to,
@@ -174,6 +182,8 @@ impl Wal {
             server,
             marks,
             guard: JoinSet::new(),
+            close: None,
+            epoch: None,
             confirmed,
             ending,
             ended: Some(ended),
@@ -181,14 +191,19 @@ impl Wal {
         Ok((source, changes))
     }
 
-    /// Watches the publication and the server on `session`, and keeps the slot's marker, which is `marker`
-    /// now.
-    pub fn watch(&mut self, session: SqlSession, marker: Option<&Marker>) {
-        if let Some(marker) = marker {
-            self.marks.note(|written| *written = Written::of(marker));
-        }
+    /// Watches the publication and the server on `session`, and keeps the state of `owner`. Until then, a session with
+    /// stored state passes on no row.
+    pub fn watch(&mut self, session: SqlSession, owned: Option<(Owner, Catalog, Digests)>) {
         let (subscription, marks) = (Arc::clone(&self.subscription), Arc::clone(&self.marks));
-        self.guard.spawn(Guard::new(subscription, marks, self.server.walsender).run(session));
+        let keeper = owned.map(|(owner, catalog, overlap)| {
+            self.epoch = Some(owner.holder.epoch);
+            *marks.overlap.lock() = overlap;
+            marks.overlap_until.set(owner.state().checkpoint.overlap_until);
+            Keeper::new(Arc::clone(&subscription), Arc::clone(&marks), owner, catalog)
+        });
+        let (close, closing) = oneshot::channel();
+        self.close = Some(close);
+        self.guard.spawn(Guard::new(subscription, marks, keeper).run(session, closing));
     }
 
     /// Runs a task for as long as the slot is read, and tells it whenever more rows are known to be published.
@@ -205,6 +220,7 @@ impl Wal {
     }
 
     pub fn confirm(&self, position: Position) {
+        self.marks.settled.raise(position.lsn());
         self.confirmed.send_if_modified(|confirmed| {
             let is_news = *confirmed < position;
             *confirmed = position.max(*confirmed);
@@ -216,7 +232,8 @@ impl Wal {
         Health {
             heard: self.marks.heard.get().into(),
             gap: self.marks.gap(),
-            needs_reopen: self.marks.is_migrated.load(Ordering::Relaxed),
+            stall: self.marks.stall(),
+            needs_reopen: self.marks.needs_reopen.load(Ordering::Relaxed),
             turns: self.marks.turns.load(Ordering::Relaxed),
         }
     }
@@ -233,8 +250,11 @@ impl Wal {
     }
 
     pub async fn close(&mut self) -> Option<Position> {
+        let (answer, last) = oneshot::channel();
+        self.close.take()?.send(answer).ok()?;
+        let last = last.await.ok();
         self.guard.shutdown().await;
-        guard::finish(&self.subscription, &self.marks).await
+        last
     }
 
     pub async fn finish(mut self) -> Result<(), Failure> {
@@ -243,7 +263,8 @@ impl Wal {
     }
 
     pub async fn abandon(mut self) -> Remains {
-        let (written, heard) = (self.marks.written(), self.marks.heard.get());
+        let (written, heard) =
+            (self.epoch.zip(Some(self.marks.stored.get())), self.marks.heard.get());
         let eventful = self.marks.eventful.get();
         self.ending.send_replace(Some(Ending::Abandon));
         // It was given up: how it ended changes nothing.

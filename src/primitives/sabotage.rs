@@ -8,6 +8,40 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "sabotage", derive(serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Fault {
+    /// Advances a table's progress without a proof. This and the following faults each disable a rule of docs/state.md.
+    NeverPin,
+    /// Lets a new table follow the shared progress at once.
+    TrustNewTables,
+    /// Judges rows by their `xid` column alone.
+    IgnoreHorizon,
+    /// Uses in-memory progress after a failover or a crash.
+    IgnoreIncarnation,
+    /// Trusts state that a dump has brought.
+    TrustCopies,
+    /// Dispatches polled rows before their commits are flushed.
+    SkipFlush,
+    /// Accepts a slot at any position.
+    TrustSlot,
+    /// Measures a backfill without waiting for earlier writers.
+    SkipFirstWait,
+    /// Starts a backfill without waiting for the writers within its range.
+    SkipSecondWait,
+    /// Backfills beyond the measured range.
+    UnboundedBackfill,
+    /// Streams rows after a Relation message without a catalog check.
+    SkipGate,
+    /// Discards every streamed event that a backfill could have read.
+    DiscardOverlap,
+    /// Backfills a table without an order column automatically.
+    BackfillUnordered,
+    /// Switches to polling without draining the slot.
+    DropUndrained,
+    /// Keeps the positions of parked events after a restore.
+    KeepForeignPositions,
+    /// Reads rows again regardless of their parked or skipped copies.
+    IgnoreCopies,
+    /// Lets two relays poll by one status column.
+    ShareMark,
     /// Confirms a transaction before its events are acknowledged.
     ConfirmEarly,
     /// Takes a failed delivery for an acknowledged one.

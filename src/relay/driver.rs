@@ -98,7 +98,7 @@ impl<'a, S: Source> Driver<'a, S> {
                 return SessionEnd::Exit(failure);
             }
         };
-        self.finish().await;
+        self.finish(matches!(end, SessionEnd::Reopen)).await;
         end
     }
 
@@ -198,7 +198,7 @@ impl<'a, S: Source> Driver<'a, S> {
     }
 
     /// Confirms the final position and closes the source.
-    async fn finish(mut self) {
+    async fn finish(mut self, reopens: bool) {
         let has_gap = self.source.health().gap.is_some();
         let (again, is_idle) = (self.core.redeliveries(), self.core.is_idle());
         if let Some(last) = self.source.close().await {
@@ -207,6 +207,7 @@ impl<'a, S: Source> Driver<'a, S> {
         drop(self.batches);
         let confirmed = self.effects.confirm;
         match self.source.finish().await {
+            Ok(()) if reopens => info!(%confirmed, again, "starting a new session"),
             Ok(()) if self.core.in_transaction() => {
                 warn!(%confirmed, "stopped within a transaction; its events will be redelivered");
             }

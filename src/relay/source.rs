@@ -32,15 +32,17 @@ pub struct Batch {
     pub share: Share,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Health {
     /// The newest position that it has heard of.
     pub heard: Position,
     /// What it cannot bring: events that are written now may be missing.
     pub gap: Option<Failure>,
+    /// A recurring error or a long wait that delays reading. The source keeps retrying.
+    pub stall: Option<Failure>,
     /// How often its reader has turned: several times a second while it is alive.
     pub turns: u64,
-    /// The stored state was migrated: a new session would enable more features.
+    /// The next step needs a new session: a backfill starts or ends, or the stored state was migrated.
     pub needs_reopen: bool,
 }
 

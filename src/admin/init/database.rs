@@ -3,6 +3,7 @@
 mod state;
 mod polling;
 mod existing;
+mod register;
 mod partitions;
 
 use postgres_protocol::escape::escape_identifier;
@@ -13,13 +14,12 @@ use crate::config::SourceMode;
 use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight;
 use crate::postgres::preflight::{Context, Finding, Level};
-use crate::postgres::replication::publication::{self, Places};
+use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::rows::Rows;
-use crate::postgres::replication::slot;
 use crate::postgres::setup::live::{self, RelayRole};
 use crate::postgres::setup::statements::grants;
-use crate::postgres::store::marker::{self, Decision, StateFormat, Unsent};
+use crate::postgres::store::{StateFormat, relays};
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
 pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
@@ -54,7 +54,10 @@ pub(super) async fn prepare(
         init.partitions().await?;
         return init.polling().await;
     }
-    let places = init.publication().await?;
+    if let Some(name) = &config.source.slot {
+        init.register_added(name).await?;
+    }
+    init.publication().await?;
     if config.source.slot.is_some() {
         init.own_tables().await?;
     }
@@ -66,7 +69,7 @@ pub(super) async fn prepare(
         init.partitions().await?;
     }
     match &config.source.slot {
-        Some(name) => init.slot(name, &places).await?,
+        Some(name) => init.slot(name).await?,
         None => {
             init.say("deferred", "slot: `run` creates a temporary slot that is dropped on exit")?;
         }
@@ -102,15 +105,15 @@ impl Init<'_> {
 
     async fn tables(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
+        let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
         for table in &publication::tables(session, &config.source).await? {
             let name = TableName::from(table);
-            if !preflight::columns(session, table).await?.is_empty() {
-                let order = Rows::describe(session, &config.source, table).await?.order;
-                let order = order.map(|order| format!(", ordered by {order}"));
+            if let Some(found) = catalog.tables.values().find(|it| it.name == name) {
+                let order = found.order.as_ref().map(|order| format!(", ordered by {order}"));
                 self.say("exists", &format!("table {name}{}", order.unwrap_or_default()))?;
                 continue;
             }
-            let renamed = publication::renamed(session, &name).await?;
+            let renamed = relays::renamed(session, &name).await?;
             if renamed.is_some() || !self.options.create_table {
                 return Err(publication::no_table(&name, renamed));
             }
@@ -128,8 +131,7 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Gives the tables' places in it.
-    async fn publication(&mut self) -> Result<Places, Failure> {
+    async fn publication(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let (source, name) = (&config.source, &config.source.publication);
         if publication::exists(session, name).await? {
@@ -156,13 +158,19 @@ impl Init<'_> {
         // A publication that lacks a whole table gets it, as it gets what a table's policy waits for; anything else
         // about it is on purpose.
         for table in preflight::coverage(session, config).await?.unlisted {
-            let sql = publication::add_table_sql(name, &table);
+            // Its inheritance children are listed separately, if they are missing too.
+            let sql = format!(
+                "ALTER PUBLICATION {} ADD TABLE ONLY {}",
+                escape_identifier(name),
+                table.sql()
+            );
             session.batch(&format!("adding to publication `{name}`"), &sql).await?;
             self.say("added", &format!("table {table} to publication {name}"))?;
         }
         let coverage = preflight::coverage(session, config).await?;
         if let Some(operations) = &coverage.publish {
-            self.publish_more(operations, &coverage.places).await?;
+            let sql = publication::publish_sql(name, operations);
+            live::publish(session, config, &format!("changing publication `{name}`"), &sql).await?;
             self.say("changed", &format!("publication {name}: it publishes {operations}"))?;
         }
         let coverage = preflight::coverage(session, config).await?;
@@ -172,27 +180,7 @@ impl Init<'_> {
         }
         match coverage.gaps.into_iter().next() {
             Some(failure) => Err(failure),
-            None => Ok(coverage.places),
-        }
-    }
-
-    /// No row is left out meanwhile, so a marker that knows the tables by their `places` must not take it for a gap.
-    async fn publish_more(&mut self, operations: &str, places: &Places) -> Result<(), Failure> {
-        let Context { config, session, .. } = self.context;
-        let name = &config.source.publication;
-        let marker = match &config.source.slot {
-            Some(slot) => {
-                marker::read(session, slot).await?.and_then(|it| Some((slot, it.published?)))
-            }
-            None => None,
-        };
-        let sql = publication::publish_sql(name, operations);
-        live::publish(session, config, &format!("changing publication `{name}`"), &sql).await?;
-        match marker {
-            Some((slot, published)) if places.continue_from(&published.of) => {
-                marker::forget_places(session, slot).await
-            }
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 
@@ -200,7 +188,7 @@ impl Init<'_> {
     async fn may_share(&self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         if let (Some(slot), false) = (&config.source.slot, self.options.share_publication)
-            && let Some(other) = marker::other_reader(session, slot, name).await?
+            && let Some(other) = relays::other_reader(session, slot, name).await?
         {
             let message = format!("publication `{name}` is used by the relay with slot `{other}`");
             return Err(Failure::fixable(message).fix(
@@ -226,51 +214,5 @@ impl Init<'_> {
             }
         }
         Ok(())
-    }
-
-    async fn slot(&mut self, name: &str, places: &Places) -> Result<(), Failure> {
-        let Context { config, session, .. } = self.context;
-        let found = slot::describe(session, name).await?;
-        let (decision, marker, refused) =
-            preflight::judge(&self.context, name, found.as_ref()).await?;
-        if matches!(decision, Decision::NeverMade(_)) {
-            return match self.existing().await? {
-                Some(recovery) => self.begin_with_tables(name, recovery).await,
-                None => self.create_slot(name, places).await,
-            };
-        }
-        if let Some(failure) = refused {
-            return Err(failure);
-        }
-        if matches!(decision, Decision::RunFromTables) {
-            let what = "it once the backfill has caught up";
-            return self.say("deferred", &format!("slot {name}: `run` creates {what}"));
-        }
-        if let Some(slot) = &found {
-            marker::keep(session, name, &decision, slot).await?;
-        }
-        let published = marker.as_ref().and_then(|marker| marker.published.as_ref());
-        let has_gap = published.is_some_and(|published| !places.continue_from(&published.of));
-        if has_gap && self.options.is_manual {
-            // Rows that were written while a table was not in the publication are counted for the last time.
-            let unsent = Unsent::count(session, &config.source, marker.as_ref()).await?;
-            let message = format!("slot {name}: {unsent}; they are now treated as settled");
-            self.say("warning", &message)?;
-            marker::forget_places(session, name).await?;
-        }
-        let verb = if matches!(decision, Decision::Adopt) { "adopted" } else { "exists" };
-        self.say(verb, &format!("slot {name}"))
-    }
-
-    async fn create_slot(&mut self, name: &str, places: &Places) -> Result<(), Failure> {
-        let session = self.context.session;
-        let server = marker::server(session).await?;
-        let creator = client::connect(self.admin, APPLICATION_NAME).await?;
-        let created = slot::create(creator, session, name, self.options.timeout).await?;
-        let failover = if created.failover { ", failover" } else { "" };
-        self.say("created", &format!("slot {name} at {}{failover}", created.position))?;
-        marker::write(session, name, &server, created.position, Some(&created)).await?;
-        marker::set_places(session, name, places).await?;
-        self.say("created", &format!("relay state for slot {name}"))
     }
 }

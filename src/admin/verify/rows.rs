@@ -3,24 +3,24 @@
 //! A table is read as it lies on the disk, some blocks at a time: that takes no index, keeps no snapshot that would hold VACUUM
 //! back, and leaves large payloads alone.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
-use serde::Deserialize;
 use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
 
 use super::compared::Doing;
-use crate::config::{Config, SourceMode};
+use crate::config::Config;
 use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
 use crate::postgres::client::SqlSession;
-use crate::postgres::poll::{PolledTable, PollingWay, READING};
 use crate::postgres::preflight::missing_index;
 use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::rows::{Rows, block_count};
-use crate::postgres::store::parked;
+use crate::postgres::replication::rows::block_count;
+use crate::postgres::store::{View, parked};
+use crate::postgres::table::page::PINNED as READING;
+use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::Router;
@@ -30,31 +30,18 @@ const BLOCKS: u64 = 64;
 const MOST_BLOCKS: u64 = 1 << 16;
 const STATEMENT: Duration = Duration::from_millis(200);
 
-const PUBLISHED: &str = "\
-SELECT published_from::text AS earlier, published_to::text AS published, polled::json->'held' AS held
-FROM pgoutbox.relay
-WHERE slot = $1 AND published_to IS NOT NULL";
-
 /// What `pgoutbox.relay` and `pgoutbox.parked` say.
 #[derive(Debug)]
 pub(super) struct RelayNotes {
-    marks: PublishedMarks,
+    view: View,
     /// By schema, table and id.
     kept: HashMap<(String, String, String), Doing>,
-}
-
-#[derive(Debug, Deserialize)]
-struct PublishedMarks {
-    earlier: Option<String>,
-    published: String,
-    /// Tables of which less is published.
-    held: Option<BTreeMap<String, String>>,
 }
 
 /// A table, and how its rows are asked for. All texts are SQL.
 #[derive(Debug)]
 pub(super) struct ComparedTable {
-    table: PolledTable,
+    table: Arc<Table>,
     /// Whether it is known in which order the rows were inserted.
     pub(super) has_order: bool,
     /// Whether it is known when they were.
@@ -78,9 +65,12 @@ pub(super) struct ComparedRow {
 }
 
 impl RelayNotes {
-    pub(super) async fn read(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
-        let marks = session.read("reading `pgoutbox.relay`", PUBLISHED, &[&slot]).await?.pop();
-        let marks = marks.ok_or_else(|| {
+    pub(super) async fn read(
+        session: &SqlSession,
+        config: &Config,
+        slot: &str,
+    ) -> Result<Self, Failure> {
+        let view = View::read(session, &config.source).await?.ok_or_else(|| {
             let message = format!(
                 "`pgoutbox.relay` has no published position for the relay with slot `{slot}`"
             );
@@ -92,7 +82,7 @@ impl RelayNotes {
         let doing = |is_given_up| if is_given_up { Doing::GivenUp } else { Doing::Parked };
         let kept = parked::kept(session, slot).await?.into_iter();
         let kept = kept.map(|it| ((it.table_schema, it.table_name, it.id), doing(it.is_given_up)));
-        Ok(Self { marks, kept: kept.collect() })
+        Ok(Self { view, kept: kept.collect() })
     }
 }
 
@@ -106,41 +96,45 @@ impl ComparedTable {
         (since, until): (Option<Timestamp>, Option<Timestamp>),
     ) -> Result<Vec<Self>, Failure> {
         let mut tables = Vec::new();
-        for table in PolledTable::unpolled(session, &config.source).await? {
-            let name = &table.name;
-            let Some(kind) = config.source.table(&name.schema, &name.table) else { continue };
-            let rows = Rows::describe(session, &config.source, &kind).await?;
-            let is_marked =
-                config.source.mode == SourceMode::Table && matches!(table.way, PollingWay::Mark(_));
-            let unsent = table.is_unsent.clone().filter(|_| is_marked);
-            let held = notes.marks.held.as_ref().and_then(|held| held.get(&name.sql()));
-            let published = held.unwrap_or(&notes.marks.published);
-            let earlier = notes.marks.earlier.as_deref();
-            let earlier = earlier.map_or("false".to_owned(), |it| rows.may_be_seen_by(it));
-            let doing = match unsent {
-                Some(waits) => format!("CASE WHEN {waits} THEN 'w' WHEN {earlier} THEN 'e' END"),
-                None => {
-                    let waits = rows.unseen_by(Some(published));
-                    format!("CASE WHEN {earlier} THEN 'e' WHEN {waits} THEN 'w' END")
-                }
+        let View { stored, state, catalog, .. } = &notes.view;
+        for table in catalog.readable(&config.source)? {
+            let origin = stored.row.published_from.as_ref().filter(|_| stored.is_trusted);
+            let origin = origin.map(|it| Progress {
+                snapshot: it.clone(),
+                horizon: if table.xid.is_some() { it.xmin() } else { it.xmax },
+            });
+            let earlier =
+                origin.map_or("false".to_owned(), |it| format!("NOT {}", it.unpublished(&table)));
+            let waits = state.unsent(&table);
+            let doing = match state.mark(&table) {
+                Some(_) => format!("CASE WHEN {waits} THEN 'w' WHEN {earlier} THEN 'e' END"),
+                None => format!("CASE WHEN {earlier} THEN 'e' WHEN {waits} THEN 'w' END"),
             };
+            let are_events = state.events(&table);
             let wanted = id_column(&table).map(|(id, _)| (id, String::new()));
             let has_id_index =
                 wanted.is_some() && missing_index(session, &table, wanted).await?.is_none();
-            tables.push(Self::new(table, rows.order, router, &doing, has_id_index, [since, until]));
+            tables.push(Self::new(
+                table,
+                &are_events,
+                router,
+                &doing,
+                has_id_index,
+                [since, until],
+            ));
         }
         Ok(tables)
     }
 
     fn new(
-        table: PolledTable,
-        order: Option<String>,
+        table: Arc<Table>,
+        are_events: &str,
         router: &Router,
         doing: &str,
         has_id_index: bool,
         [since, until]: [Option<Timestamp>; 2],
     ) -> Self {
-        let shape = &table.shape;
+        let (shape, order) = (&table.shape, &table.order);
         let name = |index: usize| {
             escape_identifier(shape.columns.get(index).map_or("", |column| &column.name))
         };
@@ -172,7 +166,7 @@ impl ComparedTable {
             values: values.join(", "),
             condition: format!(
                 " AND {}{}",
-                table.are_events,
+                are_events,
                 bounds.into_iter().flatten().collect::<String>()
             ),
             has_id_index,
@@ -273,7 +267,7 @@ impl ComparedTable {
 }
 
 /// The column with the id, and its type.
-fn id_column(table: &PolledTable) -> Option<(String, u32)> {
+fn id_column(table: &Table) -> Option<(String, u32)> {
     match table.shape.role(Role::Id) {
         RoleSource::Column(index) => {
             table.shape.columns.get(*index).map(|column| (column.name.clone(), column.type_oid))

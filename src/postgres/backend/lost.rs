@@ -1,14 +1,13 @@
 //! How a session lost its source, and what the next one makes of that.
 
-use tracing::{debug, info};
+use tracing::info;
 
 use crate::config::SourceConfig;
 use crate::outbox::Position;
-use crate::postgres::client::{self, Settings};
-use crate::postgres::preflight::Preflight;
+use crate::postgres::client::Settings;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::replication::{Connection, Identity};
-use crate::postgres::store::marker::{self, Marker, Mismatch};
+use crate::postgres::store::View;
 use crate::postgres::wal::Remains;
 use crate::primitives::failure::Failure;
 
@@ -21,46 +20,26 @@ pub struct Lost {
 }
 
 impl Lost {
-    /// A session that could not write its limit has confirmed more than the marker allows, and the check would
-    /// take its slot for another one. If this fails, the check fails too, and says why.
-    pub async fn raise_limit(&self, settings: &Settings, slot: &str) {
-        if self.left.written.has_limit() {
-            return;
-        }
-        let raised = async {
-            let session = client::connect(settings, "pgoutbox check").await?;
-            marker::raise_limit(&session, slot, self.position.lsn()).await
-        };
-        if let Err(failure) = raised.await {
-            debug!(%failure, "cannot raise the slot's position limit in the relay state");
-        }
-    }
-
     /// Where to continue, if the slot has had no other reader since, and the server was not put back to an
-    /// earlier state. Otherwise only the slot knows.
-    pub async fn resume(
+    /// earlier state. Otherwise only the slot knows; format 0 cannot tell.
+    pub fn resume(
         &self,
         source: &SourceConfig,
-        report: &Preflight,
-        session: &client::SqlSession,
-    ) -> Result<Option<(Identity, Position)>, Failure> {
-        let Self { position, left, .. } = self;
-        if let (Some(name), Some(slot)) = (&source.slot, &report.slot) {
-            let marker = report.marker.as_ref().filter(|marker| left.written.is_in(marker));
-            let Some(marker) = marker else {
-                info!(slot = %name, "the relay state changed since this relay last wrote it; resuming from the \
-                 slot's position");
-                return Ok(None);
-            };
-            if slot.confirmed_flush_lsn > Some(position.lsn()) {
-                marker::close(session, name).await?;
-                let marker = Marker { limit: Some(position.lsn()), ..marker.clone() };
-                let strange = Mismatch::Strange;
-                let slot = Some(slot);
-                return Err(marker::refusal(session, name, source, strange, &marker, slot).await?);
+        view: Option<&View>,
+    ) -> Option<(Identity, Position)> {
+        if let Some(slot) = &source.slot {
+            let (epoch, stored) = self.left.written?;
+            let checkpoint =
+                view.and_then(|view| view.stored.current()).map(|state| &state.checkpoint);
+            if checkpoint.is_none_or(|it| it.epoch != Some(epoch) || it.position < stored) {
+                info!(
+                    slot,
+                    "the relay state changed since this relay last wrote it; resuming from the slot's position"
+                );
+                return None;
             }
         }
-        Ok(Some((left.server.clone(), *position)))
+        Some((self.left.server.clone(), self.position))
     }
 
     /// What the server `now` lacks after a failover to a standby that was behind: events of transactions that are
@@ -94,12 +73,11 @@ impl Lost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::wal::Written;
     use crate::primitives::lsn::Lsn;
 
     #[test]
     fn a_row_that_cannot_be_sent_is_waited_for_until_the_slot_is_past_it() {
-        let (server, written, heard) = (Identity::default(), Written::default(), Lsn::ZERO);
+        let (server, written, heard) = (Identity::default(), None, Lsn::ZERO);
         let left = Remains { server, written, heard, eventful: Lsn::ZERO, unsendable: None };
         let lost = |unsendable| Lost {
             failure: Failure::definite("no"),

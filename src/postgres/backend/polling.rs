@@ -1,123 +1,77 @@
-//! The start of a session that reads the outbox tables: for good, or up to where a new slot begins.
+//! Opens a session that reads the tables: to poll them, or to backfill some while the slot waits.
+
+use std::sync::Arc;
 
 use tracing::{error, info};
 
 use super::Postgres;
 use super::source::PostgresSource;
-use crate::config::{Config, SourceMode};
+use crate::config::SourceMode;
+use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession};
-use crate::postgres::poll::{
-    Incarnation, PolledTable, Polling, Progress, TableSource, Takeover, take_lease,
-};
-use crate::postgres::preflight;
-use crate::postgres::preflight::{Context, Preflight};
+use crate::postgres::poll::{Polling, TableSource};
 use crate::postgres::replication::Connection;
-use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
-use crate::postgres::store::parked::ParkingHolder;
-use crate::primitives::failure::Failure;
+use crate::postgres::replication::slot::{self, SlotInfo};
+use crate::postgres::store::Owner;
+use crate::postgres::store::state::Action;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{OpenContext, Opened, Stream};
-use crate::relay::report::state::State;
 
 impl Postgres {
     pub(super) async fn start_polling(
         &mut self,
         context: OpenContext<'_>,
-        report: &Preflight,
+        action: Action,
     ) -> Result<Opened<PostgresSource>, Failure> {
-        let (config, settings) = (context.config, &self.settings);
-        let name = config.source.slot.as_deref().unwrap_or_default();
+        let (config, mode) = (context.config, context.config.source.mode);
         let application_name = format!("pgoutbox:{}", config.name);
-        let session = client::connect(settings, &application_name).await?;
-        if config.source.mode == SourceMode::Wal {
+        let session = client::connect(&self.settings, &application_name).await?;
+        if mode == SourceMode::Wal && action == Action::Poll {
             // Before the tables are polled on the way to a slot that this role may not make.
-            may_replicate(settings.clone()).await?;
+            may_replicate(self.settings.clone()).await?;
         }
-        let slot = slot::describe(&session, name).await?;
-        if let Some(holder) = slot.as_ref().and_then(|slot| slot.holder.clone()) {
-            return Ok(Opened::Standby(self.standby.state(&config.name, name, Some(holder))));
+        let (mut owner, catalog) = self.take(context, &session, action, None).await?;
+        if action == Action::Poll {
+            dispose_of_slot(&session, &mut owner, mode).await?;
         }
-        if let Some(holder) = take_lease(&session, name).await? {
-            return Ok(Opened::Standby(State::Standby { holder }));
-        }
-        let incarnation = Incarnation::read(&session).await?;
-        let holder = ParkingHolder::take(&session, name).await?;
-        let mut progress = Progress::read(&session, name).await?;
-        let has_polled = report.marker.as_ref().is_some_and(|marker| marker.polls);
-        if let Some(slot) = slot.as_ref().filter(|_| !has_polled) {
-            let tables = PolledTable::all(&session, &config.source, None).await?;
-            let publication = self.whole_publication(config, report, slot, &session).await;
-            let takeover = Takeover {
-                holder: &holder,
-                position: slot.confirmed_flush_lsn.unwrap_or_default(),
-                // What cannot be known costs copies.
-                publication: publication.unwrap_or_default(),
-            };
-            progress = takeover.write(&session, &tables).await?;
-        }
-        // The slot that was made for the way to the WAL still holds there. Nobody has read it, so it is where it began: one
-        // of its name that is elsewhere was made later, and would leave a gap.
-        let made = progress.slot().filter(|_| config.source.mode == SourceMode::Wal);
-        let made_at = made.map(|made| made.position);
-        match &slot {
-            Some(slot) if made_at.is_some() && slot.confirmed_flush_lsn == made_at => {}
-            Some(slot) => {
-                drop_slot(&session, name, slot, &settings.dbname).await;
-                progress = progress.without_slot();
-            }
-            None => progress = progress.without_slot(),
-        }
-        let confirmed = progress.position();
-        if has_polled {
-            let comes_again = progress.brings_again("kept.xid")?;
-            holder.forget_from(&session, confirmed.next_row(), &comes_again).await?;
-        }
+        let (start, repeated_from) = positions(&session, &owner, action).await?;
         let (storage, store, resender) =
-            self.open_store(config, &session, holder.clone(), confirmed.lsn()).await?;
-        let (settings, source) = (settings.clone(), config.source.clone());
-        let polling = Polling { settings, application_name, source };
-        let (table, batches) = TableSource::start(
-            polling,
-            session,
-            holder,
-            incarnation,
-            progress,
-            context.window.clone(),
-        )?;
-        let source = PostgresSource::Table(table);
-        Ok(Opened::Stream(Box::new(Stream {
-            source,
-            batches,
-            start: confirmed,
-            store,
-            storage,
-            resender,
-        })))
-    }
-
-    /// The publication, if the slot has brought every row of the tables since its marker was written: that has covered them
-    /// without a break, and this is the slot that the relay has read.
-    async fn whole_publication<'a>(
-        &self,
-        config: &'a Config,
-        report: &Preflight,
-        slot: &SlotInfo,
-        session: &SqlSession,
-    ) -> Result<Option<&'a str>, Failure> {
-        let settings = &self.settings;
-        let name = config.source.slot.as_deref().unwrap_or_default();
-        let marker = report.marker.as_ref().filter(|it| it.limit >= slot.confirmed_flush_lsn);
-        let Some((marker, published)) = marker.and_then(|it| Some((it, it.published.as_ref()?)))
-        else {
-            return Ok(None);
+            self.open_store(config, &session, owner.holder.clone(), repeated_from).await?;
+        let overlap = (mode == SourceMode::Wal || action == Action::Backfill)
+            .then(|| Arc::clone(&self.overlap.digests));
+        let polling = Polling {
+            settings: self.settings.clone(),
+            application_name,
+            source: config.source.clone(),
+            overlap,
         };
-        let context = Context { config, settings, session };
-        if slot.is_lost() || preflight::passed_over(&context, name, slot, marker).await?.is_some() {
-            return Ok(None);
-        }
-        let coverage = preflight::coverage(session, config).await?;
-        let is_whole = coverage.gaps.is_empty() && coverage.places.continue_from(&published.of);
-        Ok(is_whole.then_some(&*config.source.publication))
+        let (table, batches) =
+            TableSource::start(polling, session, owner, catalog, start, context.window.clone());
+        let source = PostgresSource::Table(table);
+        Ok(Opened::Stream(Box::new(Stream { source, batches, start, store, storage, resender })))
     }
+}
+
+/// Where the session starts, and the position from which the slot will repeat parked events. Its events come after the
+/// parked ones that the source has passed, and before the slot's next commit.
+async fn positions(
+    session: &SqlSession,
+    owner: &Owner,
+    action: Action,
+) -> Result<(Position, Lsn), Failure> {
+    let (position, never) = (owner.state().checkpoint.position, Lsn::new(u64::MAX));
+    if action == Action::Poll {
+        let parked = owner.holder.last_place(session, never).await?.unwrap_or_default();
+        return Ok((position.max(parked.commit_lsn).plus(1).into(), never));
+    }
+    let before = Lsn::new(position.as_u64().saturating_sub(1));
+    let parked =
+        owner.holder.last_place(session, before).await?.filter(|place| place.commit_lsn == before);
+    Ok((
+        Position::new(before.as_u64(), parked.map_or(0, |place| u64::from(place.ordinal) + 1)),
+        position,
+    ))
 }
 
 async fn may_replicate(settings: Settings) -> Result<(), Failure> {
@@ -126,20 +80,41 @@ async fn may_replicate(settings: Settings) -> Result<(), Failure> {
     tokio::task::spawn_blocking(connect).await.map_err(stopped)?
 }
 
-/// Drops the slot that the tables are read in place of: nobody would read it any more, and the server would keep its WAL.
-async fn drop_slot(session: &SqlSession, name: &str, slot: &SlotInfo, database: &str) {
-    let is_ours =
-        slot.plugin.as_deref() == Some(PLUGIN) && slot.database.as_deref() == Some(database);
-    if !is_ours {
-        return;
-    }
-    match slot::drop_slot(session, name).await {
-        Ok(()) => {
-            info!(slot = name, "dropped the replication slot; reading events from the tables");
+/// Drops the relay's own slot if it was drained, is unusable or was discarded. In WAL mode, claims the name for a new one.
+async fn dispose_of_slot(
+    session: &SqlSession,
+    owner: &mut Owner,
+    mode: SourceMode,
+) -> Result<(), Failure> {
+    let (name, checkpoint) = (&owner.holder.slot, &owner.state().checkpoint);
+    let is_obsolete = |slot: &SlotInfo| match mode {
+        SourceMode::Wal => checkpoint.discards_slot || slot.is_lost(),
+        SourceMode::Table => checkpoint.owns_slot,
+    };
+    if slot::describe(session, name)
+        .await?
+        .is_some_and(|slot| slot.is_local() && is_obsolete(&slot))
+    {
+        // Fenced: a process that was frozen here must not drop its successor's slot.
+        match slot::drop_slot(session, name, &owner.holder.locks_epoch()).await {
+            Ok(()) => {
+                info!(slot = name, "dropped the replication slot; reading events from the tables")
+            }
+            Err(failure) if mode == SourceMode::Wal || failure.class() == Class::Transient => {
+                return Err(failure);
+            }
+            Err(failure) => {
+                let fix =
+                    format!("`SELECT pg_drop_replication_slot('{name}')` as an administrator");
+                error!(slot = name, %failure, fix, "the server retains WAL for an unused replication slot");
+                return Ok(());
+            }
         }
-        Err(failure) => {
-            let fix = format!("`SELECT pg_drop_replication_slot('{name}')` as an administrator");
-            error!(slot = name, %failure, fix, "the server retains WAL for an unused replication slot");
-        }
     }
+    owner
+        .update(session, |state| {
+            (state.checkpoint.owns_slot, state.checkpoint.discards_slot) =
+                (mode == SourceMode::Wal, false)
+        })
+        .await
 }

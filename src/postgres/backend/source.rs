@@ -48,7 +48,7 @@ impl Source for PostgresSource {
     async fn close(&mut self) -> Option<Position> {
         match self {
             Self::Wal(wal) => wal.close().await,
-            Self::Table(table) => table.close().await,
+            Self::Table(_) => None,
         }
     }
 

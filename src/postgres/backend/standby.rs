@@ -1,4 +1,4 @@
-//! Waiting for a slot that another process holds.
+//! Waiting for a slot or a lease that another process holds.
 //!
 //! The waiting relay asks only who holds the slot, often and on one connection: so it takes over soon, and the server has
 //! neither much to do nor a failed try in its log. Everything else was checked before, and is checked again when the slot
@@ -12,6 +12,7 @@ use tracing::warn;
 use crate::postgres::client;
 use crate::postgres::client::{Settings, renew_after};
 use crate::postgres::replication::slot::{self, Holder};
+use crate::postgres::store::lease;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
@@ -108,6 +109,24 @@ impl Standby {
         };
         State::Blocked { reason }
     }
+}
+
+/// Returns once no other process holds the lease, or when everything should be checked again.
+pub async fn wait_for_lease(
+    context: OpenContext<'_>,
+    settings: &Settings,
+    slot: &str,
+) -> Result<(), Failure> {
+    let session =
+        client::connect(settings, &format!("pgoutbox:{} standby", context.config.name)).await?;
+    let renew_at = Instant::now() + renew_after(context.config.source.wal_sender_timeout);
+    while Instant::now() < renew_at
+        && let Some(holder) = lease::other_holder(&session, slot).await?
+    {
+        context.waiting.send_replace(State::Standby { holder });
+        sleep(LOOK).await;
+    }
+    Ok(())
 }
 
 fn text(holder: Option<&Holder>) -> String {

@@ -13,11 +13,14 @@ use crate::outbox::Position;
 use crate::postgres::client::{self, SqlSession};
 use crate::postgres::poll::RowMarker;
 use crate::postgres::preflight::Preflight;
+use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::{Identity, slot};
-use crate::postgres::store::marker::{self, Decision, StateFormat, Unsent};
-use crate::postgres::store::parked::ParkingHolder;
-use crate::postgres::wal::{Subscription, Wal};
-use crate::primitives::failure::Failure;
+use crate::postgres::store::state::Action;
+use crate::postgres::store::{self, Owner, StateFormat, View};
+use crate::postgres::table::{Catalog, Digests};
+use crate::postgres::wal::{Moment, Subscription, Wal};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{OpenContext, Opened, Storage, Stream};
 use crate::relay::report::journal::{Journal, Tone};
 
@@ -26,10 +29,13 @@ impl Postgres {
         &mut self,
         context: OpenContext<'_>,
         report: &Preflight,
+        action: Action,
     ) -> Result<Opened<PostgresSource>, Failure> {
         let config = context.config;
+        let replace_before = report.view.as_ref().map(|view| view.state.checkpoint.replace_before);
         if let Some(setback) = &self.setback
             && setback.is_final(report.slot.as_ref())
+            && replace_before <= setback.left.unsendable
         {
             return Err(setback.failure.clone());
         }
@@ -39,9 +45,10 @@ impl Postgres {
             Some(slot) => StateFormat::read(&session, slot).await?,
             None => StateFormat::default(),
         };
-        // Format 0 leaves no trace of another relay that read the slot in between.
-        let resume = match self.lost.as_ref().filter(|_| format != StateFormat::V0) {
-            Some(lost) => lost.resume(&config.source, report, &session).await?,
+        let resume =
+            self.lost.as_ref().and_then(|lost| lost.resume(&config.source, report.view.as_ref()));
+        let drain = match report.view.as_ref().filter(|_| action == Action::Drain) {
+            Some(view) => Some(drain_until(&session, config, view).await?),
             None => None,
         };
         let coverage = report.coverage.as_ref();
@@ -55,6 +62,7 @@ impl Postgres {
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),
             interval: config.monitor.interval,
             format,
+            drain,
         };
         let (window, metrics) = (context.window.clone(), Arc::clone(context.metrics));
         let started = Wal::start(subscription, resume, window, metrics).await;
@@ -65,23 +73,26 @@ impl Postgres {
                 let holder = slot::describe(&session, slot).await?.and_then(|slot| slot.holder);
                 return Ok(Opened::Standby(self.standby.state(&config.name, slot, holder)));
             }
+            Err(failure) if action == Action::Drain && failure.class() != Class::Transient => {
+                return Err(undrained(config.source.slot.as_deref().unwrap_or_default(), failure));
+            }
             Err(failure) => return Err(failure),
         };
         self.tell_what_a_failover_lost(wal.server(), context.journal).await;
-        let confirmed = report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
-        keep_marker(config, report, &session).await?;
-        let marker = match &config.source.slot {
-            Some(slot) => marker::read(&session, slot).await?,
-            None => None,
+        let confirmed = slot::untagged(
+            report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn).unwrap_or_default(),
+        );
+        if let Some(slot) = &config.source.slot {
+            note_slot(&session, slot, report, confirmed, wal.server().timeline).await?;
+        }
+        let confirmed = Position::from(confirmed).max(wal.start);
+        let owned = match config.source.slot.is_some() && format != StateFormat::V0 {
+            true => Some(self.take_streaming(context, &session, action, &wal, confirmed).await?),
+            false => None,
         };
-        let confirmed = Position::from(confirmed.unwrap_or_default()).max(wal.start);
-        let slot = config.source.slot.as_ref().filter(|_| format != StateFormat::V0);
-        let (storage, store, resender) = match slot {
-            Some(slot) => {
-                marker::set_rollback_probe(&session, slot).await?;
-                let holder = ParkingHolder::take(&session, slot).await?;
-                self.open_store(config, &session, holder, confirmed.lsn()).await?
-            }
+        let holder = owned.as_ref().map(|(owner, ..)| owner.holder.clone());
+        let (storage, store, resender) = match holder.clone() {
+            Some(holder) => self.open_store(config, &session, holder, confirmed.lsn()).await?,
             None if format == StateFormat::V0 => {
                 (Storage::Unavailable(StateFormat::migration_needed()), None, None)
             }
@@ -91,8 +102,10 @@ impl Postgres {
                 None,
             ),
         };
-        wal.watch(session, marker.as_ref());
-        if let Some(marker) = slot.and_then(|_| RowMarker::new(&self.settings, config)) {
+        wal.watch(session, owned);
+        if let Some(marker) =
+            holder.and_then(|holder| RowMarker::new(&self.settings, config, holder))
+        {
             wal.accompany(|published| marker.run(published));
         }
         let source = PostgresSource::Wal(wal);
@@ -104,6 +117,35 @@ impl Postgres {
             storage,
             resender,
         })))
+    }
+
+    /// Also returns the events that a backfill has settled and the slot may repeat.
+    async fn take_streaming(
+        &mut self,
+        context: OpenContext<'_>,
+        session: &SqlSession,
+        action: Action,
+        wal: &Wal,
+        start: Position,
+    ) -> Result<(Owner, Catalog, Digests), Failure> {
+        let (owner, catalog) =
+            self.take(context, session, action, Some(wal.server().walsender)).await?;
+        // `start` was read before the slot was acquired, perhaps from the previous primary.
+        if start.lsn() > owner.state().checkpoint.position.max(wal.start.lsn()) {
+            return Err(Failure::transient("the slot moved while the session started"));
+        }
+        let mut overlap: Digests = self.overlap.digests.lock().iter().copied().collect();
+        if start.lsn() < owner.state().checkpoint.overlap_until {
+            for digest in owner
+                .holder
+                .backfilled(session, &context.config.source, owner.state().checkpoint.position)
+                .await?
+            {
+                overlap.remove(digest);
+                overlap.insert(digest);
+            }
+        }
+        Ok((owner, catalog, overlap))
     }
 
     async fn tell_what_a_failover_lost(&self, now: &Identity, journal: &Journal) {
@@ -122,31 +164,47 @@ impl Postgres {
     }
 }
 
-/// Writes the marker of a slot that had none, or whose server has changed.
-async fn keep_marker(
-    config: &Config,
-    report: &Preflight,
+/// Creates the row of a slot that has none, and records a new timeline.
+async fn note_slot(
     session: &SqlSession,
+    slot: &str,
+    report: &Preflight,
+    position: Lsn,
+    timeline: u32,
 ) -> Result<(), Failure> {
-    let (Some(name), Some(slot), Some(decision)) =
-        (&config.source.slot, &report.slot, &report.decision)
-    else {
-        return Ok(());
-    };
-    match decision {
-        Decision::Adopt => {
-            let position = slot.confirmed_flush_lsn.unwrap_or_default();
-            info!(slot = %name, %position, "adopting a slot that pgoutbox did not create");
+    match report.view.as_ref().map(|view| &view.stored) {
+        None => {
+            info!(slot, %position, "adopting a slot that pgoutbox did not create");
+            store::create_relay(session, slot, position, false).await?;
         }
-        Decision::RunOnNewTimeline => {
-            info!(slot = %name, "the cluster was promoted and kept the slot");
-        }
-        Decision::RunUpgraded => {
-            let source = &config.source;
-            let unsent = Unsent::count(session, source, report.marker.as_ref()).await?;
-            warn!(slot = %name, %unsent, "the server was upgraded and kept the slot");
-        }
-        Decision::Run | Decision::RunFromTables | Decision::NeverMade(_) | Decision::Stop(..) => {}
+        Some(stored) if stored.row.timeline == timeline => return Ok(()),
+        Some(stored) if stored.row.timeline == 0 || stored.has_moved() => {}
+        Some(_) => info!(slot, "the cluster was promoted and kept the slot"),
     }
-    marker::keep(session, name, decision, slot).await
+    store::set_timeline(session, slot, timeline).await
+}
+
+/// The moment at which polling takes over. Fails if the slot has logical messages, which `mode: table` cannot configure.
+async fn drain_until(
+    session: &SqlSession,
+    config: &Config,
+    view: &View,
+) -> Result<Moment, Failure> {
+    let (slot, prefixes) = (&view.stored.row.slot, &view.state.registry.prefixes);
+    let now = Moment::read(session, "true").await?;
+    if !prefixes.is_empty()
+        && slot::count_events(session, &config.source, prefixes, false).await? > 0
+    {
+        return Err(undrained(slot, Failure::fixable("it has undelivered logical messages")));
+    }
+    info!(slot, until = %now.end, "draining the slot before the switch to polling");
+    Ok(now)
+}
+
+fn undrained(slot: &str, why: Failure) -> Failure {
+    Failure::fixable(format!("slot `{slot}` must be drained before the switch to polling")).cause(why).fix(format!(
+        "run the relay with its previous configuration until it is drained; then, or to give up the slot's logical messages and \
+         deleted rows, run `SELECT pg_drop_replication_slot({})` and start it with `mode: table`",
+        literal(slot)
+    ))
 }

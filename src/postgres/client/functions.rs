@@ -2,6 +2,7 @@
 
 use super::SqlSession;
 use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::parse_duration;
 
@@ -12,6 +13,26 @@ const END: &str = "SELECT pg_terminate_backend($1)";
 /// Validates the given `pg_snapshot`, or returns the current one.
 pub async fn snapshot(session: &SqlSession, given: Option<&str>) -> Result<String, Failure> {
     Ok(session.query_one("reading a snapshot", SNAPSHOT, &[&given]).await?.get(0))
+}
+
+/// The server's time, as it prints it.
+pub async fn now(session: &SqlSession) -> Result<String, Failure> {
+    Ok(session.query_one("reading the time", "SELECT now()::text", &[]).await?.get(0))
+}
+
+/// The end of the WAL. Not for polling: some servers refuse the WAL functions.
+pub async fn wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
+    let (doing, sql) =
+        ("reading the current WAL position", "SELECT pg_current_wal_insert_lsn()::text");
+    let end = session.query_one(doing, sql, &[]).await?.get::<_, &str>(0).parse();
+    end.map_err(|_| Failure::transient(format!("{doing}: unexpected query result")))
+}
+
+/// The timeline being written. `pg_control_checkpoint` reports the old one for a while after a promotion.
+pub async fn timeline(session: &SqlSession) -> Result<u32, Failure> {
+    let sql =
+        "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::bigint::oid";
+    Ok(session.query_one("reading the timeline", sql, &[]).await?.get(0))
 }
 
 pub async fn terminate_backend(session: &SqlSession, doing: &str, pid: i32) -> Result<(), Failure> {

@@ -26,20 +26,20 @@ SET lock_timeout = '1s';
 SET jit = off";
 
 // A position may be past that of the WAL, which was read a moment earlier. Transactions without an xid do
-// not hold a slot back, and those of a moment are not worth naming.
+// not hold a slot back, and those of a moment are not worth naming. A tagged position stands for the next byte.
 const LOOK: &str = "\
 WITH wal AS MATERIALIZED (
     SELECT CASE WHEN pg_is_in_recovery() THEN coalesce(pg_last_wal_replay_lsn(), '0/0')
                 ELSE pg_current_wal_lsn() END AS at
 ), slot AS MATERIALIZED (
-    SELECT * FROM pg_replication_slots
+    SELECT *, confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::integer AS confirmed FROM pg_replication_slots
 ), shown AS MATERIALIZED (
     SELECT
         slot.slot_name AS name,
         slot.restart_lsn,
-        slot.confirmed_flush_lsn,
+        slot.confirmed AS confirmed_flush_lsn,
         greatest(wal.at, slot.restart_lsn) - slot.restart_lsn AS retained_wal_bytes,
-        greatest(wal.at, slot.confirmed_flush_lsn) - slot.confirmed_flush_lsn
+        greatest(wal.at, slot.confirmed) - slot.confirmed
             AS confirmed_lag_bytes,
         slot.active,
         slot.active_pid,
@@ -158,7 +158,7 @@ pub(super) struct WalFiles {
 /// A connection with the statement of a look, prepared once.
 #[derive(Debug)]
 pub(super) struct Looker {
-    session: SqlSession,
+    pub(super) session: SqlSession,
     look: Statement,
     managed: Option<Managed>,
 }

@@ -1,121 +1,141 @@
-//! Where the next rows of a long round are, found many at a time.
+//! Reads the rows that one snapshot sees and an earlier one does not, in the order of their insertion.
 //!
-//! The rows of a round lie together by their transactions, and are to be sent in the order of insertion. So each page would
-//! sort all that is left of the round. In place of that, one query sorts the places of many rows, for which an index
-//! suffices, and the pages are read by them.
+//! The index groups rows by transaction, so each page would sort all that is left of a long round. Instead, one query
+//! sorts the places of many rows, and the pages are read by them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
-use super::page::{Between, LIFE, PlaceRange, conditions};
-use super::polled_table::PolledTable;
 use crate::postgres::client::SqlSession;
+use crate::postgres::store::state::State;
+use crate::postgres::table::page::{PINNED, PageLimits, PageQuery, RowPage, select};
+use crate::postgres::table::{Incarnation, PgSnapshot, Table};
 use crate::primitives::failure::Failure;
 
 /// Places that are found at once.
 const MOST: usize = 50_000;
 
-const PINNED: &str = "SET LOCAL statement_timeout = '30s'; SET LOCAL row_security = off";
+/// The new rows of one table. All texts are SQL.
+pub(super) struct NewRows<'a> {
+    table: &'a Table,
+    xid: String,
+    order: String,
+    /// Disjoint conditions on `xid`. A single one for both kinds of transactions would scan the whole table.
+    ranges: Vec<String>,
+    filter: String,
+}
 
 /// Rows that come next, by their transaction and their place in the table's order.
 #[derive(Debug, Default)]
 pub(super) struct RowPlaces {
-    /// The table and the snapshot that they are of.
-    of: (String, String),
     rows: VecDeque<(u64, i64)>,
     /// There are no others.
     is_all: bool,
-    /// See [`LIFE`].
-    pub(super) life: String,
 }
 
-impl RowPlaces {
-    /// The next rows after one place, about `most` of them; `None` if there are none.
-    pub(super) async fn next(
-        &mut self,
-        session: &SqlSession,
-        table: &PolledTable,
-        wanted: &Between<'_>,
-        after: i64,
-        most: usize,
-    ) -> Result<Option<PlaceRange>, Failure> {
-        let of = (table.name.sql(), wanted.to.to_string());
-        if self.of != of {
-            *self = Self { of, ..Self::default() };
-        }
-        while self.rows.front().is_some_and(|(_, place)| *place <= after) {
-            self.rows.pop_front();
-        }
-        if self.rows.is_empty() && !self.is_all {
-            self.find(session, table, wanted, after).await?;
-        }
-        Ok(self.range(most))
+impl<'a> NewRows<'a> {
+    /// `None` if the table lacks the columns.
+    pub(super) fn until(to: &PgSnapshot, table: &'a Table, state: &State) -> Option<Self> {
+        let ((xid, order), from) = (table.transaction_columns()?, state.progress(table.oid));
+        let mut ranges = vec![format!(
+            "{xid} >= '{}' AND {xid} < '{}' AND pg_visible_in_snapshot({xid}, '{to}')",
+            from.snapshot.xmax, to.xmax
+        )];
+        let ended = from.snapshot.ended_by(to);
+        ranges.extend((!ended.is_empty()).then(|| any_of(&xid, ended)));
+        Some(Self {
+            table,
+            xid,
+            order,
+            ranges,
+            filter: format!("{} AND {}", from.is_recent(), state.selected(table)),
+        })
     }
 
-    fn range(&self, most: usize) -> Option<PlaceRange> {
-        let (_, first) = *self.rows.front()?;
-        let (_, last) = *self.rows.get(most.min(self.rows.len()) - 1)?;
-        let within = self.rows.iter().take_while(|(_, place)| *place <= last);
-        let xids = within.map(|(xid, _)| *xid).collect();
-        let is_last = self.is_all && self.rows.back().is_some_and(|(_, place)| *place == last);
-        Some(PlaceRange { xids, first, last, is_last })
+    /// A condition that holds for at least these rows.
+    pub(super) fn candidates(&self) -> String {
+        self.ranges.join(" OR ")
     }
 
-    async fn find(
-        &mut self,
+    /// The next page, and its last place if more may follow.
+    pub(super) async fn page(
+        &self,
         session: &SqlSession,
-        table: &PolledTable,
-        wanted: &Between<'_>,
-        after: i64,
-    ) -> Result<(), Failure> {
-        let (Between { xid, order, sort, .. }, name) = (wanted, table.name.sql());
-        let parts = conditions(wanted).into_iter().map(|condition| {
-            format!(
-                "(SELECT {xid} AS writer, {order} AS place FROM {name}
-                  WHERE {condition} AND {order} > {after} ORDER BY {sort} LIMIT {MOST})"
-            )
-        });
-        let sql = format!(
-            "{PINNED}; {LIFE}; SELECT string_agg(concat(writer, ' ', place), ',' ORDER BY place)
-             FROM (SELECT * FROM ({}) AS parts ORDER BY place LIMIT {MOST}) AS next",
-            parts.collect::<Vec<_>>().join(" UNION ALL ")
+        incarnation: &Incarnation,
+        after: Option<i64>,
+        places: &mut RowPlaces,
+        limits: PageLimits,
+    ) -> Result<(RowPage, Option<i64>), Failure> {
+        let Self { table, xid, order, filter, .. } = self;
+        // NULL comes first. As an expression, it also keeps the planner from scanning an index on the order column.
+        let rows = select(table, &format!("coalesce({order}::bigint + 0, '{}')", i64::MIN), None);
+        let narrow = |place: Option<i128>| place.and_then(|place| i64::try_from(place).ok());
+        let Some(after) = after else {
+            let first = format!("ORDER BY 1 FETCH FIRST {} ROWS WITH TIES", limits.rows);
+            let rows = self.union(|range| format!("{rows} WHERE {range} AND {filter}"), &first);
+            let page = PageQuery::new(rows).read(session, table, Some(incarnation), limits).await?;
+            let rest = narrow(page.continues_after(limits));
+            return Ok((page, rest));
+        };
+        places.rows.retain(|(_, place)| *place > after);
+        if places.rows.is_empty() && !places.is_all {
+            *places = self.find(session, incarnation, after).await?;
+        }
+        let last =
+            places.rows.iter().take(limits.rows).next_back().map_or(after, |(_, place)| *place);
+        let xids: BTreeSet<u64> = places
+            .rows
+            .iter()
+            .take_while(|(_, place)| *place <= last)
+            .map(|(xid, _)| *xid)
+            .collect();
+        let rows = format!(
+            "{rows} WHERE {} AND {order} > {after} AND {order} <= {last} AND {filter}",
+            any_of(xid, xids)
         );
-        let doing = format!("finding new rows in `{}`", table.name);
-        let answer = session.texts(&doing, &sql).await?;
-        let life = answer.first().and_then(|row| row.get(0)).unwrap_or_default();
-        life.clone_into(&mut self.life);
-        let found = answer.get(1).and_then(|row| row.get(0)).unwrap_or_default();
+        let page = PageQuery::new(rows).read(session, table, Some(incarnation), limits).await?;
+        let is_last = places.is_all && places.rows.back().is_none_or(|(_, place)| *place == last);
+        let rest = narrow(page.cut_at()).or((!is_last).then_some(last));
+        Ok((page, rest))
+    }
+
+    /// Ignores the filter, so that the index suffices.
+    async fn find(
+        &self,
+        session: &SqlSession,
+        incarnation: &Incarnation,
+        after: i64,
+    ) -> Result<RowPlaces, Failure> {
+        let (Self { xid, order, .. }, name) = (self, self.table.name.sql());
+        let next = self.union(
+            |range| format!("SELECT {order}::bigint + 0 AS place, {xid} AS writer FROM {name} WHERE {range} AND {order} > {after}"),
+            &format!("ORDER BY 1 FETCH FIRST {MOST} ROWS WITH TIES"),
+        );
+        let sql = format!(
+            "{PINNED}SET LOCAL lock_timeout = '100ms';
+             SELECT {} AND {}, string_agg(concat(writer, ' ', place), ',' ORDER BY place) FROM ({next}) AS next",
+            incarnation.condition(), self.table.is_same()
+        );
+        let answer =
+            session.texts(&format!("finding new rows in `{}`", self.table.name), &sql).await?;
+        let text =
+            |column: usize| answer.first().and_then(|row| row.get(column)).unwrap_or_default();
+        Incarnation::check(text(0) == "t")?;
         let row = |text: &str| {
             let (xid, place) = text.split_once(' ')?;
             Some((xid.parse().ok()?, place.parse().ok()?))
         };
-        self.rows = found.split(',').filter_map(row).collect();
-        self.is_all = self.rows.len() < MOST;
-        // Others may share the last place.
-        if !self.is_all
-            && let Some((_, last)) = self.rows.back().copied()
-            && self.rows.front().is_some_and(|(_, first)| *first < last)
-        {
-            self.rows.retain(|(_, place)| *place < last);
-        }
-        Ok(())
+        let rows: VecDeque<_> = text(1).split(',').filter_map(row).collect();
+        Ok(RowPlaces { is_all: rows.len() < MOST, rows })
+    }
+
+    fn union(&self, query: impl Fn(&str) -> String, first: &str) -> String {
+        let parts: Vec<_> =
+            self.ranges.iter().map(|range| format!("({} {first})", query(range))).collect();
+        format!("SELECT * FROM ({}) AS parts {first}", parts.join(" UNION ALL "))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn places(rows: &[(u64, i64)]) -> RowPlaces {
-        RowPlaces { rows: rows.iter().copied().collect(), is_all: true, ..RowPlaces::default() }
-    }
-
-    #[test]
-    fn a_range_has_all_rows_that_share_its_last_place() {
-        let places = places(&[(7, 1), (8, 2), (9, 2), (7, 3)]);
-        let range = places.range(2).unwrap();
-        assert_eq!((range.first, range.last, range.is_last), (1, 2, false));
-        assert_eq!(range.xids, [7, 8, 9].into());
-        assert!(places.range(9).unwrap().is_last);
-        assert!(RowPlaces::default().range(9).is_none());
-    }
+fn any_of(column: &str, xids: impl IntoIterator<Item = u64>) -> String {
+    let xids: Vec<_> = xids.into_iter().map(|xid| xid.to_string()).collect();
+    format!("{column} = ANY ('{{{}}}')", xids.join(","))
 }

@@ -1,234 +1,286 @@
-//! One round through the tables: all rows that one snapshot sees and an earlier one does not.
+//! One round through the tables: all rows that one snapshot sees and an earlier one does not, or that lack their mark.
 //!
-//! Snapshots, not numbers, say what is new. A row with a low number may be committed long after one with a high number, and
-//! the number of a transaction says nothing about when it ended. Rows are read in the order of their insertion, which is the
-//! right one for rows of one key wherever a writer locks what the event is about before it inserts the event.
+//! Snapshots, not numbers, say what is new: a row with a low number may be committed long after one with a high number.
+//! The shared snapshot advances once every table has been read or pinned.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
-use postgres_protocol::escape::escape_identifier;
-use tracing::info;
+use tokio::time::Instant;
 
-use super::ledger::{HalfRound, MarkedRows, NOTHING_SEEN, Polled, Progress};
-use super::page::{Between, PageLimits, ROW_PLACE, RowPage, WantedRows, read};
-use super::places::RowPlaces;
-use super::polled_table::{PolledTable, PollingWay};
-use super::snapshot::{PgSnapshot, snapshot, whole_xid};
-use crate::outbox::{Position, Role, Transaction, time_micros};
+use super::places::{NewRows, RowPlaces};
+use super::poller::{Poller, SHORTEST};
+use super::probe::probe;
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::text_array;
+use crate::postgres::store::state::{Repair, RoundCursor, State};
+use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select};
+use crate::postgres::table::{Catalog, Incarnation, PgSnapshot, Progress, Table};
 use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::relay::source::Change;
 
-/// The round and how far it is. It changes only once a page has been handed over.
-#[derive(Clone, Debug)]
+/// Between two searches for rows that polling cannot find, plus 20 ms per table.
+const AUDIT: Duration = Duration::from_secs(10);
+/// A table is not read while this many of its settled rows wait for their mark.
+const MOST_UNMARKED: usize = 50_000;
+
+#[derive(Debug, Default)]
 pub(super) struct Round {
-    /// What was seen before.
-    pub(super) from: PgSnapshot,
-    pub(super) to: PgSnapshot,
-    /// When `to` was taken, as PostgreSQL prints it in UTC.
-    pub(super) to_at: String,
-    /// Where the WAL ended then.
-    pub(super) lsn: Lsn,
-    /// Events handed over so far at this place in the WAL.
-    pub(super) rows: u32,
-    /// The table that was read last, by its name in SQL, and the last place there; without a place, all of it is done.
-    pub(super) reached: (String, Option<i64>),
-    pub(super) has_events: bool,
-    /// See [`Polled::held`].
-    pub(super) held: BTreeMap<String, String>,
+    to: PgSnapshot,
+    /// When `to` was taken, as PostgreSQL prints it.
+    at: Option<String>,
+    /// The tables still to read, in OID order.
+    tables: VecDeque<u32>,
+    /// How far the first of them is read.
+    after: Option<i64>,
+    places: RowPlaces,
+    has_events: bool,
 }
 
 impl Round {
-    /// Goes on with a round that an earlier session has begun.
-    pub(super) fn resume(progress: &Progress) -> Result<Option<Self>, Failure> {
-        let Some(Polled { lsn, rows, round: Some(half), held, .. }) = &progress.polled else {
-            return Ok(None);
-        };
-        let HalfRound { to, to_at, table, after } = half.clone();
-        Ok(Some(Self {
-            from: snapshot(&progress.seen)?,
-            to: snapshot(&to)?,
-            to_at,
-            lsn: *lsn,
-            rows: *rows,
-            reached: (table, after),
-            has_events: true,
-            held: held.clone(),
-        }))
+    /// Continues the round of an earlier session.
+    pub(super) fn resume(state: &State, catalog: &Catalog) -> Option<Self> {
+        let RoundCursor { to, oid, after } = state.checkpoint.round.clone()?;
+        let later = catalog.tables.keys().copied().filter(|other| *other > oid);
+        let tables = after.map(|_| oid).into_iter().chain(later).collect();
+        Some(Self { to, tables, after, has_events: true, ..Self::default() })
     }
 
-    /// The table to read from now, of `tables` in their order.
-    pub(super) fn table<'a>(&self, tables: &'a [Arc<PolledTable>]) -> Option<&'a Arc<PolledTable>> {
-        tables.iter().find(|table| self.has_yet_to_read(&table.name.sql()))
-    }
-
-    /// Whether the round has not finished the table with this SQL name.
-    pub(super) fn has_yet_to_read(&self, name: &str) -> bool {
-        let (reached, after) = &self.reached;
-        name > reached.as_str() || name == reached && after.is_some()
-    }
-
-    /// Reads the next rows of `table`; those of `under_way` are not wanted. Also gives the last place of what is done then;
-    /// `None` if that is all.
-    pub(super) async fn page(
-        &self,
-        session: &SqlSession,
-        table: &PolledTable,
-        (under_way, places): (&[String], &mut RowPlaces),
-        limits: PageLimits,
-    ) -> Result<(RowPage, Option<i64>), Failure> {
-        let (reached, after) = &self.reached;
-        let after = after.filter(|_| table.name.sql() == *reached);
-        let held = self.held.get(&table.name.sql()).map(|from| snapshot(from)).transpose()?;
-        let from = held.unwrap_or_else(|| self.from.clone());
-        let only = table.only.as_ref().filter(|(first, _)| *first == from);
-        let (xid, order, from) = match &table.way {
-            PollingWay::Transaction { xid, order } => {
-                (escape_identifier(xid), escape_identifier(order), from)
-            }
-            PollingWay::RowVersion { order } => {
-                let order = order.as_deref().map_or(ROW_PLACE.to_owned(), escape_identifier);
-                (whole_xid("xmin::text::bigint", self.to.xmax), order, from.coarse())
-            }
-            PollingWay::Mark(mark) => {
-                let page =
-                    read(session, table, WantedRows::Unmarked(mark, under_way), limits).await?;
-                return Ok(with_rest(page, limits));
-            }
-        };
-        let only = match only {
-            Some((_, condition)) => format!("{} AND ({condition})", table.are_events),
-            None => table.are_events.clone(),
-        };
-        let sort = self.sort(table, &order);
-        let wanted = Between {
-            xid: &xid,
-            order: &order,
-            sort: &sort,
-            from: &from,
-            to: &self.to,
-            only: &only,
-        };
-        if matches!(table.way, PollingWay::RowVersion { order: None }) {
-            let wanted = WantedRows::Blocks(&wanted, after.unwrap_or_default());
-            let (page, done) = with_rest(read(session, table, wanted, limits).await?, limits);
-            let done = done.or(page.next_block);
-            return Ok((page, done));
-        }
-        let Some(after) = after else {
-            let page = read(session, table, WantedRows::Between(&wanted), limits).await?;
-            return Ok(with_rest(page, limits));
-        };
-        let Some(range) = places.next(session, table, &wanted, after, limits.rows).await? else {
-            let life = places.life.clone();
-            return Ok((RowPage { life, ..RowPage::default() }, None));
-        };
-        let page = read(session, table, WantedRows::Range(&wanted, &range), limits).await?;
-        let last = Some(range.last).filter(|_| !range.is_last);
-        let done = page.cut_at().or(last);
-        Ok((page, done))
-    }
-
-    /// What to sort by. Where a few new rows are wanted, an index that has the right order must not do it: a server that has
-    /// not counted the table's rows yet may read all of them by that.
-    fn sort(&self, table: &PolledTable, order: &str) -> String {
-        let is_part = self.from.to_string() != NOTHING_SEEN;
-        match table.way {
-            PollingWay::Transaction { .. } if is_part => format!("{order} + 0"),
-            _ => order.to_owned(),
-        }
-    }
-
-    /// The page's events, and what gets a mark once they are delivered. Goes on to what follows the page.
-    pub(super) fn take(
-        &mut self,
-        table: &Arc<PolledTable>,
-        (page, done): (RowPage, Option<i64>),
-    ) -> (Vec<Change>, Option<MarkedRows>) {
-        let (mut changes, mut ids) = (Vec::with_capacity(page.rows.len() + 2), Vec::new());
-        let (mut open, mut identities) = (None, Vec::new());
-        let began = time_micros(self.to_at.as_bytes()).unwrap_or_default();
-        self.has_events |= !page.rows.is_empty();
-        for row in page.rows {
-            // The WAL's commit time is not known, and a copy must have the same one.
-            let commit_time_micros = row.event.created_at_micros().unwrap_or(began);
-            let transaction =
-                Transaction { xid: row.xid, commit_lsn: self.lsn, commit_time_micros };
-            if open.replace(transaction) != Some(transaction) {
-                changes.push(Change::Begin(transaction, self.rows));
-            }
-            if matches!(table.way, PollingWay::Mark(_)) {
-                let id = row.event.text(Role::Id).unwrap_or_default();
-                ids.push(String::from_utf8_lossy(id).into_owned());
-                identities.extend(row.identity);
-            }
-            changes.push(Change::Event(row.event));
-            self.rows += 1;
-        }
-        if !changes.is_empty() {
-            changes.push(Change::Commit(self.position()));
-        }
-        self.reached = (table.name.sql(), done);
-        if done.is_none() && self.held.remove(&table.name.sql()).is_some() {
-            info!(table = %table.name, "polling of a suspended table has caught up");
-        }
-        let marked = match &table.way {
-            PollingWay::Mark(mark) if !ids.is_empty() => {
-                Some(MarkedRows { table: Arc::clone(table), mark: mark.clone(), ids, identities })
-            }
-            _ => None,
-        };
-        (changes, marked)
-    }
-
-    /// Goes on without `table`, whose rows wait. Gives whether that is new.
-    pub(super) fn hold(&mut self, table: &PolledTable) -> bool {
-        let name = table.name.sql();
-        self.reached = (name.clone(), None);
-        self.pin(name)
-    }
-
-    /// Keeps the table with this SQL name at its last completed snapshot. Returns whether it was not pinned before.
-    pub(super) fn pin(&mut self, name: String) -> bool {
-        let is_new = !self.held.contains_key(&name);
-        if is_new {
-            self.held.insert(name, self.from.to_string());
-        }
-        is_new
-    }
-
-    pub(super) fn position(&self) -> Position {
-        Position::new(self.lsn.as_u64(), self.rows.into())
-    }
-
-    /// What can be said once everything up to here is settled, given what could be said `before` the round.
-    pub(super) fn half(&self, before: &Progress) -> Progress {
-        let (table, after) = self.reached.clone();
-        let (to, to_at) = (self.to.to_string(), self.to_at.clone());
-        let round = Some(HalfRound { to, to_at, table, after });
-        Progress { polled: Some(Polled { round, ..self.polled() }), ..before.clone() }
-    }
-
-    /// The same for the whole round.
-    pub(super) fn whole(&self) -> Progress {
-        Progress {
-            seen: self.to.to_string(),
-            seen_at: self.to_at.clone(),
-            polled: Some(self.polled()),
-        }
-    }
-
-    fn polled(&self) -> Polled {
-        let (lsn, rows, held) = (self.lsn, self.rows, self.held.clone());
-        Polled { lsn, rows, held, ..Polled::default() }
+    fn next_table(&mut self) {
+        self.tables.pop_front();
+        (self.after, self.places) = (None, RowPlaces::default());
     }
 }
 
-/// Where a page ends after which there may be more.
-fn with_rest(page: RowPage, limits: PageLimits) -> (RowPage, Option<i64>) {
-    let last = page.rows.last().filter(|_| page.found >= limits.rows).map(|row| row.place);
-    let done = page.cut_at().or(last);
-    (page, done)
+impl Poller {
+    /// Takes one step. Returns whether there may be more to do at once.
+    pub(super) async fn poll(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+        let Some(mut round) = self.round.take() else { return self.begin(session).await };
+        let Some(oid) = round.tables.front() else {
+            self.end(round);
+            return Ok(false);
+        };
+        let mut read = Ok(());
+        match self.catalog.tables.get(oid).filter(|table| self.is_polled(table)).cloned() {
+            Some(table) => {
+                let page = self.read_page(session, &mut round, &table).await;
+                read = self.after_read(&table, page);
+            }
+            // It is pinned.
+            None => round.next_table(),
+        }
+        self.round = Some(round);
+        read.map(|()| true)
+    }
+
+    /// Whether a round reads the table now.
+    pub(super) fn is_polled(&self, table: &Table) -> bool {
+        !self.is_suspended(table) && !self.needs_backfill(table)
+    }
+
+    /// A status column finds every unsent row, so such a table needs none.
+    pub(super) fn needs_backfill(&self, table: &Table) -> bool {
+        self.feed.ledger.state.backfills(&self.polling.source, table)
+            && matches!(self.wanted_mark(table), Ok(None))
+    }
+
+    async fn begin(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+        let (owner, doing) = (&self.feed.ledger.owner, "checking for new transactions");
+        let sql = format!(
+            "SELECT {}, pg_current_snapshot()::text, now()::text",
+            owner.holder.incarnation.condition()
+        );
+        let row = session.query_one(doing, &sql, &[]).await?;
+        Incarnation::check(row.get(0))?;
+        let to: PgSnapshot = row.get::<_, &str>(1).parse().map_err(Failure::transient)?;
+        let is_active = !self.has_polled
+            || owner.sees_activity(&self.feed.ledger.state.checkpoint.progress.snapshot, &to);
+        if is_active && self.catalog.is_stale(session, &self.polling.source).await? {
+            self.refresh(session).await?;
+        }
+        self.audit(session, is_active).await?;
+        let tables = self.candidates(session, &to, is_active).await?;
+        self.round = Some(Round { to, at: row.get(2), tables, ..Round::default() });
+        Ok(true)
+    }
+
+    /// The tables that are pinned or may have new rows.
+    async fn candidates(
+        &self,
+        session: &SqlSession,
+        to: &PgSnapshot,
+        is_active: bool,
+    ) -> Result<VecDeque<u32>, Failure> {
+        if !is_active {
+            return Ok(self.pinned().map(|table| table.oid).collect());
+        }
+        let (state, tables) = (&self.feed.ledger.state, &self.catalog.tables);
+        let condition = |table: &Table| {
+            let entry = state.entry(table.oid).filter(|entry| entry.pin.is_none())?;
+            match self.wanted_mark(table).ok().filter(|mark| *mark == entry.mark)? {
+                Some(_) => Some(state.unsent(table)),
+                None => Some(NewRows::until(to, table, state)?.candidates()),
+            }
+        };
+        let probed = tables.values().filter(|_| tables.len() > 1);
+        let probed: Vec<_> =
+            probed.filter_map(|table| Some((&**table, condition(table)?))).collect();
+        let found = probe(session, &probed).await?;
+        if !probed.is_empty() {
+            self.feed.ledger.owner.holder.incarnation.verify(session).await?;
+        }
+        Ok(tables.keys().copied().filter(|oid| found.get(oid) != Some(&false)).collect())
+    }
+
+    /// Schedules a backfill for rows whose `xid` is NULL or comes from a server that was further ahead.
+    async fn audit(&mut self, session: &SqlSession, is_active: bool) -> Result<(), Failure> {
+        let began = Instant::now();
+        let next = began + AUDIT + Duration::from_millis(20 * self.catalog.tables.len() as u64);
+        self.audit_at = self.audit_at.or(is_active.then_some(next));
+        if self.audit_at.is_none_or(|at| began < at) {
+            return Ok(());
+        }
+        let (now, state) = (Progress::now(session).await?, &self.feed.ledger.state);
+        let condition = |table: &Table| {
+            state.entry(table.oid).filter(|entry| entry.pin.is_none() && entry.mark.is_none())?;
+            let (xid, _) = table.transaction_columns()?;
+            // A backfill could not publish more recent rows yet, and would be repeated.
+            Some(format!(
+                "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
+                now.snapshot.xmax,
+                state.unsent(table),
+                now.is_recent()
+            ))
+        };
+        let probed: Vec<_> = self
+            .catalog
+            .tables
+            .values()
+            .filter_map(|table| Some((&**table, condition(table)?)))
+            .collect();
+        for (oid, _) in probe(session, &probed).await?.into_iter().filter(|(_, has_rows)| *has_rows)
+        {
+            self.pin(oid, Repair::Backfill, "it has rows with a NULL or foreign transaction ID");
+        }
+        // A slow search is repeated less often.
+        self.audit_at = is_active.then(|| next + began.elapsed() * 100);
+        Ok(())
+    }
+
+    fn end(&mut self, Round { to, at, has_events, .. }: Round) {
+        let progress = Progress { snapshot: to, horizon: 0 };
+        // A resumed round has skipped tables.
+        let is_whole = at.is_some();
+        let advance = move |state: &mut State| {
+            state.advance(&progress);
+            state.checkpoint.at = at.clone().or(state.checkpoint.at.take());
+        };
+        if has_events {
+            self.feed.ledger.record(advance);
+            self.pause = SHORTEST;
+        } else {
+            self.feed.ledger.record_idle(advance);
+        }
+        if is_whole && !std::mem::replace(&mut self.has_polled, true) {
+            self.feed.report_position();
+        }
+    }
+
+    async fn read_page(
+        &mut self,
+        session: &SqlSession,
+        round: &mut Round,
+        table: &Arc<Table>,
+    ) -> Result<(), Failure> {
+        let (oid, mark) = (table.oid, self.wanted_mark(table)?);
+        if self.feed.ledger.state.entry(oid).is_some_and(|entry| entry.mark != mark) {
+            match mark {
+                Some(mark) => self.adopt_mark(session, table, mark).await?,
+                None => {
+                    self.pin(oid, Repair::Backfill, "it is no longer polled by its status column")
+                }
+            }
+            return Ok(());
+        }
+        let limits = self.prepare_page(session, table).await?;
+        let ledger = &self.feed.ledger;
+        let (page, after) = match (&mark, NewRows::until(&round.to, table, &ledger.state)) {
+            (None, Some(rows)) => {
+                rows.page(
+                    session,
+                    &ledger.owner.holder.incarnation,
+                    round.after,
+                    &mut round.places,
+                    limits,
+                )
+                .await?
+            }
+            (None, None) => {
+                return Err(Failure::transient(format!(
+                    "table `{}` can no longer be polled",
+                    table.name
+                ))
+                .code(CHANGED));
+            }
+            (Some(_), _) => {
+                let page = self.unmarked(session, table, limits).await?;
+                let after = page.continues_after(limits).map(|_| 0);
+                (page, after)
+            }
+        };
+        let has_rows = !page.rows.is_empty();
+        self.feed.dispatch(session, table, page.rows, self.stored.entry(oid).or_default()).await?;
+        (round.after, round.has_events) = (after, round.has_events || has_rows);
+        let cursor = RoundCursor { to: round.to.clone(), oid, after };
+        let rejoins = after.is_none() && self.feed.ledger.state.pin_of(oid).is_some();
+        if has_rows || rejoins {
+            self.feed.ledger.record(move |state| {
+                if rejoins {
+                    // A status column proves nothing about the snapshot.
+                    let snapshot =
+                        if mark.is_some() { PgSnapshot::default() } else { cursor.to.clone() };
+                    state.rejoin(oid, &Progress { snapshot, horizon: 0 });
+                }
+                state.checkpoint.round = Some(cursor.clone());
+            });
+        }
+        if after.is_none() {
+            round.next_table();
+        }
+        Ok(())
+    }
+
+    async fn unmarked(
+        &self,
+        session: &SqlSession,
+        table: &Table,
+        limits: PageLimits,
+    ) -> Result<RowPage, Failure> {
+        let (ledger, identity) = (&self.feed.ledger, table.identity());
+        let waiting = ledger.marks.waiting().filter(|it| it.table.oid == table.oid);
+        if waiting.map(|it| it.rows.len()).sum::<usize>() >= MOST_UNMARKED {
+            return Err(Failure::transient(format!(
+                "too many delivered rows of `{}` cannot be marked",
+                table.name
+            ))
+            .code("55P03"));
+        }
+        let rows = format!(
+            "{} WHERE {} AND {identity} <> ALL ({}) LIMIT {}",
+            select(
+                table,
+                &format!(
+                    "row_number() OVER (ORDER BY {} ROWS UNBOUNDED PRECEDING)",
+                    table.mark_order()
+                ),
+                Some(&identity)
+            ),
+            ledger.state.unsent(table),
+            text_array(ledger.in_flight(table.oid)),
+            limits.rows
+        );
+        PageQuery::new(rows)
+            .read(session, table, Some(&ledger.owner.holder.incarnation), limits)
+            .await
+    }
 }

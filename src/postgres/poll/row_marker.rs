@@ -7,21 +7,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use postgres_protocol::escape::escape_identifier;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-use super::polled_table::{PolledTable, PollingWay};
-use super::status_column::RowMark;
-use crate::config::{Config, SourceConfig, SourceMode, TableConfig};
+use super::marks::mark_where;
+use crate::config::{Config, SourceConfig};
 use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::rows::Rows;
-use crate::postgres::store::parked::parked_ids;
+use crate::postgres::store::parked::{ParkingHolder, parked_ids};
+use crate::postgres::store::{Stored, relays};
+use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 
-/// Rows that are looked at by one statement.
+/// Rows that one statement marks.
 const ROWS: u64 = 1000;
 
 /// How long the connection stays while nothing more is published.
@@ -33,35 +32,26 @@ const LOOK: Duration = Duration::from_secs(60);
 /// The code of a missing privilege.
 const DENIED: &str = "42501";
 
-// A snapshot that is older than the numbers of transactions reach back says nothing about rows without such a column.
-const PUBLISHED: &str = "\
-SELECT published_to::text
-FROM pgoutbox.relay
-WHERE slot = $1 AND polled IS NULL
-  AND pg_snapshot_xmax(pg_current_snapshot())::text::bigint - pg_snapshot_xmin(published_to)::text::bigint
-      < 2000000000";
-
 /// A task of a session that reads a slot.
 #[derive(Debug)]
 pub struct RowMarker {
     settings: Settings,
     application_name: String,
     source: SourceConfig,
-    slot: String,
+    holder: ParkingHolder,
     /// Tables that could not be marked the last time.
     failed: BTreeSet<String>,
 }
 
 impl RowMarker {
-    /// `None` if no table has a mark, or nothing says what is published.
-    pub fn new(settings: &Settings, config: &Config) -> Option<Self> {
+    /// `None` if no table has a mark.
+    pub fn new(settings: &Settings, config: &Config, holder: ParkingHolder) -> Option<Self> {
         let source = &config.source;
-        let slot = source.slot.clone()?;
         source.kinds().any(|table| table.mark.is_some()).then(|| Self {
             settings: settings.clone(),
             application_name: format!("pgoutbox:{} marks", config.name),
             source: source.clone(),
-            slot,
+            holder,
             failed: BTreeSet::new(),
         })
     }
@@ -81,16 +71,15 @@ impl RowMarker {
     async fn work(&mut self, published: &Notify) -> Result<(), Failure> {
         let session = connect(&self.settings, &self.application_name).await?;
         let renew_at = Instant::now() + renew_after(self.source.wal_sender_timeout);
-        let tables = marked_tables(&session, &self.source).await?;
+        let mut catalog = Catalog::read(&session, &self.source, Vec::new()).await?;
         loop {
-            let row = session
-                .query_opt("reading the published position", PUBLISHED, &[&self.slot])
-                .await?;
-            if let Some(seen) = row.and_then(|row| row.get::<_, Option<String>>(0)) {
-                for table in &tables {
-                    let marked = self.mark_table(&session, table, &seen).await;
-                    self.report(table, marked);
-                }
+            if catalog.is_stale(&session, &self.source).await? {
+                catalog = Catalog::read(&session, &self.source, Vec::new()).await?;
+            }
+            let relays = Stored::all(&session).await?;
+            for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
+                let marked = self.mark_table(&session, table, &relays).await;
+                self.report(table, marked);
             }
             if Instant::now() >= renew_at || timeout(IDLE, published.notified()).await.is_err() {
                 return Ok(());
@@ -99,8 +88,8 @@ impl RowMarker {
     }
 
     /// One line for each table that begins to fail.
-    fn report(&mut self, table: &TableConfig, marked: Result<(), Failure>) {
-        let name = TableName::from(table);
+    fn report(&mut self, table: &Table, marked: Result<(), Failure>) {
+        let name = &table.name;
         match marked {
             Ok(()) => drop(self.failed.remove(&name.sql())),
             Err(failure) if self.failed.insert(name.sql()) => {
@@ -116,66 +105,34 @@ impl RowMarker {
     async fn mark_table(
         &self,
         session: &SqlSession,
-        config: &TableConfig,
-        seen: &str,
+        table: &Table,
+        relays: &[Stored],
     ) -> Result<(), Failure> {
-        let source = &self.source;
-        let table = PolledTable::describe(session, source, config, SourceMode::Table, None).await?;
-        let PollingWay::Mark(mark) = &table.way else { return Ok(()) };
-        let rows = Rows::describe(session, source, config).await?;
-        let is_seen = rows.surely_seen_by(seen);
-        let mut waiting = 0;
+        let slot = &self.holder.slot;
+        let state = relays.iter().find(|it| it.row.slot == *slot).and_then(Stored::current);
+        let Some((state, mark)) = state.zip(Mark::of(table)?) else { return Ok(()) };
+        relays::mark_conflict(relays, slot, table, table.filter.as_ref(), &mark)
+            .map_or(Ok(()), Err)?;
+        let is_due = format!(
+            "{} AND {} AND concat({}) NOT IN ({})",
+            state.published(table),
+            state.events(table),
+            escape_identifier(&table.id),
+            parked_ids(table, slot)
+        );
         loop {
             let began = Instant::now();
-            let sql = self.statement(&rows, mark, &is_seen, waiting);
-            let doing = format!("updating the status column of `{}`", table.name);
-            let answer =
-                session.texts(&doing, &sql).await.map_err(|failure| match failure.peer_code() {
-                    Some(DENIED) => {
-                        failure.fix(format!("`{}`", mark.grant(&table.name, &self.settings)))
-                    }
-                    _ => failure,
-                })?;
-            let count = |column| answer.first()?.get(column)?.parse::<u64>().ok();
-            let (published, marked) = (count(0).unwrap_or(0), count(1).unwrap_or(0));
-            // Behind a whole page that is not published yet there is hardly anything that is.
-            if published == 0 {
-                return Ok(());
+            match mark_where(session, &self.holder, table, &mark, &is_due, ROWS).await {
+                Err(failure) if failure.peer_code() == Some(DENIED) => {
+                    return Err(failure.fix(format!(
+                        "`{}`",
+                        mark_grant_sql(&table.name, &mark.column, &self.settings.user)
+                    )));
+                }
+                // Others get at least half of the server's time, however many rows there are at first.
+                Ok(ROWS) => sleep(began.elapsed()).await,
+                marked => return marked.map(drop),
             }
-            waiting += published.saturating_sub(marked);
-            // Others get at least half of the server's time, however many rows there are at first.
-            sleep(began.elapsed()).await;
         }
     }
-
-    /// Marks what is due of the next rows without a mark, after those that wait because they are parked. Gives how many of the
-    /// rows are published, and how many got their mark.
-    fn statement(&self, rows: &Rows, mark: &RowMark, is_seen: &str, waiting: u64) -> String {
-        let RowMark { is_unsent, set, order, id, .. } = mark;
-        let (table, parked) = (rows.table.sql(), parked_ids(rows, &self.slot));
-        format!(
-            "SET LOCAL timezone = 'UTC'; SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '1s';
-             WITH page AS MATERIALIZED (
-                 SELECT tableoid AS part, ctid AS place, concat({id}) AS id, {is_seen} AS is_published
-                 FROM {table} WHERE {is_unsent} ORDER BY {order} OFFSET {waiting} LIMIT {ROWS}
-             ), due AS MATERIALIZED (
-                 SELECT part, place FROM page
-                 WHERE is_published AND NOT EXISTS (SELECT FROM ({parked}) AS parked (id) WHERE parked.id = page.id)
-             ), marked AS (
-                 UPDATE {table} AS sent SET {set} FROM due
-                 WHERE sent.ctid = due.place AND sent.tableoid = due.part
-                 RETURNING 1
-             )
-             SELECT (SELECT count(*) FROM page WHERE is_published), (SELECT count(*) FROM marked)"
-        )
-    }
-}
-
-/// The outbox tables whose rows are to be marked.
-pub async fn marked_tables(
-    session: &SqlSession,
-    source: &SourceConfig,
-) -> Result<Vec<TableConfig>, Failure> {
-    let tables = publication::tables(session, source).await?;
-    Ok(tables.iter().filter(|table| table.mark.is_some()).cloned().collect())
 }

@@ -70,7 +70,7 @@ impl WakeupTrigger {
 
 #[derive(Debug, Default)]
 pub(super) struct Wakeup {
-    heard: Arc<Notify>,
+    pub(super) heard: Arc<Notify>,
     /// Whether it would be heard now.
     is_listening: Arc<AtomicBool>,
     /// Where there is a trigger.
@@ -95,7 +95,11 @@ impl Wakeup {
         let trigger = WakeupTrigger::of(polling.source.slot.as_deref().unwrap_or_default());
         let is_there = !trigger.tables(session).await?.is_empty();
         if !is_there {
-            *self = Self::default();
+            *self = Self {
+                heard: Arc::clone(&self.heard),
+                is_listening: Arc::default(),
+                listener: None,
+            };
         } else if self.listener.is_none() {
             let (heard, is_listening) = (Arc::clone(&self.heard), Arc::clone(&self.is_listening));
             let listening = keep_listening(polling.clone(), trigger, heard, is_listening);

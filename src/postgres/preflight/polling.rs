@@ -2,35 +2,27 @@
 
 use std::sync::Arc;
 
-use postgres_protocol::escape::escape_identifier;
-
 use super::{Context, Finding, Level, Preflight, slot, table};
-use crate::config::{SourceMode, TableConfig};
 use crate::postgres::client::{SqlSession, listen};
-use crate::postgres::poll::{
-    PolledTable, PollingWay, WakeupTrigger, create_index_sql, marked_tables,
-};
+use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::store::marker::{self, Marker, StateFormat};
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::store::{self, Decision, StateFormat, Stored, View, relays};
+use crate::postgres::table::{Catalog, Mark, Table, create_index_sql, mark_grant_sql};
 use crate::primitives::failure::{Failure, with_file};
 use crate::routing::Router;
 
+// By the predicate's parse tree, because deparsing it would wait for a lock on the table.
 const IS_INDEXED: &str = "\
 SELECT EXISTS (
-           SELECT FROM pg_index
-           LEFT JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0]
+           SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
            WHERE indrelid = class.oid AND indisvalid
-             AND (attname = $2 AND indpred IS NULL
-                  OR strpos(pg_get_expr(indpred, indrelid), $2) > 0)),
+             AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])),
        class.relkind = 'p'
 FROM pg_class AS class
-WHERE class.oid = $1::text::regclass";
+WHERE class.oid = $1";
 
-// The server knows owners, superusers and those who bypass it.
-const HIDES_ROWS: &str = "SELECT row_security_active($1::text::regclass)";
-
-const MAY_MARK: &str = "SELECT has_column_privilege($1::text::regclass, $2, 'UPDATE')";
+const MAY_MARK: &str = "SELECT has_column_privilege($1, $2, 'UPDATE') IS NOT FALSE";
 
 pub async fn ask(
     context: &Context<'_>,
@@ -38,134 +30,172 @@ pub async fn ask(
     preflight: &mut Preflight,
 ) -> Result<(), Failure> {
     let Context { config, session, .. } = context;
-    let (source, findings) = (&config.source, &mut preflight.findings);
-    let tables = publication::tables(session, source).await?;
-    for (index, table) in tables.iter().enumerate() {
-        let found = of_table(context, router, table, &mut preflight.restricted).await?;
-        // One tenant's missing grant keeps no relay from starting.
-        let is_named = index < source.tables.len();
+    let (source, name) = (&config.source, config.source.slot.as_deref().unwrap_or_default());
+    StateFormat::require_current(session, name).await?;
+    let (unusable, mut relays) = (slot::own_tables(context).await?, Vec::new());
+    if unusable.is_none() {
+        preflight.view = View::read(session, source).await?;
+        // A relay of a newer format does not keep this one from starting.
+        relays = Stored::all(session).await.unwrap_or_default();
+    }
+    let catalog = match &preflight.view {
+        Some(view) => view.catalog.clone(),
+        None => Catalog::read(session, source, Vec::new()).await?,
+    };
+    for missing in source
+        .tables
+        .iter()
+        .map(TableName::from)
+        .filter(|name| catalog.tables.values().all(|it| it.name != *name))
+    {
+        preflight.findings.push(Finding::of(&relays::missing_table(session, &missing).await?));
+    }
+    for table in catalog.tables.values() {
+        let entry = preflight.view.as_ref().and_then(|view| view.state.entry(table.oid));
+        let filter = entry.map_or(&table.filter, |entry| &entry.filter).as_ref();
+        // One tenant keeps no relay from starting.
         let mild = |it: Finding| match it.severity {
-            Level::Error if !is_named => Finding { severity: Level::Warning, ..it },
+            Level::Error if !table.is_named => Finding { severity: Level::Warning, ..it },
             _ => it,
         };
-        findings.extend(found.into_iter().map(mild));
+        preflight
+            .findings
+            .extend(of_table(context, router, table, filter, &relays).await?.into_iter().map(mild));
+        let restricted = filter.map(|filter| row_filter(table, filter, &source.publication));
+        preflight.findings.extend(restricted.clone());
+        preflight.restricted.extend(restricted.filter(|it| it.severity == Level::Ok));
     }
-    let name = source.slot.as_deref().unwrap_or_default();
-    StateFormat::require_current(session, name).await?;
-    if let Some(unusable) = slot::own_tables(context).await? {
-        findings.push(unusable);
+    if let Some(unusable) = unusable {
+        preflight.findings.push(unusable);
         return Ok(());
     }
-    let marker = marker::read(session, name).await?;
-    let refused = refusal(session, name, marker.as_ref()).await?;
-    findings.extend(refused.as_ref().map(Finding::of));
-    preflight.marker = marker;
+    preflight.slot = preflight.view.as_ref().and_then(|view| view.slot.clone());
+    let decision =
+        store::judge(session, source, preflight.view.as_ref(), preflight.slot.is_some()).await?;
+    if let Decision::NeverMade(failure) | Decision::Stop(failure) = &decision {
+        preflight.findings.push(Finding::of(failure));
+    }
+    preflight.decision = Some(decision);
     Ok(())
 }
 
 async fn of_table(
     context: &Context<'_>,
     router: &Router,
-    table: &TableConfig,
-    restricted: &mut Vec<Finding>,
+    table: &Table,
+    filter: Option<&String>,
+    relays: &[Stored],
 ) -> Result<Vec<Finding>, Failure> {
-    let (session, subject) = (context.session, table::subject(table));
-    let source = &context.config.source;
-    let polled = match PolledTable::describe(session, source, table, SourceMode::Table, None).await
+    let (subject, role) = (table::subject(&table.config), &context.settings.user);
+    let mark = match table
+        .polling_mark()
+        .and_then(|mark| Ok(router.check_columns(&table.shape).map(|()| mark)?))
     {
-        Ok(polled) => polled,
+        Ok(mark) => mark,
         Err(failure) => return Ok(vec![Finding::from_failure(subject, &failure)]),
     };
-    if let Err(error) = router.check_columns(&polled.shape) {
-        return Ok(vec![Finding::from_failure(subject, &error.into())]);
-    }
-    let denied = table::select_denied(context, table).await?;
-    let mut findings: Vec<_> = denied.into_iter().collect();
-    if findings.is_empty() {
-        findings.extend(hidden_rows(context, &polled, &subject).await?);
-        findings.extend(may_mark(context, &polled, &subject).await?);
-        findings.extend(without_index(session, &polled, &subject).await?);
-    }
-    if findings.is_empty() {
-        let way = match &polled.way {
-            PollingWay::Transaction { xid, order } => {
-                format!("by `{xid}`, ordered by `{order}`")
-            }
-            PollingWay::RowVersion { .. } => "once".to_owned(),
-            PollingWay::Mark(mark) => {
-                format!("by status column `{}`, which the relay updates", mark.column)
-            }
-        };
-        findings.push(Finding::ok(subject.clone(), format!("is polled {way}")));
-        if polled.are_events != "true" {
-            let (publication, filter) = (&source.publication, &polled.are_events);
-            let message = format!(
-                "is read only where {filter} (the row filter of publication `{publication}`)"
-            );
-            findings.push(Finding::ok(subject, message));
-            restricted.extend(findings.last().cloned());
+    if !table.may_select() {
+        if let Some(denied) = table::select_denied(context, &table.config).await? {
+            return Ok(vec![denied]);
+        }
+        if table.hides_rows {
+            let message = format!("has row-level security that role `{role}` does not bypass");
+            return Ok(vec![Finding::error(subject, message).fix(table.select_fix(role))]);
         }
     }
+    let mut findings = Vec::from_iter(without_index(context.session, table, mark.as_ref()).await?);
+    let way = match &mark {
+        Some(mark) => {
+            findings.extend(may_mark(context, table, filter, mark, relays).await?);
+            format!("by status column `{}`, which the relay updates", mark.column)
+        }
+        None => format!(
+            "by `{}`, ordered by `{}`",
+            table.xid.as_deref().unwrap_or_default(),
+            table.order.as_deref().unwrap_or_default()
+        ),
+    };
+    if findings.is_empty() {
+        findings.push(Finding::ok(subject, format!("is polled {way}")));
+    }
+    findings.extend(table.order.is_none().then(|| unordered(table)));
     Ok(findings)
 }
 
-/// Rows that a policy hides would never be sent, so the relay does not read such a table.
-async fn hidden_rows(
-    context: &Context<'_>,
-    polled: &PolledTable,
-    subject: &str,
-) -> Result<Option<Finding>, Failure> {
-    let doing = "checking row-level security";
-    let row = context.session.query_one(doing, HIDES_ROWS, &[&polled.name.sql()]).await?;
-    let role = &context.settings.user;
-    let hides = || {
-        let message = format!("has row-level security that role `{role}` does not bypass");
-        Finding::error(subject, message)
-            .fix(format!("`ALTER ROLE {} BYPASSRLS`", escape_identifier(role)))
+fn unordered(table: &Table) -> Finding {
+    let how = match table.created_at_sql() {
+        Some(_) => "by their timestamps, which can differ from the order of their commits",
+        None => "by their IDs, and so in random order unless the IDs ascend",
     };
-    Ok(row.get::<_, bool>(0).then(hides))
+    Finding::warning(table::subject(&table.config), format!("has no identity or serial column: events are sent {how}")).fix(format!(
+        "`ALTER TABLE {} ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY` (this rewrites the table under an exclusive lock)",
+        table.name.sql()
+    ))
 }
 
-/// Whether the relay may set the column by which it knows what is delivered.
+fn row_filter(table: &Table, filter: &str, publication: &str) -> Finding {
+    let subject = table::subject(&table.config);
+    if table.filter.is_some() {
+        return Finding::ok(
+            subject,
+            format!("is read only where {filter} (the row filter of publication `{publication}`)"),
+        );
+    }
+    Finding::warning(subject, format!("is read only where {filter}, although publication `{publication}` no longer has this row filter"))
+        .fix("to send all new rows: `pgoutbox init --prune`, then restart the relay")
+}
+
+/// Whether the relay may set the status column, and no other relay depends on it.
 async fn may_mark(
     context: &Context<'_>,
-    polled: &PolledTable,
-    subject: &str,
+    table: &Table,
+    filter: Option<&String>,
+    mark: &Mark,
+    relays: &[Stored],
 ) -> Result<Option<Finding>, Failure> {
-    let PollingWay::Mark(mark) = &polled.way else { return Ok(None) };
-    let (doing, name) = ("checking privileges", polled.name.sql());
-    let row = context.session.query_one(doing, MAY_MARK, &[&name, &mark.column]).await?;
-    let denied = || {
-        let message = format!(
-            "role `{}` lacks the UPDATE privilege on column `{}`",
-            context.settings.user, mark.column
-        );
-        Finding::error(subject, message)
-            .fix(format!("`{}`", mark.grant(&polled.name, context.settings)))
-    };
-    Ok((!row.get::<_, bool>(0)).then(denied))
+    let (subject, role) = (table::subject(&table.config), &context.settings.user);
+    let slot = context.config.source.slot.as_deref().unwrap_or_default();
+    if let Some(conflict) = relays::mark_conflict(relays, slot, table, filter, mark) {
+        return Ok(Some(Finding::from_failure(subject, &conflict)));
+    }
+    let row = context
+        .session
+        .query_one("checking privileges", MAY_MARK, &[&table.oid, &mark.column])
+        .await?;
+    let denied = Finding::error(
+        subject,
+        format!("role `{role}` lacks the UPDATE privilege on column `{}`", mark.column),
+    );
+    Ok((!row.get::<_, bool>(0))
+        .then(|| denied.fix(format!("`{}`", mark_grant_sql(&table.name, &mark.column, role)))))
 }
 
 /// What keeps the relay from marking the rows of tables that it reads from the WAL. Their events are sent all the same.
 pub async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
-    let (session, mut findings) = (context.session, Vec::new());
-    let source = &context.config.source;
-    for table in marked_tables(session, source).await? {
-        let subject = table::subject(&table);
-        if source.slot.is_none() {
-            let message =
-                "has a status column (`mark`), but the relay updates it only if `slot` is set";
-            findings.push(
-                Finding::warning(subject, message)
-                    .fix("set a slot name, for example `slot: orders`"),
-            );
-            continue;
-        }
-        match PolledTable::describe(session, source, &table, SourceMode::Table, None).await {
-            Ok(polled) => {
-                findings.extend(may_mark(context, &polled, &subject).await?);
-                findings.extend(without_index(session, &polled, &subject).await?);
+    let (session, source, mut findings) = (context.session, &context.config.source, Vec::new());
+    let relays = Stored::all(session).await.unwrap_or_default();
+    for table in Catalog::read(session, source, Vec::new())
+        .await?
+        .tables
+        .values()
+        .filter(|it| it.config.mark.is_some())
+    {
+        let subject = table::subject(&table.config);
+        match Mark::of(table) {
+            _ if source.slot.is_none() => {
+                let message =
+                    "has a status column (`mark`), but the relay updates it only if `slot` is set";
+                findings.push(
+                    Finding::warning(subject, message)
+                        .fix("set a slot name, for example `slot: orders`"),
+                );
             }
+            Ok(Some(mark)) => {
+                findings
+                    .extend(may_mark(context, table, table.filter.as_ref(), &mark, &relays).await?);
+                findings.extend(without_index(session, table, Some(&mark)).await?);
+            }
+            Ok(None) => {}
             Err(failure) => findings.push(Finding::from_failure(subject, &failure)),
         }
     }
@@ -174,14 +204,14 @@ pub async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
 
 async fn without_index(
     session: &SqlSession,
-    polled: &PolledTable,
-    subject: &str,
+    table: &Table,
+    mark: Option<&Mark>,
 ) -> Result<Option<Finding>, Failure> {
-    let Some((column, create)) = missing_index(session, polled, polled.index()).await? else {
+    let Some((column, create)) = missing_index(session, table, table.index(mark)).await? else {
         return Ok(None);
     };
     let message = format!("has no index on `{column}`: every poll scans the whole table");
-    Ok(Some(Finding::warning(subject, message).fix(format!("`{create}`"))))
+    Ok(Some(Finding::warning(table::subject(&table.config), message).fix(format!("`{create}`"))))
 }
 
 /// Whether the relay hears of new rows, if a trigger tells of them.
@@ -223,41 +253,13 @@ async fn hears(
 /// The column without the index that is `wanted`, and the statement that makes it.
 pub async fn missing_index(
     session: &SqlSession,
-    polled: &PolledTable,
+    table: &Table,
     wanted: Option<(String, String)>,
 ) -> Result<Option<(String, String)>, Failure> {
     let Some((column, index)) = wanted else { return Ok(None) };
-    let (doing, name) = ("checking for an index", polled.name.sql());
-    let row = session.query_one(doing, IS_INDEXED, &[&name, &column]).await?;
-    Ok((!row.get::<_, bool>(0)).then(|| (column, create_index_sql(None, &index, row.get(1)))))
-}
-
-/// Why the relay cannot go on from what `pgoutbox.relay` says.
-async fn refusal(
-    session: &SqlSession,
-    name: &str,
-    marker: Option<&Marker>,
-) -> Result<Option<Failure>, Failure> {
-    let Some(marker) = marker.filter(|marker| marker.published.is_some()) else {
-        let message = format!("`pgoutbox.relay` has no stored position for relay `{name}`");
-        return Ok(Some(
-            Failure::fixable(message)
-                .fix("`pgoutbox init` (existing rows are treated as published)"),
-        ));
-    };
-    let server = marker::server(session).await?;
-    let is_upgraded = marker.home.is_some() && marker.home == server.home;
-    if marker.system_identifier == server.system_identifier || is_upgraded {
-        return Ok(None);
-    }
-    let message = format!(
-        "the relay `{name}` last polled system {}, but this is system {}: a copy of the database \
-         or a different server",
-        marker.system_identifier, server.system_identifier
-    );
-    let name = literal(name);
-    Ok(Some(Failure::definite(message).fix(format!(
-        "connect to the original server; to continue on this one: `DELETE FROM pgoutbox.relay \
-         WHERE slot = {name}`, then `pgoutbox init` (existing rows are treated as published)"
-    ))))
+    let row =
+        session.query_opt("checking for an index", IS_INDEXED, &[&table.oid, &column]).await?;
+    Ok(row
+        .filter(|row| !row.get::<_, bool>(0))
+        .map(|row| (column, create_index_sql(None, &index, row.get(1)))))
 }

@@ -3,16 +3,12 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::{Context, Finding, Level, Preflight};
-use crate::postgres::replication::publication::Coverage;
+use crate::postgres::gap::TableGap;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
-use crate::postgres::store::marker::{self, Decision, Marker, StateFormat, TableState, Unsent};
+use crate::postgres::store::{self, Decision, StateFormat, TableState, Unsent, View};
 use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::shell;
-
-const IS_AHEAD: &str = "\
-SELECT age(pg_snapshot_xmin($1::text::pg_snapshot)::xid) > age($2::text::xid)";
+use crate::primitives::unit::counted;
 
 const MAY_PARK: &str = "\
 SELECT bool_and(has_table_privilege('pgoutbox.parked', privilege))
@@ -24,7 +20,7 @@ pub async fn ask(
     name: &str,
     preflight: &mut Preflight,
 ) -> Result<(), Failure> {
-    let Preflight { findings, slot, marker, decision, coverage, .. } = preflight;
+    let Preflight { findings, slot, view, decision, .. } = preflight;
     *slot = slot::describe(context.session, name).await?;
     let unusable = match StateFormat::read(context.session, name).await? {
         StateFormat::V0 => {
@@ -32,7 +28,7 @@ pub async fn ask(
             findings.push(Finding { severity: Level::Warning, ..finding });
             None
         }
-        StateFormat::V1 => own_tables(context).await?,
+        StateFormat::Current => own_tables(context).await?,
     };
     let refused = match unusable {
         Some(unusable) => {
@@ -40,9 +36,10 @@ pub async fn ask(
             never_usable(context, name, slot.as_ref(), None).await?
         }
         None => {
-            let judged = judge(context, name, slot.as_ref()).await?;
-            (*decision, *marker) = (Some(judged.0), judged.1);
-            judged.2
+            *view = View::read(context.session, &context.config.source).await?;
+            let judged = judge(context, name, slot.as_ref(), view.as_ref()).await?;
+            *decision = Some(judged.0);
+            judged.1
         }
     };
     match (refused, slot) {
@@ -55,9 +52,6 @@ pub async fn ask(
                 let finding = Finding::warning(format!("slot `{name}`"), message);
                 findings.push(finding.fix("`pgoutbox init`"));
             }
-            if let Some(marker) = marker {
-                findings.extend(passed_over(context, name, slot, marker).await?);
-            }
         }
         // What `init` has to make first is named already.
         (None, None) if decision.is_none() => {}
@@ -65,9 +59,6 @@ pub async fn ask(
             let message = "`run` creates it once the backfill has caught up";
             findings.push(Finding::ok(format!("slot `{name}`"), message));
         }
-    }
-    if let (Some(marker), Some(coverage)) = (marker, coverage) {
-        findings.extend(created_again(context, name, marker, coverage).await?);
     }
     Ok(())
 }
@@ -78,79 +69,40 @@ pub async fn judge(
     context: &Context<'_>,
     name: &str,
     found: Option<&SlotInfo>,
-) -> Result<(Decision, Option<Marker>, Option<Failure>), Failure> {
+    view: Option<&View>,
+) -> Result<(Decision, Option<Failure>), Failure> {
     let source = &context.config.source;
-    let (decision, marker) = marker::judge(context.session, name, source, found).await?;
+    let decision = store::judge(context.session, source, view, found.is_some()).await?;
     let refused = match &decision {
-        Decision::NeverMade(failure) | Decision::Stop(_, failure) => Some(failure.clone()),
+        Decision::NeverMade(failure) | Decision::Stop(failure) => Some(failure.clone()),
         // That one is replaced, whatever has become of it.
         Decision::RunFromTables => {
             found.and_then(|slot| wrong_kind(name, slot, &context.settings.dbname))
         }
-        _ => never_usable(context, name, found, marker.as_ref()).await?,
+        _ => never_usable(context, name, found, view).await?,
     };
-    Ok((decision, marker, refused))
+    Ok((decision, refused))
 }
 
-/// Rows that are not known to be published, and were committed before the slot began. Where a relay was killed, it
-/// may have sent them in its last moments; or the slot has been created again since, and no limit shows that.
-pub async fn passed_over(
-    context: &Context<'_>,
-    name: &str,
-    slot: &SlotInfo,
-    marker: &Marker,
-) -> Result<Option<Finding>, Failure> {
-    let (Some(published), Some(xid)) = (&marker.published, slot.catalog_xmin.as_deref()) else {
-        return Ok(None);
+/// A gap that the relay repairs automatically is no warning.
+pub fn gap(slot: &str, TableGap { table, rows, reason, fix }: TableGap) -> Finding {
+    let rows = rows.map_or("an unknown number of unpublished rows".to_owned(), |rows| {
+        counted(rows, "unpublished row")
+    });
+    let (subject, message) = match table {
+        Some(table) => (format!("table `{table}`"), format!("has {rows} to backfill: {reason}")),
+        None => (format!("slot `{slot}`"), reason),
     };
-    if marker.polls || slot.holder.is_some() || marker.was_closed_at(slot.confirmed_flush_lsn) {
-        return Ok(None);
+    match fix {
+        Some(fix) => Finding::warning(subject, message).fix(fix),
+        None => Finding::ok(subject, format!("{message}; the relay does this automatically")),
     }
-    let Context { config, session, .. } = context;
-    // Mostly the slot is behind, and no row has to be looked at.
-    let doing = "comparing transactions";
-    let row = session.query_one(doing, IS_AHEAD, &[&published.snapshot, &xid]).await?;
-    if !row.get::<_, bool>(0) {
-        return Ok(None);
-    }
-    let source = &config.source;
-    let unsent = Unsent::count_before(session, source, Some(marker), Some(xid)).await?;
-    let message = format!(
-        "may be missing rows written before its creation: {unsent}; either the relay was killed \
-         just after publishing them, or the slot was recreated"
-    );
-    // What is known to be published goes on with the relay.
-    let fix = format!(
-        "if the slot was recreated: `{}` backfills the rows and resumes on a new slot",
-        shell::command(["pgoutbox", "recover", "--from", &published.snapshot])
-    );
-    let finding = Finding::warning(format!("slot `{name}`"), message).fix(fix);
-    Ok((!unsent.is_none()).then_some(finding))
 }
 
-/// Whether rows may be missing since a table was created again.
-async fn created_again(
-    context: &Context<'_>,
-    name: &str,
-    marker: &Marker,
-    coverage: &Coverage,
-) -> Result<Option<Finding>, Failure> {
-    let is_asked = coverage.gaps.is_empty() && !marker.polls;
-    let published = marker.published.as_ref().filter(|_| is_asked);
-    if published.is_none_or(|published| coverage.places.continue_from(&published.of)) {
-        return Ok(None);
-    }
-    let source = &context.config.source;
-    let unsent = Unsent::count(context.session, source, Some(marker)).await?;
-    let finding = Finding::from_failure(format!("slot `{name}`"), &marker::created_again(&unsent));
-    Ok(Some(Finding { severity: Level::Warning, ..finding }))
-}
-
-/// What is wrong with the relay's own tables, if anything. Whether the marker may be written is found by writing one and
-/// taking it back.
+/// What is wrong with the relay's own tables, if anything.
 pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
     let session = context.session;
-    for (name, state) in marker::table_states(session).await? {
+    for (name, state) in store::table_states(session).await? {
         let problem = match state {
             TableState::Ready => continue,
             TableState::Missing => "does not exist".to_owned(),
@@ -161,10 +113,7 @@ pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failur
         let fix = "`pgoutbox init`, or `pgoutbox init --url ADMIN` as an administrator";
         return Ok(Some(Finding::error(format!("table `pgoutbox.{name}`"), problem).fix(fix)));
     }
-    let server = marker::server(session).await?;
-    session.batch("beginning a transaction", "BEGIN").await?;
-    let written = marker::write(session, "pgoutbox check", &server, Lsn::ZERO, None).await;
-    session.batch("rolling back the relay state write test", "ROLLBACK").await?;
+    let written = store::check_writable(session).await;
     let role = escape_identifier(&context.settings.user);
     if let Err(failure) = written {
         let fix = format!(
@@ -189,7 +138,7 @@ async fn never_usable(
     context: &Context<'_>,
     name: &str,
     slot: Option<&SlotInfo>,
-    marker: Option<&Marker>,
+    view: Option<&View>,
 ) -> Result<Option<Failure>, Failure> {
     let Some(slot) = slot else { return Ok(None) };
     let Context { config, settings, session } = context;
@@ -197,7 +146,7 @@ async fn never_usable(
     if wrong.is_some() || !slot.is_lost() {
         return Ok(wrong);
     }
-    let unsent = Unsent::count(session, &config.source, marker).await?;
+    let unsent = Unsent::count(session, &config.source, view).await?;
     let reason = slot.invalidation_reason.as_deref().unwrap_or("required WAL was removed");
     let position = slot.confirmed_flush_lsn.unwrap_or_default();
     let status = slot.wal_status.as_deref().unwrap_or("unknown");

@@ -9,6 +9,7 @@ use crate::outbox::{Column, Shape, fixed_shape};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, qualified};
+use crate::postgres::store::relays;
 use crate::primitives::failure::Failure;
 use crate::routing::Router;
 
@@ -24,6 +25,7 @@ WHERE schema.nspname = $1::text::name
 ORDER BY attribute.attnum";
 
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
+const LOCK_NOT_AVAILABLE: &str = "55P03";
 const UNDEFINED_TABLE: &str = "42P01";
 const INVALID_SCHEMA: &str = "3F000";
 
@@ -65,7 +67,8 @@ pub async fn ask(
         }
     }
     if columns_needed.len() == tables.len() {
-        let coverage = publication::coverage(session, source, &tables, &columns_needed).await?;
+        let mut coverage = publication::coverage(session, source, &tables, &columns_needed).await?;
+        relays::explain_missing(session, &mut coverage).await?;
         findings.extend(lines(source, &tables, &coverage));
         preflight.restricted = coverage.restricted.iter().map(restricted).collect();
         findings.extend(preflight.restricted.iter().cloned());
@@ -182,11 +185,13 @@ pub async fn select_denied(
     table: &TableConfig,
 ) -> Result<Option<Finding>, Failure> {
     let name = qualified(table);
-    let sql = format!("SELECT FROM {name} LIMIT 0");
+    let sql = format!("SET LOCAL lock_timeout = '100ms'; SELECT FROM {name} LIMIT 0");
     let Err(failure) = context.session.batch("reading the table", &sql).await else {
         return Ok(None);
     };
     match failure.peer_code() {
+        // A migration of one table must not keep the relay from starting.
+        Some(LOCK_NOT_AVAILABLE) => Ok(None),
         // The coverage reports that.
         Some(UNDEFINED_TABLE | INVALID_SCHEMA) => Ok(None),
         Some(INSUFFICIENT_PRIVILEGE) => {

@@ -4,13 +4,11 @@
 //! idle keepalives invite the relay to confirm past what was left out. So nothing is confirmed before
 //! the catalogue has been asked (docs/guarantees.md, 2).
 
-mod renamed;
 mod coverage;
 mod fitting;
 
-pub use coverage::{Coverage, Places, coverage, no_table};
-pub use fitting::{came_late, children, tables};
-pub use renamed::renamed;
+pub use coverage::{Coverage, coverage, no_table};
+pub use fitting::{children, matching, tables};
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -38,7 +36,7 @@ const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = 
 
 const ANCESTORS: &str = "\
 WITH RECURSIVE ancestor (relid) AS (
-    SELECT $1::oid WHERE EXISTS (SELECT FROM pg_inherits WHERE inhrelid = $1::oid)
+    SELECT $1::oid
     UNION SELECT inhparent FROM pg_inherits JOIN ancestor ON inhrelid = relid)
 SELECT schema.nspname AS schema, class.relname AS table
 FROM ancestor
@@ -49,12 +47,6 @@ const PUBLISHED: &str = "\
 SELECT EXISTS (SELECT FROM pg_publication_tables
                WHERE pubname = $1::text::name AND schemaname = $2::text::name
                  AND tablename = $3::text::name)";
-
-// A place begins with `pg_class.oid`, which a table keeps when it is renamed. Format 0 lacks the column.
-const OURS: &str = "\
-SELECT EXISTS (SELECT FROM pgoutbox.relay
-               CROSS JOIN LATERAL json_each_text((to_json(relay) ->> 'published_of')::json) AS place
-               WHERE slot = $1 AND split_part(place.value, '/', 1) = $2::oid::text)";
 
 /// The statement that makes the publication, for `tables`.
 pub fn create_sql(source: &SourceConfig, tables: &[TableConfig]) -> String {
@@ -103,7 +95,7 @@ pub async fn exists(session: &SqlSession, publication: &str) -> Result<bool, Fai
 /// What a table is whose rows come through the publication, though the configuration does not name it.
 #[derive(Clone, Debug)]
 pub enum Stranger {
-    /// A partition or inheritance child, newer than the stream, of this configured table.
+    /// A partition or inheritance child, newer than the stream, of this configured table; or its former name.
     Partition(TableName),
     /// The publication lists it for another reader.
     Published,
@@ -111,12 +103,14 @@ pub enum Stranger {
     Gone(Failure),
 }
 
-/// Asks the catalogue about the table `name`, whose `pg_class.oid` the stream gives.
+/// Asks the catalogue about the table `name`, whose `pg_class.oid` the stream gives. `is_ours` if the relay has read
+/// it under a configured name.
 pub async fn stranger(
     session: &SqlSession,
     source: &SourceConfig,
     oid: u32,
     name: &TableName,
+    is_ours: bool,
 ) -> Result<Stranger, Failure> {
     let publication = &source.publication;
     let doing = format!("identifying table `{name}`");
@@ -128,10 +122,6 @@ pub async fn stranger(
     let TableName { schema, table } = name;
     let is_published =
         session.query_one(&doing, PUBLISHED, &[publication, schema, table]).await?.get(0);
-    let is_ours = match &source.slot {
-        Some(slot) => session.query_one(&doing, OURS, &[slot, &oid]).await?.get(0),
-        None => false,
-    };
     if is_published && is_ours {
         return Ok(Stranger::Gone(
             Failure::fixable(format!(
@@ -140,7 +130,7 @@ pub async fn stranger(
             ))
             .fix(format!(
                 "to publish its rows, add `{name}` to `source.postgres.tables`; to skip them, run \
-                 `pgoutbox init`; then restart the relay"
+                 `pgoutbox init --prune`; then restart the relay"
             )),
         ));
     }

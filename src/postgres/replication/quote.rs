@@ -3,12 +3,12 @@
 use std::fmt;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::config::TableConfig;
 
 /// A table's name: `Display` gives `schema.table` for people, [`TableName::sql`] quotes it for SQL.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
 pub struct TableName {
     pub schema: String,
     pub table: String,
@@ -41,4 +41,10 @@ pub fn qualified(table: &TableConfig) -> String {
 /// A text as an SQL literal; the escaping adds a blank in front where it needs `E''`.
 pub(crate) fn literal(text: &str) -> String {
     escape_literal(text).trim_start().to_owned()
+}
+
+/// Texts as an SQL array.
+pub fn text_array<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> String {
+    let texts: Vec<_> = texts.into_iter().map(|text| literal(text.as_ref())).collect();
+    format!("ARRAY[{}]::text[]", texts.join(", "))
 }

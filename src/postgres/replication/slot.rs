@@ -7,13 +7,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, interval_at};
 
 use self::waited_for::{WaitedFor, gave_up, look_for_waited};
 use super::Connection;
 use super::quote::literal;
+use crate::config::{Origin, SourceConfig};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -22,7 +23,7 @@ use crate::primitives::lsn::Lsn;
 pub const PLUGIN: &str = "pgoutput";
 
 const DESCRIBE: &str = "\
-SELECT slot.*,
+SELECT slot.*, coalesce(slot.database = current_database(), false) AS is_here,
        CASE WHEN slot.active_pid IS NOT NULL THEN json_build_object(
            'pid', slot.active_pid,
            'application_name', nullif(activity.application_name, ''),
@@ -33,6 +34,15 @@ FROM pg_replication_slots AS slot
 LEFT JOIN pg_stat_activity AS activity ON activity.pid = slot.active_pid
 LEFT JOIN pg_stat_replication AS sender ON sender.pid = slot.active_pid
 WHERE slot.slot_name = $1::text::name";
+
+// A logical message has its prefix, ended by a zero, after ten bytes.
+const EVENTS: &str = "\
+SELECT count(*)
+FROM pg_logical_slot_peek_binary_changes($1::text::name, NULL, $4, VARIADIC $2::text[])
+WHERE get_byte(data, 0) = ascii('I') AND $5
+   OR get_byte(data, 0) = ascii('M')
+      AND EXISTS (SELECT FROM unnest($3::text[]) AS prefix
+                  WHERE position(convert_to(prefix, 'UTF8') || '\\x00'::bytea IN substr(data, 11)) = 1)";
 
 /// What is waited for is logged each time after this long.
 const NAME_EVERY: Duration = Duration::from_secs(5);
@@ -50,9 +60,7 @@ const FAILOVER_VERSION: i32 = 170_000;
 
 const BEFOREHAND: &str = "\
 SELECT pg_backend_pid(),
-       current_setting('server_version_num')::integer,
-       now()::text,
-       pg_current_snapshot()::text";
+       current_setting('server_version_num')::integer";
 
 /// One slot: columns of `pg_replication_slots`, of which an older server may lack some.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -61,6 +69,8 @@ pub struct SlotInfo {
     /// `None` for a physical slot, as is `database`.
     pub plugin: Option<String>,
     pub database: Option<String>,
+    /// It belongs to the connected database.
+    pub is_here: bool,
     pub holder: Option<Holder>,
     /// `reserved`, `extended`, `unreserved` or `lost`; `None` while nothing is reserved.
     pub wal_status: Option<String>,
@@ -70,9 +80,6 @@ pub struct SlotInfo {
     pub confirmed_flush_lsn: Option<Lsn>,
     /// The WAL from here on is kept.
     pub restart_lsn: Option<Lsn>,
-    /// Transactions before this one had ended where the slot began, or when it was last confirmed past
-    /// a record of those that ran.
-    pub catalog_xmin: Option<String>,
     /// It ends with its session.
     pub temporary: bool,
     /// Decodes prepared transactions at PREPARE.
@@ -92,6 +99,11 @@ pub struct Holder {
 }
 
 impl SlotInfo {
+    /// Whether it can be the slot of a relay of the connected database.
+    pub fn is_local(&self) -> bool {
+        self.is_here && self.plugin.as_deref() == Some(PLUGIN)
+    }
+
     /// Whether the WAL it needs is gone, or it was invalidated for another reason.
     pub fn is_lost(&self) -> bool {
         self.wal_status.as_deref() == Some("lost") || self.invalidation_reason.is_some()
@@ -106,10 +118,6 @@ pub async fn describe(session: &SqlSession, name: &str) -> Result<Option<SlotInf
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Created {
     pub position: Lsn,
-    /// When the server began to make it, before it waited for anything.
-    pub began_at: String,
-    /// What was committed then, as a `pg_snapshot`.
-    pub snapshot_before: String,
     pub failover: bool,
 }
 
@@ -159,8 +167,6 @@ pub async fn create(
     match outcome {
         Ok(row) => Ok(Created {
             position: row.get::<_, String>(0).parse().unwrap_or(Lsn::ZERO),
-            began_at: row_before.get(2),
-            snapshot_before: row_before.get(3),
             failover: version >= FAILOVER_VERSION,
         }),
         Err(failure) if failure.peer_code() == Some(QUERY_CANCELED) => {
@@ -202,67 +208,52 @@ pub fn create_on(
     Ok(made?.pop().unwrap_or_default())
 }
 
-/// Where a slot begins: it brings exactly what `snapshot` does not see.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct SlotStart {
-    pub position: Lsn,
-    /// A `pg_snapshot`.
-    pub snapshot: String,
-    /// A moment before it, as PostgreSQL prints it in UTC.
-    pub taken_at: String,
+/// The position to confirm in place of one that is not stored yet. WAL records are aligned to 8 bytes, so this skips the
+/// same commits, and a new slot never starts there: a tagged slot was last moved by a relay.
+pub fn tagged(position: Lsn) -> Lsn {
+    Lsn::new((position.as_u64() & !7).saturating_sub(1))
 }
 
-/// The snapshot with which a slot begins may have its `xmax` before its `xmin`, before which it sees everything. As a text the
-/// server itself would refuse that.
-const SEEN: &str = "\
-SELECT concat_ws(':', pg_snapshot_xmin(seen), greatest(pg_snapshot_xmin(seen), pg_snapshot_xmax(seen)),
-                 split_part(seen::text, ':', 3))
-FROM pg_current_snapshot() AS seen";
+pub fn is_tagged(position: Lsn) -> bool {
+    position.as_u64() % 8 == 7
+}
 
-/// Creates the slot `name` on a connection of its own, with the snapshot at which it begins. The server gives up if one
-/// transaction is waited for too long; one slot that a relay has left half made is replaced.
-pub async fn create_exported(
-    settings: &Settings,
-    application_name: &str,
-    name: &str,
-) -> Result<SlotStart, Failure> {
-    let doing = format!("creating slot `{name}`");
-    let session = connect(settings, application_name).await?;
-    if describe(&session, name).await?.is_some_and(|slot| slot.holder.is_none()) {
-        drop_slot(&session, name).await?;
+/// The position that a slot's confirmed position stands for.
+pub fn untagged(position: Lsn) -> Lsn {
+    position.plus(is_tagged(position).into())
+}
+
+/// Counts the events that the slot would stream, or the first of them. `prefixes` selects logical messages.
+pub async fn count_events(
+    session: &SqlSession,
+    source: &SourceConfig,
+    prefixes: &[String],
+    with_rows: bool,
+) -> Result<u64, Failure> {
+    let publication = escape_identifier(&source.publication);
+    let mut options =
+        vec!["proto_version", "1", "publication_names", &publication, "messages", "true"];
+    if source.origin == Origin::None {
+        options.extend(["origin", "none"]);
     }
-    let row = session.query_one(&doing, BEFOREHAND, &[]).await?;
-    let (version, taken_at): (i32, String) = (row.get(1), row.get(2));
-    let failover = if version >= FAILOVER_VERSION { ", FAILOVER" } else { "" };
-    let sql = format!(
-        "CREATE_REPLICATION_SLOT {} LOGICAL {PLUGIN} (SNAPSHOT 'export'{failover})",
-        escape_identifier(name)
-    );
-    let (settings, application) = (settings.clone(), application_name.to_owned());
-    let (slot, runtime) = (name.to_owned(), Handle::current());
-    let creating = tokio::task::spawn_blocking(move || {
-        let mut connection = Connection::connect(&settings, &application, None)?;
-        let watcher = (&settings, &*application, &runtime);
-        let row = create_on(&mut connection, &slot, &sql, watcher)?;
-        // The snapshot ends with the connection's next command.
-        Ok::<_, Failure>((connection, row))
-    });
-    let stopped = |error| Failure::transient(format!("{doing}: interrupted")).cause(error);
-    let (connection, row) = creating.await.map_err(stopped)??;
-    let field = |index: usize| row.get(index).cloned().flatten().unwrap_or_default();
-    let sql = format!(
-        "BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT {}; \
-         {SEEN}; COMMIT",
-        literal(&field(2))
-    );
-    let answer = session.texts(&doing, &sql).await?;
-    drop(connection);
-    let snapshot = answer.first().and_then(|row| row.get(0)).unwrap_or_default().to_owned();
-    Ok(SlotStart { position: field(1).parse().unwrap_or_default(), snapshot, taken_at })
+    // The first changes usually suffice.
+    for changes in [Some(1000_i32), None] {
+        let doing = "counting pending events in the slot";
+        let row = session
+            .query_one(doing, EVENTS, &[&source.slot, &options, &prefixes, &changes, &with_rows])
+            .await?;
+        if let events @ 1.. = row.get::<_, i64>(0) {
+            return Ok(events.unsigned_abs());
+        }
+    }
+    Ok(0)
 }
 
-/// Drops the slot `name`, which nobody may be reading.
-pub async fn drop_slot(session: &SqlSession, name: &str) -> Result<(), Failure> {
-    let sql = format!("SELECT pg_drop_replication_slot({})", literal(name));
+/// Drops the slot `name`, which nobody may be reading, if the SQL `condition` holds.
+pub async fn drop_slot(session: &SqlSession, name: &str, condition: &str) -> Result<(), Failure> {
+    let sql = format!(
+        "SET LOCAL synchronous_commit = local; SELECT pg_drop_replication_slot({}) WHERE {condition}",
+        literal(name)
+    );
     session.texts(&format!("dropping slot `{name}`"), &sql).await.map(drop)
 }

@@ -117,8 +117,11 @@ pub async fn note(
     holder: &ParkingHolder,
     progress: &ResendProgress,
 ) -> Result<Option<ResendJob>, Failure> {
-    let sql = "UPDATE pgoutbox.relay SET resend = resend || $3::text::jsonb
-               WHERE slot = $1 AND epoch = $2 RETURNING resend::text";
+    let sql = &format!(
+        "UPDATE pgoutbox.relay SET resend = resend || $3::text::jsonb
+         WHERE slot = $1 AND epoch = $2 AND {} RETURNING resend::text",
+        holder.incarnation.condition()
+    );
     let (slot, epoch, progress) = (&holder.slot, &holder.epoch, json(progress)?);
     let noted = session.query_opt(DOING, sql, &[slot, epoch, &progress]).await?;
     noted.map(|row| parse(row.get(0))).transpose()

@@ -10,11 +10,13 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::job::{ResendCursor, ResendFilter};
-use crate::config::{Config, SourceConfig, SourceMode};
+use crate::config::Config;
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
-use crate::postgres::poll::{PolledTable, PollingWay};
 use crate::postgres::replication::quote::literal;
+use crate::postgres::store::View;
+use crate::postgres::store::state::State;
+use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{KeyColumns, Router, ordering_hash};
@@ -30,7 +32,8 @@ const PINNED: &str =
 /// An outbox table, and which of its rows are meant. All texts are SQL.
 #[derive(Clone, Debug)]
 pub struct ResendTable {
-    pub table: PolledTable,
+    pub table: Arc<Table>,
+    are_events: String,
     /// Whether it is known in which order the rows of a key were written.
     pub has_order: bool,
     /// Whether it is known when a row was written.
@@ -85,17 +88,25 @@ impl ResendTable {
         filter: &ResendFilter,
         only: bool,
     ) -> Result<Vec<Self>, Failure> {
-        // Whichever way the relay reads them.
-        let source = SourceConfig { mode: SourceMode::Wal, ..config.source.clone() };
-        let tables = PolledTable::unpolled(session, &source).await?;
-        let with_rows = |table: PolledTable| {
-            let key_columns = router.key_columns(&table.shape);
-            Self::new(table, key_columns, filter, only)
+        let (state, catalog) = match View::read(session, &config.source).await? {
+            Some(view) => (view.state, view.catalog),
+            None => (State::default(), Catalog::read(session, &config.source, Vec::new()).await?),
         };
-        Ok(tables.into_iter().map(with_rows).collect())
+        let with_rows = |table: Arc<Table>| {
+            let (key_columns, are_events) =
+                (router.key_columns(&table.shape), state.events(&table));
+            Self::new(table, are_events, key_columns, filter, only)
+        };
+        Ok(catalog.readable(&config.source)?.into_iter().map(with_rows).collect())
     }
 
-    fn new(table: PolledTable, key_columns: KeyColumns, filter: &ResendFilter, only: bool) -> Self {
+    fn new(
+        table: Arc<Table>,
+        are_events: String,
+        key_columns: KeyColumns,
+        filter: &ResendFilter,
+        only: bool,
+    ) -> Self {
         let shape = &table.shape;
         let column = |index: &usize| {
             escape_identifier(shape.columns.get(*index).map_or("", |column| &column.name))
@@ -117,11 +128,7 @@ impl ResendTable {
                 )
             }
         };
-        let order = match &table.way {
-            PollingWay::Transaction { order, .. } => Some(order),
-            PollingWay::RowVersion { order } => order.as_ref(),
-            PollingWay::Mark(_) => None,
-        };
+        let order = table.order.as_ref();
         let time = shape.created_at.as_ref().map(column);
         let micros = |time: &String| format!("(extract(epoch FROM {time}) * 1000000)::bigint");
         let place = order.map(|order| format!("{}::bigint", escape_identifier(order)));
@@ -134,7 +141,8 @@ impl ResendTable {
             only,
             key,
             place: place.map_or("0::bigint".to_owned(), |place| format!("coalesce({place}, 0)")),
-            condition: condition(&table, filter, &parts, time.as_deref()),
+            condition: condition(&table, &are_events, filter, &parts, time.as_deref()),
+            are_events,
             id,
             key_columns,
             table,
@@ -149,7 +157,7 @@ impl ResendTable {
     /// How many rows will be sent, and of how many keys.
     pub async fn count(&self, session: &SqlSession) -> Result<ResendTotals, Failure> {
         let Self { key, place, condition, .. } = self;
-        let (table, are_events) = (self.table.name.sql(), &self.table.are_events);
+        let (table, are_events) = (self.table.name.sql(), &self.are_events);
         let sql = if self.only {
             format!(
                 "SELECT count(*) AS events, count(DISTINCT key) AS keys
@@ -180,7 +188,7 @@ impl ResendTable {
             None => condition.clone(),
             Some(ResendCursor { key: last, place: reached, .. }) => {
                 let rest = format!("{key} = {last} AND {place} > {reached}");
-                let wanted = if self.only { condition } else { &self.table.are_events };
+                let wanted = if self.only { condition } else { &self.are_events };
                 let rest = format!("{rest} AND ({wanted})");
                 format!("({condition}) AND {key} > {last} OR {rest}")
             }
@@ -225,7 +233,7 @@ impl ResendTable {
         keys: &[ResendKey],
     ) -> Result<(Vec<ResendRow>, bool), Failure> {
         let Self { key, place, id, condition, .. } = self;
-        let condition = if self.only { condition } else { &self.table.are_events };
+        let condition = if self.only { condition } else { &self.are_events };
         let list = |number: &dyn Fn(&ResendKey) -> i64| {
             let numbers: Vec<_> = keys.iter().map(|key| number(key).to_string()).collect();
             format!("'{{{}}}'::bigint[]", numbers.join(","))
@@ -284,12 +292,13 @@ fn role(shape: &Shape, role: Role) -> String {
 }
 
 fn condition(
-    table: &PolledTable,
+    table: &Table,
+    are_events: &str,
     filter: &ResendFilter,
     parts: &[String],
     time: Option<&str>,
 ) -> String {
-    let (shape, mut conditions) = (&*table.shape, vec![table.are_events.clone()]);
+    let (shape, mut conditions) = (&*table.shape, vec![are_events.to_owned()]);
     let ResendFilter { ids, key, event_type, aggregate_type, since, until } = filter;
     if !ids.is_empty() {
         // As texts: of several tables, one may have other ids.

@@ -22,12 +22,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
 use self::progress::Progressing;
+use super::delivered::until_delivered;
 use crate::config::Config;
 use crate::outbox::Transaction;
 use crate::postgres::client::{self, Settings, SqlSession, renew_after};
-use crate::postgres::poll::{ChosenRow, read_chosen, until_seen};
 use crate::postgres::resend::{self, ResendCursor, ResendJob, ResendKey, ResendRow, ResendTable};
 use crate::postgres::store::parked::{OTHER_HOLDER, ParkingHolder};
+use crate::postgres::table::{ChosenRow, read_chosen, until_seen};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::relay::resend::{
@@ -131,6 +132,9 @@ impl ResendWork {
                 let session = self.session().await?;
                 let cursor = run.reached().filter(|reached| reached.table == name);
                 let mut keys = table.keys(&session, &mut self.router, cursor).await?;
+                if !(keys.is_empty() || run.job.is_canceled || run.job.only) {
+                    until_delivered(&session, &self.holder.slot, &table.table).await?;
+                }
                 drop(session);
                 if run.job.is_canceled {
                     keys.retain(|key| run.has_begun(key.key));
@@ -181,6 +185,9 @@ impl ResendWork {
         let session = self.session().await?;
         until_seen(&session, &watched.recent).await?;
         let (rows, is_all) = table.rows(&session, &keys).await?;
+        if run.job.only && !is_canceled {
+            until_delivered(&session, &self.holder.slot, &table.table).await?;
+        }
         drop(session);
         let chunk = Chunk { table, keys: &keys, rows: &rows, is_all, known: OnceLock::new() };
         let mut next = 0;

@@ -15,7 +15,7 @@ use crate::config::{Config, TableConfig};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::marker::StateFormat;
+use crate::postgres::store::StateFormat;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure, with_file};
 use crate::primitives::metrics::Metrics;
@@ -174,7 +174,7 @@ impl CleaningWork {
             return Ok(None);
         };
         table.denied(&self.settings)?;
-        let mut cleaning = Cleaning::begin(&session, &self.slot, table, false).await?;
+        let mut cleaning = Cleaning::begin(&session, source, table, false).await?;
         drop(session);
         let step = loop {
             let (session, began) = (self.session().await?, Instant::now());

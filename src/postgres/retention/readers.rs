@@ -1,47 +1,39 @@
 //! Which relays read a table, and which of its rows they have published.
 
-use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
+use serde::Serialize;
+
+use crate::config::SourceConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::rows::Rows;
-use crate::postgres::store::marker::StateFormat;
+use crate::postgres::store::state::{Source, State};
+use crate::postgres::store::{Stored, no_relay};
+use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
-// Of a relay that polls, `polled` has the tables that it reads, unless a pattern may take up more: then each table waits for
-// it. For a table that it had no grant for, it has a snapshot of its own.
-const READERS: &str = "\
-SELECT slot, is_here, seen, slot = $1 AS is_own,
-       polls OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = slot) AS is_there,
-       pg_snapshot_xmax(pg_current_snapshot())::text::numeric
-           - pg_snapshot_xmin(seen::pg_snapshot)::text::numeric < 2000000000 AS is_near
-FROM (
-    SELECT slot,
-           polled IS NOT NULL AS polls,
-           coalesce(polled::json -> 'held' ->> $2, published_to::text) AS seen,
-           coalesce(home = 'pgoutbox.relay'::regclass, false)
-               OR system_identifier = (SELECT system_identifier::text FROM pg_control_system()) AS is_here
-    FROM pgoutbox.relay
-    WHERE slot = $1
-       OR coalesce(published_of, '{}') = '{}' AND coalesce((polled::jsonb -> 'tables') ? $2, true)
-       OR EXISTS (SELECT FROM json_each_text(published_of::json) AS place
-                  WHERE split_part(place.value, '/', 1) = to_regclass($2)::oid::text)) AS relay
-ORDER BY slot";
+// A relay may read a parent or a partition of the table instead.
+const RELATIVES: &str = "\
+WITH RECURSIVE ancestor (oid) AS (
+    SELECT unnest($1::bigint[]::oid[]) UNION SELECT inhparent FROM pg_inherits JOIN ancestor ON inhrelid = oid)
+SELECT oid FROM ancestor WHERE oid <> $2";
 
 /// A relay that reads the table.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug)]
 pub(super) struct TableReader {
     slot: String,
     is_own: bool,
-    /// Its marker is of this server.
+    /// Its state belongs to this database.
     is_here: bool,
     /// It polls, or its slot exists.
     is_there: bool,
-    /// The snapshot that sees only rows it has published, or had no need to.
-    pub(super) seen: Option<String>,
-    /// That is not so old that the number of a row's transaction could mean another one.
-    is_near: Option<bool>,
+    /// It has stopped following the table.
+    is_pinned: bool,
+    /// An SQL condition for the rows that it no longer needs.
+    pub(super) published: String,
+    /// An SQL literal for a snapshot that sees no row written since.
+    pub(super) snapshot: String,
 }
 
 /// Rows that are old enough and have to stay.
@@ -58,54 +50,66 @@ pub struct HeldBack {
 }
 
 impl TableReader {
-    /// All of the table `rows`, with the relay that has this `slot`.
+    /// Every relay that reads rows of `table`, and the configured one in any case.
     pub(super) async fn all(
         session: &SqlSession,
-        slot: &str,
-        rows: &Rows,
+        source: &SourceConfig,
+        table: &Arc<Table>,
     ) -> Result<Vec<Self>, Failure> {
-        let doing = format!("listing the relays that read `{}`", rows.table);
-        StateFormat::require_none_newer(session).await?;
-        let readers: Vec<Self> = session.read(&doing, READERS, &[&slot, &rows.table.sql()]).await?;
-        if readers.iter().any(|reader| reader.is_own) {
-            return Ok(readers);
+        let (slot, relays) =
+            (source.slot.as_deref().unwrap_or_default(), Stored::all(session).await?);
+        if relays.iter().all(|relay| relay.row.slot != slot) {
+            return Err(no_relay(slot));
         }
-        // Without it, rows that it has yet to send would count as published.
-        let message = format!("`pgoutbox.relay` has no relay with slot `{slot}`");
-        Err(Failure::fixable(message).fix("`pgoutbox init`"))
-    }
-
-    /// A condition in SQL that is true for rows that it has published.
-    ///
-    /// Their own column says it most exactly. It may be NULL in rows that are older than the column, or have numbers of
-    /// another server that the table was copied from; for them, and without such a column, `xmin` does. `is_unsent` is a
-    /// condition for rows that the configured relay is to send all the same.
-    pub(super) fn published(&self, rows: &Rows, is_unsent: Option<&str>) -> String {
-        let Some(seen) = self.seen.as_deref().filter(|_| self.is_here) else {
-            return "false".to_owned();
+        let family = Catalog::of(
+            relatives(session, source, table).await?.into_iter().chain([Arc::clone(table)]),
+        );
+        let reader = |relay: &Stored| {
+            let is_own = relay.row.slot == slot;
+            let (known, state) =
+                (relay.unverified(&family, None), relay.state(&family, is_own.then_some(source)));
+            // A partition that merely matches a pattern is read through its root.
+            let reads = |it: &&Arc<Table>| match it.oid == table.oid {
+                true => {
+                    is_own
+                        || known.entry(it.oid).is_some()
+                        || known.registry.matches(&it.name)
+                        || !relay.is_trusted && relay.current().is_none()
+                }
+                false => known.entry(it.oid).is_some() || known.registry.names.contains(&it.name),
+            };
+            let published = family
+                .tables
+                .values()
+                .filter(reads)
+                .map(|read| published(&state, read, table))
+                .reduce(|all, next| format!("{all} AND {next}"))?;
+            Some(Self {
+                slot: relay.row.slot.clone(),
+                is_own,
+                is_here: relay.is_trusted,
+                is_there: relay.source() == Source::Tables || relay.row.has_slot(),
+                is_pinned: state.pin_of(table.oid).is_some(),
+                published: if relay.is_trusted {
+                    format!("({published})")
+                } else {
+                    "false".to_owned()
+                },
+                snapshot: literal(
+                    &state.checkpoint.progress.max(&state.progress(table.oid)).snapshot.to_string(),
+                ),
+            })
         };
-        let seen_by = |rows: &Rows| format!("NOT ({})", rows.unseen_by(Some(seen)));
-        let by_column = rows.xid.is_some().then(|| seen_by(rows));
-        let is_near = self.is_near == Some(true);
-        let by_version = is_near.then(|| seen_by(&Rows { xid: None, ..rows.clone() }));
-        let ways: Vec<_> = by_column.into_iter().chain(by_version).collect();
-        if ways.is_empty() {
-            return "false".to_owned();
-        }
-        let is_unsent = is_unsent.filter(|_| self.is_own).unwrap_or("false");
-        format!("(({}) AND ({is_unsent}) IS NOT TRUE)", ways.join(" OR "))
-    }
-
-    /// Its snapshot as SQL, if that can be compared with rows.
-    pub(super) fn snapshot(&self) -> Option<String> {
-        let seen = self.seen.as_deref().filter(|_| self.is_here && self.is_near == Some(true));
-        seen.map(literal)
+        Ok(relays.iter().filter_map(reader).collect())
     }
 
     pub(super) fn holds_back(&self, rows: u64) -> HeldBack {
         let slot = &self.slot;
         let drop = shell::command(["pgoutbox", "drop", "--slot", slot]);
         let (why, fix) = match self {
+            Self { is_here: false, is_own: true, .. } => {
+                ("whose relay state belongs to another server", "`pgoutbox recover`".to_owned())
+            }
             Self { is_here: false, .. } => {
                 ("whose relay state belongs to another server", format!("`{drop}`"))
             }
@@ -116,6 +120,10 @@ impl TableReader {
             Self { is_own: true, .. } => {
                 ("which has not published them", "`pgoutbox status` shows the cause".to_owned())
             }
+            Self { is_pinned: true, .. } => (
+                "which has not published them",
+                "the status of that relay names the gap and its fix".to_owned(),
+            ),
             _ => (
                 "which has not published them",
                 format!("start that relay, or remove it if it is no longer needed: `{drop}`"),
@@ -125,31 +133,27 @@ impl TableReader {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Rows outside the table that the relay reads are none of its concern.
+fn published(state: &State, read: &Table, cleaned: &Table) -> String {
+    let outside: Vec<_> =
+        cleaned.members.iter().filter(|oid| !read.members.contains(oid)).collect();
+    format!("({} OR tableoid = ANY (ARRAY{outside:?}::oid[]))", state.published(read))
+}
 
-    fn reader() -> TableReader {
-        TableReader {
-            slot: "orders".to_owned(),
-            is_own: true,
-            is_here: true,
-            is_there: true,
-            seen: Some("7:7:".to_owned()),
-            is_near: Some(true),
-        }
+async fn relatives(
+    session: &SqlSession,
+    source: &SourceConfig,
+    table: &Table,
+) -> Result<Vec<Arc<Table>>, Failure> {
+    let members: Vec<i64> = table.members.iter().copied().map(i64::from).collect();
+    let found = session.query("listing related tables", RELATIVES, &[&members, &table.oid]).await?;
+    if found.is_empty() {
+        return Ok(Vec::new());
     }
-
-    #[test]
-    fn what_is_not_known_to_be_published_is_not() {
-        let rows = Rows::default();
-        let without_seen = TableReader { seen: None, is_near: None, ..reader() };
-        assert_eq!(without_seen.published(&rows, None), "false");
-        assert_eq!(TableReader { is_here: false, ..reader() }.published(&rows, None), "false");
-        assert_eq!(
-            TableReader { is_near: Some(false), ..reader() }.published(&rows, None),
-            "false"
-        );
-        assert!(reader().published(&rows, None).contains("xmin"));
-    }
+    let none = SourceConfig { tables: Vec::new(), patterns: Vec::new(), ..source.clone() };
+    Ok(Catalog::read(session, &none, found.iter().map(|row| row.get(0)).collect())
+        .await?
+        .others
+        .into_values()
+        .collect())
 }

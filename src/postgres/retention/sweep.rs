@@ -11,7 +11,7 @@ use super::readers::TableReader;
 use super::table::CleanedTable;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::rows::TEXT_FORMAT;
+use crate::postgres::replication::rows::{TEXT_FORMAT, TRIGGER_PATH};
 use crate::postgres::store::parked::needed_rows;
 use crate::primitives::failure::Failure;
 
@@ -51,6 +51,8 @@ pub(super) struct Sweep {
     next: i64,
     end: i64,
     blocks: i64,
+    /// Some blocks were not examined.
+    pub(super) has_skipped: bool,
 }
 
 /// Old rows of some blocks, or of all.
@@ -84,9 +86,8 @@ enum Swept {
 impl Sweep {
     /// `part` is one more condition in SQL, and `end` the number of blocks.
     pub(super) fn new(table: &CleanedTable, readers: &[TableReader], part: &str, end: i64) -> Self {
-        let (rows, name) = (&table.rows, table.rows.table.sql());
-        let published = |reader: &TableReader| reader.published(rows, table.is_unsent.as_deref());
-        let published: Vec<_> = readers.iter().map(published).collect();
+        let (rows, name) = (&*table.table, table.table.name.sql());
+        let published: Vec<_> = readers.iter().map(|reader| &*reader.published).collect();
         let is_parked =
             format!("concat({}) IN ({})", escape_identifier(&rows.id), needed_rows(rows));
         let unpublished = published.iter().map(|it| format!("NOT {it}"));
@@ -103,6 +104,7 @@ impl Sweep {
             next: 0,
             end,
             blocks: 64,
+            has_skipped: false,
         }
     }
 
@@ -114,11 +116,12 @@ impl Sweep {
         (self.next as f64 / self.end.max(1) as f64).min(1.0)
     }
 
-    /// Looks at the next blocks, and deletes what is free there if that is wanted. `None` if somebody else cleans the table.
+    /// Looks at the next blocks, and deletes what is free there as long as the SQL condition `deletes` holds. `None` if it
+    /// does not, or if somebody else cleans the table.
     pub(super) async fn step(
         &mut self,
         session: &SqlSession,
-        deletes: bool,
+        deletes: Option<&str>,
     ) -> Result<Option<OldRows>, Failure> {
         let (began, to, (least, most)) = (Instant::now(), self.next + self.blocks, BLOCKS);
         let nothing = OldRows::default();
@@ -137,6 +140,7 @@ impl Sweep {
             }
             // Those that cannot be had now are there the next time.
             Err(failure) if failure.peer_code().is_some_and(|it| IN_THE_WAY.contains(&it)) => {
+                self.has_skipped = true;
                 nothing
             }
             Err(failure) => return Err(failure),
@@ -151,19 +155,24 @@ impl Sweep {
         Ok(Some(found))
     }
 
-    async fn sweep(&self, session: &SqlSession, deletes: bool, to: i64) -> Result<Swept, Failure> {
+    async fn sweep(
+        &self,
+        session: &SqlSession,
+        deletes: Option<&str>,
+        to: i64,
+    ) -> Result<Swept, Failure> {
         let there = format!("{} AND ctid >= '({},0)' AND ctid < '({to},0)'", self.old, self.next);
         let found = self.look(session, &there).await?;
-        if !deletes || found.free == 0 {
+        let Some(is_current) = deletes.filter(|_| found.free > 0) else {
             return Ok(Swept::Found(found));
-        }
+        };
         if found.free > ROWS && to - self.next > BLOCKS.0 {
             return Ok(Swept::Many(found.free));
         }
         let Self { lock, .. } = self;
         let sql = format!(
-            "{TEXT_FORMAT}{PINNED}SELECT {lock};
-             WITH gone AS (DELETE {there} AND {} AND (SELECT {lock}) RETURNING 1)
+            "{TEXT_FORMAT}{TRIGGER_PATH}{PINNED}SELECT {lock} AND {is_current};
+             WITH gone AS (DELETE {there} AND {} AND (SELECT {lock} AND {is_current}) RETURNING 1)
              SELECT count(*) FROM gone",
             self.is_free()
         );

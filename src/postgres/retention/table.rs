@@ -1,15 +1,15 @@
 //! One outbox table with a `retention`: which of its rows are old enough, and how they go.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
-use crate::config::{RetentionConfig, SourceConfig, SourceMode, TableConfig};
+use crate::config::{RetentionConfig, SourceConfig, TableConfig};
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::poll::{PolledTable, PollingWay};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::rows::Rows;
+use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 
 /// The column that says when a row was written, where the configuration names none.
@@ -47,14 +47,12 @@ const DENIED: &str = "42501";
 
 #[derive(Clone, Debug)]
 pub struct CleanedTable {
-    pub rows: Rows,
+    pub table: Arc<Table>,
     pub keep: Duration,
     pub way: CleaningWay,
     may_delete: bool,
     /// When a row was written, as SQL.
     pub(super) time: String,
-    /// A condition in SQL for rows that the relay is still to send, if a mark says so.
-    pub(super) is_unsent: Option<String>,
 }
 
 /// How old rows go.
@@ -104,24 +102,13 @@ impl CleanedTable {
             }
             None => CleaningWay::Delete,
         };
-        let is_unsent = match source.mode {
-            SourceMode::Table => {
-                let polled =
-                    PolledTable::describe(session, source, config, source.mode, None).await?;
-                match polled.way {
-                    PollingWay::Mark(mark) => Some(mark.lacks_sent_value),
-                    _ => None,
-                }
-            }
-            SourceMode::Wal => None,
-        };
+        let Some(table) = Catalog::table(session, source, config).await? else { return Ok(None) };
         Ok(Some(Self {
-            rows: Rows::describe(session, source, config).await?,
+            table,
             keep: retention.keep,
             way,
             may_delete: found.may_delete && may_drop != Some(false),
             time: escape_identifier(column),
-            is_unsent,
         }))
     }
 
@@ -130,7 +117,7 @@ impl CleanedTable {
         if self.may_delete || self.way == CleaningWay::Partman {
             return Ok(());
         }
-        let (table, role) = (&self.rows.table, &settings.user);
+        let (table, role) = (&self.table.name, &settings.user);
         let message =
             format!("table `{table}`: role `{role}` lacks the privilege to delete its rows");
         let (name, role) = (table.sql(), escape_identifier(role));

@@ -9,10 +9,13 @@ use super::partitions::Leaf;
 use super::readers::{HeldBack, TableReader};
 use super::sweep::{OldRows, Sweep};
 use super::table::{CleanedTable, CleaningWay};
+use crate::config::SourceConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::block_count;
 use crate::postgres::store::parked::needed_rows;
+use crate::postgres::store::relays;
+use crate::postgres::table::Incarnation;
 use crate::primitives::failure::Failure;
 
 /// SQLSTATE of a lock that others have.
@@ -21,7 +24,10 @@ const LOCKED: &str = "55P03";
 #[derive(Debug)]
 pub struct Cleaning {
     table: CleanedTable,
+    source: SourceConfig,
     readers: Vec<TableReader>,
+    /// An SQL condition that `readers` still applies: there was no failover, recovery or new relay since.
+    is_current: String,
     /// What is still to be done; the first is under way.
     parts: VecDeque<CleaningPart>,
     found: OldRows,
@@ -64,11 +70,16 @@ impl Cleaning {
     /// Looks what there is to do; with `is_dry`, that is all that is ever done.
     pub async fn begin(
         session: &SqlSession,
-        slot: &str,
+        source: &SourceConfig,
         table: CleanedTable,
         is_dry: bool,
     ) -> Result<Self, Failure> {
-        let readers = TableReader::all(session, slot, &table.rows).await?;
+        let is_current = format!(
+            "{} AND {}",
+            Incarnation::read(session).await?.condition(),
+            relays::unchanged(session).await?
+        );
+        let readers = TableReader::all(session, source, &table.table).await?;
         let part = |leaf: Leaf| {
             let sweep =
                 Sweep::new(&table, &readers, &leaf.condition(&table.time), leaf.blocks.max(1));
@@ -78,7 +89,7 @@ impl Cleaning {
                 found: OldRows::default(),
             }
         };
-        let name = &table.rows.table;
+        let name = &table.table.name;
         let parts = match table.way {
             CleaningWay::Partman => VecDeque::new(),
             CleaningWay::Days => {
@@ -93,7 +104,16 @@ impl Cleaning {
             }
         };
         let report = CleaningReport { table: name.to_string(), ..CleaningReport::default() };
-        Ok(Self { readers, parts, found: OldRows::default(), is_dry, report, table })
+        Ok(Self {
+            source: source.clone(),
+            is_current,
+            readers,
+            parts,
+            found: OldRows::default(),
+            is_dry,
+            report,
+            table,
+        })
     }
 
     /// How much of the part that is under way is done, from 0 to 1.
@@ -107,9 +127,9 @@ impl Cleaning {
             return Ok(CleaningStep::Done);
         };
         if !part.sweep.is_over() {
-            let deletes = part.leaf.is_none() && !self.is_dry;
+            let deletes = (part.leaf.is_none() && !self.is_dry).then_some(&*self.is_current);
             let Some(found) = part.sweep.step(session, deletes).await? else {
-                return Ok(CleaningStep::Busy);
+                return self.restart_if_stale(session).await;
             };
             part.found.add(&found);
             if part.leaf.is_none() {
@@ -120,6 +140,7 @@ impl Cleaning {
         if let Some(part) = self.parts.pop_front() {
             self.found.add(&part.found);
             if let Some(leaf) = part.leaf
+                && !part.sweep.has_skipped
                 && part.found.needed.iter().all(|rows| *rows == 0)
             {
                 self.drop(session, leaf.name).await?;
@@ -128,21 +149,31 @@ impl Cleaning {
         Ok(CleaningStep::On)
     }
 
+    async fn restart_if_stale(&mut self, session: &SqlSession) -> Result<CleaningStep, Failure> {
+        let sql = format!("SELECT ({}) IS TRUE", self.is_current);
+        if session.query_one("checking the relay state", &sql, &[]).await?.get(0) {
+            return Ok(CleaningStep::Busy);
+        }
+        let fresh = Self::begin(session, &self.source, self.table.clone(), self.is_dry).await?;
+        *self = Self { report: self.report.clone(), ..fresh };
+        Ok(CleaningStep::On)
+    }
+
     /// Nobody needs what was found in the partition. The function looks again, at what has come since.
     async fn drop(&mut self, session: &SqlSession, leaf: String) -> Result<(), Failure> {
-        let seen: Option<Vec<_>> = self.readers.iter().map(TableReader::snapshot).collect();
-        let Some(seen) = seen.filter(|_| !self.is_dry) else {
-            self.report.partitions.extend(self.is_dry.then_some(leaf));
+        if self.is_dry {
+            self.report.partitions.push(leaf);
             return Ok(());
-        };
-        let table = &self.table.rows.table;
+        }
+        let seen: Vec<_> = self.readers.iter().map(|reader| &*reader.snapshot).collect();
+        let table = &self.table.table.name;
         let sql = format!(
             "SET LOCAL statement_timeout = '10min'; SET LOCAL synchronous_commit = off;
-             SELECT pgoutbox.drop_partition(NULL::{}, {}, ARRAY[{}]::pg_snapshot[], ARRAY({}))",
+             SELECT pgoutbox.drop_partition(NULL::{}, {}, ARRAY[{}]::pg_snapshot[], ARRAY({})) WHERE {}",
             table.sql(),
             literal(&leaf),
             seen.join(", "),
-            needed_rows(&self.table.rows),
+            needed_rows(&self.table.table), self.is_current,
         );
         let answer = session.texts(&format!("dropping partition `{leaf}`"), &sql).await;
         let answer = match answer {

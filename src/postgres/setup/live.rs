@@ -5,9 +5,10 @@ use tokio_postgres::types::ToSql;
 use super::statements::{NOTIFY, alone, partitions_sql, table_sql};
 use crate::config::{Config, TableConfig};
 use crate::postgres::client::SqlSession;
-use crate::postgres::poll::{PolledTable, WakeupTrigger};
-use crate::postgres::preflight;
+use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::table::Table;
+use crate::postgres::{preflight, store};
 use crate::primitives::failure::Failure;
 
 const ROLE: &str = "\
@@ -102,17 +103,15 @@ pub async fn grant_if_missing(
 /// Counts the rows to backfill; `None` if that takes more than 5 seconds.
 pub async fn count_rows(
     session: &SqlSession,
-    table: &PolledTable,
+    table: &Table,
     condition: &str,
-) -> Result<Option<i64>, Failure> {
-    session.batch("setting `statement_timeout`", "SET statement_timeout = '5s'").await?;
-    let (name, are_events) = (table.name.sql(), &table.are_events);
-    let sql = format!("SELECT count(*) FROM {name} WHERE ({condition}) AND {are_events}");
-    let doing = format!("counting the rows to backfill in `{}`", table.name);
-    let counted = session.query_one(&doing, &sql, &[]).await;
-    session.batch("setting `statement_timeout`", "SET statement_timeout = '30s'").await?;
-    match counted {
-        Ok(row) => Ok(Some(row.get(0))),
+) -> Result<Option<u64>, Failure> {
+    let condition = format!("({condition}\n) AND {}", table.filter.as_deref().unwrap_or("true"));
+    let counted = store::count_rows(session, table, &condition, None).await;
+    match counted.map_err(|failure| {
+        failure.while_doing(&format!("finding the rows to backfill in `{}`", table.name))
+    }) {
+        Ok(rows) => Ok(Some(rows)),
         Err(failure) if failure.peer_code() == Some(CANCELED) => Ok(None),
         Err(failure) => Err(failure),
     }

@@ -7,11 +7,12 @@ use postgres_protocol::escape::escape_identifier;
 use super::statements::{NOTIFY, grants, partition_grants, partitions_sql, table_sql};
 use crate::config::{Config, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
-use crate::postgres::poll::{WakeupTrigger, create_index_sql, mark_grant_sql};
+use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal, qualified};
 use crate::postgres::retention::AHEAD;
-use crate::postgres::store::marker;
+use crate::postgres::store::format;
+use crate::postgres::table::{create_index_sql, mark_grant_sql};
 
 /// Makes the slot and its marker; not before the publication, and not in place of a slot that was
 /// lost. What may fail comes first: the slot stays, whatever becomes of its transaction.
@@ -66,7 +67,7 @@ pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> 
     }
     if source.slot.is_some() {
         script.push('\n');
-        script.push_str(marker::CREATE);
+        script.push_str(format::CREATE);
     }
     script.push_str(&format!(
         "\n-- Privileges for the relay's role; `pgoutbox init` skips those already granted.\n\
@@ -94,7 +95,7 @@ pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> 
 /// What follows the tables for a relay that polls them.
 fn polling(config: &Config, settings: &Settings, options: &ScriptOptions) -> String {
     let source = &config.source;
-    let mut script = format!("{}\n-- Privileges for the relay's role.\n", marker::CREATE);
+    let mut script = format!("{}\n-- Privileges for the relay's role.\n", format::CREATE);
     let grants = grants(config, &source.tables, settings);
     script.extend(grants.into_iter().map(|(grant, _)| grant + ";\n"));
     script.push_str(&mark_grants(&source.tables, settings));

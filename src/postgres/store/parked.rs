@@ -11,6 +11,7 @@ mod write;
 mod read;
 mod renamed_columns;
 mod rerouting;
+mod copies;
 mod operator;
 
 pub use holder::{OTHER_HOLDER, ParkingHolder};
@@ -19,5 +20,5 @@ pub use operator::{
 };
 pub use own_row::{needed_rows, parked_ids};
 pub use read::{kept, kept_since, load, totals, units};
-pub use rerouting::reroute;
+pub use rerouting::{rename_tables, reroute};
 pub use write::{ParkedWrite, bury, park, refuse, remove};

@@ -8,7 +8,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-use super::marker;
 use super::parked::{self, ParkedWrite, ParkingHolder};
 use crate::config::SourceConfig;
 use crate::outbox::Place;
@@ -34,14 +33,15 @@ const BYTES: usize = 4 << 20;
 /// Reads what a session needs to know at its start. `position` is where the source begins.
 pub async fn content(
     session: &SqlSession,
-    slot: &str,
+    holder: &ParkingHolder,
     position: Lsn,
 ) -> Result<StoreContent, Failure> {
+    let slot = &holder.slot;
     Ok(StoreContent {
         units: parked::units(session, slot).await?,
         totals: parked::totals(session, slot).await?,
         kept: parked::kept_since(session, slot, position).await?,
-        barrier: Some(marker::wal_end(session).await?.into()),
+        barrier: Some(holder.barrier(session).await?.into()),
     })
 }
 
@@ -202,7 +202,7 @@ impl Work {
                 parked::skip(session, &holder, &filter, &reason, &by).await?
             }
         };
-        Ok((places, content(session, &holder.slot, position).await?))
+        Ok((places, content(session, &holder, position).await?))
     }
 
     async fn session(&mut self) -> Result<&SqlSession, Failure> {

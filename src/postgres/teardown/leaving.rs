@@ -1,23 +1,11 @@
 //! The relay that goes, as its database shows it.
 
-use serde::Deserialize;
-
 use crate::config::{Origin, SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
-use crate::postgres::store::marker::{self, StateFormat, TableState};
+use crate::postgres::store::{self, Stored, TableState, relays};
 use crate::primitives::failure::Failure;
-
-/// What another relay read. A place is `pg_class.oid`, then the publication's, then more.
-const READ_BY: &str = "\
-SELECT schema.nspname AS schema, class.relname AS table, publication.pubname AS publication
-FROM pgoutbox.relay
-CROSS JOIN LATERAL json_each_text(published_of::json) AS place
-JOIN pg_publication AS publication ON publication.oid::text = split_part(place.value, '/', 2)
-JOIN pg_class AS class ON class.oid::text = split_part(place.value, '/', 1)
-JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
-WHERE slot = $1";
 
 const DATABASE: &str = "SELECT current_database()::text";
 
@@ -30,17 +18,12 @@ pub struct Leaving {
     pub name: Option<String>,
     pub slot: Option<SlotInfo>,
     pub has_marker: bool,
+    /// All relays of the database.
+    pub relays: Vec<Stored>,
     /// Whether the slot goes, if there is one.
     pub drops_slot: bool,
     /// The tables of `pgoutbox` that there are.
     pub tables: Vec<&'static str>,
-}
-
-#[derive(Deserialize)]
-struct ReadBy {
-    schema: String,
-    table: String,
-    publication: String,
 }
 
 impl Leaving {
@@ -50,8 +33,8 @@ impl Leaving {
         configured: &SourceConfig,
         named: Option<&str>,
     ) -> Result<Self, Failure> {
-        StateFormat::require_none_newer(session).await?;
-        let states = marker::table_states(session).await?;
+        let relays = Stored::all(session).await?;
+        let states = store::table_states(session).await?;
         if let Some((table, _)) =
             states.iter().find(|(_, state)| matches!(state, TableState::Lacks(_)))
         {
@@ -66,16 +49,17 @@ impl Leaving {
             name: named.map(str::to_owned).or_else(|| configured.slot.clone()),
             slot: None,
             has_marker: false,
+            relays,
             drops_slot: false,
             tables: there.map(|(table, _)| *table).collect(),
         };
         let Some(name) = leaving.name.clone() else { return Ok(leaving) };
         leaving.slot = slot::describe(session, &name).await?;
-        let marker = marker::read(session, &name).await?;
+        let marker = leaving.relays.iter().find(|it| it.row.slot == name);
         leaving.has_marker = marker.is_some();
         let is_configured = configured.slot.as_ref() == Some(&name);
         if !is_configured {
-            leaving.source = read_by(session, configured, &name, leaving.has_marker).await?;
+            leaving.source = read_by(session, configured, marker).await?;
         }
         let Some(slot) = &leaving.slot else { return Ok(leaving) };
         let database: String =
@@ -92,31 +76,26 @@ impl Leaving {
                 literal(&name)
             )));
         }
-        let is_made = marker.is_some_and(|marker| marker.created_at.is_some());
+        let is_made =
+            marker.is_some_and(|marker| marker.row.created_at.is_some() && marker.may_own_slot());
         leaving.drops_slot = is_readable && (is_made || named.is_some());
         Ok(leaving)
     }
 }
 
-/// What the relay with the slot `name` reads, as its marker says.
+/// What another relay reads, according to its state.
 async fn read_by(
     session: &SqlSession,
     configured: &SourceConfig,
-    name: &str,
-    has_marker: bool,
+    stored: Option<&Stored>,
 ) -> Result<Option<SourceConfig>, Failure> {
-    if !has_marker {
-        return Ok(None);
-    }
-    let doing = format!("looking up the sources of the relay with slot `{name}`");
-    let read: Vec<ReadBy> = session.read(&doing, READ_BY, &[&name]).await?;
-    let Some(publication) = read.first().map(|read| read.publication.clone()) else {
-        return Ok(None);
-    };
+    let Some(stored) = stored.filter(|it| it.is_trusted) else { return Ok(None) };
+    let Some(publication) = stored.publication(session).await? else { return Ok(None) };
+    let read = relays::tables_of(session, stored).await?;
     let table =
-        |ReadBy { schema, table, .. }| TableConfig { schema, table, ..TableConfig::default() };
+        |TableName { schema, table }| TableConfig { schema, table, ..TableConfig::default() };
     Ok(Some(SourceConfig {
-        slot: Some(name.to_owned()),
+        slot: Some(stored.row.slot.clone()),
         publication,
         origin: Origin::Any,
         tables: read.into_iter().map(table).collect(),

@@ -1,36 +1,16 @@
 //! What goes, what stays and why.
 
 use postgres_protocol::escape::escape_identifier;
-use serde::Deserialize;
 
 use super::leaving::Leaving;
 use crate::postgres::client::SqlSession;
 use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::store::relays;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
-/// Who else may read the publication. The marker of a relay says what it reads; of another client's slot nobody
-/// knows.
-const READER: &str = "\
-WITH marker (slot, published_of) AS ($markers$)
-SELECT other.slot
-FROM (SELECT slot_name::text AS slot FROM pg_replication_slots
-      WHERE plugin = 'pgoutput' AND database = current_database()
-      UNION SELECT slot FROM marker) AS other
-LEFT JOIN marker ON marker.slot = other.slot
-WHERE other.slot IS DISTINCT FROM $1
-  AND (coalesce(marker.published_of, '{}') = '{}'
-       OR EXISTS (SELECT FROM json_each_text(marker.published_of::json) AS place
-                  JOIN pg_publication ON pg_publication.oid::text = split_part(place.value, '/', 2)
-                  WHERE pubname = $2::text::name))
-ORDER BY other.slot
-LIMIT 1";
-
-const MARKERS: &str = "SELECT slot, published_of FROM pgoutbox.relay";
-
-/// The same where that table does not exist.
-const NO_MARKERS: &str = "SELECT NULL::text, NULL::text WHERE false";
+const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots WHERE plugin = 'pgoutput' AND database = current_database()";
 
 const PUBLICATION: &str = "\
 SELECT coalesce(obj_description(oid, 'pg_publication') LIKE 'pgoutbox: %', false)
@@ -65,13 +45,6 @@ pub enum DropStep {
     End(String, String),
     /// What, and why.
     Keep(String, String),
-}
-
-#[derive(Deserialize)]
-struct RowCounts {
-    /// Of this relay, and of others.
-    own: u64,
-    others: u64,
 }
 
 impl DropStep {
@@ -109,22 +82,41 @@ impl Leaving {
             return Ok(None);
         };
         let what = format!("publication {name}");
-        let markers = if self.tables.contains(&"relay") { MARKERS } else { NO_MARKERS };
-        let leaves = self.name.as_ref().filter(|_| self.slot.is_none() || self.drops_slot);
-        let sql = READER.replace("$markers$", markers);
-        let reader = session.query_opt(&doing, &sql, &[&leaves, name]).await?;
+        let reader = self.other_reader(session, name).await?;
         let drop = format!("DROP PUBLICATION {}", escape_identifier(name));
         Ok(Some(match reader {
-            Some(row) => {
-                let slot: &str = row.get(0);
-                DropStep::Keep(what, format!("slot {slot} may use it"))
-            }
+            Some(slot) => DropStep::Keep(what, format!("slot {slot} may use it")),
             None if !row.get::<_, bool>(0) => DropStep::Keep(
                 what,
                 format!("not marked as created by `init`; if it is no longer needed: `{drop}`"),
             ),
             None => DropStep::Drop(what, drop),
         }))
+    }
+
+    /// Who else may read the publication. A relay's state says what it reads; another client's slot may read any.
+    async fn other_reader(
+        &self,
+        session: &SqlSession,
+        publication: &str,
+    ) -> Result<Option<String>, Failure> {
+        let mut names: Vec<String> = session
+            .query("listing slots", SLOTS, &[])
+            .await?
+            .iter()
+            .map(|row| row.get(0))
+            .collect();
+        names.extend(self.relays.iter().map(|relay| relay.row.slot.clone()));
+        names.sort();
+        let leaves = self.name.as_ref().filter(|_| self.slot.is_none() || self.drops_slot);
+        for name in names.into_iter().filter(|name| Some(name) != leaves) {
+            match self.relays.iter().find(|relay| relay.row.slot == name) {
+                Some(relay)
+                    if relay.publication(session).await?.is_some_and(|it| it != publication) => {}
+                _ => return Ok(Some(name)),
+            }
+        }
+        Ok(None)
     }
 
     async fn triggers(&self, session: &SqlSession) -> Result<Vec<DropStep>, Failure> {
@@ -142,22 +134,13 @@ impl Leaving {
     async fn rows(&self, session: &SqlSession) -> Result<Vec<DropStep>, Failure> {
         let (mut steps, mut others) = (Vec::new(), 0);
         for table in &self.tables {
-            let sql = format!(
-                "SELECT count(*) FILTER (WHERE slot = $1) AS own, \
-                        count(*) FILTER (WHERE slot IS DISTINCT FROM $1) AS others \
-                 FROM pgoutbox.{table}"
-            );
-            let doing = format!("counting the rows of `pgoutbox.{table}`");
-            let rows: Vec<RowCounts> = session.read(&doing, &sql, &[&self.name]).await?;
-            others += rows.iter().map(|rows| rows.others).sum::<u64>();
-            let (Some(name), Some(own)) = (&self.name, rows.first().map(|rows| rows.own)) else {
-                continue;
-            };
+            let name = self.name.as_deref().unwrap_or_default();
+            let (own, foreign, delete) = relays::removal(session, table, name).await?;
+            others += foreign;
             let what = match *table {
                 "relay" => format!("relay state for slot {name}"),
                 _ => format!("{} of slot {name}", counted(own, "parked event")),
             };
-            let delete = format!("DELETE FROM pgoutbox.{table} WHERE slot = {}", literal(name));
             steps.extend((own > 0).then_some(DropStep::Drop(what, delete)));
         }
         if self.tables.is_empty() || others > 0 {
@@ -192,6 +175,9 @@ impl Leaving {
         let (Some(name), Some(slot)) = (&self.name, &self.slot) else { return Vec::new() };
         let (what, drop) =
             (format!("slot {name}"), format!("SELECT pg_drop_replication_slot({})", literal(name)));
+        if let Some(database) = slot.database.as_ref().filter(|_| !slot.is_here) {
+            return vec![DropStep::Keep(what, format!("it belongs to database `{database}`"))];
+        }
         if !self.drops_slot {
             let why = format!("another client created it; if it is no longer needed: `{drop}`");
             return vec![DropStep::Keep(what, why)];

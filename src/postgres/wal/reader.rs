@@ -4,9 +4,10 @@
 //! (for bytes, for room in the window, for the relay to take a batch) it wakes for its timer, which
 //! reports the confirmed position and so keeps the connection.
 
+mod gate;
 mod messages;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -23,7 +24,7 @@ use super::{Ending, Subscription};
 use crate::outbox::{LogicalMessages, Position, Transaction};
 use crate::postgres::client::{INTERNAL, is_lasting};
 use crate::postgres::pgoutput::Message;
-use crate::postgres::replication::{Filled, Frame, Gathering, Stream, publication};
+use crate::postgres::replication::{Filled, Frame, Gathering, Stream, publication, slot};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::lsn::Lsn;
@@ -60,6 +61,10 @@ pub(super) struct Reader {
     subscription: Arc<Subscription>,
     stream: Stream,
     relations: Relations,
+    /// Relations without a row since their last Relation message.
+    unchecked: HashSet<u32>,
+    /// See [`Reader::witness`].
+    watched: HashSet<u32>,
     logical: LogicalMessages,
     window: Window,
     metrics: Arc<Metrics>,
@@ -85,6 +90,9 @@ struct Open {
     transaction: Transaction,
     /// Whether the relay knows of it: it hears only of those that have events.
     announced: bool,
+    /// The number of its next event, and whether events before that were suppressed.
+    ordinal: u32,
+    has_skipped: bool,
 }
 
 impl Reader {
@@ -99,6 +107,8 @@ impl Reader {
         Self {
             relations: Relations::new(Arc::clone(&subscription)),
             logical: LogicalMessages::new(&subscription.source.messages),
+            unchecked: HashSet::new(),
+            watched: HashSet::new(),
             subscription,
             stream,
             window,
@@ -158,12 +168,7 @@ impl Reader {
         self.read_frames()?;
         let mut waits_for_more = false;
         loop {
-            // A source that was dropped as it was can no longer say how to end.
-            if self.channels.ending.has_changed().is_err() {
-                return Ok(Ending::Abandon);
-            }
-            self.channels.marks.turns.fetch_add(1, Ordering::Relaxed);
-            if let Some(ending) = *self.channels.ending.borrow() {
+            if let Some(ending) = self.ending()? {
                 return Ok(ending);
             }
             self.report_if_due()?;
@@ -191,6 +196,16 @@ impl Reader {
                 }
             }
         }
+    }
+
+    /// How the session ends, if it does.
+    fn ending(&self) -> Result<Option<Ending>, Failure> {
+        let Channels { ending, marks, .. } = &self.channels;
+        marks.turns.fetch_add(1, Ordering::Relaxed);
+        // A source that was dropped as it was can no longer say how to end.
+        let ending =
+            if ending.has_changed().is_err() { Some(Ending::Abandon) } else { *ending.borrow() };
+        marks.fenced.get().cloned().map_or(Ok(ending), Err)
     }
 
     /// Whether what was read is better handed over with what follows it at once: the server sends a
@@ -312,8 +327,16 @@ impl Reader {
         let confirmed = self.confirmable();
         self.stream.send_status(confirmed, ask)?;
         self.channels.marks.reported.raise(confirmed);
-        self.asked = false;
         self.feedback.reported(ask, Instant::now());
+        // A stopping server waits for an exact position, which can no longer be stored.
+        let marks = &self.channels.marks;
+        if std::mem::take(&mut self.asked)
+            && marks.stopping.borrow().is_some()
+            && slot::is_tagged(confirmed)
+            && slot::untagged(confirmed) >= marks.heard.get()
+        {
+            return Err(Failure::transient("the server is shutting down").code("57P03"));
+        }
         Ok(())
     }
 

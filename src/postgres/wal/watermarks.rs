@@ -1,18 +1,33 @@
 //! What the reader and the guard know of each other.
 
-use std::sync::Arc;
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Duration, Instant, timeout_at};
 
-use super::Written;
+use crate::postgres::replication::slot;
+use crate::postgres::table::{Digests, PgSnapshot};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// The limit of a slot that has no marker, or one that cannot be written.
-const NO_LIMIT: Lsn = Lsn::new(u64::MAX);
+/// A wait at the gate is reported after this time.
+const STALLED: Duration = Duration::from_secs(2);
+
+/// Which rows the reader may pass on after a Relation message.
+#[derive(Debug, Default)]
+pub(super) struct Gate {
+    /// The snapshot and the start of the last catalog check.
+    pub(super) checked: Option<(PgSnapshot, Instant)>,
+    /// Relations whose rows wait for a backfill.
+    pub(super) held: HashSet<u32>,
+    /// Relations that are pinned but keep streaming.
+    pub(super) watched: HashSet<u32>,
+    /// What delays the check or the backfill.
+    pub(super) delay: Option<Failure>,
+}
 
 /// A position that both sides use.
 #[derive(Debug, Default)]
@@ -25,6 +40,10 @@ impl Watermark {
 
     pub(super) fn set(&self, position: Lsn) {
         self.0.store(position.as_u64(), Ordering::Release);
+    }
+
+    pub(super) fn lower(&self, position: Lsn) {
+        self.0.fetch_min(position.as_u64(), Ordering::AcqRel);
     }
 
     /// Never goes back.
@@ -48,9 +67,25 @@ pub(super) struct Watermarks {
     pub(super) eventful: Watermark,
     /// The newest position that was reported to the server.
     pub(super) reported: Watermark,
-    /// Nothing past this may be reported: 0 until this session has written a limit, and [`NO_LIMIT`] if there
-    /// is none to keep.
-    pub(super) limit: Watermark,
+    /// The newest position that the relay has settled.
+    pub(super) settled: Watermark,
+    /// The position in the checkpoint. Later ones are [tagged](slot::tagged).
+    pub(super) stored: Watermark,
+    /// The end of the last write of the registry. Earlier positions are reported only once they are stored: a standby
+    /// could otherwise have the slot's position without the pins that justify it.
+    pub(super) barrier: Watermark,
+    /// The state cannot be written. Only a confirmation frees WAL, so the barrier does not apply.
+    pub(super) is_unwritable: AtomicBool,
+    pub(super) gate: watch::Sender<Gate>,
+    /// Since when the reader has been waiting at the gate.
+    pub(super) stopped_at: Mutex<Option<Instant>>,
+    /// The rows of [`Gate::watched`] that were read.
+    pub(super) streamed: Mutex<Digests>,
+    /// Events that a backfill has settled, and the position after which the slot has none of them.
+    pub(super) overlap: Mutex<Digests>,
+    pub(super) overlap_until: Watermark,
+    /// The session has lost its epoch.
+    pub(super) fenced: OnceLock<Failure>,
     /// Commit of the transaction with a row that the server cannot send, if that ended the stream.
     pub(super) unsendable: Watermark,
     /// What the publication leaves out: commits wait as idle positions do.
@@ -61,10 +96,10 @@ pub(super) struct Watermarks {
     pub(super) transactions: AtomicU64,
     /// How often the reader's loop has turned.
     pub(super) turns: AtomicU64,
-    /// `init` has migrated the stored state since this session began.
-    pub(super) is_migrated: AtomicBool,
-    written: Mutex<Written>,
-    /// The guard is to look at the catalogue now.
+    pub(super) needs_reopen: AtomicBool,
+    /// The guard must check the catalog without delay.
+    pub(super) look_now: Arc<Notify>,
+    /// The same at its usual pace.
     pub(super) look_wanted: Notify,
     /// More rows are known to be published.
     pub(super) published: Arc<Notify>,
@@ -114,44 +149,42 @@ impl Watermarks {
     }
 
     /// What may be reported if the relay confirms `confirmed`. Never beyond what was heard on this very
-    /// connection, since the server would believe it and skip events; nor past the slot's limit, nor while the
-    /// publication leaves something out; and never back.
+    /// connection, since the server would believe it and skip events; nor while the publication leaves something out;
+    /// and never back.
     pub(super) fn reportable(&self, confirmed: Lsn) -> Lsn {
-        let (confirmed, limit) = (confirmed.min(self.heard.get()), self.limit.get());
-        if limit < confirmed {
+        let (confirmed, stored) = (confirmed.min(self.heard.get()), self.stored.get());
+        let allowed = if self.gap.lock().is_some() {
+            Lsn::ZERO
+        } else if confirmed <= stored {
+            confirmed
+        } else if confirmed >= self.barrier.get() || self.is_unwritable.load(Ordering::Relaxed) {
+            slot::tagged(confirmed)
+        } else {
             self.look_wanted.notify_one();
-        }
-        let has_gap = self.gap.lock().is_some();
-        let allowed = if has_gap { Lsn::ZERO } else { confirmed.min(limit) };
+            stored
+        };
         allowed.max(self.reported.get())
     }
 
-    /// The limit that this session has written; `None` before it has, and while none is kept.
-    pub(super) fn written_limit(&self) -> Option<Lsn> {
-        Some(self.limit.get()).filter(|limit| ![Lsn::ZERO, NO_LIMIT].contains(limit))
+    /// The position before which every event is settled. Idle positions count before the relay has confirmed them.
+    pub(super) fn settled(&self) -> Lsn {
+        // In this order: a transaction is noted before any later idle position.
+        let (idle, eventful, settled) = (self.idle.get(), self.eventful.get(), self.settled.get());
+        if eventful <= settled { settled.max(idle) } else { settled }
     }
 
-    /// From here on the reader reports whatever is confirmed.
-    pub(super) fn lift_limit(&self) {
-        self.limit.set(NO_LIMIT);
+    /// Whether the reader is at the gate, and the transactions before have had time to settle. Parked ones cannot: they
+    /// wait for a later position.
+    pub(super) fn is_stopped_and_settled(&self) -> bool {
+        self.stopped_at.lock().is_some_and(|since| {
+            self.eventful.get() <= self.settled.get() || since.elapsed() >= STALLED
+        })
     }
 
-    /// For a limit that cannot be written: only what is confirmed frees WAL, and that must not wait for it.
-    pub(super) fn lift_limit_if_reached(&self) {
-        if self.limit.get() < self.heard.get() {
-            self.lift_limit();
-        }
-    }
-
-    /// What this session has last written to the slot's marker; no limit if it goes on without one.
-    pub(super) fn written(&self) -> Written {
-        let written = self.written.lock().clone();
-        Written { limit: written.limit.filter(|_| self.limit.get() != NO_LIMIT), ..written }
-    }
-
-    /// Notes what is about to be written.
-    pub(super) fn note(&self, write: impl FnOnce(&mut Written)) {
-        write(&mut self.written.lock());
+    /// What has kept the reader at the gate for some time.
+    pub(super) fn stall(&self) -> Option<Failure> {
+        self.stopped_at.lock().filter(|since| since.elapsed() >= STALLED)?;
+        self.gate.borrow().delay.clone()
     }
 }
 
@@ -160,14 +193,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_reported_stays_within_what_was_heard_and_the_limit_and_never_goes_back() {
+    fn a_reported_position_is_stored_or_tagged_and_never_goes_back() {
         let marks = Watermarks::default();
         let reportable = |confirmed| marks.reportable(Lsn::new(confirmed)).as_u64();
         marks.heard.raise(Lsn::new(50));
-        assert_eq!(reportable(40), 0, "no limit is written yet");
-        marks.limit.set(Lsn::new(30));
-        assert_eq!(reportable(40), 30);
-        marks.limit.set(Lsn::new(100));
+        marks.barrier.set(Lsn::new(48));
+        marks.stored.set(Lsn::new(32));
+        assert_eq!([24, 40, 48].map(reportable), [24, 32, 47]);
+        marks.is_unwritable.store(true, Ordering::Relaxed);
+        assert_eq!(reportable(40), 39);
+        marks.stored.set(Lsn::new(100));
         assert_eq!(reportable(60), 50);
         marks.reported.raise(Lsn::new(40));
         assert_eq!(reportable(20), 40);

@@ -27,7 +27,12 @@ impl StatusView<'_> {
         // An unreachable sink determines the state only if no other sink is reachable.
         let sinks =
             dispatch.sinks().filter_map(Outgoing::state).filter(|_| !dispatch.is_any_reachable());
-        let own = self.draining().into_iter().chain(halts.map(State::halted));
+        let stall = self.health.stall.as_ref().map(|failure| State::Blocked {
+            reason: failure
+                .known_fix()
+                .map_or(failure.to_string(), |fix| format!("{failure}: {fix}")),
+        });
+        let own = self.draining().into_iter().chain(halts.map(State::halted)).chain(stall);
         combine(own.chain(self.parker.queues().state()).chain(self.window_stalled()).chain(sinks))
     }
 

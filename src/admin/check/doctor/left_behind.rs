@@ -1,50 +1,22 @@
 //! Slots of relays that nothing reads: each keeps WAL until the disk is full.
 
-use serde::Deserialize;
-
 use crate::config::SourceMode;
 use crate::postgres::preflight::{Context, Finding};
-use crate::postgres::store::marker::{self, TableState};
+use crate::postgres::store::{self, LeftBehind, TableState};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 use crate::primitives::unit::show_bytes;
 
-// PostgreSQL tells since when a slot has had no reader from 17 on. A relay that stops writes its marker, so on
-// older servers that is nearly as good. A slot that is lost keeps nothing.
-const LEFT_BEHIND: &str = "\
-SELECT slot.slot_name AS slot,
-       (pg_current_wal_lsn() - slot.restart_lsn)::bigint AS kept,
-       coalesce(to_jsonb(slot) ->> 'inactive_since', relay.updated_at::text) AS since,
-       has_table_privilege('pgoutbox.relay', 'DELETE') AS may_drop
-FROM pg_replication_slots AS slot
-JOIN pgoutbox.relay ON relay.slot = slot.slot_name
-WHERE slot.database = current_database()
-  AND slot.slot_name IS DISTINCT FROM $1::text::name
-  AND slot.restart_lsn IS NOT NULL
-  AND NOT slot.active
-ORDER BY slot.restart_lsn";
-
-#[derive(Debug, Deserialize)]
-struct LeftBehind {
-    slot: String,
-    /// Bytes of WAL.
-    kept: u64,
-    since: String,
-    /// Whether the relay's role may remove the marker too.
-    may_drop: bool,
-}
-
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
-    let [(_, markers), _] = marker::table_states(session).await?;
+    let [(_, markers), _] = store::table_states(session).await?;
     if markers == TableState::Missing {
         return Ok(Vec::new());
     }
     // A relay that polls needs none. It may have been killed on its way from or to the WAL.
     let is_read = config.source.mode == SourceMode::Wal;
     let own = config.source.slot.as_ref().filter(|_| is_read);
-    let doing = "listing inactive slots";
-    let found = session.read::<LeftBehind>(doing, LEFT_BEHIND, &[&own]).await?;
+    let found = LeftBehind::all_except(session, own).await?;
     let file = config.file.as_deref();
     let finding = |it: &LeftBehind| {
         let is_own = config.source.slot.as_ref() == Some(&it.slot);

@@ -5,8 +5,8 @@ use postgres_protocol::escape::escape_identifier;
 use crate::postgres::preflight::{Context, Finding};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::rows::Rows;
-use crate::postgres::store::marker;
+use crate::postgres::store::{Stored, relays};
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
 // - Whether row security applies: the server knows owners, superusers and those who bypass it.
@@ -35,23 +35,19 @@ JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 WHERE schema.nspname = $1::text::name
   AND class.relname = $2::text::name";
 
-// What is published moves on only while events are sent.
-const SENT_LATELY: &str = "\
-SELECT published_at::text FROM pgoutbox.relay
-WHERE slot = $1 AND polled IS NULL AND published_at > now() - interval '1 hour'
-  AND published_from::text IS DISTINCT FROM published_to::text";
-
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let (mut findings, role) = (Vec::new(), &context.settings.user);
     findings.extend(deleted_at_once(context).await?);
-    for table in &publication::tables(context.session, &context.config.source).await? {
-        let rows = Rows::describe(context.session, &context.config.source, table).await?;
-        let doing = format!("reading catalog entries for `{}`", rows.table);
+    for rows in
+        Catalog::read(context.session, &context.config.source, Vec::new()).await?.tables.values()
+    {
+        let table = &rows.name;
+        let doing = format!("reading catalog entries for `{}`", rows.name);
         let row = context.session.query_opt(&doing, TABLE, &[&table.schema, &table.table]).await?;
         // The coverage reports a table that does not exist.
         let Some(row) = row else { continue };
         let mut warn = |message: String, fix: String| {
-            let subject = format!("table `{}`", rows.table);
+            let subject = format!("table `{}`", rows.name);
             findings.push(Finding::warning(subject, message).fix(fix));
         };
         for index in row.get::<_, Vec<String>>(1) {
@@ -62,7 +58,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         if rows.order.is_none() {
             let message = "has no identity or serial column: if the slot is lost, unpublished \
                            events can be backfilled, but not in order";
-            let add = add_column(&rows.table.sql(), row.get(2), &row.get::<_, Vec<String>>(3));
+            let add = add_column(&rows.name.sql(), row.get(2), &row.get::<_, Vec<String>>(3));
             let fix = format!("{add} (this rewrites the table under an exclusive lock)");
             warn(message.to_owned(), fix);
         }
@@ -84,12 +80,11 @@ async fn deleted_at_once(context: &Context<'_>) -> Result<Option<Finding>, Failu
     let Some(slot) = &config.source.slot else { return Ok(None) };
     // Events may be in no table at all, and without a marker nobody knows of any.
     if !config.source.messages.is_empty()
-        || marker::read(session, slot).await?.is_none_or(|it| it.published.is_none())
+        || Stored::read(session, slot).await?.is_none_or(|it| it.current().is_none())
     {
         return Ok(None);
     }
-    let doing = "reading the last publish time";
-    let Some(row) = session.query_opt(doing, SENT_LATELY, &[slot]).await? else { return Ok(None) };
+    let Some(at) = relays::published_lately(session, slot).await? else { return Ok(None) };
     for table in &publication::tables(session, &config.source).await? {
         let sql = format!("SELECT EXISTS (SELECT FROM {})", TableName::from(table).sql());
         if session.query_one("checking for rows", &sql, &[]).await?.get(0) {
@@ -97,9 +92,8 @@ async fn deleted_at_once(context: &Context<'_>) -> Result<Option<Finding>, Failu
         }
     }
     let message = format!(
-        "are empty although events were published at {}: if the slot is lost, rows that are \
-         deleted immediately cannot be backfilled",
-        row.get::<_, &str>(0)
+        "are empty although events were published at {at}: if the slot is lost, rows that are \
+         deleted immediately cannot be backfilled"
     );
     let fix = "keep rows for a few days before deleting them";
     Ok(Some(Finding::warning("outbox tables", message).fix(fix)))

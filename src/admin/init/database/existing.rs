@@ -1,57 +1,123 @@
 //! Rows that are there before the relay's first start, such as those that a poller has left.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::Init;
 use crate::config::SourceMode;
-use crate::postgres::poll::{PolledTable, PollingWay, Recovery};
+use crate::postgres::client::functions;
 use crate::postgres::setup::live;
-use crate::postgres::store::marker;
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::store::state::{Entry, Pin, Repair, Selection, State};
+use crate::postgres::table::{Catalog, Mark, Progress, Table};
+use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
 /// From so many rows on, a table gets an index for them.
-const MANY: i64 = 50_000;
+const MANY: u64 = 50_000;
 
-impl Init<'_> {
-    /// How the relay begins if they are to be sent first.
-    pub(super) async fn existing(&mut self) -> Result<Option<Recovery>, Failure> {
-        let (source, session) = (&self.context.config.source, self.context.session);
-        let tables = match PolledTable::unpolled(session, source).await {
-            // Otherwise the rows of a table that cannot be read now would count as published.
-            Err(failure) if failure.class() == Class::Transient => return Err(failure),
-            // `run` says what is wrong with a table that cannot be read.
-            tables => tables.unwrap_or_default(),
-        };
-        let (mut found, mut only) = (Vec::new(), BTreeMap::new());
-        for table in tables {
-            // There the mark says it.
-            if source.mode == SourceMode::Table && matches!(table.way, PollingWay::Mark(_)) {
-                continue;
-            }
-            let condition = self.options.existing_where.as_ref().or(table.is_unsent.as_ref());
-            let condition = condition.cloned().unwrap_or_else(|| "true".to_owned());
-            let rows = live::count_rows(session, &table, &condition).await?;
-            if rows != Some(0) {
-                only.insert(table.name.sql(), condition);
-                found.push((table, rows));
-            }
+/// The operator's choice for the rows that some tables have now.
+#[derive(Default)]
+pub(super) struct Existing {
+    /// Those rows, and a time before it was taken.
+    pub(super) now: Progress,
+    pub(super) at: Option<String>,
+    pub(super) sends: bool,
+    pub(super) has_rows: bool,
+    /// Each with the condition for the rows to send; `None` if its status column decides.
+    tables: Vec<(Arc<Table>, Option<String>)>,
+}
+
+impl Existing {
+    /// Leaves the decision to an adopted slot.
+    pub(super) fn unknown(catalog: Catalog) -> Self {
+        Self {
+            tables: catalog
+                .tables
+                .into_values()
+                .map(|table| (table, Some("true".to_owned())))
+                .collect(),
+            ..Self::default()
         }
-        if found.is_empty() || !self.wants_existing(&found)? {
-            return Ok(None);
-        }
-        for (table, rows) in &found {
-            if rows.is_none_or(|rows| rows >= MANY) {
-                self.index(table, table.order_index()).await?;
-            }
-        }
-        Ok(Some(Recovery { only, ..Recovery::default() }))
     }
 
-    fn wants_existing(&mut self, found: &[(PolledTable, Option<i64>)]) -> Result<bool, Failure> {
-        let rows = |(table, rows): &(PolledTable, Option<i64>)| {
-            let rows = rows.map_or("many rows".to_owned(), |it| counted(it.unsigned_abs(), "row"));
-            format!("{rows} of {}", table.name)
+    /// Adds the missing entries. A table that `is_added` to an existing relay is pinned in any case.
+    pub(super) fn register(&self, state: &mut State, is_added: bool) {
+        for (table, condition) in &self.tables {
+            let added = Pin::new(Repair::Backfill, "it is new to the relay");
+            let entry = match condition {
+                None => Entry::new(table, Progress::default(), Some(added)),
+                Some(_) if !self.sends => {
+                    Entry::new(table, self.now.clone(), is_added.then_some(added))
+                }
+                Some(condition) => {
+                    let selections = vec![Selection {
+                        condition: condition.clone(),
+                        scope: Some(self.now.clone()),
+                    }];
+                    let pin = Pin {
+                        selections,
+                        ..Pin::new(Repair::Requested, "`init` requested its existing rows")
+                    };
+                    Entry::new(table, Progress::default(), Some(pin))
+                }
+            };
+            state.registry_mut().tables.entry(table.oid).or_insert(entry);
+        }
+    }
+}
+
+impl Init<'_> {
+    pub(super) async fn all_existing(&mut self) -> Result<Existing, Failure> {
+        let catalog =
+            Catalog::read(self.context.session, &self.context.config.source, Vec::new()).await?;
+        self.existing(catalog.tables.into_values().collect()).await
+    }
+
+    /// Counts the rows, which also validates the condition, and asks what to do with them. Stores nothing.
+    pub(super) async fn existing(&mut self, tables: Vec<Arc<Table>>) -> Result<Existing, Failure> {
+        let (source, session) = (&self.context.config.source, self.context.session);
+        let at = Some(functions::now(session).await?);
+        let (mut existing, mut found) = (
+            Existing { at, now: Progress::now(session).await?, ..Existing::default() },
+            Vec::new(),
+        );
+        for table in tables {
+            // One that cannot be polled yet may get a status column.
+            if source.mode == SourceMode::Table && !matches!(table.polling_mark(), Ok(None)) {
+                existing.tables.push((table, None));
+                continue;
+            }
+            let unsent = Mark::of(&table)?.map(|mark| mark.is_unsent());
+            let condition =
+                self.options.existing_where.clone().or(unsent).unwrap_or_else(|| "true".to_owned());
+            let rows = if table.may_select() {
+                live::count_rows(session, &table, &condition).await?
+            } else {
+                None
+            };
+            found.extend((rows != Some(0)).then(|| (Arc::clone(&table), rows)));
+            existing.tables.push((table, Some(condition)));
+        }
+        existing.has_rows = !found.is_empty();
+        existing.sends = if existing.has_rows {
+            self.wants_existing(&found)?
+        } else {
+            self.options.backfill == Some(true)
+        };
+        for (table, _) in found.iter().filter(|(table, rows)| {
+            existing.sends && table.may_select() && rows.is_none_or(|it| it >= MANY)
+        }) {
+            self.index(table, table.order_index()).await?;
+        }
+        Ok(existing)
+    }
+
+    fn wants_existing(&mut self, found: &[(Arc<Table>, Option<u64>)]) -> Result<bool, Failure> {
+        let rows = |(table, rows): &(Arc<Table>, Option<u64>)| {
+            format!(
+                "{} of {}",
+                rows.map_or("many rows".to_owned(), |it| counted(it, "row")),
+                table.name
+            )
         };
         let rows = found.iter().map(rows).collect::<Vec<_>>().join(", ");
         let sends = match self.options.backfill {
@@ -72,18 +138,5 @@ impl Init<'_> {
             )?,
         }
         Ok(sends)
-    }
-
-    /// Leaves the slot to `run`: it is made once the rows are sent, so that the server keeps no WAL meanwhile.
-    pub(super) async fn begin_with_tables(
-        &mut self,
-        name: &str,
-        recovery: Recovery,
-    ) -> Result<(), Failure> {
-        let session = self.context.session;
-        let (server, end) = (marker::server(session).await?, marker::wal_end(session).await?);
-        marker::write(session, name, &server, end, None).await?;
-        recovery.write(session, name).await?;
-        self.say("deferred", &format!("slot {name}: `run` creates it after the backfill"))
     }
 }

@@ -1,28 +1,39 @@
 //! What a relay needs that polls its tables: an index for each, and its own row in `pgoutbox.relay`.
 
 use super::Init;
-use crate::config::SourceMode;
-use crate::postgres::poll::{PolledTable, PollingWay, WakeupTrigger, marked_tables};
+use super::register::Start;
+use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::preflight::missing_index;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::live;
-use crate::postgres::store::marker;
+use crate::postgres::store::Stored;
+use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     pub(super) async fn polling(&mut self) -> Result<(), Failure> {
         let (config, session) = (self.context.config, self.context.session);
-        for polled in PolledTable::all(session, &config.source, None).await? {
-            self.index_and_mark(&polled).await?;
+        for table in Catalog::read(session, &config.source, Vec::new()).await?.tables.values() {
+            match table.polling_mark() {
+                Ok(mark) => self.index_and_mark(table, mark).await?,
+                Err(failure) if table.is_named => return Err(failure),
+                Err(failure) => self.say(
+                    "warning",
+                    &format!("{failure}; {}", failure.known_fix().unwrap_or_default()),
+                )?,
+            }
         }
         let name = config.source.slot.as_deref().unwrap_or_default();
         if self.options.notify {
             self.triggers(name).await?;
         }
-        let is_new = marker::begin_polling(session, name).await?;
-        if is_new && let Some(recovery) = self.existing().await? {
-            recovery.write(session, name).await?;
+        let is_new = Stored::read(session, name).await?.is_none();
+        if is_new {
+            let existing = self.all_existing().await?;
+            self.create_state(name, &existing, Start::Tables).await?;
+        } else {
+            self.register_added(name).await?;
         }
         let verb = if is_new { "created" } else { "exists" };
         self.say(
@@ -34,22 +45,20 @@ impl Init<'_> {
     /// The same for tables that are read from the WAL, where the relay marks their rows.
     pub(super) async fn marked_tables(&mut self) -> Result<(), Failure> {
         let (config, session) = (self.context.config, self.context.session);
-        for table in marked_tables(session, &config.source).await? {
-            let table =
-                PolledTable::describe(session, &config.source, &table, SourceMode::Table, None)
-                    .await?;
-            self.index_and_mark(&table).await?;
+        let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+        for table in catalog.tables.values().filter(|it| it.config.mark.is_some()) {
+            self.index_and_mark(table, Mark::of(table)?).await?;
         }
         Ok(())
     }
 
     /// The index by which rows are found, and the privilege to mark them, if they get a mark.
-    async fn index_and_mark(&mut self, polled: &PolledTable) -> Result<(), Failure> {
+    async fn index_and_mark(&mut self, polled: &Table, mark: Option<Mark>) -> Result<(), Failure> {
         let (settings, session) = (self.context.settings, self.context.session);
-        self.index(polled, polled.index()).await?;
-        let PollingWay::Mark(mark) = &polled.way else { return Ok(()) };
+        self.index(polled, polled.index(mark.as_ref())).await?;
+        let Some(mark) = mark else { return Ok(()) };
         if !live::may_update(session, &settings.user, &polled.name, &mark.column).await? {
-            let grant = mark.grant(&polled.name, settings);
+            let grant = mark_grant_sql(&polled.name, &mark.column, &settings.user);
             session.batch("granting privileges", &grant).await?;
             self.say("granted", &grant)?;
         }
@@ -76,7 +85,7 @@ impl Init<'_> {
     /// Makes an index by which rows are found, unless there is one.
     pub(super) async fn index(
         &mut self,
-        table: &PolledTable,
+        table: &Table,
         wanted: Option<(String, String)>,
     ) -> Result<(), Failure> {
         let session = self.context.session;

@@ -5,20 +5,20 @@ use tokio_postgres::error::SqlState;
 use super::Init;
 use crate::config::SourceMode;
 use crate::postgres::setup::live;
-use crate::postgres::store::marker::{self, StateFormat, TableState};
+use crate::postgres::store::{self, StateFormat, TableState, format};
 use crate::primitives::failure::{Failure, with_file};
 
 impl Init<'_> {
     pub(super) async fn own_tables(&mut self) -> Result<(), Failure> {
         let (config, session) = (self.context.config, self.context.session);
-        let states = marker::table_states(session).await?;
+        let states = store::table_states(session).await?;
         let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
         // Even with IF NOT EXISTS the statements need DDL privileges.
         if !is_ready || !StateFormat::is_recorded(session).await? {
             let runs_on_v0 = config.source.mode == SourceMode::Wal
                 && StateFormat::of_table(session).await? == StateFormat::V0;
             // Two relays may begin at once, and IF NOT EXISTS does not keep them from each other.
-            let sql = if is_ready { marker::ADD_VERSION } else { marker::CREATE };
+            let sql = if is_ready { format::ADD_VERSION } else { format::CREATE };
             // A deployment that runs `init` as the relay's role on every start must survive an upgrade.
             match live::migrate(session, sql).await {
                 Err(failure) if is_denied(&failure) && is_ready => {}

@@ -2,13 +2,11 @@
 
 mod found;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use postgres_protocol::escape::escape_identifier;
-use serde::{Deserialize, Serialize};
 
 use self::found::Found;
-use super::renamed::renamed;
 use super::{children, operations, waiting};
 use crate::config::{SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
@@ -41,38 +39,8 @@ pub struct Coverage {
     pub endangered: Vec<(TableName, Vec<TableName>)>,
     /// What a row filter or a column list leaves out of a table, in words. Somebody wants that: it is no gap.
     pub restricted: Vec<(TableName, String)>,
-    /// Where each table stands in the publication.
-    pub places: Places,
-}
-
-/// For each table, by its name, what changes when the table, the publication, or the table's entry in it is
-/// created again or altered: what was written meanwhile may not have been published.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Places(BTreeMap<String, String>);
-
-impl Places {
-    /// Whether every table of `earlier` that is still here has kept its place.
-    pub fn continue_from(&self, earlier: &Self) -> bool {
-        let has_moved = |(name, place)| self.0.get(name).is_some_and(|now| now != place);
-        !earlier.0.iter().any(has_moved)
-    }
-
-    pub fn has(&self, table: &TableName) -> bool {
-        self.0.contains_key(&table.to_string())
-    }
-
-    /// Notes that rows of `table` may be missing: it then continues from no place.
-    pub fn doubt(&mut self, table: &TableName) {
-        if let Some(place) = self.0.get_mut(&table.to_string()) {
-            place.push_str("/?");
-        }
-    }
-
-    /// Whether `others` has every table of these.
-    pub fn are_all_in(&self, others: &Self) -> bool {
-        self.0.keys().all(|name| others.0.contains_key(name))
-    }
+    /// Named tables that do not exist, each with its index in `gaps`.
+    pub missing: Vec<(usize, TableName)>,
 }
 
 /// Compares the publication with what is wanted: of each of the `tables`, the columns in `needed`.
@@ -119,7 +87,8 @@ pub async fn coverage(
             if !source.tables.contains(config) {
                 continue;
             }
-            coverage.gaps.push(no_table(&name, renamed(session, &name).await?));
+            coverage.missing.push((coverage.gaps.len(), name.clone()));
+            coverage.gaps.push(no_table(&name, None));
             continue;
         };
         if exists && let Some((what, fix)) = found.gap(&name, publication, columns) {
@@ -133,7 +102,6 @@ pub async fn coverage(
         if is_identified && found.is_published && !found.keyless.is_empty() {
             coverage.endangered.push((name.clone(), found.keyless));
         }
-        coverage.places.0.extend(found.place.map(|place| (name.to_string(), place)));
         let partitions = found.partitions.into_iter().map(|partition| (partition, name.clone()));
         coverage.partitions.extend(partitions);
     }
@@ -166,10 +134,9 @@ impl Coverage {
             let (name, root) = (&child.name, TableName::from(root));
             if let Some((what, fix)) = found.gap(name, publication, columns) {
                 let message = format!("table `{name}` inherits from `{root}` but {what}");
-                let fix = format!("{fix}; if it already has rows, then run `pgoutbox recover`");
+                self.unlisted.extend(found.is_unlisted().then(|| name.clone()));
                 self.gaps.push(Failure::fixable(message).fix(fix));
             }
-            self.places.0.extend(found.place.map(|place| (name.to_string(), place)));
             self.partitions.insert(name.clone(), root);
         }
         Ok(())
@@ -195,23 +162,4 @@ fn by_index(found: Found) -> (usize, Found) {
 
 fn alter(publication: &str, what: &str) -> String {
     format!("`ALTER PUBLICATION {} {what}`", escape_identifier(publication))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_table_that_came_or_went_is_no_gap_and_one_that_was_made_again_is() {
-        let places = |pairs: &[(&str, &str)]| {
-            Places(pairs.iter().map(|(name, place)| ((*name).into(), (*place).into())).collect())
-        };
-        let earlier = places(&[("public.a", "1/7"), ("public.b", "2/7")]);
-        assert!(earlier.continue_from(&earlier));
-        assert!(places(&[("public.a", "1/7"), ("public.c", "3/7")]).continue_from(&earlier));
-        assert!(!places(&[("public.a", "1/8")]).continue_from(&earlier));
-        assert!(earlier.continue_from(&Places::default()));
-        assert!(places(&[("public.a", "1/7")]).are_all_in(&earlier));
-        assert!(!earlier.are_all_in(&places(&[("public.a", "1/7")])));
-    }
 }

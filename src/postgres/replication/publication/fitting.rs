@@ -19,33 +19,13 @@ WHERE schema.nspname ~ $1::text
   AND schema.nspname !~ '^(pg_.*|information_schema|pgoutbox)$'
 ORDER BY schema.nspname, class.relname";
 
-// Its entry is as old as its place in the publication; a publication of all tables has none.
-const LATE: &str = "\
-SELECT EXISTS (
-    SELECT FROM $table$
-    WHERE ($3::boolean OR tableoid = $1::text::regclass) AND age(xmin) > (
-        SELECT min(age(entry.since))
-        FROM pg_publication AS publication
-        CROSS JOIN LATERAL (
-            SELECT xmin AS since FROM pg_publication_rel
-            WHERE prpubid = publication.oid AND prrelid = $1::text::regclass
-            UNION ALL
-            SELECT pg_publication_namespace.xmin FROM pg_publication_namespace
-            JOIN pg_class ON relnamespace = pnnspid
-            WHERE pnpubid = publication.oid AND pg_class.oid = $1::text::regclass) AS entry
-        WHERE publication.pubname = $2::text::name))";
-
-/// Whether `table` has rows that are older than its place in the publication, and so never came. An inheritance child
-/// is read through its `root`, on which the relay has its privileges.
-pub async fn came_late(
+/// The tables whose names match these regular expressions.
+pub async fn matching(
     session: &SqlSession,
-    publication: &str,
-    table: &TableName,
-    root: &TableName,
-) -> Result<bool, Failure> {
-    let (doing, name) = (format!("checking for existing rows in `{table}`"), table.sql());
-    let sql = LATE.replace("$table$", &root.sql());
-    Ok(session.query_one(&doing, &sql, &[&name, &publication, &(table == root)]).await?.get(0))
+    schema: &str,
+    table: &str,
+) -> Result<Vec<TableName>, Failure> {
+    session.read("listing tables that match a pattern", FITTING, &[&schema, &table]).await
 }
 
 /// The configured tables: those that are named, and all that fit a pattern now.
@@ -56,10 +36,7 @@ pub async fn tables(
     let mut tables = source.tables.clone();
     for pattern in &source.patterns {
         let (schema, table) = pattern.expressions();
-        let doing = format!("listing tables that match `{}`", pattern.name());
-        for TableName { schema, table } in
-            session.read::<TableName>(&doing, FITTING, &[&schema, &table]).await?
-        {
+        for TableName { schema, table } in matching(session, schema, table).await? {
             let is_known = |it: &TableConfig| it.schema == schema && it.table == table;
             if !tables.iter().any(is_known) {
                 tables.extend(source.table(&schema, &table));

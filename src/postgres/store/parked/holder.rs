@@ -7,8 +7,11 @@ use tokio_postgres::types::ToSql;
 
 use super::text::TextColumn;
 use crate::outbox::Place;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{SqlSession, functions};
+use crate::postgres::replication::quote::literal;
+use crate::postgres::table::Incarnation;
 use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
 
 /// The code of the failure of a write after another relay took the slot.
 pub const OTHER_HOLDER: &str = "epoch";
@@ -24,41 +27,66 @@ pub struct ParkingHolder {
     pub slot: String,
     /// One more each time that a session gets the slot.
     pub epoch: i64,
+    pub incarnation: Incarnation,
+    /// The session confirms a slot. Otherwise it must call no WAL function.
+    pub streams: bool,
     pub(super) column: TextColumn,
 }
 
 impl ParkingHolder {
-    /// Takes the right from whoever had it, and forgets copies of events that the slot sends again.
+    /// Raises the epoch without reading the relay's progress.
+    #[cfg(feature = "internals")]
     pub async fn take(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
+        Self::take_on(session, slot, Incarnation::read(session).await?).await
+    }
+
+    /// Takes the right from whoever had it, and forgets copies of events that the slot sends again.
+    pub(in crate::postgres::store) async fn take_on(
+        session: &SqlSession,
+        slot: &str,
+        incarnation: Incarnation,
+    ) -> Result<Self, Failure> {
         let doing = "taking over `pgoutbox.parked`";
         let Some(row) = session.query_opt(doing, TAKE, &[&slot]).await? else {
             return Err(Failure::definite(format!("{doing}: slot `{slot}` has no relay state"))
                 .fix("`pgoutbox init`"));
         };
         let column = TextColumn::of(row.get(1));
-        let holder = Self { slot: slot.to_owned(), epoch: row.get(0), column };
+        let holder =
+            Self { slot: slot.to_owned(), epoch: row.get(0), incarnation, streams: true, column };
         let copies = "DELETE FROM pgoutbox.parked AS kept USING holder \
                       WHERE kept.slot = holder.slot AND kept.fate = 'halted'";
         holder.change(session, doing, copies, &[]).await?;
         Ok(holder)
     }
 
-    /// Forgets events from `place` on that a table brings again, as a condition in SQL says: at another place, and with
-    /// earlier events of their keys, which must not wait for them.
-    pub async fn forget_from(
-        &self,
-        session: &SqlSession,
-        place: Place,
-        comes_again: &str,
-    ) -> Result<(), Failure> {
-        let copies = format!(
-            "DELETE FROM pgoutbox.parked AS kept USING holder
-             WHERE kept.slot = holder.slot AND kept.fate IN ('parked', 'dead')
-               AND (kept.commit_lsn, kept.ordinal) >= ($3::text::pg_lsn, $4::bigint) AND {comes_again}"
-        );
-        let (position, ordinal) = (place.commit_lsn.to_string(), i64::from(place.ordinal));
-        let doing = "removing events that will be redelivered from `pgoutbox.parked`";
-        self.change(session, doing, &copies, &[&position, &ordinal]).await.map(drop)
+    /// An SQL condition that holds while this session has the epoch, on the server where it took it.
+    pub fn has_epoch(&self) -> String {
+        format!("EXISTS ({})", self.own_row())
+    }
+
+    /// The same, and no other session can take the epoch until the transaction ends.
+    pub fn locks_epoch(&self) -> String {
+        format!("EXISTS ({} FOR SHARE)", self.own_row())
+    }
+
+    fn own_row(&self) -> String {
+        let Self { slot, epoch, incarnation, .. } = self;
+        format!(
+            "SELECT FROM pgoutbox.relay WHERE slot = {} AND epoch = {epoch} AND {}",
+            literal(slot),
+            incarnation.condition()
+        )
+    }
+
+    /// The stream position from which on the session's writes so far are as durable as the slot (guarantee 3).
+    pub async fn barrier(&self, session: &SqlSession) -> Result<Lsn, Failure> {
+        if !self.streams {
+            // The checkpoint follows these writes in the same WAL.
+            return Ok(Lsn::ZERO);
+        }
+        // Without a code, because the write itself has not failed.
+        functions::wal_end(session).await.map_err(|failure| Failure::transient(failure.to_string()))
     }
 
     /// Runs `sql`, which changes rows `AS kept` and is joined with `holder`: that has a row only while the right is ours.
@@ -72,10 +100,11 @@ impl ParkingHolder {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Place>, Failure> {
+        let same_server = self.incarnation.condition();
         let sql = format!(
             "WITH holder AS MATERIALIZED (
                  SELECT slot, set_config('synchronous_commit', 'local', true)
-                 FROM pgoutbox.relay WHERE slot = $1 AND epoch = $2 FOR SHARE
+                 FROM pgoutbox.relay WHERE slot = $1 AND epoch = $2 AND {same_server} FOR SHARE
              ), changed AS ({sql} RETURNING kept.commit_lsn, kept.ordinal)
              SELECT EXISTS (SELECT FROM holder),
                     ARRAY(SELECT concat(commit_lsn, ':', ordinal) FROM changed

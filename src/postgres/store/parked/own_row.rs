@@ -6,13 +6,14 @@ use super::text::TextColumn;
 use crate::outbox::{OutboxEvent, Role, RoleSource, Value};
 use crate::postgres::client::{SqlSession, is_lasting};
 use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::replication::rows::{Rows, unique_key};
+use crate::postgres::replication::rows::unique_key;
+use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
 const DOING: &str = "looking up an event's outbox row";
 
 // Without an encoding of its own, the database may have bytes that no text of ours can hold.
-const ENCODING: &str =
+pub(super) const ENCODING: &str =
     "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END";
 
 /// Whether the event's row is still in its table, as far as the relay may see.
@@ -57,7 +58,7 @@ pub(super) async fn values(
 ///
 /// The events may be of any table, because theirs may have been renamed since they were parked. So may the ID column:
 /// if an event has no column of that name, each of its values with the ID's type counts.
-pub fn needed_rows(rows: &Rows) -> String {
+pub fn needed_rows(rows: &Table) -> String {
     let by_reference = "table_schema <> '' AND column_lengths IS NOT NULL";
     format!(
         "{} UNION ALL
@@ -69,15 +70,15 @@ pub fn needed_rows(rows: &Rows) -> String {
         ids(rows, by_reference),
         unescaped("value"),
         stored_forms(&rows.id),
-        literal(&rows.table.sql()),
+        literal(&rows.name.sql()),
         literal(&rows.id),
     )
 }
 
 /// The ids, as a query, of the table's events that the relay with this `slot` has yet to deliver.
-pub fn parked_ids(rows: &Rows, slot: &str) -> String {
+pub fn parked_ids(rows: &Table, slot: &str) -> String {
     let (slot, schema, table) =
-        (literal(slot), stored_forms(&rows.table.schema), stored_forms(&rows.table.table));
+        (literal(slot), stored_forms(&rows.name.schema), stored_forms(&rows.name.table));
     ids(
         rows,
         &format!(
@@ -89,7 +90,7 @@ pub fn parked_ids(rows: &Rows, slot: &str) -> String {
 /// A query for the ids of the stored events that meet `condition`, as `concat(id)` prints them under `TEXT_FORMAT`.
 ///
 /// The stored column value comes first, because the event's id may be formatted differently (`char(n)`, timestamps).
-fn ids(rows: &Rows, condition: &str) -> String {
+fn ids(rows: &Table, condition: &str) -> String {
     format!(
         "SELECT coalesce((SELECT CASE WHEN is_escaped THEN {} ELSE value END
                           FROM unnest(column_names, column_values) AS stored (name, value)
@@ -106,7 +107,7 @@ fn unescaped(text: &str) -> String {
 }
 
 /// An SQL list of the escaped forms that `name` can have, depending on the database's encoding.
-fn stored_forms(name: &str) -> String {
+pub(super) fn stored_forms(name: &str) -> String {
     [TextColumn::Unicode, TextColumn::Ascii]
         .map(|it| literal(&it.escape(name.as_bytes())))
         .join(", ")

@@ -1,4 +1,4 @@
-//! Updates stored events after a change of the configuration, or a rename of their columns.
+//! Updates stored events after a change of the configuration, or a rename of their table or its columns.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +14,7 @@ use super::{ParkingHolder, read};
 use crate::config::Config;
 use crate::outbox::{Role, RoleSource};
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{Assignment, Fate, ParkedEvent, Rerouter, qualified_name};
@@ -79,6 +80,40 @@ pub async fn reroute(
         );
     }
     Ok(())
+}
+
+/// Moves the stored events of each table from its old name to its new one. Call [`reroute`] afterwards.
+///
+/// This is one statement, so tables can swap names, and it can be part of the transaction that records the new names.
+pub async fn rename_tables(
+    session: &SqlSession,
+    holder: &ParkingHolder,
+    renames: &[(TableName, TableName)],
+) -> Result<(), Failure> {
+    if renames.is_empty() {
+        return Ok(());
+    }
+    let text = |name: &str| holder.column.escape(name.as_bytes()).into_owned();
+    let rename = |(old, new): &(TableName, TableName)| {
+        json!({
+            "old_schema": text(&old.schema), "old_name": text(&old.table),
+            "table_schema": text(&new.schema), "table_name": text(&new.table),
+        })
+    };
+    let renames = renames.iter().map(rename).collect::<Value>().to_string();
+    let sql = format!(
+        "UPDATE pgoutbox.parked AS kept
+         SET table_schema = given.table_schema, table_name = given.table_name, unit_hash = {}
+         FROM holder, json_to_recordset($3::text::json)
+              AS given (old_schema text, old_name text, table_schema text, table_name text)
+         WHERE kept.slot = holder.slot
+           AND (kept.table_schema, kept.table_name) = (given.old_schema, given.old_name)",
+        unit_hash("kept", "given")
+    );
+    holder
+        .change(session, "renaming the tables of parked events", &sql, &[&renames])
+        .await
+        .map(drop)
 }
 
 async fn page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<PageRow>, Failure> {

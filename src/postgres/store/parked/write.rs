@@ -6,7 +6,6 @@ use super::stored::{COLUMNS, REFUSAL, StoredEvent, StoredRefusal};
 use super::{ParkingHolder, own_row};
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::marker;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{Fate, ParkedEvent, Refusal};
@@ -45,7 +44,7 @@ pub async fn park(
     let written: HashSet<Place> = written.into_iter().collect();
     let places = events.iter().map(|event| event.place);
     Ok(ParkedWrite {
-        position: position_after(session).await?,
+        position: holder.barrier(session).await?,
         missing: places.filter(|place| !written.contains(place)).collect(),
     })
 }
@@ -128,12 +127,7 @@ pub async fn remove(
     let sql = format!("DELETE FROM pgoutbox.parked AS kept USING holder WHERE {AT_PLACES}");
     let doing = "removing from `pgoutbox.parked`";
     holder.change(session, doing, &sql, &[&positions, &ordinals]).await?;
-    position_after(session).await
-}
-
-/// The end of the WAL after a write. If that fails, no code may say that the write has failed.
-async fn position_after(session: &SqlSession) -> Result<Lsn, Failure> {
-    marker::wal_end(session).await.map_err(|failure| Failure::transient(failure.to_string()))
+    holder.barrier(session).await
 }
 
 /// Notes that a parked event was refused again.

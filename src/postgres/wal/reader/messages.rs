@@ -11,10 +11,11 @@ use tracing::warn;
 use super::super::relation::{TableKind, table_name};
 use super::{Open, Reader};
 use crate::config::{OnOperation, Operation};
-use crate::outbox::{LogicalMessage, OutboxEvent, Position, Tuple};
+use crate::outbox::{LogicalMessage, OutboxEvent, Position, Transaction, Tuple};
 use crate::postgres::pgoutput::{Message, Relation};
 use crate::postgres::replication::publication::{self, Stranger};
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::store::Stored;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::lsn::Lsn;
@@ -32,10 +33,11 @@ impl Reader {
                 self.insert(relation_id, columns, row)?;
             }
             Message::Begin(transaction) => {
-                self.transaction = Some(Open { transaction, announced: false });
+                self.begin(transaction);
             }
             Message::Commit { end_lsn } => self.commit(end_lsn),
             Message::Relation(relation) => {
+                self.unchecked.insert(relation.id);
                 self.relations.set(relation);
                 // The table may have changed what the publication covers of it.
                 self.channels.marks.look_wanted.notify_one();
@@ -50,6 +52,21 @@ impl Reader {
             Message::Other => {}
         }
         Ok(())
+    }
+
+    fn begin(&mut self, transaction: Transaction) {
+        match self.subscription.drain.as_ref().filter(|drain| transaction.commit_lsn >= drain.end) {
+            None => {
+                self.transaction =
+                    Some(Open { transaction, announced: false, ordinal: 0, has_skipped: false })
+            }
+            // Polling reads the rest.
+            Some(_) => {
+                self.channels.marks.hear_idle(transaction.commit_lsn);
+                *self.channels.marks.stopped_at.lock() = Some(Instant::now());
+                self.halted = true;
+            }
+        }
     }
 
     fn insert(&mut self, relation_id: u32, columns: u16, row: Bytes) -> Result<(), Failure> {
@@ -77,7 +94,22 @@ impl Reader {
                 "a row's column count does not match its Relation message",
             ));
         }
-        self.event(OutboxEvent { shape, tuple })
+        if !self.unchecked.is_empty() && self.unchecked.remove(&relation_id) {
+            self.admit(relation_id)?;
+            if self.halted {
+                return Ok(());
+            }
+        }
+        let event = OutboxEvent { shape, tuple };
+        self.witness(relation_id, &event);
+        match self.transaction.filter(|open| self.was_backfilled(&event, &open.transaction)) {
+            Some(open) => {
+                self.transaction =
+                    Some(Open { ordinal: open.ordinal + 1, has_skipped: true, ..open })
+            }
+            None => self.event(event)?,
+        }
+        Ok(())
     }
 
     /// Messages of other prefixes come too, and are nobody's concern.
@@ -105,10 +137,10 @@ impl Reader {
         let open = self.transaction.as_mut();
         let open =
             open.ok_or_else(|| Failure::transient("received a row outside a transaction"))?;
-        if !open.announced {
-            open.announced = true;
-            self.changes.push(Change::Begin(open.transaction, 0));
+        if !open.announced || open.has_skipped {
+            self.changes.push(Change::Begin(open.transaction, open.ordinal));
         }
+        (open.announced, open.has_skipped, open.ordinal) = (true, false, open.ordinal + 1);
         self.changes.push(Change::Event(event));
         Ok(())
     }
@@ -120,7 +152,19 @@ impl Reader {
         let asked = async {
             let session = self.subscription.connect().await?;
             let source = &self.subscription.source;
-            publication::stranger(&session, source, relation.id, &name).await
+            let stored = match self.subscription.checkpointed_slot() {
+                Some(slot) => Stored::read(&session, slot).await?,
+                None => None,
+            };
+            let known = stored.iter().flat_map(Stored::tables).find(|(oid, _)| *oid == relation.id);
+            let is_ours =
+                known.as_ref().is_some_and(|(_, it)| source.kind(&it.schema, &it.table).is_some());
+            let stranger =
+                publication::stranger(&session, source, relation.id, &name, is_ours).await?;
+            if known.is_some() && matches!(stranger, Stranger::Published) {
+                warn!(table = %name, "a table of this relay is not in this configuration; its rows stay unpublished");
+            }
+            Ok(stranger)
         };
         let asked = async { tokio::time::timeout(ASKING, asked).await };
         self.channels.runtime.block_on(asked).unwrap_or_else(|_| {

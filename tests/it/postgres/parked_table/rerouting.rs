@@ -8,6 +8,7 @@ use crate::support::Server;
 
 on_postgres!(
     rerouting_covers_every_page_and_writes_only_changed_rows,
+    tables_can_swap_names,
     a_halted_copy_takes_its_new_sink,
     a_row_is_needed_after_its_id_column_is_renamed,
 );
@@ -35,6 +36,16 @@ async fn rerouting_covers_every_page_and_writes_only_changed_rows(server: Server
     assert_ne!(sink, events[0].sink);
     scene.park(&[ParkedEvent { sink, ..scene.event(at(2, 0), Some("a\\b")) }]).await;
     assert_eq!(queues(&scene).await, ["outbox 2101"]);
+}
+
+async fn tables_can_swap_names(server: Server) {
+    let scene = Scene::new(server).await;
+    let swap = [(table("outbox"), table("other")), (table("other"), table("outbox"))];
+    for commit in 1..=3 {
+        parked::rename_tables(&scene.session, &scene.holder, &swap).await.unwrap();
+        scene.park(&[scene.event(at(commit, 0), Some("a"))]).await;
+    }
+    assert_eq!(queues(&scene).await, ["outbox 2", "other 1"]);
 }
 
 async fn a_halted_copy_takes_its_new_sink(server: Server) {

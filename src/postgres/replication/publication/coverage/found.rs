@@ -66,15 +66,6 @@ SELECT wanted.index - 1 AS index,
              JOIN pg_class AS part ON part.oid = tree.relid
              JOIN pg_namespace AS part_schema ON part_schema.oid = part.relnamespace
              WHERE tree.relid <> class.oid) AS partitions,
-       (SELECT concat_ws('/', class.oid, publication.oid, publication.xmin,
-                         (SELECT string_agg(entry.oid::text, '/' ORDER BY entry.oid)
-                          FROM pg_publication_rel AS entry
-                          WHERE entry.prpubid = publication.oid
-                            AND entry.prrelid = ANY (ARRAY(
-                                SELECT class.oid
-                                UNION SELECT relid FROM pg_partition_ancestors(class.oid)))))
-        FROM pg_publication AS publication
-        WHERE publication.pubname = $3::text::name) AS place,
        (SELECT 'SET ALL TABLES' || coalesce(' EXCEPT (TABLE ' || string_agg(
                    entry.prrelid::regclass::text, ', ' ORDER BY entry.oid) || ')', '')
         FROM pg_publication AS publication
@@ -111,7 +102,6 @@ pub(super) struct Found {
     /// The table or partitions of it that have no replica identity.
     pub(super) keyless: Vec<TableName>,
     pub(super) partitions: Vec<TableName>,
-    pub(super) place: Option<String>,
     /// For a publication of all tables: the change that includes this one too, and still leaves out the
     /// others.
     include: Option<String>,

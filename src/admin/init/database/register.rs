@@ -1,0 +1,221 @@
+//! Creates a relay's state and its slot, and registers tables that are added later.
+
+use std::sync::Arc;
+
+use super::existing::Existing;
+use super::{APPLICATION_NAME, Init};
+use crate::config::SourceMode;
+use crate::postgres::client::{self, functions};
+use crate::postgres::preflight::{self, Context};
+use crate::postgres::replication::slot;
+use crate::postgres::store::state::{Source, State};
+use crate::postgres::store::{self, Decision, Edit, StateFormat, Stored, View, relays};
+use crate::postgres::table::{Catalog, Progress};
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+
+/// Where a new relay starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Start {
+    Tables,
+    NewSlot(Lsn),
+    /// Its backlog is unknown, so nothing is published until it has been streamed.
+    AdoptedSlot(Lsn),
+}
+
+impl Init<'_> {
+    /// Registers the tables that are new to an existing relay. It precedes their publication, so they are owed from now on
+    /// even if a relay with the old configuration skips their rows.
+    pub(super) async fn register_added(&mut self, name: &str) -> Result<(), Failure> {
+        let Context { config, session, .. } = self.context;
+        let source = &config.source;
+        if StateFormat::read(session, name).await? == StateFormat::V0 {
+            return Ok(());
+        }
+        let Some(View { stored, catalog, .. }) =
+            View::read(session, source).await?.filter(|it| it.stored.is_trusted)
+        else {
+            return Ok(());
+        };
+        let known = stored.state(&catalog, Some(source));
+        // A new tenant of a known pattern is owed from its first row.
+        let added = catalog
+            .tables
+            .values()
+            .filter(|it| known.entry(it.oid).is_none() && !known.registry.matches(&it.name));
+        let added: Vec<_> = added.map(Arc::clone).collect();
+        if added.is_empty()
+            && (self.options.backfill == Some(true) || self.options.existing_where.is_some())
+        {
+            self.say("warning", "`--existing` has no effect, because the relay already reads these tables; `pgoutbox resend` sends earlier rows")?;
+        }
+        let mut remembered = known.clone();
+        remembered.remember(source);
+        if added.is_empty()
+            && !self.options.prune
+            && (remembered == known || stored.current().is_none())
+        {
+            return Ok(());
+        }
+        let existing = self.existing(added).await?;
+        let edit = Edit::begin(session, name).await?;
+        let View { stored, catalog, .. } = View::require(session, source).await?;
+        let mut state = stored.state(&catalog, Some(source));
+        if self.options.prune {
+            self.prune(&mut state, &catalog)?;
+        }
+        state.remember(source);
+        existing.register(&mut state, true);
+        edit.commit(&state).await
+    }
+
+    fn prune(&mut self, state: &mut State, catalog: &Catalog) -> Result<(), Failure> {
+        let registry = state.registry_mut();
+        (registry.names, registry.patterns) = Default::default();
+        for (oid, entry) in &mut registry.tables {
+            match catalog.tables.get(oid) {
+                None => self.say(
+                    "removed",
+                    &format!(
+                        "table {} from the relay state; its unpublished rows are not sent",
+                        entry.name
+                    ),
+                )?,
+                Some(table) if table.filter.is_none() && entry.filter.take().is_some() => {
+                    self.say(
+                        "removed",
+                        &format!(
+                            "the stored row filter of table {}; restart the relay",
+                            entry.name
+                        ),
+                    )?;
+                }
+                Some(_) => {}
+            }
+        }
+        registry.tables.retain(|oid, _| catalog.tables.contains_key(oid));
+        Ok(())
+    }
+
+    pub(super) async fn slot(&mut self, name: &str) -> Result<(), Failure> {
+        let Context { config, session, .. } = self.context;
+        let found = slot::describe(session, name).await?;
+        let view = View::read(session, &config.source).await?;
+        let position = found
+            .as_ref()
+            .and_then(|slot| slot.confirmed_flush_lsn)
+            .map(slot::untagged)
+            .unwrap_or_default();
+        match preflight::judge(&self.context, name, found.as_ref(), view.as_ref()).await? {
+            (Decision::NeverMade(_), _) => self.new_relay(name).await,
+            (_, Some(failure)) => Err(failure),
+            (Decision::RunFromTables, _) => self.say(
+                "deferred",
+                &format!("slot {name}: `run` creates it once the backfill has caught up"),
+            ),
+            (Decision::Adopt, _) => {
+                let existing = match self.options.backfill {
+                    Some(true) => self.all_existing().await?,
+                    _ => {
+                        Existing::unknown(Catalog::read(session, &config.source, Vec::new()).await?)
+                    }
+                };
+                self.create_state(name, &existing, Start::AdoptedSlot(position)).await?;
+                self.say("adopted", &format!("slot {name}"))
+            }
+            _ => self.say("exists", &format!("slot {name}")),
+        }
+    }
+
+    async fn new_relay(&mut self, name: &str) -> Result<(), Failure> {
+        let existing = self.all_existing().await?;
+        if !existing.sends {
+            let position = self.create_slot(name).await?;
+            self.create_state(name, &existing, Start::NewSlot(position)).await?;
+            return self.say("created", &format!("relay state for slot {name}"));
+        }
+        self.create_state(name, &existing, Start::Tables).await?;
+        // A slot would retain WAL during the backfill. But only a slot retains logical messages, and rows of an outbox
+        // that is empty because they are deleted at once.
+        if self.context.config.source.messages.is_empty() && existing.has_rows {
+            return self
+                .say("deferred", &format!("slot {name}: `run` creates it after the backfill"));
+        }
+        let (position, session) = (self.create_slot(name).await?, self.context.session);
+        let mut edit = Edit::begin(session, name).await?;
+        let View { mut state, catalog, .. } =
+            View::require(session, &self.context.config.source).await?;
+        state.attach_slot(position);
+        store::record_slot(session, name, position).await?;
+        edit.take(&mut state, &catalog).await?;
+        edit.commit(&state).await
+    }
+
+    async fn create_slot(&mut self, name: &str) -> Result<Lsn, Failure> {
+        let creator = client::connect(self.admin, APPLICATION_NAME).await?;
+        let created =
+            slot::create(creator, self.context.session, name, self.options.timeout).await?;
+        let failover = if created.failover { ", failover" } else { "" };
+        self.say("created", &format!("slot {name} at {}{failover}", created.position))?;
+        Ok(created.position)
+    }
+
+    /// Stores a new relay with its choice of existing rows, in one transaction.
+    pub(super) async fn create_state(
+        &mut self,
+        name: &str,
+        existing: &Existing,
+        start: Start,
+    ) -> Result<(), Failure> {
+        let Context { config, session, .. } = self.context;
+        let (source, mut state) = (&config.source, State::default());
+        let origin = if existing.sends { Progress::default() } else { existing.now.clone() };
+        match start {
+            Start::Tables => state.checkpoint.source = Source::Tables,
+            Start::NewSlot(position) | Start::AdoptedSlot(position) => {
+                state.checkpoint.position = position
+            }
+        }
+        (state.checkpoint.progress, state.checkpoint.at) = (origin.clone(), existing.at.clone());
+        existing.register(&mut state, false);
+        let catalog = Catalog::read(session, source, state.oids()).await?;
+        state.observe(source, &catalog);
+        let has_columns = StateFormat::of_table(session).await? == StateFormat::Current;
+        let mut edit = Edit::begin(session, name).await?;
+        // A concurrent `init` may have been faster.
+        if !store::create_relay(
+            session,
+            name,
+            state.checkpoint.position,
+            !matches!(start, Start::AdoptedSlot(_)),
+        )
+        .await?
+        {
+            return edit.end().await;
+        }
+        match source.mode {
+            SourceMode::Wal => {
+                store::set_timeline(session, name, functions::timeline(session).await?).await?
+            }
+            SourceMode::Table => {
+                let others = Stored::all(session).await?;
+                for table in catalog.tables.values() {
+                    let Ok(Some(mark)) = table.polling_mark() else { continue };
+                    relays::mark_conflict(&others, name, table, table.filter.as_ref(), &mark)
+                        .map_or(Ok(()), Err)?;
+                    state.edit(table.oid, |entry| (entry.mark, entry.pin) = (Some(mark), None));
+                }
+            }
+        }
+        if !has_columns {
+            return edit.end().await;
+        }
+        edit.set_origin(Some(&origin.snapshot).filter(|it| !it.is_empty())).await?;
+        // Events of a deleted predecessor may come from another server.
+        let holder = edit.take(&mut state, &catalog).await?;
+        if !matches!(start, Start::AdoptedSlot(_)) {
+            holder.renumber(session).await?;
+        }
+        edit.commit(&state).await
+    }
+}

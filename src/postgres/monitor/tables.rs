@@ -1,0 +1,69 @@
+//! Counts the unpublished rows of pinned and polled tables, from the stored state.
+
+use tokio::time::Instant;
+
+use crate::config::{Config, SourceMode};
+use crate::postgres::client::SqlSession;
+use crate::postgres::gap::TableGap;
+use crate::postgres::poll::{Backlog, BacklogCounter};
+use crate::postgres::store::Stored;
+use crate::postgres::store::state::{Registry, State};
+use crate::postgres::table::Catalog;
+use crate::primitives::failure::Failure;
+
+/// Counting gaps takes at most this fraction of the time, as its inverse.
+const DUTY: u32 = 20;
+
+#[derive(Debug, Default)]
+pub(super) struct TableMonitor {
+    /// With the OIDs that it was read for.
+    catalog: Option<(Catalog, Vec<u32>)>,
+    counter: BacklogCounter,
+    /// The last gaps, valid for this registry until then.
+    gaps: Option<(Vec<TableGap>, Registry, Instant)>,
+}
+
+impl TableMonitor {
+    /// The gaps, and the backlog if the tables are polled.
+    pub(super) async fn look(
+        &mut self,
+        session: &SqlSession,
+        config: &Config,
+        role: &str,
+    ) -> Result<(Vec<TableGap>, Option<Backlog>), Failure> {
+        let (source, polls) = (&config.source, config.source.mode == SourceMode::Table);
+        let Some(slot) = &source.slot else { return Ok((Vec::new(), None)) };
+        let Some(stored) = Stored::read(session, slot).await? else {
+            return Ok((Vec::new(), None));
+        };
+        let may_have_gaps = stored.is_trusted && stored.current().is_some_and(State::may_have_gaps);
+        if !may_have_gaps && (!polls || self.counter.is_idle(session, &stored).await?) {
+            return Ok((Vec::new(), polls.then_some(Backlog::EMPTY)));
+        }
+        let (catalog, _) = match self.catalog.take() {
+            Some(known)
+                if known.1 == stored.oids() && !known.0.is_stale(session, source).await? =>
+            {
+                self.catalog.insert(known)
+            }
+            _ => self
+                .catalog
+                .insert((Catalog::read(session, source, stored.oids()).await?, stored.oids())),
+        };
+        let state = stored.state(catalog, Some(source));
+        self.gaps.take_if(|(_, registry, until)| {
+            !may_have_gaps || *registry != *state.registry || *until <= Instant::now()
+        });
+        if may_have_gaps && self.gaps.is_none() {
+            let began = Instant::now();
+            let gaps = state.gaps(session, source, catalog, role).await;
+            self.gaps =
+                Some((gaps, Registry::clone(&state.registry), began + began.elapsed() * DUTY));
+        }
+        let backlog = match polls {
+            true => Some(self.counter.count(session, &stored, &state, catalog).await?),
+            false => None,
+        };
+        Ok((self.gaps.as_ref().map(|(gaps, ..)| gaps.clone()).unwrap_or_default(), backlog))
+    }
+}

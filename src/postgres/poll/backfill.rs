@@ -1,0 +1,246 @@
+//! Sends a pinned table's unpublished rows up to its target. Rows without an order value come first.
+
+use std::sync::Arc;
+
+use tracing::info;
+
+use super::poller::{Poller, SHORTEST};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::rows::block_count;
+use crate::postgres::store::state::{BackfillCursor, Phase, Source, State, Target};
+use crate::postgres::survey::{Goal, Outcome};
+use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select};
+use crate::postgres::table::{Incarnation, Table};
+use crate::primitives::failure::Failure;
+use crate::primitives::sabotage::{self, Fault};
+
+/// Blocks that one statement of a physical scan reads: 4 MiB.
+const BLOCKS: i128 = 512;
+
+impl Poller {
+    /// Reads one page, if a backfill is ready. Returns whether one was.
+    pub(super) async fn backfill(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+        let polls = self.feed.ledger.state.checkpoint.source == Source::Tables;
+        if polls {
+            // A table that rejoins during a round would take that round's cursor for its own.
+            if self.round.is_some() {
+                return Ok(false);
+            }
+            self.survey();
+        }
+        let state = &self.feed.ledger.state;
+        let current = state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
+        let ready = self
+            .pinned()
+            .filter(|table| !self.is_suspended(table) && (!polls || self.needs_backfill(table)));
+        let ready =
+            ready.filter_map(|table| Some((table, state.target(&self.polling.source, table)?)));
+        let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
+        else {
+            return Ok(false);
+        };
+        let (table, target) = (Arc::clone(table), target.clone());
+        let read = self.backfill_page(session, &table, target).await;
+        self.after_read(&table, read).map(|()| true)
+    }
+
+    /// Whether a backfill can read its next page at once.
+    pub(super) fn is_backfilling(&self) -> bool {
+        let state = &self.feed.ledger.state;
+        self.pinned().any(|table| {
+            state.target(&self.polling.source, table).is_some()
+                && !self.is_suspended(table)
+                && self.needs_backfill(table)
+        })
+    }
+
+    fn survey(&mut self) {
+        let state = &self.feed.ledger.state;
+        let wanted = self.pinned().filter(|table| {
+            self.needs_backfill(table) && state.target(&self.polling.source, table).is_none()
+        });
+        let wanted = wanted.map(|table| (Arc::clone(table), Goal::Target)).collect();
+        let mut targets = Vec::new();
+        for (table, outcome) in self.surveys.sync(state, wanted) {
+            match outcome {
+                Outcome::Target(target) => targets.push((table.oid, target)),
+                other => other
+                    .failure()
+                    .into_iter()
+                    .for_each(|failure| self.note_survey_error(&table, failure)),
+            }
+        }
+        if !targets.is_empty() {
+            self.feed.ledger.record(move |state| {
+                targets.iter().for_each(|(oid, target)| state.set_target(*oid, target))
+            });
+        }
+    }
+
+    fn note_survey_error(&mut self, table: &Table, failure: &Failure) {
+        if self.feed.ledger.state.pin_of(table.oid).is_some_and(|pin| pin.error.is_none()) {
+            let grants =
+                (!table.may_select()).then(|| table.select_fix(&self.polling.settings.user));
+            let fix = grants.as_deref().or(failure.known_fix());
+            tracing::warn!(table = %table.name, %failure, fix, "polling of a table is suspended; its rows stay unpublished");
+        }
+        self.note_error(table.oid, failure);
+    }
+
+    async fn backfill_page(
+        &mut self,
+        session: &SqlSession,
+        table: &Arc<Table>,
+        target: Target,
+    ) -> Result<(), Failure> {
+        let (oid, limits) = (table.oid, self.prepare_page(session, table).await?);
+        let (state, incarnation) =
+            (&self.feed.ledger.state, &self.feed.ledger.owner.holder.incarnation);
+        let scan = Scan { session, incarnation, table, target: &target, limits, state };
+        let (page, next) = match state
+            .checkpoint
+            .backfill
+            .clone()
+            .filter(|cursor| cursor.oid == oid)
+        {
+            Some(cursor) => scan.page(cursor).await?,
+            None => {
+                info!(table = %table.name, reason = state.pin_of(oid).map(|pin| &*pin.reason), "backfill started");
+                scan.first_page().await?
+            }
+        };
+        self.feed.dispatch(session, table, page.rows, self.stored.entry(oid).or_default()).await?;
+        if next.is_none() {
+            info!(table = %table.name, "the backfill has read all rows");
+            self.pause = SHORTEST;
+        }
+        self.feed.ledger.record(move |state| match &next {
+            Some(_) => state.checkpoint.backfill.clone_from(&next),
+            None => state.backfilled(oid, &target.progress),
+        });
+        Ok(())
+    }
+}
+
+struct Scan<'a> {
+    session: &'a SqlSession,
+    incarnation: &'a Incarnation,
+    state: &'a State,
+    table: &'a Table,
+    target: &'a Target,
+    limits: PageLimits,
+}
+
+/// A page and the cursor after it; `None` at the end.
+type Scanned = Result<(RowPage, Option<BackfillCursor>), Failure>;
+
+impl Scan<'_> {
+    /// Rows without an order value are sorted by their timestamp if they fit into one page.
+    async fn first_page(&self) -> Scanned {
+        if !self.target.has_unordered {
+            return self.page(self.start_of(Phase::Ordered)).await;
+        }
+        if let Some(created_at) = self.table.created_at_sql() {
+            let place =
+                format!("row_number() OVER (ORDER BY {created_at}, cmin::text::bigint, ctid)");
+            let order = self.table.order_sql().unwrap_or("NULL".to_owned());
+            // The limit keeps a large backlog from being sorted in vain.
+            let few = format!(
+                "{order} IS NULL AND (SELECT count(*) < {1} FROM (SELECT FROM {0} WHERE {order} IS NULL AND {2} LIMIT {1}) AS counted)",
+                self.table.name.sql(),
+                self.limits.rows,
+                self.state.unsent(self.table)
+            );
+            let page = self.read(&place, &few, "NULL").await?;
+            if !page.rows.is_empty() && page.continues_after(self.limits).is_none() {
+                return Ok((page, Some(self.start_of(Phase::Ordered))));
+            }
+        }
+        self.page(self.start_of(Phase::Stable)).await
+    }
+
+    async fn page(&self, cursor: BackfillCursor) -> Scanned {
+        match cursor.phase {
+            Phase::Stable | Phase::Recent => self.unordered(cursor).await,
+            Phase::Ordered => self.ordered(cursor).await,
+        }
+    }
+
+    async fn ordered(&self, cursor: BackfillCursor) -> Scanned {
+        let Some((_, first, last)) = &self.target.range else {
+            return Ok((RowPage::default(), None));
+        };
+        let last = if sabotage::active(Fault::UnboundedBackfill) { i64::MAX } else { *last };
+        let order = Phase::Ordered.key(self.table, self.target);
+        // An explicit value or a cached sequence can put a late row below the range; the source delivers it.
+        let first = cursor.after.map_or(i128::from(*first), |after| after + 1);
+        let page =
+            self.read(&order, &format!("{order} BETWEEN {first} AND {last}"), "NULL").await?;
+        let next = page
+            .continues_after(self.limits)
+            .map(|after| BackfillCursor { after: Some(after), ..cursor });
+        Ok((page, next))
+    }
+
+    async fn unordered(&self, cursor: BackfillCursor) -> Scanned {
+        let (phase, after) = (cursor.phase, cursor.after.unwrap_or(0));
+        let (key, end) = (phase.key(self.table, self.target), (after >> 16) + BLOCKS);
+        let range = match phase {
+            Phase::Stable => {
+                format!("ctid > '({},{})' AND ctid < '({end},0)'", after >> 16, after & 0xffff)
+            }
+            _ => format!("{key} > {after}"),
+        };
+        let extra = format!(
+            "concat(({}), ' ', (SELECT sum(pg_relation_filenode(member::oid)::bigint - member) FROM unnest(ARRAY{:?}::bigint[]) AS member))",
+            block_count(&self.table.name),
+            self.table.members
+        );
+        let page = self
+            .read(&key, &format!("{} AND {range}", phase.rows(self.table, self.target)), &extra)
+            .await?;
+        let (blocks, files) = page.extra.split_once(' ').unwrap_or_default();
+        if cursor.after.is_some() && cursor.files != files {
+            return Ok((RowPage::default(), Some(self.start_of(phase))));
+        }
+        let has_blocks =
+            phase == Phase::Stable && blocks.parse().is_ok_and(|blocks: i128| end < blocks);
+        let next = match page.continues_after(self.limits).or(has_blocks.then(|| end << 16)) {
+            after @ Some(_) => BackfillCursor { after, files: files.to_owned(), ..cursor },
+            None if phase == Phase::Stable => self.start_of(Phase::Recent),
+            None => self.start_of(Phase::Ordered),
+        };
+        Ok((page, Some(next)))
+    }
+
+    async fn read(&self, place: &str, condition: &str, extra: &str) -> Result<RowPage, Failure> {
+        let Self { state, table, target, .. } = self;
+        // The next round reads the rows that were committed after the target's snapshot.
+        let is_polled =
+            match table.transaction_columns().filter(|_| state.checkpoint.source == Source::Tables)
+            {
+                Some((xid, _)) => format!(
+                    "{} AND {xid} < '{}'",
+                    target.progress.unpublished(table),
+                    target.writers_before
+                ),
+                None => "false".to_owned(),
+            };
+        let rows = format!(
+            "{} WHERE {condition} AND {} AND ({is_polled}) IS NOT TRUE ORDER BY 1 FETCH FIRST {} ROWS WITH TIES",
+            select(table, place, state.mark(table).map(|_| table.identity()).as_deref()),
+            state.unsent(table),
+            self.limits.rows
+        );
+        let query = PageQuery {
+            extra: extra.to_owned(),
+            statement_timeout: "10min",
+            ..PageQuery::new(rows)
+        };
+        query.read(self.session, table, Some(self.incarnation), self.limits).await
+    }
+
+    fn start_of(&self, phase: Phase) -> BackfillCursor {
+        BackfillCursor { oid: self.table.oid, phase, after: None, files: String::new() }
+    }
+}

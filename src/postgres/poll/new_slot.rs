@@ -1,0 +1,112 @@
+//! Creates the slot of a relay in WAL mode that has none.
+//!
+//! A slot retains WAL while a backlog is read, so the backlog comes first if every table can be polled. Logical messages
+//! cannot wait. Slot creation waits for every open transaction, and polling continues if that takes long.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::Polling;
+use super::poller::Poller;
+use crate::config::SourceMode;
+use crate::postgres::client::{SqlSession, connect};
+use crate::postgres::replication::slot;
+use crate::postgres::store::record_slot;
+use crate::postgres::store::state::Source;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::lsn::Lsn;
+
+/// How long polling pauses for the slot, which delivers in commit order.
+const PAUSE: Duration = Duration::from_secs(5);
+/// How long one attempt waits for open transactions.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct NewSlot {
+    task: JoinSet<Result<Lsn, Failure>>,
+    since: Option<Instant>,
+    position: Option<Lsn>,
+}
+
+impl Poller {
+    /// Starts or finishes the creation of the slot, if that is due. Returns whether tables may be read now.
+    pub(super) async fn tend_slot(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+        let (source, state) = (&self.polling.source, &self.feed.ledger.state);
+        if source.mode == SourceMode::Table || state.checkpoint.source == Source::Slot {
+            return Ok(true);
+        }
+        let mut tables = self.catalog.tables.values();
+        let may_poll = source.messages.is_empty()
+            && tables.all(|it| state.mark(it).is_some() || it.transaction_columns().is_some());
+        if may_poll && self.round.is_some() {
+            return Ok(true);
+        }
+        let is_stuck = |oid: u32| state.pin_of(oid).is_some_and(|pin| pin.error.is_some());
+        let has_caught_up = self.has_polled && self.pinned().all(|table| is_stuck(table.oid));
+        if self.new_slot.since.is_none() && (has_caught_up || !may_poll) {
+            self.new_slot.since = Some(Instant::now());
+            let (polling, done) = (self.polling.clone(), Arc::clone(&self.wakeup.heard));
+            self.new_slot
+                .task
+                .spawn(async move { create(&polling).await.inspect(|_| done.notify_one()) });
+        }
+        if let Some(created) = self.new_slot.task.try_join_next() {
+            self.new_slot.position =
+                Some(created.map_err(|error| {
+                    Failure::fixable("slot creation was aborted").cause(error)
+                })??);
+        }
+        let Some(position) = self.new_slot.position else {
+            return Ok(may_poll && self.new_slot.since.is_none_or(|since| since.elapsed() >= PAUSE));
+        };
+        record_slot(session, &self.feed.ledger.owner.holder.slot, position).await?;
+        self.feed.ledger.record(move |state| state.attach_slot(position));
+        self.pause = Duration::ZERO;
+        Ok(false)
+    }
+}
+
+async fn create(polling: &Polling) -> Result<Lsn, Failure> {
+    let name = polling.source.slot.as_deref().unwrap_or_default();
+    info!(slot = name, "slot creation started");
+    loop {
+        let began = Instant::now();
+        match try_create(polling, name).await {
+            Err(failure) if failure.class() == Class::Transient || began.elapsed() >= TIMEOUT => {
+                warn!(%failure, "cannot create the slot yet");
+                sleep(RETRY).await;
+            }
+            created => {
+                return created.inspect(|position| info!(%position, "slot creation finished"));
+            }
+        }
+    }
+}
+
+/// An existing slot will do wherever it starts, because every table is backfilled afterwards.
+async fn try_create(
+    Polling { settings, application_name, .. }: &Polling,
+    name: &str,
+) -> Result<Lsn, Failure> {
+    let application_name = format!("{application_name} slot");
+    let watcher = connect(settings, &application_name).await?;
+    match slot::describe(&watcher, name).await? {
+        None => {
+            Ok(slot::create(connect(settings, &application_name).await?, &watcher, name, TIMEOUT)
+                .await?
+                .position)
+        }
+        Some(found) => {
+            let position =
+                found.confirmed_flush_lsn.filter(|_| found.holder.is_none()).map(slot::untagged);
+            position.ok_or_else(|| {
+                Failure::transient(format!("slot `{name}` is in use or still being created"))
+            })
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Keeps resent rows from overtaking earlier rows that the relay has not delivered yet.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::postgres::client::SqlSession;
+use crate::postgres::store::Stored;
+use crate::postgres::table::page::LONG_READ;
+use crate::postgres::table::{Progress, Table};
+use crate::primitives::failure::Failure;
+
+/// Between two checks, plus the time that the last one took.
+const PAUSE: Duration = Duration::from_millis(100);
+/// After this time without progress, the job reports that it is waiting.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Waits until every row that the table has now is settled.
+pub(super) async fn until_delivered(
+    session: &SqlSession,
+    slot: &str,
+    table: &Table,
+) -> Result<(), Failure> {
+    let now = Progress::now(session).await?;
+    // Errs towards waiting: it includes the transactions that were still running.
+    let is_later = Progress { horizon: now.snapshot.xmax, ..now.clone() }.is_recent();
+    let (mut position, mut deadline) = (None, Instant::now() + PATIENCE);
+    while let began = Instant::now()
+        && began < deadline
+    {
+        let stored = Stored::read(session, slot).await?;
+        let Some(state) = stored.as_ref().and_then(Stored::current) else { break };
+        if state.mark(table).is_none() && state.progress(table.oid).snapshot.covers(&now.snapshot) {
+            return Ok(());
+        }
+        let sql = format!(
+            "{LONG_READ}SELECT FROM {} WHERE {} AND NOT {is_later} LIMIT 1",
+            table.name.sql(),
+            state.pending(table)
+        );
+        if session.texts("checking for undelivered rows", &sql).await?.is_empty() {
+            return Ok(());
+        }
+        if position.replace(state.checkpoint.position) < Some(state.checkpoint.position)
+            && state.pin_of(table.oid).is_none()
+        {
+            deadline = Instant::now() + PATIENCE;
+        }
+        sleep(PAUSE + began.elapsed()).await;
+    }
+    let message = format!(
+        "table `{}` has undelivered rows, which resent events must not overtake",
+        table.name
+    );
+    Err(Failure::transient(message).fix("`pgoutbox status` shows the cause"))
+}

@@ -1,0 +1,117 @@
+//! The version of a relay's stored state (docs/upgrading.md).
+//!
+//! The relay's role usually has no DDL privileges, so a new binary must run on every older format until an administrator
+//! runs `init`. The version belongs to the relay's row: relays that share a database are upgraded independently.
+
+use serde::Deserialize;
+use tokio_postgres::error::SqlState;
+
+use crate::postgres::client::SqlSession;
+use crate::postgres::schema::{TABLES, TableState, table_state};
+use crate::primitives::failure::Failure;
+
+/// The newest format that this binary can read.
+pub(super) const NEWEST: u32 = 2;
+
+/// Creates the schema and the relay's tables, or adds what tables of an earlier release lack.
+pub const CREATE: &str = concat!(
+    include_str!("../../../migrations/0002_relay.sql"),
+    include_str!("../../../migrations/0005_parked.sql"),
+    include_str!("../../../migrations/0010_format.sql")
+);
+
+/// Adds the version column. Formats 1 and 2 work without it.
+pub const ADD_VERSION: &str = include_str!("../../../migrations/0010_format.sql");
+
+// JSON, because the columns depend on the format.
+const ROWS: &str = "\
+SELECT CASE WHEN slot = $1 THEN coalesce((state ->> 'format')::integer, 1)
+            ELSE coalesce(((state ->> 'polled')::json ->> 'version')::integer, 1) END AS format,
+       coalesce(state ->> 'epoch' = '0' AND state ->> 'published_to' IS NULL
+                AND NOT has_table_privilege(to_regclass('pgoutbox.parked'), 'INSERT'), false) AS awaits_grants
+FROM pgoutbox.relay, to_jsonb(relay) AS state
+WHERE slot IN ($1, $1 || '/state')";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StateFormat {
+    /// Records only that the slot existed. The relay streams without checkpoints, parking or retention.
+    V0,
+    /// Format 2, format 1, which is converted without DDL, or no state yet.
+    #[default]
+    Current,
+}
+
+#[derive(Deserialize)]
+struct VersionedRow {
+    format: u32,
+    /// The tables were migrated, but this relay's own `init` has not granted its privileges yet.
+    awaits_grants: bool,
+}
+
+impl StateFormat {
+    /// The format of the relay with this `slot`. Fails if it is newer than this binary.
+    pub async fn read(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
+        let awaits_grants = supported_rows(session, slot).await?.iter().any(|it| it.awaits_grants);
+        if awaits_grants { Ok(Self::V0) } else { Self::of_table(session).await }
+    }
+
+    /// The format that the columns of `pgoutbox.relay` allow.
+    pub async fn of_table(session: &SqlSession) -> Result<Self, Failure> {
+        let [(name, added), _] = TABLES;
+        Ok(match table_state(session, name, added).await? {
+            TableState::Lacks(columns) if columns.len() == added.len() => Self::V0,
+            _ => Self::Current,
+        })
+    }
+
+    /// Fails unless the relay's state has exactly the format that this binary writes.
+    pub async fn require_current(session: &SqlSession, slot: &str) -> Result<(), Failure> {
+        match Self::read(session, slot).await? {
+            Self::V0 => Err(Self::migration_needed()),
+            Self::Current => Ok(()),
+        }
+    }
+
+    /// Whether [`ADD_VERSION`] has been applied.
+    pub async fn is_recorded(session: &SqlSession) -> Result<bool, Failure> {
+        Ok(table_state(session, "relay", &["format", "probe_epoch"]).await? == TableState::Ready)
+    }
+
+    /// What is disabled under [`StateFormat::V0`], and the command that enables it.
+    pub fn migration_needed() -> Failure {
+        Failure::fixable(
+            "table `pgoutbox.relay` has state format 0: parking, dead letters, polling, status columns, retention, \
+             resend, verify and recovery are disabled until it is migrated",
+        )
+        .fix("as an administrator: `pgoutbox init --url ADMIN`")
+    }
+}
+
+async fn supported_rows(session: &SqlSession, slot: &str) -> Result<Vec<VersionedRow>, Failure> {
+    if table_state(session, "relay", &[]).await? == TableState::Missing {
+        return Ok(Vec::new());
+    }
+    let rows: Vec<VersionedRow> = match session
+        .read("reading the state format", ROWS, &[&slot])
+        .await
+    {
+        // The caller cannot use the state either, and reports the missing privilege with its fix.
+        Err(failure) if failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code()) => {
+            Vec::new()
+        }
+        rows => rows?,
+    };
+    rows.iter().try_for_each(|row| require_supported(slot, row.format))?;
+    Ok(rows)
+}
+
+pub(super) fn require_supported(slot: &str, format: u32) -> Result<(), Failure> {
+    if format <= NEWEST {
+        return Ok(());
+    }
+    Err(Failure::definite(format!(
+        "slot `{slot}` has state format {format}, but pgoutbox {} supports formats up to {NEWEST}",
+        env!("CARGO_PKG_VERSION")
+    ))
+    .fix("upgrade pgoutbox to the release that wrote this state, or a later one"))
+}

@@ -1,0 +1,131 @@
+//! The session that holds the epoch, and its fenced writes.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::parked::{OTHER_HOLDER, ParkingHolder};
+use super::state::State;
+use super::write::{Save, WRITING};
+use super::{Edit, Stored};
+use crate::postgres::client::SqlSession;
+use crate::postgres::table::{Catalog, PgSnapshot, RESTARTED};
+use crate::primitives::failure::Failure;
+use crate::primitives::sabotage::{self, Fault};
+
+/// How many of its own transactions the owner remembers.
+const REMEMBERED: usize = 32;
+
+#[derive(Debug)]
+pub struct Owner {
+    pub holder: ParkingHolder,
+    /// How long each write holds the lease; zero while the slot keeps other processes out.
+    pub lease: Duration,
+    state: State,
+    /// The transaction that wrote `state`.
+    writer: i64,
+    transactions: VecDeque<u64>,
+}
+
+impl Owner {
+    /// Raises the epoch and commits `state`, which was read under `edit`.
+    pub async fn take(
+        mut edit: Edit<'_>,
+        mut state: State,
+        catalog: &Catalog,
+        lease: Duration,
+    ) -> Result<Self, Failure> {
+        let holder = edit.take(&mut state, catalog).await?;
+        let writer = edit.commit_with_lease(&state, lease).await?;
+        Ok(Self { holder, lease, state, writer, transactions: [writer.unsigned_abs()].into() })
+    }
+
+    /// The state as it was last written.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Applies `change` and writes the result. If `init` or an interrupted call has written meanwhile, `change` is
+    /// applied to that state instead, so it must be idempotent. Safe to cancel.
+    pub async fn update(
+        &mut self,
+        session: &SqlSession,
+        change: impl Fn(&mut State),
+    ) -> Result<(), Failure> {
+        loop {
+            let mut state = self.state.clone();
+            change(&mut state);
+            let ParkingHolder { slot, epoch, incarnation, .. } = &self.holder;
+            let has_new_registry = state.registry != self.state.registry;
+            let save = Save {
+                slot,
+                epoch: *epoch,
+                incarnation,
+                writer: Some(self.writer),
+                has_new_registry,
+                lease: Some(self.lease),
+            };
+            match save.run(session, &state).await? {
+                Some(writer) => {
+                    (self.state, self.writer) = (state, writer);
+                    self.remember(writer);
+                    return Ok(());
+                }
+                None => self.reload(session).await?,
+            }
+        }
+    }
+
+    /// Commits a fenced transaction, which flushes the WAL: otherwise a crash could undo an asynchronous commit whose
+    /// event was published. Unlike the WAL functions, this works on every server.
+    pub async fn flush(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        if sabotage::active(Fault::SkipFlush) {
+            return Ok(());
+        }
+        let sql = format!(
+            "SELECT pg_current_xact_id()::text::bigint, set_config('synchronous_commit', 'local', true) WHERE {}",
+            self.holder.locks_epoch()
+        );
+        let Some(row) = session.query_opt(WRITING, &sql, &[]).await? else {
+            return Err(self.fenced(session).await);
+        };
+        self.remember(row.get(0));
+        Ok(())
+    }
+
+    /// Whether any transaction but the owner's own has ended between the snapshots. If none has, no table has changed.
+    pub fn sees_activity(&self, earlier: &PgSnapshot, now: &PgSnapshot) -> bool {
+        earlier.ended_until(now).any(|xid| !self.transactions.contains(&xid))
+    }
+
+    /// Whether `failure` means that the session has lost its epoch or its server.
+    pub fn is_fenced(failure: &Failure) -> bool {
+        matches!(failure.peer_code(), Some(OTHER_HOLDER | RESTARTED))
+    }
+
+    /// Explains why a fenced statement found no row.
+    pub async fn fenced(&self, session: &SqlSession) -> Failure {
+        self.holder.incarnation.verify(session).await.err().unwrap_or_else(|| {
+            let message =
+                format!("another process has taken over or changed relay `{}`", self.holder.slot);
+            Failure::transient(message).code(OTHER_HOLDER)
+        })
+    }
+
+    async fn reload(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        let stored = Stored::read(session, &self.holder.slot).await?;
+        self.holder.incarnation.verify(session).await?;
+        let stored = stored.filter(|it| {
+            it.is_trusted && it.row.epoch == self.holder.epoch && it.writer != Some(self.writer)
+        });
+        let Some(current) = stored.and_then(|it| it.current().cloned().zip(it.writer)) else {
+            return Err(self.fenced(session).await);
+        };
+        (self.state, self.writer) = current;
+        Ok(())
+    }
+
+    fn remember(&mut self, transaction: i64) {
+        self.transactions.push_front(transaction.unsigned_abs());
+        self.transactions.truncate(REMEMBERED);
+    }
+}

@@ -1,0 +1,174 @@
+//! Stored events whose rows a table read will return again, under new positions.
+
+use std::collections::HashSet;
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::ParkingHolder;
+use super::own_row::{ENCODING, stored_forms};
+use super::read::event;
+use super::stored::{StoredEvent, text_of};
+use crate::config::SourceConfig;
+use crate::outbox::Place;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::table::page::{KEPT_VALUE, LONG_READ};
+use crate::postgres::table::{Table, digest, digest_columns};
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::sabotage::{self, Fault};
+
+const DOING: &str = "comparing `pgoutbox.parked` with the outbox tables";
+
+/// The position of renumbered events, which precedes every other.
+const RENUMBERED: Lsn = Lsn::ZERO;
+
+impl ParkingHolder {
+    /// The tables that have stored events.
+    pub async fn tables(&self, session: &SqlSession) -> Result<HashSet<TableName>, Failure> {
+        let sql = "SELECT DISTINCT table_schema, table_name FROM pgoutbox.parked WHERE slot = $1";
+        let rows = session.query(DOING, sql, &[&self.slot]).await?;
+        Ok(rows
+            .iter()
+            .map(|row| TableName { schema: text_of(row.get(0)), table: text_of(row.get(1)) })
+            .collect())
+    }
+
+    /// Removes the parked copies of the rows that meet `condition`, which must be certain to be read: an earlier event
+    /// of their key may be among those rows, and would otherwise queue behind them. Only the tail of a queue is removed,
+    /// so that no event that exists only here overtakes.
+    pub async fn release_copies(
+        &self,
+        session: &SqlSession,
+        table: &Table,
+        condition: &str,
+    ) -> Result<(), Failure> {
+        if sabotage::active(Fault::IgnoreCopies) {
+            return Ok(());
+        }
+        let sql = format!(
+            "{LONG_READ}SET LOCAL synchronous_commit = local; {}
+             DELETE FROM pgoutbox.parked WHERE {} AND {} AND ctid = ANY (ARRAY(
+                 SELECT location FROM (
+                     SELECT location, bool_and(is_copy) OVER (PARTITION BY key ORDER BY commit_lsn DESC, ordinal DESC) AS is_tail
+                     FROM matched WHERE fate = 'parked') AS queued
+                 WHERE is_tail))",
+            self.matched(table, condition),
+            table.is_same(),
+            self.locks_epoch()
+        );
+        session.batch(DOING, &sql).await
+    }
+
+    /// The digests of the parked, dead and skipped events whose rows meet `condition`. A read must omit these rows.
+    pub async fn copies(
+        &self,
+        session: &SqlSession,
+        source: &SourceConfig,
+        table: &Table,
+        condition: &str,
+    ) -> Result<Vec<u64>, Failure> {
+        let sql = format!(
+            "{LONG_READ}{} SELECT to_json(parked) FROM pgoutbox.parked
+             WHERE ctid = ANY (ARRAY(SELECT location FROM matched WHERE is_copy AND fate <> 'halted'))",
+            self.matched(table, condition)
+        );
+        digests(session, source, &sql).await
+    }
+
+    /// The digests of the stored events before `position`. If a backfill read them, the slot may stream them again.
+    pub async fn backfilled(
+        &self,
+        session: &SqlSession,
+        source: &SourceConfig,
+        position: Lsn,
+    ) -> Result<Vec<u64>, Failure> {
+        let sql = format!(
+            "SELECT to_json(parked) FROM pgoutbox.parked WHERE slot = {} AND fate <> 'halted' AND commit_lsn < '{position}'",
+            literal(&self.slot)
+        );
+        digests(session, source, &sql).await
+    }
+
+    /// The last stored place that is not after `limit`.
+    pub async fn last_place(
+        &self,
+        session: &SqlSession,
+        limit: Lsn,
+    ) -> Result<Option<Place>, Failure> {
+        let sql = "SELECT concat(commit_lsn, ':', ordinal) FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn <= $2::text::pg_lsn
+                   ORDER BY commit_lsn DESC, ordinal DESC LIMIT 1";
+        let row = session.query_opt(DOING, sql, &[&self.slot, &limit.to_string()]).await?;
+        Ok(row.and_then(|row| row.get::<_, &str>(0).parse().ok()))
+    }
+
+    /// Moves all stored events to [`RENUMBERED`] in their order, because their positions belong to another server.
+    pub async fn renumber(&self, session: &SqlSession) -> Result<(), Failure> {
+        if sabotage::active(Fault::KeepForeignPositions) {
+            return Ok(());
+        }
+        let sql = format!(
+            "UPDATE pgoutbox.parked AS kept SET commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
+             FROM holder, (
+                 SELECT ctid AS location, row_number() OVER (ORDER BY commit_lsn, ordinal) + (
+                            SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn = '{RENUMBERED}') AS ordinal
+                 FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn > '{RENUMBERED}') AS ranked
+             WHERE kept.ctid = ranked.location"
+        );
+        self.change(session, "renumbering parked events", &sql, &[]).await.map(drop)
+    }
+
+    /// A `WITH` clause for the table's stored events. `is_copy` compares what [`digest`] hashes.
+    fn matched(&self, table: &Table, condition: &str) -> String {
+        let short = |text: &str| {
+            format!(
+                "CASE WHEN octet_length({text}) > {KEPT_VALUE} THEN octet_length({text}) ELSE hashtextextended({text} COLLATE \"C\", 0) END"
+            )
+        };
+        let in_row = |name: &str| short(&format!("concat({})", escape_identifier(name)));
+        let in_store = |name: &str| {
+            format!(
+            "(SELECT coalesce(length, {}) FROM unnest(column_names, column_values, column_lengths) AS stored (name, raw, length),
+                  concat(CASE WHEN is_escaped THEN convert_from(decode(raw, 'escape'), {ENCODING}) ELSE raw END) AS value
+              WHERE name IN ({}))",
+            short("value"), stored_forms(name)
+        )
+        };
+        let each = |value: &dyn Fn(&str) -> String| {
+            let columns =
+                digest_columns(&table.shape).filter_map(|index| table.shape.columns.get(index));
+            columns.map(|column| value(&column.name)).collect::<Vec<_>>().join(", ")
+        };
+        format!(
+            "WITH stored AS MATERIALIZED (
+                 SELECT ctid AS location, fate, key, commit_lsn, ordinal, {} AS id, ARRAY[{}] AS content FROM pgoutbox.parked
+                 WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({})
+             ), present AS MATERIALIZED (
+                 SELECT DISTINCT ARRAY[{}] AS content FROM {}
+                 WHERE EXISTS (SELECT FROM stored) AND {condition} AND {} IN (SELECT id FROM stored)
+             ), matched AS (
+                 SELECT stored.*, present.content IS NOT NULL AS is_copy FROM stored LEFT JOIN present USING (content))",
+            in_store(&table.id), each(&in_store), literal(&self.slot), stored_forms(&table.name.schema), stored_forms(&table.name.table),
+            each(&in_row), table.name.sql(), in_row(&table.id)
+        )
+    }
+}
+
+async fn digests(
+    session: &SqlSession,
+    source: &SourceConfig,
+    sql: &str,
+) -> Result<Vec<u64>, Failure> {
+    let (mut digests, mut shapes) = (Vec::new(), Vec::new());
+    if sabotage::active(Fault::IgnoreCopies) {
+        return Ok(digests);
+    }
+    let each = session.each_text(DOING, sql, |row| {
+        let stored: StoredEvent<'_> = serde_json::from_str(row.get(0).unwrap_or_default())
+            .map_err(|error| Failure::definite(DOING).cause(error))?;
+        digests.push(digest(&event(source, &stored, &mut shapes).event));
+        Ok(())
+    });
+    each.await?;
+    Ok(digests)
+}

@@ -1,0 +1,137 @@
+//! A relay's progress per table, and the transitions that preserve its invariant: a row is unpublished until a completed
+//! read of its table proves otherwise. Pure.
+
+mod checkpoint;
+mod registry;
+mod predicate;
+mod observe;
+mod action;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+pub use self::action::Action;
+pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Source};
+pub use self::registry::{Entry, Pin, Registry, Repair, Selection, Target};
+use crate::postgres::table::Progress;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::sabotage::{self, Fault};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    pub checkpoint: Checkpoint,
+    /// Shared between copies until it changes, and written only then.
+    pub registry: Arc<Registry>,
+}
+
+impl State {
+    pub fn entry(&self, oid: u32) -> Option<&Entry> {
+        self.registry.tables.get(&oid)
+    }
+
+    pub fn pin_of(&self, oid: u32) -> Option<&Pin> {
+        self.entry(oid)?.pin.as_ref()
+    }
+
+    pub fn oids(&self) -> Vec<u32> {
+        self.registry.tables.keys().copied().collect()
+    }
+
+    pub fn registry_mut(&mut self) -> &mut Registry {
+        Arc::make_mut(&mut self.registry)
+    }
+
+    /// Changes the table's entry, if it has one.
+    pub fn edit(&mut self, oid: u32, change: impl FnOnce(&mut Entry)) {
+        if let Some(entry) = self.registry_mut().tables.get_mut(&oid) {
+            change(entry);
+        }
+    }
+
+    /// Changes the table's pin, if it has one.
+    pub fn edit_pin(&mut self, oid: u32, change: impl FnOnce(&mut Pin)) {
+        self.edit(oid, |entry| entry.pin.as_mut().map_or((), change));
+    }
+
+    /// What is published of a table. Polling by a status column proves nothing about snapshots.
+    pub fn progress(&self, oid: u32) -> Progress {
+        match self.entry(oid) {
+            None => Progress::default(),
+            Some(entry) if entry.pin.is_some() || entry.mark.is_some() => entry.progress.clone(),
+            Some(entry) => entry.progress.max(&self.checkpoint.progress),
+        }
+    }
+
+    /// Detaches a table from the shared progress. A backfill under way no longer closes the gap, so it starts over.
+    pub fn pin(&mut self, oid: u32, repair: Repair, reason: &str) {
+        if sabotage::active(Fault::NeverPin) {
+            return;
+        }
+        let progress = self.progress(oid);
+        self.edit(oid, |entry| {
+            let pin = entry.pin.get_or_insert_with(|| Pin::new(repair, reason));
+            (pin.repair, pin.target, entry.progress) = (pin.repair.max(repair), None, progress);
+        });
+        self.checkpoint.round.take_if(|cursor| cursor.oid == oid);
+        self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
+    }
+
+    /// Records why a pinned table cannot be read.
+    pub fn set_error(&mut self, oid: u32, failure: &Failure) {
+        let fix = failure
+            .known_fix()
+            .unwrap_or("the relay retries; if this persists, run `pgoutbox check`");
+        self.edit_pin(oid, |pin| pin.error = Some((failure.to_string(), fix.to_owned())));
+    }
+
+    pub fn pin_all(&mut self, repair: Repair, reason: &str) {
+        self.oids().into_iter().for_each(|oid| self.pin(oid, repair, reason));
+    }
+
+    /// Every table that is not pinned has been read up to `progress`, and its events are settled.
+    pub fn advance(&mut self, progress: &Progress) {
+        self.checkpoint.progress = self.checkpoint.progress.max(progress);
+        self.checkpoint.round = None;
+    }
+
+    /// A pinned table has been read up to `progress`, and the source delivers everything after that.
+    pub fn rejoin(&mut self, oid: u32, progress: &Progress) {
+        self.edit(oid, |entry| (entry.progress, entry.pin) = (entry.progress.max(progress), None));
+    }
+
+    /// The backfill of a table up to `progress` is settled.
+    pub fn backfilled(&mut self, oid: u32, progress: &Progress) {
+        let source = self.checkpoint.source;
+        self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
+        self.edit(oid, |entry| {
+            (entry.progress, entry.mark) = (entry.progress.max(progress), None);
+            // The slot has retained the later rows, whereas polling has passed them.
+            entry.pin = (source == Source::Tables)
+                .then(|| Pin::new(Repair::Poll, "its backfill has just ended"));
+        });
+    }
+
+    /// Switches to a new slot. Rows committed before its `position` must come from the tables.
+    pub fn attach_slot(&mut self, position: Lsn) {
+        self.pin_all(Repair::Requested, "it may have rows that predate the slot");
+        let checkpoint = &mut self.checkpoint;
+        checkpoint.position = position.max(checkpoint.position.plus(2));
+        (checkpoint.source, checkpoint.round, checkpoint.discards_slot) =
+            (Source::Slot, None, false);
+    }
+
+    /// Switches to the tables, and schedules the slot for dropping.
+    pub fn detach_slot(&mut self) {
+        let checkpoint = &mut self.checkpoint;
+        (checkpoint.source, checkpoint.owns_slot, checkpoint.discards_slot) =
+            (Source::Tables, true, true);
+    }
+
+    /// The same for a slot that could not be drained.
+    pub fn abandon_slot(&mut self, reason: &str) {
+        self.pin_all(Repair::Requested, reason);
+        self.detach_slot();
+    }
+}

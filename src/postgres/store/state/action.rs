@@ -1,0 +1,63 @@
+//! Derives what a relay does next from its state, its configuration and the catalog.
+
+use super::{Repair, Source, State, Target};
+use crate::config::{Origin, SourceConfig, SourceMode};
+use crate::postgres::table::{Catalog, Table};
+use crate::primitives::sabotage::{self, Fault};
+
+/// The kind of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Stream,
+    /// Stream what the slot retains, and then switch to polling.
+    Drain,
+    /// Read pinned tables while the slot retains everything later.
+    Backfill,
+    /// Read the tables; in WAL mode, until a new slot exists.
+    Poll,
+}
+
+impl State {
+    pub fn action(&self, source: &SourceConfig, catalog: &Catalog) -> Action {
+        let is_ready = |table: &Table| self.target(source, table).is_some();
+        match (self.checkpoint.source, source.mode) {
+            (Source::Tables, _) => Action::Poll,
+            _ if catalog.tables.values().any(|table| is_ready(table)) => Action::Backfill,
+            (Source::Slot, SourceMode::Wal) => Action::Stream,
+            (Source::Slot, SourceMode::Table) => Action::Drain,
+        }
+    }
+
+    /// Whether the relay backfills the table without an operator, and holds its later rows back until then.
+    pub fn backfills(&self, source: &SourceConfig, table: &Table) -> bool {
+        let Some(pin) = self.pin_of(table.oid) else { return false };
+        match self.checkpoint.source {
+            Source::Tables => pin.repair > Repair::Poll,
+            Source::Slot => {
+                let is_safe = table.order.is_some() && source.origin == Origin::Any;
+                let is_wanted = is_safe
+                    || pin.repair == Repair::Requested
+                    || sabotage::active(Fault::BackfillUnordered);
+                is_wanted
+                    && table.may_select()
+                    && table.fingerprint.is_some()
+                    && table.check_shape().is_ok()
+            }
+        }
+    }
+
+    /// The extent of the table's backfill, if that can run now.
+    pub fn target(&self, source: &SourceConfig, table: &Table) -> Option<&Target> {
+        self.pin_of(table.oid)?.target.as_ref().filter(|_| self.backfills(source, table))
+    }
+
+    /// Stores the extent of a backfill. An empty one is complete.
+    pub fn set_target(&mut self, oid: u32, target: &Target) {
+        match target.is_empty() {
+            true => self.backfilled(oid, &target.progress),
+            false => {
+                self.edit_pin(oid, |pin| (pin.target, pin.error) = (Some(target.clone()), None))
+            }
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Pins every table for which the configuration, the catalog or the slot leaves a doubt.
+
+use super::{Checkpoint, Entry, Pin, Repair, Source, State};
+use crate::config::{SourceConfig, SourceMode};
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::slot::{self, SlotInfo};
+use crate::postgres::table::{Catalog, Progress, Table};
+use crate::primitives::sabotage::{self, Fault};
+use crate::primitives::timestamp::Timestamp;
+
+impl State {
+    /// Registers new tables, and pins those that a process with this configuration cannot prove anything about.
+    pub fn observe(&mut self, source: &SourceConfig, catalog: &Catalog) {
+        self.remember(source);
+        let registry = self.registry_mut();
+        if source.mode == SourceMode::Wal {
+            registry.prefixes = source.messages.iter().map(|it| it.prefix().to_owned()).collect();
+        }
+        registry.publication.clone_from(&source.publication);
+        registry.tables.retain(|oid, _| !catalog.dropped.contains(oid));
+        for oid in self.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
+            self.pin(oid, Repair::Backfill, "the relay ran without it in its configuration");
+        }
+        catalog.tables.values().for_each(|table| self.observe_table(table));
+    }
+
+    /// Adds the configured names and patterns, so that other relays do not clean matching tables.
+    pub fn remember(&mut self, source: &SourceConfig) {
+        let registry = self.registry_mut();
+        registry.names.extend(source.tables.iter().map(TableName::from));
+        registry.add_patterns(source);
+    }
+
+    fn observe_table(&mut self, table: &Table) {
+        let Some(entry) = self.entry(table.oid) else {
+            let pin = Some(Pin::new(Repair::Backfill, "it is new to the relay"));
+            let pin = pin.filter(|_| !sabotage::active(Fault::TrustNewTables));
+            self.registry_mut()
+                .tables
+                .insert(table.oid, Entry::new(table, Progress::default(), pin));
+            return;
+        };
+        let is_continuous = table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
+        let range = entry.pin.as_ref().and_then(|pin| pin.target.as_ref()?.range.as_ref());
+        if range.is_some_and(|(order, ..)| table.order.as_ref() != Some(order)) {
+            self.pin(table.oid, Repair::Backfill, "its order column changed");
+        } else if self.checkpoint.source == Source::Slot && !is_continuous {
+            self.pin(table.oid, Repair::Backfill, "its publication changed");
+        }
+        self.edit(table.oid, |entry| {
+            entry.fingerprint.clone_from(&table.fingerprint);
+            if table.fingerprint.is_some() || table.filter.is_some() {
+                entry.filter.clone_from(&table.filter);
+            }
+        });
+    }
+
+    /// Pins all tables if the slot is at a position that this relay never confirmed. `pg_upgrade` also recreates slots.
+    pub fn observe_slot(&mut self, slot: &SlotInfo, is_upgraded: bool, now: Timestamp) {
+        let (Source::Slot, Some(confirmed)) = (self.checkpoint.source, slot.confirmed_flush_lsn)
+        else {
+            return;
+        };
+        let is_ours = confirmed <= self.checkpoint.position || slot::is_tagged(confirmed);
+        if is_upgraded {
+            self.pin_all(Repair::Backfill, "the server was upgraded");
+        } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
+            self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
+            self.checkpoint.replaced_at = Some(now);
+        }
+        self.checkpoint.position = self.checkpoint.position.max(slot::untagged(confirmed));
+    }
+
+    /// The configured tables whose name differs from their entry's: OID, old name, new name.
+    pub fn renames(&self, catalog: &Catalog) -> Vec<(u32, TableName, TableName)> {
+        let renamed = |table: &Table| {
+            let entry = self.entry(table.oid).filter(|entry| entry.name != table.name)?;
+            Some((table.oid, entry.name.clone(), table.name.clone()))
+        };
+        catalog.tables.values().filter_map(|table| renamed(table)).collect()
+    }
+
+    /// What remains true in a logical copy of the database: names, row filters and status columns, but no OID, snapshot
+    /// or position.
+    pub fn in_copy(&self, catalog: &Catalog) -> Self {
+        let entry = |table: &Table| {
+            let known = self.registry.tables.values().find(|entry| entry.name == table.name);
+            let pin = Some(Pin::new(Repair::Requested, "the database was restored"));
+            let entry =
+                known.cloned().unwrap_or_else(|| Entry::new(table, Progress::default(), None));
+            (table.oid, Entry { progress: Progress::default(), pin, ..entry })
+        };
+        let mut copy = Self {
+            checkpoint: Checkpoint { source: Source::Tables, ..Checkpoint::default() },
+            ..self.clone()
+        };
+        copy.registry_mut().tables = catalog.tables.values().map(|table| entry(table)).collect();
+        copy
+    }
+}

@@ -1,0 +1,105 @@
+//! The state as SQL conditions on a table's rows.
+
+use super::{BackfillCursor, Phase, RoundCursor, Selection, State, Target};
+use crate::postgres::table::{Mark, Table};
+
+/// A row's physical location as a number of 48 bits.
+const LOCATION: &str = "(((ctid::text::point)[0]::bigint << 16) + (ctid::text::point)[1]::bigint)";
+
+impl State {
+    /// The status column that defines the table's progress, if it still exists.
+    pub fn mark(&self, table: &Table) -> Option<&Mark> {
+        self.entry(table.oid)?.mark.as_ref().filter(|mark| table.has_column(&mark.column))
+    }
+
+    /// Rows that are events of this relay.
+    pub fn events(&self, table: &Table) -> String {
+        let filter = self.entry(table.oid).map_or(&table.filter, |entry| &entry.filter);
+        filter.as_ref().map_or("true".to_owned(), |filter| format!("({filter})"))
+    }
+
+    /// Rows that the relay no longer needs. Never NULL.
+    pub fn published(&self, table: &Table) -> String {
+        let is_published = match self.mark(table) {
+            Some(mark) => format!("({} OR {} IS NOT TRUE)", mark.is_sent(), self.events(table)),
+            None => format!("NOT {}", self.progress(table.oid).unpublished(table)),
+        };
+        format!("({} AND {is_published})", table.is_same())
+    }
+
+    /// Events that no operator has excluded.
+    pub fn selected(&self, table: &Table) -> String {
+        let term = |Selection { condition, scope }: &Selection| match scope {
+            Some(scope) => format!(" AND (({condition}\n) OR {})", scope.unpublished(table)),
+            None => format!(" AND ({condition}\n)"),
+        };
+        let selections = self.pin_of(table.oid).into_iter().flat_map(|pin| &pin.selections);
+        self.events(table) + &selections.map(term).collect::<String>()
+    }
+
+    /// Selected events that are not published.
+    pub fn unsent(&self, table: &Table) -> String {
+        let is_unsent = self
+            .mark(table)
+            .map_or_else(|| self.progress(table.oid).unpublished(table), Mark::is_unsent);
+        format!("{is_unsent} AND {}", self.selected(table))
+    }
+
+    /// The same, without the rows that a round or backfill in progress has settled.
+    pub fn pending(&self, table: &Table) -> String {
+        let passed = self.passed_by_round(table).or_else(|| self.passed_by_backfill(table));
+        match passed.filter(|_| self.mark(table).is_none()) {
+            Some(passed) => format!("{} AND ({passed}) IS NOT TRUE", self.unsent(table)),
+            None => self.unsent(table),
+        }
+    }
+
+    fn passed_by_round(&self, table: &Table) -> Option<String> {
+        let RoundCursor { to, oid, after } = self.checkpoint.round.as_ref()?;
+        let (xid, order) = table.transaction_columns()?;
+        let is_visible = format!("pg_visible_in_snapshot({xid}, '{to}')");
+        match after {
+            Some(after) if table.oid == *oid => {
+                Some(format!("{is_visible} AND ({order} > {after}) IS NOT TRUE"))
+            }
+            _ => (table.oid <= *oid && self.entry(table.oid)?.pin.is_none()).then_some(is_visible),
+        }
+    }
+
+    fn passed_by_backfill(&self, table: &Table) -> Option<String> {
+        let BackfillCursor { phase, after, .. } =
+            self.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid)?;
+        let target = self.pin_of(table.oid)?.target.as_ref()?;
+        let earlier = [Phase::Stable, Phase::Recent].into_iter().take_while(|it| it != phase);
+        let current = after.map(|after| {
+            format!("{} AND {} <= {after}", phase.rows(table, target), phase.key(table, target))
+        });
+        earlier
+            .map(|it| it.rows(table, target))
+            .chain(current)
+            .reduce(|all, next| format!("{all} OR {next}"))
+    }
+}
+
+impl Phase {
+    /// An SQL condition for the phase's rows.
+    pub fn rows(self, table: &Table, target: &Target) -> String {
+        let order = table.order_sql().unwrap_or("NULL".to_owned());
+        match self {
+            Self::Stable => format!("{order} IS NULL AND NOT {}", target.progress.is_recent()),
+            Self::Recent => format!("{order} IS NULL AND {}", target.progress.is_recent()),
+            Self::Ordered => format!("{order} IS NOT NULL"),
+        }
+    }
+
+    /// Their sort key.
+    pub fn key(self, table: &Table, target: &Target) -> String {
+        match self {
+            Self::Stable => LOCATION.to_owned(),
+            Self::Recent => {
+                format!("({}::numeric * {} + {LOCATION})", target.progress.version(), 1_u64 << 48)
+            }
+            Self::Ordered => table.order_sql().unwrap_or("NULL::bigint".to_owned()),
+        }
+    }
+}

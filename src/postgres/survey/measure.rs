@@ -1,0 +1,77 @@
+//! The reads of a survey.
+
+use super::{Job, Outcome};
+use crate::postgres::client::{SqlSession, functions};
+use crate::postgres::store::state::Target;
+use crate::postgres::table::page::{KEPT_VALUE, LONG_READ, PageLimits, PageQuery, select};
+use crate::postgres::table::{Incarnation, Progress, digest};
+use crate::primitives::failure::Failure;
+
+const INVENTORY: PageLimits = PageLimits { rows: 5000, bytes: 8 << 20, event: KEPT_VALUE };
+
+impl Job {
+    /// One statement, so that the range holds every row that the snapshot sees.
+    pub(super) async fn target(
+        &self,
+        session: &SqlSession,
+        incarnation: &Incarnation,
+    ) -> Result<Target, Failure> {
+        let (table, order) =
+            (&self.table, self.table.order_sql().unwrap_or("NULL::bigint".to_owned()));
+        let sql = format!(
+            "{LONG_READ}SELECT json_build_array({}, {}, {}, min({order})::bigint, max({order})::bigint, count(*) > count({order}))
+             FROM {} WHERE {}",
+            incarnation.condition(), table.is_same(), Progress::NOW, table.name.sql(), self.unsent
+        );
+        let doing = format!("finding the rows to backfill in `{}`", table.name);
+        let rows = session.texts(&doing, &sql).await?;
+        let (is_here, is_same, progress, first, last, has_unordered): (
+            bool,
+            bool,
+            Progress,
+            Option<i64>,
+            Option<i64>,
+            bool,
+        ) = serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
+            .map_err(|error| Failure::definite(&doing).cause(error))?;
+        Incarnation::check(is_here)?;
+        if !is_same {
+            return Err(Failure::transient(format!("{doing}: the table was renamed")));
+        }
+        let range = table
+            .order
+            .clone()
+            .zip(first.zip(last))
+            .map(|(order, (first, last))| (order, first, last));
+        Ok(Target { writers_before: progress.snapshot.xmax, progress, range, has_unordered })
+    }
+
+    pub(super) async fn inventory(
+        &self,
+        session: &SqlSession,
+        incarnation: &Incarnation,
+    ) -> Result<Outcome, Failure> {
+        let progress = Progress::now(session).await?;
+        let rows = format!(
+            "{} WHERE {} LIMIT {}",
+            select(&self.table, "row_number() OVER ()", None),
+            self.unsent,
+            INVENTORY.rows
+        );
+        let query = PageQuery { statement_timeout: "10min", ..PageQuery::new(rows) };
+        let page = query.read(session, &self.table, Some(incarnation), INVENTORY).await?;
+        if page.continues_after(INVENTORY).is_some() {
+            return Ok(Outcome::TooManyRows);
+        }
+        let end = if page.rows.is_empty() {
+            Default::default()
+        } else {
+            functions::wal_end(session).await?
+        };
+        Ok(Outcome::Inventory {
+            progress,
+            end,
+            digests: page.rows.iter().map(|row| digest(&row.event)).collect(),
+        })
+    }
+}

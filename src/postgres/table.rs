@@ -1,0 +1,191 @@
+//! The one description of an outbox table, and the one reader of its rows.
+
+mod snapshot;
+mod incarnation;
+mod statements;
+mod column;
+mod mark;
+mod progress;
+mod catalog;
+pub mod page;
+mod chosen;
+mod digest;
+
+use std::sync::Arc;
+
+use postgres_protocol::escape::escape_identifier;
+
+pub use self::catalog::Catalog;
+pub use self::chosen::{ChosenRow, read_chosen, until_seen};
+use self::column::TableColumn;
+pub use self::digest::{Digests, digest, digest_columns};
+pub use self::incarnation::{Incarnation, RESTARTED};
+pub use self::mark::Mark;
+pub use self::progress::Progress;
+pub use self::snapshot::PgSnapshot;
+pub use self::statements::{create_index_sql, mark_grant_sql};
+use super::replication::quote::{TableName, literal};
+use crate::config::TableConfig;
+use crate::outbox::{Shape, types};
+use crate::primitives::failure::Failure;
+
+#[derive(Clone, Debug)]
+pub struct Table {
+    pub oid: u32,
+    pub name: TableName,
+    pub config: TableConfig,
+    /// The configuration lists it by name, not through a pattern.
+    pub is_named: bool,
+    /// May lack required roles; see [`Table::check_shape`].
+    pub shape: Arc<Shape>,
+    columns: Vec<TableColumn>,
+    /// The column with the event ID.
+    pub id: String,
+    /// The identity or serial column.
+    pub order: Option<String>,
+    /// The `xid8` column that defaults to the writer's transaction.
+    pub xid: Option<String>,
+    /// The columns of the primary key, or else of a unique index.
+    key: Option<Vec<String>>,
+    /// The OIDs of the table and of its partitions or inheritance children.
+    pub members: Vec<u32>,
+    /// The session's role has the privileges to read it.
+    is_granted: bool,
+    /// Row-level security applies to that role.
+    pub hides_rows: bool,
+    /// The publication's row filter, in SQL.
+    pub filter: Option<String>,
+    /// Changes whenever the publication may have omitted rows. `None` while it does not cover the table.
+    pub fingerprint: Option<String>,
+    /// The transactions that wrote the catalog rows behind the fingerprint.
+    pub covered_by: Vec<u32>,
+}
+
+impl Table {
+    /// Fails if events cannot be built from the table's columns.
+    pub fn check_shape(&self) -> Result<(), Failure> {
+        Shape::resolve(&self.config, self.shape.columns.clone()).map(drop)
+    }
+
+    /// The status column by which the table is polled, or `None` if it is polled by transaction.
+    ///
+    /// # Errors
+    ///
+    /// The table supports neither.
+    pub fn polling_mark(&self) -> Result<Option<Mark>, Failure> {
+        self.check_shape()?;
+        if self.config.mark.is_none() && self.transaction_columns().is_some() {
+            return Ok(None);
+        }
+        let mark = Mark::of(self)?.ok_or_else(|| self.unpollable())?;
+        if let (None, Some(column)) = (&mark.values, self.column(&mark.column)) {
+            column.check_null_means_unsent(&self.name)?;
+        }
+        Ok(Some(mark))
+    }
+
+    /// The quoted `xid` and order columns, if the table has both.
+    pub fn transaction_columns(&self) -> Option<(String, String)> {
+        Some((escape_identifier(self.xid.as_ref()?), self.order_sql()?))
+    }
+
+    pub fn order_sql(&self) -> Option<String> {
+        self.order.as_deref().map(escape_identifier)
+    }
+
+    pub fn created_at_sql(&self) -> Option<String> {
+        Some(escape_identifier(&self.columns.get(self.shape.created_at?)?.name))
+    }
+
+    pub fn has_column(&self, name: &str) -> bool {
+        self.column(name).is_some()
+    }
+
+    pub fn has_nullable_order(&self) -> bool {
+        self.order.as_deref().and_then(|order| self.column(order)).is_some_and(|it| it.is_nullable)
+    }
+
+    /// An SQL condition that the name still denotes this table.
+    pub fn is_same(&self) -> String {
+        format!("{}::regclass::oid = '{}'", literal(&self.name.sql()), self.oid)
+    }
+
+    /// An SQL condition for the rows with these event IDs, which can use an index for the usual types.
+    pub fn has_id_in(&self, ids: &[String]) -> String {
+        let id = escape_identifier(&self.id);
+        let id = match self.column(&self.id).map(|column| column.type_oid).unwrap_or_default() {
+            types::UUID | types::INT8 | types::INT4 | types::INT2 | types::NUMERIC => id,
+            types::TEXT | types::VARCHAR | types::BPCHAR | types::BYTEA => id,
+            // Its equality operator may be outside `pg_catalog`.
+            _ => format!("concat({id})"),
+        };
+        let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
+        if ids.is_empty() { "false".to_owned() } else { format!("{id} IN ({})", ids.join(", ")) }
+    }
+
+    /// An SQL condition that is false for this one event.
+    pub fn other_than(&self, id: &str) -> String {
+        format!("{}::text IS DISTINCT FROM {}", escape_identifier(&self.id), literal(id))
+    }
+
+    /// The index that finds new rows, by `mark` or else by transaction: its column, and the text after `CREATE INDEX ON`.
+    pub fn index(&self, mark: Option<&Mark>) -> Option<(String, String)> {
+        let table = self.name.sql();
+        let Some(mark) = mark else {
+            let (xid, order) = self.transaction_columns()?;
+            return Some((self.xid.clone()?, format!("{table} ({xid}, {order})")));
+        };
+        let filter = self.filter.as_ref().map(|it| format!(" AND {it}")).unwrap_or_default();
+        let (order, is_unsent) = (self.mark_index_order(), mark.is_unsent());
+        Some((mark.column.clone(), format!("{table} ({order}) WHERE {is_unsent}{filter}")))
+    }
+
+    /// The index for a long backfill, in the form of [`Table::index`].
+    pub fn order_index(&self) -> Option<(String, String)> {
+        Some((self.order.clone()?, format!("{} ({})", self.name.sql(), self.order_sql()?)))
+    }
+
+    /// Whether the session's role can read every row.
+    pub fn may_select(&self) -> bool {
+        self.is_granted && !self.hides_rows
+    }
+
+    /// The statements that let `role` read every row.
+    pub fn select_fix(&self, role: &str) -> String {
+        let (schema, role) = (escape_identifier(&self.name.schema), escape_identifier(role));
+        if self.is_granted && self.hides_rows {
+            return format!("`ALTER ROLE {role} BYPASSRLS`");
+        }
+        format!(
+            "`GRANT USAGE ON SCHEMA {schema} TO {role}`, `GRANT SELECT ON {} TO {role}`",
+            self.name.sql()
+        )
+    }
+
+    fn column(&self, name: &str) -> Option<&TableColumn> {
+        self.columns.iter().find(|column| column.name == name)
+    }
+
+    fn unpollable(&self) -> Failure {
+        let (name, table) = (&self.name, self.name.sql());
+        let mut changes = Vec::new();
+        if self.order.is_none() {
+            changes.push("ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY");
+        }
+        if self.xid.is_none() {
+            changes.extend((!self.has_column("xid")).then_some("ADD COLUMN xid xid8"));
+            changes.push("ALTER COLUMN xid SET DEFAULT pg_current_xact_id()");
+        }
+        let order = self.order_sql().unwrap_or("seq".to_owned());
+        let xid = self.xid.as_deref().map_or("xid".to_owned(), escape_identifier);
+        Failure::fixable(format!(
+            "table `{name}` cannot be polled: it needs an identity column plus an `xid8` column, or \
+             a status column such as `processed_at`"
+        ))
+        .fix(format!(
+            "`ALTER TABLE {table} {}`, `CREATE INDEX ON {table} ({xid}, {order})`; or configure a \
+             status column with `mark: processed_at` for `{name}`",
+            changes.join(", ")
+        ))
+    }
+}

@@ -1,0 +1,215 @@
+//! All tables of a relay, described by one statement, and a cheap test for changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::Table;
+use super::column::TableColumn;
+use crate::config::{ColumnConfig, SourceConfig, TableConfig};
+use crate::outbox::{Column, Role, Shape};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::publication;
+use crate::postgres::replication::quote::{TableName, literal, text_array};
+use crate::primitives::failure::Failure;
+
+const DOING: &str = "reading the catalog";
+const DESCRIBE: &str = include_str!("describe.sql");
+
+/// The signature omits role memberships, and the columns of tables that match a pattern.
+const MAX_AGE: Duration = Duration::from_secs(60);
+
+// Every DDL statement gives some catalog row a new `xmin`. Temporary tables come and go too often to count.
+const SIGNATURE: &str = "\
+SELECT concat(count(*), '/', sum(hashtext(xmin::text))) FROM (
+    SELECT xmin FROM pg_class WHERE ($1 OR relname = ANY ($2::text[]::name[])) AND relkind IN ('r', 'p') AND relpersistence <> 't'
+    UNION ALL SELECT xmin FROM pg_attribute
+              WHERE attrelid = ANY (ARRAY(SELECT oid FROM pg_class WHERE relname = ANY ($2::text[]::name[]) AND NOT $1)) AND attnum > 0
+    UNION ALL SELECT xmin FROM pg_namespace
+    UNION ALL SELECT xmin FROM pg_inherits
+    UNION ALL SELECT xmin FROM pg_publication
+    UNION ALL SELECT xmin FROM pg_publication_rel
+    UNION ALL SELECT xmin FROM pg_publication_namespace) AS versions";
+
+#[derive(Clone, Debug)]
+pub struct Catalog {
+    /// The configured tables that exist, by OID.
+    pub tables: BTreeMap<u32, Arc<Table>>,
+    /// Known tables that this configuration does not match.
+    pub others: BTreeMap<u32, Arc<Table>>,
+    /// Known tables that no longer exist.
+    pub dropped: Vec<u32>,
+    pub signature: String,
+    read_at: Instant,
+}
+
+#[derive(Deserialize)]
+struct Described {
+    oid: u32,
+    is_configured: bool,
+    name: TableName,
+    members: Vec<u32>,
+    is_granted: bool,
+    hides_rows: bool,
+    columns: Vec<TableColumn>,
+    key: Option<Vec<String>>,
+    filter: Option<String>,
+    fingerprint: Option<String>,
+    covered_by: Vec<u32>,
+}
+
+impl Catalog {
+    /// Describes the configured tables, and those with the `known` OIDs.
+    pub async fn read(
+        session: &SqlSession,
+        source: &SourceConfig,
+        known: Vec<u32>,
+    ) -> Result<Self, Failure> {
+        // First, so that a concurrent change makes the result stale.
+        let signature = signature(session, source).await?;
+        let mut catalog = Self { signature, ..Self::of([]) };
+        for row in session.texts(DOING, &describe_sql(source, &known)).await? {
+            let found: Described = serde_json::from_str(row.get(0).unwrap_or_default())
+                .map_err(|error| Failure::definite(DOING).cause(error))?;
+            let list = if found.is_configured { &mut catalog.tables } else { &mut catalog.others };
+            list.insert(found.oid, Arc::new(found.table(source)));
+        }
+        catalog.dropped = known.into_iter().filter(|oid| catalog.get(*oid).is_none()).collect();
+        Ok(catalog)
+    }
+
+    /// A catalog of only these tables.
+    pub fn of(tables: impl IntoIterator<Item = Arc<Table>>) -> Self {
+        let tables = tables.into_iter().map(|table| (table.oid, table)).collect();
+        Self {
+            tables,
+            others: BTreeMap::new(),
+            dropped: Vec::new(),
+            signature: String::new(),
+            read_at: Instant::now(),
+        }
+    }
+
+    /// Describes one table, if it exists.
+    pub async fn table(
+        session: &SqlSession,
+        source: &SourceConfig,
+        table: &TableConfig,
+    ) -> Result<Option<Arc<Table>>, Failure> {
+        let source =
+            SourceConfig { tables: vec![table.clone()], patterns: Vec::new(), ..source.clone() };
+        Ok(Self::read(session, &source, Vec::new()).await?.tables.into_values().next())
+    }
+
+    /// Whether it must be read again.
+    pub async fn is_stale(
+        &self,
+        session: &SqlSession,
+        source: &SourceConfig,
+    ) -> Result<bool, Failure> {
+        Ok(self.read_at.elapsed() >= MAX_AGE || signature(session, source).await? != self.signature)
+    }
+
+    pub fn get(&self, oid: u32) -> Option<&Arc<Table>> {
+        self.tables.get(&oid).or(self.others.get(&oid))
+    }
+
+    /// Fails if a table that the configuration lists by name does not exist.
+    pub fn require_named(&self, source: &SourceConfig) -> Result<(), Failure> {
+        let exists = |name: &TableName| self.tables.values().any(|table| table.name == *name);
+        let missing = source.tables.iter().map(TableName::from).find(|name| !exists(name));
+        missing.map_or(Ok(()), |name| Err(publication::no_table(&name, None)))
+    }
+
+    /// The configured tables by name, for a command that must read all of them. Fails if one has no event columns.
+    pub fn readable(&self, source: &SourceConfig) -> Result<Vec<Arc<Table>>, Failure> {
+        self.require_named(source)?;
+        let mut tables: Vec<_> = self.tables.values().cloned().collect();
+        tables.sort_by_cached_key(|table| table.name.sql());
+        let mut readable = Vec::new();
+        for table in tables {
+            match table.check_shape() {
+                Ok(()) => readable.push(table),
+                Err(failure) if table.is_named => return Err(failure),
+                Err(failure) => {
+                    tracing::warn!(table = %table.name, %failure, "cannot read a table that matches a pattern")
+                }
+            }
+        }
+        Ok(readable)
+    }
+}
+
+impl Described {
+    fn table(self, source: &SourceConfig) -> Table {
+        let Self {
+            oid,
+            name,
+            members,
+            is_granted,
+            hides_rows,
+            columns,
+            key,
+            filter,
+            fingerprint,
+            covered_by,
+            ..
+        } = self;
+        let config = source.table(&name.schema, &name.table).unwrap_or_default();
+        let column = |it: &TableColumn| Column { name: it.name.clone(), type_oid: it.type_oid };
+        let first = |is_it: fn(&TableColumn) -> bool| {
+            columns.iter().find(|it| is_it(it)).map(|it| it.name.clone())
+        };
+        Table {
+            is_named: source
+                .tables
+                .iter()
+                .any(|it| it.schema == name.schema && it.table == name.table),
+            shape: Arc::new(Shape::of(&config, columns.iter().map(column).collect())),
+            id: match config.columns.get(Role::Id.name()) {
+                Some(ColumnConfig::Name(column)) => column.clone(),
+                _ => Role::Id.name().to_owned(),
+            },
+            order: first(TableColumn::is_sequence),
+            xid: first(TableColumn::is_writer),
+            oid,
+            name,
+            config,
+            columns,
+            key,
+            members,
+            is_granted,
+            hides_rows,
+            filter,
+            fingerprint,
+            covered_by,
+        }
+    }
+}
+
+async fn signature(session: &SqlSession, source: &SourceConfig) -> Result<String, Failure> {
+    let names: Vec<&str> = source.tables.iter().map(|table| &*table.table).collect();
+    Ok(session.query_one(DOING, SIGNATURE, &[&!source.patterns.is_empty(), &names]).await?.get(0))
+}
+
+/// One round trip with its own settings, which also works behind a pooler. JIT would compile this plan for seconds.
+fn describe_sql(source: &SourceConfig, known: &[u32]) -> String {
+    let values = [
+        text_array(source.tables.iter().map(|it| &*it.schema)),
+        text_array(source.tables.iter().map(|it| &*it.table)),
+        text_array(source.patterns.iter().map(|it| it.expressions().0)),
+        text_array(source.patterns.iter().map(|it| it.expressions().1)),
+        format!("ARRAY{known:?}"),
+        literal(&source.publication),
+    ];
+    let value = |word: &str| values.get(word.parse::<usize>().ok()?.checked_sub(1)?);
+    // A single pass, so that no inserted name is taken for a placeholder.
+    let query: String =
+        DESCRIBE.split('@').map(|part| value(part).map_or(part, String::as_str)).collect();
+    format!(
+        "SET LOCAL jit = off; SET LOCAL lock_timeout = '1s'; SELECT to_json(described) FROM ({query}) AS described"
+    )
+}

@@ -1,0 +1,91 @@
+-- Describes the tables named by parameters 1 and 2, those that match the patterns 3 and 4, and those with the OIDs in 5.
+-- Parameter 6 is the publication. Only a row filter takes a lock on its table, so a migration of one tenant does not block this.
+WITH wanted AS MATERIALIZED (
+    SELECT oid, bool_or(is_configured) AS is_configured FROM (
+        SELECT class.oid, true AS is_configured
+        FROM unnest(@1@::text[], @2@::text[]) AS named (schema, name)
+        JOIN pg_namespace AS schema ON schema.nspname = named.schema::name
+        JOIN pg_class AS class ON class.relnamespace = schema.oid AND class.relname = named.name::name
+        UNION ALL
+        SELECT class.oid, true
+        FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
+        WHERE cardinality(@3@::text[]) > 0 AND class.relkind IN ('r', 'p') AND NOT class.relispartition
+          AND schema.nspname !~ '^(pg_.*|information_schema|pgoutbox)$'
+          AND EXISTS (SELECT FROM unnest(@3@::text[], @4@::text[]) AS pattern (schema, name)
+                      WHERE schema.nspname ~ pattern.schema AND class.relname ~ pattern.name)
+        UNION ALL
+        SELECT unnest(@5@::bigint[])::oid, false) AS found
+    GROUP BY oid
+)
+SELECT class.oid::bigint, wanted.is_configured,
+       json_build_object('schema', schema.nspname, 'table', class.relname) AS name,
+       tree.members::bigint[],
+       coalesce(has_schema_privilege(schema.oid, 'USAGE') AND has_table_privilege(class.oid, 'SELECT'), false) AS is_granted,
+       row_security_active(class.oid) AS hides_rows,
+       ARRAY(
+           SELECT json_build_object(
+               'name', attname, 'own_type', atttypid::text, 'is_short', attlen > 0, 'is_nullable', NOT attnotnull,
+               'category', type.typcategory,
+               -- pgoutput reports the base type of a domain.
+               'type_oid', CASE WHEN type.typtype <> 'd' THEN type.oid::bigint ELSE (
+                   WITH RECURSIVE base AS (
+                       SELECT type.oid, type.typbasetype
+                       UNION ALL SELECT next.oid, next.typbasetype FROM base JOIN pg_type AS next ON next.oid = base.typbasetype)
+                   SELECT oid::bigint FROM base WHERE typbasetype = 0) END,
+               'default', CASE WHEN attidentity <> '' THEN 'nextval()' WHEN attgenerated <> '' THEN 'generated'
+                               WHEN atthasdef THEN (SELECT pg_get_expr(adbin, 0) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum)
+                               ELSE type.typdefault END)
+           FROM pg_attribute
+           CROSS JOIN LATERAL (SELECT oid, typtype, typcategory, typbasetype, typdefault FROM pg_type WHERE oid = atttypid OFFSET 0) AS type
+           WHERE attrelid = class.oid AND attnum > 0 AND NOT attisdropped
+           ORDER BY attnum) AS columns,
+       -- A unique index does not span inheritance children.
+       (SELECT ARRAY(SELECT attname::text FROM pg_attribute
+                     WHERE attrelid = class.oid AND attnum = ANY (indkey[0:indnkeyatts - 1]) ORDER BY attnum)
+        FROM pg_index
+        WHERE indrelid = class.oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL
+          AND (class.relkind = 'p' OR cardinality(tree.members) = 1)
+        ORDER BY indisprimary DESC, indexrelid LIMIT 1) AS key,
+       -- A row filter has no effect if the publication also has the table's schema.
+       (SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel
+        WHERE prpubid = publication.oid AND prrelid = class.oid AND prqual IS NOT NULL
+          AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = publication.oid AND pnnspid = schema.oid)) AS filter,
+       -- The part before `#` is the fingerprint of format 1.
+       CASE WHEN publication.pubinsert AND cover.is_complete
+            THEN concat_ws('#', concat_ws('/', class.oid, publication.oid, publication.xmin, cover.own), cover.others) END AS fingerprint,
+       array_remove(cover.writers || publication.xmin::text::bigint, NULL) AS covered_by
+FROM wanted
+JOIN pg_class AS class ON class.oid = wanted.oid
+JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
+LEFT JOIN pg_publication AS publication ON publication.pubname = @6@::text::name
+CROSS JOIN LATERAL (
+    WITH RECURSIVE member (oid) AS (
+        SELECT class.oid
+        UNION SELECT inhrelid FROM pg_inherits JOIN member ON inhparent = member.oid
+              WHERE class.relhassubclass AND (SELECT relpersistence <> 't' FROM pg_class WHERE oid = inhrelid))
+    SELECT array_agg(oid ORDER BY oid) AS members FROM member) AS tree
+-- A partition is covered through itself or any ancestor, whereas each inheritance child needs its own entry.
+CROSS JOIN LATERAL (
+    SELECT bool_or(is_covered) FILTER (WHERE NOT is_child) AND bool_and(is_covered OR NOT is_child) AS is_complete,
+           string_agg(entry::text, '/' ORDER BY entry) FILTER (WHERE NOT is_child) AS own,
+           string_agg(nullif(concat_ws(':', CASE WHEN is_child THEN entry END, by_schema, moved_by), ''), '/' ORDER BY oid) AS others,
+           array_agg(listed_by) || array_agg(schema_listed_by) || array_agg(moved_by) AS writers
+    FROM (
+        SELECT part.oid, part.is_child, entry.oid AS entry, entry.listed_by, by_schema.oid AS by_schema,
+               by_schema.schema_listed_by, by_schema.moved_by,
+               -- In a publication of all tables, an entry is an exception.
+               own.relpersistence = 'p' AND publication.puballtables <> (coalesce(entry.oid, by_schema.oid) IS NOT NULL) AS is_covered
+        FROM (SELECT class.oid, false AS is_child WHERE NOT class.relispartition
+              UNION ALL SELECT relid::oid, false FROM pg_partition_ancestors(class.oid) WHERE class.relispartition
+              UNION ALL SELECT child, true FROM unnest(tree.members) AS child WHERE class.relkind = 'r' AND child <> class.oid) AS part
+        CROSS JOIN LATERAL (SELECT relpersistence, relnamespace FROM pg_class WHERE oid = part.oid OFFSET 0) AS own
+        LEFT JOIN LATERAL (SELECT oid, xmin::text::bigint AS listed_by FROM pg_publication_rel
+                           WHERE prpubid = publication.oid AND prrelid = part.oid OFFSET 0) AS entry ON true
+        LEFT JOIN LATERAL (
+            SELECT oid, xmin::text::bigint AS schema_listed_by,
+                   -- ALTER TABLE … SET SCHEMA rewrites this row.
+                   (SELECT xmin::text::bigint FROM pg_depend
+                    WHERE classid = 'pg_class'::regclass AND objid = part.oid AND refclassid = 'pg_namespace'::regclass) AS moved_by
+            FROM pg_publication_namespace WHERE pnpubid = publication.oid AND pnnspid = own.relnamespace OFFSET 0) AS by_schema ON true
+    ) AS parts) AS cover
+ORDER BY class.oid

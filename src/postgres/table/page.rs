@@ -1,0 +1,238 @@
+//! One page of a table's new rows, read by one short statement.
+//!
+//! The server itself sees to it that the page is neither long nor large: a row's values may take a gigabyte. First it
+//! takes rows, whose values it has not unpacked yet; of them those that are small as they are stored; and then those whose
+//! texts fit. The texts are those of the types' output functions, as pgoutput sends them, which a cast is not always.
+
+use std::sync::Arc;
+
+use postgres_protocol::escape::escape_identifier;
+use tokio_postgres::SimpleQueryRow;
+
+use super::column::{TableColumn, ValueLength};
+use super::{Incarnation, Table};
+use crate::outbox::{OutboxEvent, Tuple, Value};
+use crate::postgres::client::SqlSession;
+use crate::primitives::failure::Failure;
+
+/// Of an event that is too large, values up to this size are kept.
+pub const KEPT_VALUE: usize = 8 * 1024;
+
+/// The code of the failure when a table no longer matches its description.
+pub const CHANGED: &str = "changed";
+
+/// The settings of a statement that may scan a whole table.
+pub const LONG_READ: &str = "\
+SET LOCAL datestyle = 'ISO, MDY'; SET LOCAL intervalstyle = 'postgres'; SET LOCAL extra_float_digits = 1;
+SET LOCAL bytea_output = 'hex'; SET LOCAL timezone = 'UTC'; SET LOCAL search_path = ''; SET LOCAL row_security = off;
+SET LOCAL jit = off; SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '200ms';
+";
+
+// Whatever a role, a database or a pooler's other clients have set. `row_security = off` makes hidden rows an error, and
+// without sequential scans a table is never read as a whole while an index will do.
+pub const PINNED: &str = "\
+SET LOCAL datestyle = 'ISO, MDY';
+SET LOCAL intervalstyle = 'postgres';
+SET LOCAL extra_float_digits = 1;
+SET LOCAL bytea_output = 'hex';
+SET LOCAL timezone = 'UTC';
+SET LOCAL search_path = '';
+SET LOCAL row_security = off;
+SET LOCAL enable_seqscan = off;
+SET LOCAL jit = off;
+SET LOCAL statement_timeout = '30s';
+";
+
+/// The rows of a page.
+#[derive(Debug)]
+pub struct PageQuery {
+    /// A query with the columns of [`select`]. Rows that share a place are never split between pages.
+    pub rows: String,
+    /// An SQL expression to evaluate while the table is locked.
+    pub extra: String,
+    pub lock_timeout: &'static str,
+    pub statement_timeout: &'static str,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct PageLimits {
+    pub rows: usize,
+    pub bytes: usize,
+    /// A larger event keeps only its small values.
+    pub event: usize,
+}
+
+#[derive(Debug, Default)]
+pub struct RowPage {
+    pub rows: Vec<PolledRow>,
+    /// How many there were before some were left out for their size.
+    pub found: usize,
+    /// The value of [`PageQuery::extra`].
+    pub extra: String,
+}
+
+impl RowPage {
+    /// The last place, if rows were left out after it.
+    pub fn cut_at(&self) -> Option<i128> {
+        self.rows.last().filter(|_| self.rows.len() < self.found).map(|row| row.place)
+    }
+
+    /// The last place, if more rows may follow.
+    pub fn continues_after(&self, limits: PageLimits) -> Option<i128> {
+        self.cut_at().or(self
+            .rows
+            .last()
+            .filter(|_| self.found >= limits.rows)
+            .map(|row| row.place))
+    }
+}
+
+#[derive(Debug)]
+pub struct PolledRow {
+    /// Its sort key.
+    pub place: i128,
+    pub xid: u32,
+    /// See [`Table::identity`].
+    pub identity: Option<String>,
+    pub event: OutboxEvent,
+}
+
+impl PageQuery {
+    /// One locked table must not delay the others.
+    pub fn new(rows: String) -> Self {
+        Self { rows, extra: "NULL".to_owned(), lock_timeout: "100ms", statement_timeout: "30s" }
+    }
+
+    /// Even an empty page is checked against the description and the server: it proves that there are no rows.
+    pub async fn read(
+        self,
+        session: &SqlSession,
+        table: &Table,
+        incarnation: Option<&Incarnation>,
+        limits: PageLimits,
+    ) -> Result<RowPage, Failure> {
+        let Self { rows, extra, lock_timeout, statement_timeout } = self;
+        let doing = format!("polling `{}`", table.name);
+        let types: Vec<_> = table.columns.iter().map(|column| &*column.own_type).collect();
+        let sql = format!(
+            "{PINNED}SET LOCAL lock_timeout = '{lock_timeout}'; SET LOCAL statement_timeout = '{statement_timeout}'; {};
+             SELECT {}, {} AND string_agg(atttypid::text, ',' ORDER BY attnum) = '{}', {extra}
+             FROM pg_attribute WHERE attrelid = '{}' AND attnum > 0 AND NOT attisdropped",
+            statement(table, &rows, limits),
+            incarnation.map_or("true", Incarnation::condition),
+            table.is_same(),
+            types.join(","),
+            table.oid
+        );
+        let changed =
+            || Failure::transient(format!("{doing}: its columns have changed")).code(CHANGED);
+        let answer = session.texts(&doing, &sql).await?;
+        let strange =
+            || Failure::fixable(format!("{doing}: unexpected query result")).code(CHANGED);
+        let (checks, found) = answer.split_last().ok_or_else(strange)?;
+        Incarnation::check(checks.get(0) == Some("t"))?;
+        if checks.get(1) != Some("t") {
+            return Err(changed());
+        }
+        let count = found.first().and_then(|row| row.get(table.columns.len() + 3)?.parse().ok());
+        Ok(RowPage {
+            rows: found
+                .iter()
+                .map(|row| polled_row(table, row).ok_or_else(strange))
+                .collect::<Result<_, _>>()?,
+            found: count.unwrap_or(0),
+            extra: checks.get(2).unwrap_or_default().to_owned(),
+        })
+    }
+}
+
+/// `SELECT … FROM table` for a [`PageQuery`]. `place` is an SQL expression for an integer sort key.
+pub fn select(table: &Table, place: &str, identity: Option<&str>) -> String {
+    let columns = table.columns.iter().enumerate();
+    let columns: Vec<_> =
+        columns.map(|(n, column)| format!("{} AS c{n}", escape_identifier(&column.name))).collect();
+    let writer = table.xid.as_deref().map_or("xmin".to_owned(), |xid| {
+        format!("coalesce({}::xid, xmin)", escape_identifier(xid))
+    });
+    format!(
+        "SELECT {place} AS place, {writer} AS writer, {} AS identity, {} FROM {}",
+        identity.unwrap_or("NULL::text"),
+        columns.join(", "),
+        table.name.sql()
+    )
+}
+
+fn polled_row(table: &Table, row: &SimpleQueryRow) -> Option<PolledRow> {
+    let columns = table.shape.columns.len();
+    // `{12,NULL,90000}`
+    let lengths = row.get(columns + 2).map(|lengths| lengths.trim_matches(['{', '}']));
+    let lengths: Vec<Option<u32>> = lengths
+        .into_iter()
+        .flat_map(|it| it.split(','))
+        .map(|length| length.parse().ok())
+        .collect();
+    let value = |index: usize| match (row.get(index + 2), lengths.get(index)) {
+        (Some(text), _) => Value::Text(text.as_bytes()),
+        (None, Some(Some(length))) => Value::Omitted(*length),
+        (None, _) => Value::Null,
+    };
+    let tuple = Tuple::from_values((0..columns).map(value));
+    Some(PolledRow {
+        place: row.get(0)?.parse().ok()?,
+        xid: row.get(1)?.parse().ok()?,
+        identity: row.get(columns + 4).map(str::to_owned),
+        event: OutboxEvent { shape: Arc::clone(&table.shape), tuple },
+    })
+}
+
+fn statement(table: &Table, found: &str, limits: PageLimits) -> String {
+    let PageLimits { bytes, event, .. } = limits;
+    let each = |column: &dyn Fn(usize, ValueLength) -> String| {
+        let columns = table.columns.iter().map(TableColumn::length).enumerate();
+        columns.map(|(n, length)| column(n, length)).collect::<Vec<_>>().join(", ")
+    };
+    let sum = |size: &str| {
+        let columns = table.columns.iter().map(TableColumn::length).enumerate();
+        let long = columns.filter(|(_, length)| *length != ValueLength::Short);
+        let sizes = long.map(|(n, _)| format!(" + coalesce({size}(c{n}), 0)"));
+        format!("0{}", sizes.collect::<String>())
+    };
+    let texts = each(&|n, length| match length {
+        ValueLength::Printed => {
+            format!("CASE num_nulls(c{n}) WHEN 0 THEN concat(c{n}) END AS c{n}")
+        }
+        ValueLength::Short | ValueLength::Stored => format!("c{n}"),
+    });
+    let values = each(&|n, length| match length {
+        ValueLength::Short => format!("c{n}"),
+        ValueLength::Stored | ValueLength::Printed => {
+            format!("CASE WHEN size <= {event} OR octet_length(c{n}) <= {KEPT_VALUE} THEN c{n} END")
+        }
+    });
+    let lengths = each(&|n, length| match length {
+        ValueLength::Short => "NULL::integer".to_owned(),
+        ValueLength::Stored | ValueLength::Printed => format!("octet_length(c{n})"),
+    });
+    format!(
+        "WITH found AS MATERIALIZED ({found}
+         ), stored AS (
+             SELECT *, sum({}) OVER (ORDER BY place) AS total FROM found
+         ), texts AS MATERIALIZED (
+             SELECT place, writer, identity, {texts} FROM stored
+             WHERE total <= {bytes} OR place = (SELECT min(place) FROM found)
+         ), sized AS (
+             SELECT *, {} AS size FROM texts
+         ), summed AS (
+             SELECT *, sum(size) OVER (ORDER BY place) AS total FROM sized
+         )
+         SELECT place, writer, {values},
+                CASE WHEN size > {event} THEN ARRAY[{lengths}]::text END,
+                (SELECT count(*) FROM found),
+                identity
+         FROM summed
+         WHERE total <= {bytes} OR place = (SELECT min(place) FROM found)
+         ORDER BY place",
+        sum("pg_column_size"),
+        sum("octet_length"),
+    )
+}

@@ -1,0 +1,145 @@
+//! Which transactions a snapshot of the server's sees (PostgreSQL manual, "pg_snapshot Components"). Pure.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The first ordinary transaction ID.
+const FIRST: u64 = 3;
+
+/// `xmin:xmax:running,…`: it sees every transaction before `xmax` but those that ran. The default sees none.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct PgSnapshot {
+    pub xmax: u64,
+    running: Vec<u64>,
+}
+
+impl PgSnapshot {
+    /// Sees exactly the transactions before `xid`.
+    pub fn before(xid: u64) -> Self {
+        Self { xmax: xid, running: Vec::new() }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.xmax <= FIRST
+    }
+
+    pub fn xmin(&self) -> u64 {
+        self.running.first().copied().unwrap_or(self.xmax)
+    }
+
+    /// The whole number of a transaction that is in question now.
+    pub fn whole(&self, xid: u32) -> u64 {
+        // Those that are given out at one time differ by less than half of what 32 bits hold.
+        let low = u32::try_from(self.xmax & u64::from(u32::MAX)).unwrap_or_default();
+        let ahead = xid.wrapping_sub(low).cast_signed();
+        self.xmax.saturating_add_signed(ahead.into())
+    }
+
+    pub fn sees(&self, xid: u64) -> bool {
+        xid < self.xmax && !self.running.contains(&xid)
+    }
+
+    /// What ran here, and has ended according to a later snapshot.
+    pub fn ended_by(&self, later: &Self) -> Vec<u64> {
+        self.running.iter().copied().filter(|xid| later.sees(*xid)).collect()
+    }
+
+    /// Whether it sees everything that `other` does.
+    pub fn covers(&self, other: &Self) -> bool {
+        self.ended_until(other).next().is_none()
+    }
+
+    /// Conditions in SQL for rows that it does not see, by their column `xid`. No row meets two of them, and each can use an
+    /// index.
+    pub fn unseen(&self, xid: &str) -> Vec<String> {
+        let mut conditions = vec![format!("{xid} >= '{}'", self.xmax)];
+        if !self.running.is_empty() {
+            let running: Vec<_> = self.running.iter().map(u64::to_string).collect();
+            conditions.push(format!("{xid} = ANY ('{{{}}}')", running.join(",")));
+        }
+        conditions
+    }
+
+    /// The transactions that `later` sees and this one does not.
+    pub fn ended_until(&self, later: &Self) -> impl Iterator<Item = u64> {
+        self.running.iter().copied().chain(self.xmax..later.xmax).filter(|xid| later.sees(*xid))
+    }
+}
+
+impl Default for PgSnapshot {
+    fn default() -> Self {
+        Self::before(FIRST)
+    }
+}
+
+impl FromStr for PgSnapshot {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parsed = || {
+            let mut parts = text.split(':');
+            let (_xmin, xmax, running) = (parts.next()?, parts.next()?, parts.next()?);
+            let running = running.split(',').filter(|xid| !xid.is_empty()).map(str::parse);
+            let running = running.collect::<Result<_, _>>().ok()?;
+            Some(Self { xmax: xmax.parse().ok()?, running })
+        };
+        parsed().ok_or_else(|| format!("`{text}` is not a snapshot"))
+    }
+}
+
+impl fmt::Display for PgSnapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let running: Vec<_> = self.running.iter().map(u64::to_string).collect();
+        write!(f, "{}:{}:{}", self.xmin(), self.xmax, running.join(","))
+    }
+}
+
+impl TryFrom<String> for PgSnapshot {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<PgSnapshot> for String {
+    fn from(snapshot: PgSnapshot) -> Self {
+        snapshot.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn snapshot(text: &str) -> PgSnapshot {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn a_transaction_is_seen_once_it_has_ended() {
+        let early = snapshot("7:10:7,9");
+        assert_eq!([6, 7, 8, 9, 10].map(|xid| early.sees(xid)), [true, false, true, false, false]);
+        assert_eq!(early.ended_by(&snapshot("9:12:9,11")), [7]);
+        assert_eq!(early.to_string(), "7:10:7,9");
+    }
+
+    #[test]
+    fn a_snapshot_covers_another_once_all_that_it_sees_has_ended() {
+        let slot = snapshot("7:10:7");
+        assert!(!snapshot("7:10:7,8").covers(&slot));
+        assert!(!snapshot("7:9:7").covers(&slot));
+        assert!(snapshot("7:10:7").covers(&slot));
+        assert!(snapshot("7:12:7,10").covers(&slot));
+    }
+
+    #[test]
+    fn other_texts_are_refused() {
+        for text in ["", "1", "1:2", "1:x:", "1:2:x"] {
+            assert!(text.parse::<PgSnapshot>().is_err(), "{text}");
+        }
+    }
+}
