@@ -6,6 +6,7 @@ use crate::support::{Database, Refusal, Relay, Server, Settings};
 
 on_postgres!(
     every_command_refuses_a_newer_format,
+    every_command_refuses_a_newer_checkpoint,
     format_0_halts_at_an_undeliverable_event_until_init_enables_parking,
     run_skip_skips_only_undeliverable_events,
     format_0_still_detects_a_lost_slot,
@@ -13,6 +14,7 @@ on_postgres!(
 
 const TO_FORMAT_0: &str = "
     DROP TABLE pgoutbox.parked;
+    DELETE FROM pgoutbox.relay WHERE slot LIKE '%/state';
     ALTER TABLE pgoutbox.relay DROP slot_limit, DROP published_from, DROP published_to, DROP published_at,
         DROP published_of, DROP home, DROP epoch, DROP polled, DROP held_by, DROP held_until, DROP resend,
         DROP format, DROP probe_epoch";
@@ -29,8 +31,17 @@ async fn initialized(server: Server, sql: &str) -> (Database, Settings) {
 }
 
 async fn every_command_refuses_a_newer_format(server: Server) {
-    let (database, settings) = initialized(server, "UPDATE pgoutbox.relay SET format = 2").await;
-    Refusal::of(&settings, &[]).await.says(1, &["state format 2"]);
+    assert_refused(server, "UPDATE pgoutbox.relay SET format = 3").await;
+}
+
+async fn every_command_refuses_a_newer_checkpoint(server: Server) {
+    let sql = r#"UPDATE pgoutbox.relay SET polled = '{"version": 3}' WHERE slot LIKE '%/state'"#;
+    assert_refused(server, sql).await;
+}
+
+async fn assert_refused(server: Server, sql: &str) {
+    let (database, settings) = initialized(server, sql).await;
+    Refusal::of(&settings, &[]).await.says(1, &["state format 3"]);
     let commands: [&[&str]; 8] = [
         &["init"],
         &["check"],
@@ -44,7 +55,7 @@ async fn every_command_refuses_a_newer_format(server: Server) {
     for words in commands {
         let output = Relay::subcommand(&settings, words[0], &words[1..]);
         assert_eq!(output.status.code(), Some(1), "{words:?}: {output:?}");
-        assert!(format!("{output:?}").contains("state format 2"), "{words:?}: {output:?}");
+        assert!(format!("{output:?}").contains("state format 3"), "{words:?}: {output:?}");
     }
     assert!(database.confirmed().await.is_some());
 }

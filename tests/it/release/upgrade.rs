@@ -6,6 +6,7 @@
 mod release;
 mod deployment;
 mod fixture;
+mod scenario;
 mod live;
 mod stored;
 mod record;

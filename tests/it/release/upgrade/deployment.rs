@@ -146,12 +146,24 @@ impl Deployment {
         // The relay's own retry may come first, and then the command finds no events.
         run_parked(&self.current, &["retry", "--all"]);
         self.wait_for("SELECT count(*) = 0 FROM pgoutbox.parked").await;
-        self.wait_for("SELECT resend->>'ended_at' IS NOT NULL FROM pgoutbox.relay").await;
+        self.wait_for("SELECT resend->>'ended_at' IS NOT NULL FROM pgoutbox.relay WHERE slot = current_database()").await;
     }
 
     /// Checks that Kafka has the events of `history`, in order, and no others except resent ones.
     pub(super) fn assert_delivered(&self, history: &History) {
+        self.assert_records(history, read_all(history, &mut Reader::new(&self.topics)).to_vec());
+    }
+
+    /// The same if streamed events may be backfilled too, which gives the duplicates another timestamp.
+    pub(super) fn assert_delivered_with_backfill(&self, history: &History) {
         let mut records = read_all(history, &mut Reader::new(&self.topics)).to_vec();
+        for record in &mut records {
+            record.timestamp.take_if(|_| self.mode == Mode::Wal);
+        }
+        self.assert_records(history, records);
+    }
+
+    fn assert_records(&self, history: &History, mut records: Vec<Record>) {
         records.retain(|record| !is_resent(record));
         let report = judge_topics(history, &records, &self.topics);
         eprintln!("{:?}, {:?}: {report}", self.release, self.mode);
@@ -168,7 +180,7 @@ impl Deployment {
         payloads.map(|payload| payload["n"].as_u64().unwrap()).collect()
     }
 
-    async fn wait_for(&self, condition: &str) {
+    pub(super) async fn wait_for(&self, condition: &str) {
         wait_until(condition, async || {
             self.database.sql().value(condition).await.filter(|value| value == "t")
         })
@@ -180,7 +192,7 @@ pub(super) async fn stop(mut relay: Relay) {
     assert_eq!(relay.terminate().await.code(), Some(0));
 }
 
-fn succeed(settings: &Settings, command: &str, arguments: &[&str]) {
+pub(super) fn succeed(settings: &Settings, command: &str, arguments: &[&str]) {
     let output = block_in_place(|| Relay::command(settings, command, arguments));
     assert!(output.status.success(), "{command}: {output:?}");
 }

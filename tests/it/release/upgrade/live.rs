@@ -1,5 +1,26 @@
 //! Upgrade, migration, rollback and a second upgrade with the released binaries, while writers keep committing.
 
+/// Defines a test per scenario and mode, for each release that has the features of format `$format`.
+macro_rules! scenarios {
+    ($($name:ident: $format:literal, $($test:ident = $mode:ident),+;)+) => {$(
+        mod $name {
+            use crate::release::upgrade::release::{Mode, Release};
+            $(
+                #[tokio::test(flavor = "multi_thread")]
+                #[ignore = "needs the released binaries: make test-upgrade"]
+                async fn $test() {
+                    for release in Release::with(Mode::$mode).filter(|it| it.supports_format($format)) {
+                        super::$name(super::Scenario::new(release, Mode::$mode).await).await;
+                    }
+                }
+            )+
+        }
+    )+};
+}
+
+mod backfill;
+mod takeover;
+
 use super::deployment::{Deployment, SHIPMENTS, stop};
 use super::release::{Mode, Release};
 use crate::checker::Workload;
@@ -58,7 +79,7 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     let relay = deployment.start_current().await;
     deployment.drain().await;
     history.merge(load.stop().await);
-    deployment.assert_delivered(&history);
+    deployment.assert_delivered_with_backfill(&history);
     if release.parks_and_resends() {
         assert_eq!(deployment.resent().await.len(), SHIPMENTS);
     }

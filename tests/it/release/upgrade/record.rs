@@ -8,13 +8,15 @@ use crate::support::Server;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes to tests/upgrade: dev/test-upgrade record"]
 async fn fixtures_are_recorded() {
-    for mode in [Mode::Wal, Mode::Polling] {
-        for release in Release::with(mode) {
-            // Every supported server can load a dump of the oldest.
-            let deployment = Deployment::new(Server::Oldest, release, mode).await;
-            let relay = deployment.install_release().await;
-            deployment.stop_release(relay, "25").await;
-            fixture::save(&deployment, Server::Oldest).await;
-        }
+    tokio::join!(record(Mode::Wal), record(Mode::Polling));
+}
+
+async fn record(mode: Mode) {
+    for release in Release::with(mode) {
+        // Every supported server can load a dump of the oldest.
+        let deployment = Deployment::new(Server::Oldest, release, mode).await;
+        let relay = deployment.install_release().await;
+        deployment.stop_release(relay, "25").await;
+        fixture::save(&deployment, Server::Oldest).await;
     }
 }

@@ -26,6 +26,10 @@ impl Release {
         self != Self::FIRST
     }
 
+    pub(super) fn supports_format(self, format: u32) -> bool {
+        format <= u32::from(self != Self::FIRST)
+    }
+
     pub(super) fn binary(self) -> PathBuf {
         let directory = env::var_os("PGOUTBOX_RELEASES");
         PathBuf::from(directory.expect("PGOUTBOX_RELEASES is not set: run `make test-upgrade`"))

@@ -10,7 +10,7 @@ use crate::support::{Database, Relay, Server, wait_until};
 on_postgres!(
     wal_relays_resume_from_released_state,
     polling_relays_resume_from_released_state,
-    a_rollback_to_the_first_release_is_not_mistaken_for_a_replaced_slot,
+    a_rollback_to_the_first_release_causes_a_backfill,
     a_newer_state_format_is_refused,
 );
 
@@ -27,23 +27,24 @@ async fn polling_relays_resume_from_released_state(server: Server) {
 }
 
 /// Replays what the first release does to the database after a rollback. `live` runs the real binary.
-async fn a_rollback_to_the_first_release_is_not_mistaken_for_a_replaced_slot(server: Server) {
+async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     let deployment = Deployment::new(server, Release::FIRST, Mode::Wal).await;
     let database = &deployment.database;
     fixture::load(&deployment).await;
+    database.sql().run("ALTER TABLE outbox ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
     deployment.migrate();
-    stop(deployment.start_current().await).await;
+    let relay = deployment.start_current().await;
+    deployment.wait_for("SELECT count(published_to) = 1 FROM pgoutbox.relay").await;
+    stop(relay).await;
 
-    advance_slot_past_limit(database).await;
-    database.sql().run("UPDATE pgoutbox.relay SET timeline = 1, updated_at = now()").await;
-    let history = Deployment::workload(5).run(database).await;
+    // The relay cannot tell whether the slot's other consumer delivered these events.
+    let mut history = Deployment::workload(5).run(database).await;
+    advance_slot(database).await;
+    database.sql().run("UPDATE pgoutbox.relay SET timeline = 1, updated_at = now() WHERE slot = current_database()").await;
+    history.merge(Deployment::workload(5).run(database).await);
     let relay = deployment.start_current().await;
     deployment.assert_delivered(&history);
     stop(relay).await;
-
-    // Without that release's update, some other client has consumed the slot.
-    advance_slot_past_limit(database).await;
-    assert_eq!(Relay::start(&deployment.current).wait_exit().await.code(), Some(1));
 }
 
 async fn a_newer_state_format_is_refused(server: Server) {
@@ -52,7 +53,7 @@ async fn a_newer_state_format_is_refused(server: Server) {
         let (database, settings) = (&deployment.database, &deployment.current);
         fixture::load(&deployment).await;
         deployment.migrate();
-        database.sql().run("UPDATE pgoutbox.relay SET format = format + 1").await;
+        database.sql().run("UPDATE pgoutbox.relay SET format = 3").await;
         let state = async || {
             (database.sql().rows("TABLE pgoutbox.relay").await, database.confirmed().await)
         };
@@ -65,15 +66,14 @@ async fn a_newer_state_format_is_refused(server: Server) {
     }
 }
 
-async fn advance_slot_past_limit(database: &Database) {
-    let advance = "SELECT (pg_replication_slot_advance(slot_name, pg_current_wal_lsn())).end_lsn > slot_limit
-                   FROM pgoutbox.relay JOIN pg_replication_slots ON slot_name = slot WHERE NOT active";
-    wait_until("the slot to pass its limit", async || {
-        database
-            .sql()
-            .run("SELECT pg_logical_emit_message(true, 'filler', repeat('x', 100000))")
-            .await;
-        database.sql().value(advance).await.filter(|is_past| is_past == "t")
+async fn advance_slot(database: &Database) {
+    let end = database.wal_end().await;
+    let advance = format!(
+        "SELECT (pg_replication_slot_advance(slot_name, '{end}')).end_lsn >= '{end}'
+         FROM pg_replication_slots WHERE slot_name = current_database() AND NOT active"
+    );
+    wait_until("the slot to advance", async || {
+        database.sql().value(&advance).await.filter(|is_past| is_past == "t")
     })
     .await;
 }
