@@ -16,6 +16,7 @@ use crate::config::{Config, Secret};
 use crate::postgres::backend::Postgres;
 use crate::primitives::failure::{Class, Failure};
 use crate::relay::{Options, Relay};
+use crate::service::http;
 use crate::service::process::Service;
 use crate::service::signals::{self, SignalAsk};
 
@@ -72,7 +73,7 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
     let Some(url) = url else {
         let config = config.load()?;
         let setup = InitOptions { create_table, timeout: INIT_TIMEOUT, ..InitOptions::default() };
-        return start(&config, options, init.then_some(setup), None);
+        return start(config, options, init.then_some(setup), None);
     };
     let mut direct = runtime()?.block_on(Direct::find(direct, &url))?;
     let config = direct.decide(create_table)?;
@@ -84,35 +85,39 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
         timeout: INIT_TIMEOUT,
         ..InitOptions::default()
     };
-    let code =
-        start(&config, options, Some(setup), Some((direct.reading(&config), direct.broker())))?;
+    let code = start(config, options, Some(setup), Some(&direct))?;
     direct::write(&direct.next_steps());
     Ok(code)
 }
 
-/// Runs a relay to its end, after what `init` does. `told` is what [`direct::tell`] needs.
+/// Runs a relay to its end, after what `init` does.
 fn start(
-    config: &Config,
+    mut config: Config,
     options: Options,
     init: Option<InitOptions>,
-    told: Option<(String, Option<String>)>,
+    direct: Option<&Direct>,
 ) -> Result<ExitCode, Failure> {
     let runtime = runtime()?;
-    let outcome = runtime.block_on(run_relay(config, options, init, told));
+    let outcome = runtime.block_on(run_relay(&mut config, options, init, direct));
     // Nothing that is still running holds the exit up.
     runtime.shutdown_background();
-    outcome.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, config))
+    outcome.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
 }
 
 async fn run_relay(
-    config: &Config,
+    config: &mut Config,
     options: Options,
     init: Option<InitOptions>,
-    told: Option<(String, Option<String>)>,
+    direct: Option<&Direct>,
 ) -> Result<(), Failure> {
     info!(relay = config.name, version = env!("CARGO_PKG_VERSION"), "starting");
+    let mut bound = None;
+    if let (Some(_), Some(first)) = (direct, config.http_listen) {
+        bound = http::bind_free(first).await;
+        config.http_listen = bound.as_ref().and_then(|listener| listener.local_addr().ok());
+    }
     let relay = Relay::new(config.clone(), Postgres::new(config)?, options)?;
-    let service = Service::start(&relay).await?;
+    let service = Service::start(&relay, bound).await?;
     let mut asked = signals::listen(config.file.is_some())?;
     if let Some(setup) = init {
         let mut init = pin!(init_when_possible(config, &setup));
@@ -125,8 +130,8 @@ async fn run_relay(
             }
         }
     }
-    if let Some((streams, to)) = told {
-        tokio::spawn(direct::tell(relay.status(), streams, to));
+    if let Some(direct) = direct {
+        tokio::spawn(direct::tell(relay.status(), direct.reading(config), direct.broker()));
     }
     service.run(relay, asked).await
 }

@@ -104,6 +104,13 @@ pub async fn bind(listen: SocketAddr) -> Result<TcpListener, Failure> {
     })
 }
 
+/// Binds the first free port from `first` on, since other relays may run on this host.
+pub async fn bind_free(first: SocketAddr) -> Option<TcpListener> {
+    let ports = (first.port()..=u16::MAX).take(10);
+    let addresses: Vec<_> = ports.map(|port| SocketAddr::new(first.ip(), port)).collect();
+    TcpListener::bind(&*addresses).await.ok()
+}
+
 impl HttpServer {
     /// Answers questions about `status` from now on.
     pub fn start(listener: TcpListener, status: Status) -> Self {

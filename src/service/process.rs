@@ -46,11 +46,14 @@ type Next = (Relay<Postgres>, Option<TcpListener>);
 
 impl Service {
     /// Watches over `relay` from before it runs: a halt at its start is seen too.
-    pub async fn start(relay: &Relay<Postgres>) -> Result<Self, Failure> {
+    pub async fn start(
+        relay: &Relay<Postgres>,
+        bound: Option<TcpListener>,
+    ) -> Result<Self, Failure> {
         let config = &relay.config;
         let monitor = SlotMonitor::start(relay);
         let (status, alerts) = observe(relay, &monitor, None);
-        let server = serve(None, config.http_listen, status).await?;
+        let server = serve(bound, config.http_listen, status).await?;
         Ok(Self { monitor, alerts, server })
     }
 

@@ -1,7 +1,5 @@
 //! The configuration as a file for people, and the commands that do the same.
 
-use std::net::{SocketAddr, TcpListener};
-
 use super::Direct;
 use crate::admin::import::yaml::{Mapping, Node, comment, render};
 use crate::config::{Config, SourceMode};
@@ -10,9 +8,6 @@ use crate::primitives::shell;
 
 /// Where Kafka is, until somebody says it.
 const KAFKA: &str = "localhost:9092";
-
-/// How many ports are tried for the page.
-const PAGES: u16 = 10;
 
 const COMMANDS: &str = "
 #
@@ -130,12 +125,6 @@ impl Direct {
         if self.options.slot.is_none() && config.source.mode == SourceMode::Wal {
             config.source.slot = None;
         }
-        // Others may run on this machine.
-        config.http_listen = config.http_listen.and_then(|usual| {
-            let ports = usual.port()..usual.port() + PAGES;
-            let mut addresses = ports.map(|port| SocketAddr::new(usual.ip(), port));
-            addresses.find(|it| TcpListener::bind(it).is_ok())
-        });
         Ok(config)
     }
 
