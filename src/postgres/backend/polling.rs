@@ -98,7 +98,7 @@ async fn dispose_of_slot(
         // Fenced: a process that was frozen here must not drop its successor's slot.
         match slot::drop_slot(session, name, &owner.holder.locks_epoch()).await {
             Ok(()) => {
-                info!(slot = name, "dropped the replication slot; reading events from the tables")
+                info!(slot = name, "dropped the replication slot; reading events from the tables");
             }
             Err(failure) if mode == SourceMode::Wal || failure.class() == Class::Transient => {
                 return Err(failure);
@@ -114,7 +114,7 @@ async fn dispose_of_slot(
     owner
         .update(session, |state| {
             (state.checkpoint.owns_slot, state.checkpoint.discards_slot) =
-                (mode == SourceMode::Wal, false)
+                (mode == SourceMode::Wal, false);
         })
         .await
 }

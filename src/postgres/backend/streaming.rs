@@ -128,8 +128,7 @@ impl Postgres {
         wal: &Wal,
         start: Position,
     ) -> Result<(Owner, Catalog, Digests), Failure> {
-        let (owner, catalog) =
-            self.take(context, session, action, Some(wal.server().walsender)).await?;
+        let (owner, catalog) = self.take(context, session, action, Some(wal.server())).await?;
         // `start` was read before the slot was acquired, perhaps from the previous primary.
         if start.lsn() > owner.state().checkpoint.position.max(wal.start.lsn()) {
             return Err(Failure::transient("the slot moved while the session started"));

@@ -10,6 +10,7 @@ use tracing::{error, info, warn};
 use super::Postgres;
 use crate::config::{SourceConfig, SourceMode};
 use crate::postgres::client::{SqlSession, functions, is_lasting};
+use crate::postgres::replication::Identity;
 use crate::postgres::store::lease::{self, LEASE};
 use crate::postgres::store::state::{Action, Source};
 use crate::postgres::store::{Edit, Owner, View, parked};
@@ -40,22 +41,21 @@ pub(super) fn plan(source: &SourceConfig, view: &mut View) -> Action {
 }
 
 impl Postgres {
-    /// Raises the epoch, provided that `action` is still the right one. A stream's `walsender` must hold the slot: until
-    /// then, the slot could be replaced.
+    /// Raises the epoch, provided that `action` is still the right one. A stream's `walsender` must have acquired the
+    /// slot: until then, the slot could be replaced.
     pub(super) async fn take(
         &mut self,
         context: OpenContext<'_>,
         session: &SqlSession,
         action: Action,
-        walsender: Option<i32>,
+        walsender: Option<&Identity>,
     ) -> Result<(Owner, Catalog), Failure> {
         let source = &context.config.source;
         let name = source.slot.as_deref().unwrap_or_default();
         let edit = Edit::begin(session, name).await?;
         let mut view = View::require(session, source).await?;
         view.doubt_imported_slot();
-        let reader = view.slot.as_ref().and_then(|slot| Some(slot.holder.as_ref()?.pid));
-        let is_free = (action == Action::Poll || reader == walsender)
+        let is_free = (action == Action::Poll || has_slot(session, &view, walsender).await?)
             && lease::other_holder(session, name).await?.is_none();
         if !(is_free && view.stored.is_trusted && plan(source, &mut view) == action) {
             return Err(Failure::transient("the relay state changed while the session started"));
@@ -82,6 +82,23 @@ impl Postgres {
         release_copies(session, source, &owner, &view.catalog).await?;
         Ok((owner, view.catalog))
     }
+}
+
+/// Whether no other client holds the slot. A walsender releases it at its first error, which the session must still reach.
+async fn has_slot(
+    session: &SqlSession,
+    view: &View,
+    walsender: Option<&Identity>,
+) -> Result<bool, Failure> {
+    let Some(slot) = &view.slot else { return Ok(false) };
+    Ok(match (&slot.holder, walsender) {
+        (Some(holder), _) => walsender.is_some_and(|it| it.walsender == holder.pid),
+        (None, Some(server)) => {
+            server.system_identifier == view.stored.system
+                && server.timeline == functions::timeline(session).await?
+        }
+        (None, None) => true,
+    })
 }
 
 fn report(context: OpenContext<'_>, View { stored, state, .. }: &View) {
@@ -134,7 +151,7 @@ async fn release_copies(
         match owner.holder.release_copies(session, table, &condition).await {
             // The copies stay, and the read omits their rows.
             Err(failure) if is_lasting(&failure) => {
-                warn!(table = %table.name, %failure, "cannot compare parked events with their table")
+                warn!(table = %table.name, %failure, "cannot compare parked events with their table");
             }
             released => released?,
         }
