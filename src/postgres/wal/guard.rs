@@ -86,7 +86,15 @@ impl Guard {
                     return drop(self.marks.fenced.set(failure));
                 }
                 Err(failure) => self.failed(failure),
-                Ok(()) => {}
+                Ok(()) => match self.subscription.connect().await {
+                    Ok(renewed) => {
+                        session = renewed;
+                        continue;
+                    }
+                    // The reader depends on this session, and a full server would not provide another.
+                    Err(failure) if failure.peer_code() != Some("57P03") => continue,
+                    Err(_) => {}
+                },
             }
             // A server in smart shutdown waits for the old one.
             drop(session);
