@@ -15,8 +15,12 @@ use crate::primitives::failure::Failure;
 /// The type of a dropped column in `pg_attribute`.
 const DROPPED: u32 = 0;
 
+// Events have the base type of a domain.
 const ATTRIBUTES: &str = "\
-SELECT attname::text, atttypid
+SELECT attname::text, (
+    WITH RECURSIVE base (id, depth) AS (
+        SELECT atttypid, 0 UNION ALL SELECT typbasetype, depth + 1 FROM base JOIN pg_type ON oid = id WHERE typtype = 'd')
+    SELECT id FROM base ORDER BY depth DESC LIMIT 1)
 FROM pg_attribute
 JOIN pg_class AS class ON class.oid = attrelid
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
@@ -25,9 +29,9 @@ ORDER BY attnum";
 
 /// Caches the columns of tables, including dropped ones.
 #[derive(Default)]
-pub(super) struct Catalog(HashMap<(String, String), Vec<Column>>);
+pub(super) struct ColumnCache(HashMap<(String, String), Vec<Column>>);
 
-impl Catalog {
+impl ColumnCache {
     /// Updates the column names in `stored`, and returns whether any changed.
     pub(super) async fn rename(
         &mut self,

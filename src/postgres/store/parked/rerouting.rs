@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
-use super::renamed_columns::Catalog;
+use super::renamed_columns::ColumnCache;
 use super::stored::{COLUMNS, StoredEvent};
 use super::text::TextColumn;
 use super::write::unit_hash;
@@ -43,7 +43,7 @@ pub async fn reroute(
     holder: &ParkingHolder,
     config: &Config,
 ) -> Result<(), Failure> {
-    let (mut rerouter, mut catalog) = (Rerouter::new(config), Catalog::default());
+    let (mut rerouter, mut catalog) = (Rerouter::new(config), ColumnCache::default());
     let (mut cursor, mut events, mut unmapped) = ((Lsn::ZERO, -1, 0), 0, BTreeSet::new());
     loop {
         let rows = page(session, &holder.slot, cursor).await?;
@@ -144,7 +144,7 @@ fn change(PageRow { id_hash, stored }: &PageRow, to: &Assignment, column: TextCo
     })
 }
 
-/// Looks each row up by itself, which keeps the plan linear on a table that has not been analyzed.
+/// One index lookup per row keeps the plan linear on a table that has not been analyzed.
 async fn update(
     session: &SqlSession,
     holder: &ParkingHolder,
