@@ -18,6 +18,7 @@ mod wakeup;
 mod poller;
 mod tables;
 mod round;
+mod reading;
 mod backfill;
 mod new_slot;
 mod backlog;

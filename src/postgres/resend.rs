@@ -3,10 +3,11 @@
 //! What is asked for, and how far it is, stands in the relay's row in `pgoutbox.relay`: so it goes on after a restart, and can
 //! be asked for while no relay runs.
 
-mod job;
 mod rows;
 mod delivered;
 pub mod worker;
 
-pub use job::{ResendCursor, ResendFilter, ResendJob, ResendProgress, ask, cancel, note, read};
+pub use super::store::resend_job::{
+    ResendCursor, ResendFilter, ResendJob, ResendProgress, ask, cancel, note, read,
+};
 pub use rows::{KEYS, ResendKey, ResendRow, ResendTable, ResendTotals};

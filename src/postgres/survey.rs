@@ -29,7 +29,7 @@ const RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Surveys {
     server: task::Server,
-    jobs: HashMap<u32, Arc<Job>>,
+    jobs: HashMap<u32, Arc<SurveyJob>>,
     tasks: JoinSet<()>,
 }
 
@@ -58,7 +58,7 @@ pub enum Outcome {
 }
 
 #[derive(Debug)]
-struct Job {
+struct SurveyJob {
     table: Arc<Table>,
     goal: Goal,
     /// An SQL condition for the rows.
@@ -94,7 +94,7 @@ impl Surveys {
         let (mut earlier, mut new, mut outcomes) =
             (std::mem::take(&mut self.jobs), Vec::new(), Vec::new());
         for (table, goal) in wanted {
-            let fresh = Job {
+            let fresh = SurveyJob {
                 unsent: state.unsent(&table),
                 table,
                 goal,
@@ -128,7 +128,7 @@ impl Outcome {
     }
 }
 
-impl Job {
+impl SurveyJob {
     fn answers(&self, other: &Self) -> bool {
         let (ours, theirs) = (&self.table, &other.table);
         (self.goal, &self.unsent) == (other.goal, &other.unsent)

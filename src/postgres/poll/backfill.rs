@@ -72,7 +72,7 @@ impl Poller {
         }
         if !targets.is_empty() {
             self.feed.ledger.record(move |state| {
-                targets.iter().for_each(|(oid, target)| state.set_target(*oid, target))
+                targets.iter().for_each(|(oid, target)| state.set_target(*oid, target));
             });
         }
     }
@@ -205,7 +205,7 @@ impl Scan<'_> {
         }
         let has_blocks =
             phase == Phase::Stable && blocks.parse().is_ok_and(|blocks: i128| end < blocks);
-        let next = match page.continues_after(self.limits).or(has_blocks.then(|| end << 16)) {
+        let next = match page.continues_after(self.limits).or(has_blocks.then_some(end << 16)) {
             after @ Some(_) => BackfillCursor { after, files: files.to_owned(), ..cursor },
             None if phase == Phase::Stable => self.start_of(Phase::Recent),
             None => self.start_of(Phase::Ordered),

@@ -75,7 +75,7 @@ impl BacklogCounter {
                     if is_of_table(&failure)
                         && (!table.is_named || state.pin_of(table.oid).is_some()) =>
                 {
-                    is_complete = false
+                    is_complete = false;
                 }
                 Err(failure) => return Err(failure),
             }

@@ -91,7 +91,7 @@ impl Ledger {
         self.position = position;
         self.steps.push_back((position, Step::Page { marked, digests }));
         self.record(move |state| {
-            state.checkpoint.position = state.checkpoint.position.max(position.lsn())
+            state.checkpoint.position = state.checkpoint.position.max(position.lsn());
         });
     }
 

@@ -9,7 +9,7 @@ use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::job::{ResendCursor, ResendFilter};
+use super::{ResendCursor, ResendFilter};
 use crate::config::Config;
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;

@@ -46,7 +46,7 @@ pub struct RelayRow {
 #[serde(default)]
 struct Polled {
     lsn: Lsn,
-    round: Option<Round>,
+    round: Option<PolledRound>,
     slot: Option<serde_json::Value>,
     once: Option<Once>,
     held: BTreeMap<String, PgSnapshot>,
@@ -55,7 +55,7 @@ struct Polled {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Round {
+struct PolledRound {
     to: PgSnapshot,
     table: String,
     after: Option<i64>,
@@ -215,7 +215,7 @@ impl RelayRow {
     }
 }
 
-impl Round {
+impl PolledRound {
     /// Excludes the rows that the round has settled. It read the tables by name, and missed NULL values.
     fn unread(&self, table: &Table) -> Option<Selection> {
         let (name, order) = (table.name.sql(), table.order_sql()?);

@@ -51,7 +51,7 @@ pub struct Stored {
 }
 
 #[derive(Deserialize)]
-struct Found {
+struct JoinedRows {
     row: Box<RawValue>,
     format: u32,
     is_home: bool,
@@ -84,7 +84,7 @@ impl Stored {
         if table_state(session, "relay", &[]).await? == TableState::Missing {
             return Ok(Vec::new());
         }
-        session.read(DOING, READ, &[&slot]).await?.into_iter().map(Found::parse).collect()
+        session.read(DOING, READ, &[&slot]).await?.into_iter().map(JoinedRows::parse).collect()
     }
 
     /// The format 2 state, unless a format 1 binary has run since it was written.
@@ -141,7 +141,7 @@ impl Stored {
     }
 }
 
-impl Found {
+impl JoinedRows {
     fn parse(self) -> Result<Stored, Failure> {
         let invalid =
             |error| Failure::definite(format!("{DOING}: the stored state is invalid")).cause(error);

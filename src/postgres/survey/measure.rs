@@ -1,6 +1,6 @@
 //! The reads of a survey.
 
-use super::{Job, Outcome};
+use super::{Outcome, SurveyJob};
 use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::store::state::Target;
 use crate::postgres::table::page::{KEPT_VALUE, LONG_READ, PageLimits, PageQuery, select};
@@ -9,7 +9,7 @@ use crate::primitives::failure::Failure;
 
 const INVENTORY: PageLimits = PageLimits { rows: 5000, bytes: 8 << 20, event: KEPT_VALUE };
 
-impl Job {
+impl SurveyJob {
     /// One statement, so that the range holds every row that the snapshot sees.
     pub(super) async fn target(
         &self,

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::writers::{self, Writer, Writers};
-use super::{Goal, Job, Outcome};
+use super::{Goal, Outcome, SurveyJob};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::store::state::Target;
 use crate::postgres::table::{Incarnation, Progress};
@@ -28,7 +28,7 @@ pub(super) struct Server {
 }
 
 struct Survey {
-    job: Arc<Job>,
+    job: Arc<SurveyJob>,
     /// `None` until the wait begins.
     writers: Option<(Writers, Instant)>,
     /// Set during the second wait.
@@ -36,7 +36,7 @@ struct Survey {
 }
 
 impl Server {
-    pub(super) async fn run(self, jobs: Vec<Arc<Job>>) {
+    pub(super) async fn run(self, jobs: Vec<Arc<SurveyJob>>) {
         let mut open =
             jobs.into_iter().map(|job| Survey { job, writers: None, target: None }).collect();
         if let Err(failure) = self.finish(&mut open).await {

@@ -135,7 +135,7 @@ impl Catalog {
                 Ok(()) => readable.push(table),
                 Err(failure) if table.is_named => return Err(failure),
                 Err(failure) => {
-                    tracing::warn!(table = %table.name, %failure, "cannot read a table that matches a pattern")
+                    tracing::warn!(table = %table.name, %failure, "cannot read a table that matches a pattern");
                 }
             }
         }

@@ -108,10 +108,10 @@ impl Repairs {
                     state.backfilled(table.oid, progress);
                 }
                 Outcome::Blocked(failure) | Outcome::Failed(failure, _) => {
-                    state.set_error(table.oid, failure)
+                    state.set_error(table.oid, failure);
                 }
                 Outcome::Inventory { .. } | Outcome::TooManyRows => {
-                    state.edit_pin(table.oid, |pin| pin.error = None)
+                    state.edit_pin(table.oid, |pin| pin.error = None);
                 }
                 Outcome::Running => {}
             }

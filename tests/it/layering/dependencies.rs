@@ -20,11 +20,12 @@ const FOLDERS: [&str; 11] = [
 ];
 
 /// By folder, the files that must not be part of a cycle among the files under that folder.
-const ACYCLIC: [(&str, &[&str]); 5] = [
+const ACYCLIC: [(&str, &[&str]); 6] = [
     ("routing", &["cloudevents", "json", "message", "route", "target", "template"]),
     ("sink/kafka", &["admin", "inspector", "producer", "shared", "time", "topic", "watch"]),
     ("relay", &["report/board"]),
-    ("postgres/poll", &["ledger", "round", "page", "places"]),
+    ("postgres/poll", &["ledger", "round", "places"]),
+    ("postgres/table", &["page"]),
     ("admin/check", &["sinks"]),
 ];
 

@@ -173,7 +173,7 @@ impl Init<'_> {
         match start {
             Start::Tables => state.checkpoint.source = Source::Tables,
             Start::NewSlot(position) | Start::AdoptedSlot(position) => {
-                state.checkpoint.position = position
+                state.checkpoint.position = position;
             }
         }
         (state.checkpoint.progress, state.checkpoint.at) = (origin.clone(), existing.at.clone());
@@ -195,7 +195,7 @@ impl Init<'_> {
         }
         match source.mode {
             SourceMode::Wal => {
-                store::set_timeline(session, name, functions::timeline(session).await?).await?
+                store::set_timeline(session, name, functions::timeline(session).await?).await?;
             }
             SourceMode::Table => {
                 let others = Stored::all(session).await?;

@@ -56,7 +56,7 @@ impl State {
         match target.is_empty() {
             true => self.backfilled(oid, &target.progress),
             false => {
-                self.edit_pin(oid, |pin| (pin.target, pin.error) = (Some(target.clone()), None))
+                self.edit_pin(oid, |pin| (pin.target, pin.error) = (Some(target.clone()), None));
             }
         }
     }

@@ -58,7 +58,7 @@ impl Reader {
         match self.subscription.drain.as_ref().filter(|drain| transaction.commit_lsn >= drain.end) {
             None => {
                 self.transaction =
-                    Some(Open { transaction, announced: false, ordinal: 0, has_skipped: false })
+                    Some(Open { transaction, announced: false, ordinal: 0, has_skipped: false });
             }
             // Polling reads the rest.
             Some(_) => {
@@ -105,7 +105,7 @@ impl Reader {
         match self.transaction.filter(|open| self.was_backfilled(&event, &open.transaction)) {
             Some(open) => {
                 self.transaction =
-                    Some(Open { ordinal: open.ordinal + 1, has_skipped: true, ..open })
+                    Some(Open { ordinal: open.ordinal + 1, has_skipped: true, ..open });
             }
             None => self.event(event)?,
         }

@@ -1,4 +1,4 @@
-//! One request, and how far it is.
+//! A `resend` request and its progress, stored in the relay's row.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,0 +1,256 @@
+//! Runs a [`Round`]: selects its tables, reads their pages and records the progress.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::places::NewRows;
+use super::poller::{Poller, SHORTEST};
+use super::probe::probe;
+use super::round::Round;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::text_array;
+use crate::postgres::store::state::{Repair, RoundCursor, State};
+use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select};
+use crate::postgres::table::{Incarnation, PgSnapshot, Progress, Table};
+use crate::primitives::failure::Failure;
+
+/// Between two searches for rows that polling cannot find, plus 20 ms per table.
+const AUDIT: Duration = Duration::from_secs(10);
+/// A table is not read while this many of its settled rows wait for their mark.
+const MOST_UNMARKED: usize = 50_000;
+
+impl Poller {
+    /// Takes one step. Returns whether there may be more to do at once.
+    pub(super) async fn poll(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+        let Some(mut round) = self.round.take() else { return self.begin(session).await };
+        let Some(oid) = round.tables.front() else {
+            self.end(round);
+            return Ok(false);
+        };
+        let mut read = Ok(());
+        match self.catalog.tables.get(oid).filter(|table| self.is_polled(table)).cloned() {
+            Some(table) => {
+                let page = self.read_page(session, &mut round, &table).await;
+                read = self.after_read(&table, page);
+            }
+            // It is pinned.
+            None => round.next_table(),
+        }
+        self.round = Some(round);
+        read.map(|()| true)
+    }
+
+    /// Whether a round reads the table now.
+    pub(super) fn is_polled(&self, table: &Table) -> bool {
+        !self.is_suspended(table) && !self.needs_backfill(table)
+    }
+
+    /// A status column finds every unsent row, so such a table needs none.
+    pub(super) fn needs_backfill(&self, table: &Table) -> bool {
+        self.feed.ledger.state.backfills(&self.polling.source, table)
+            && matches!(self.wanted_mark(table), Ok(None))
+    }
+
+    async fn begin(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+        let (owner, doing) = (&self.feed.ledger.owner, "checking for new transactions");
+        let sql = format!(
+            "SELECT {}, pg_current_snapshot()::text, now()::text",
+            owner.holder.incarnation.condition()
+        );
+        let row = session.query_one(doing, &sql, &[]).await?;
+        Incarnation::check(row.get(0))?;
+        let to: PgSnapshot = row.get::<_, &str>(1).parse().map_err(Failure::transient)?;
+        let is_active = !self.has_polled
+            || owner.sees_activity(&self.feed.ledger.state.checkpoint.progress.snapshot, &to);
+        if is_active && self.catalog.is_stale(session, &self.polling.source).await? {
+            self.refresh(session).await?;
+        }
+        self.audit(session, is_active).await?;
+        let tables = self.candidates(session, &to, is_active).await?;
+        self.round = Some(Round { to, at: row.get(2), tables, ..Round::default() });
+        Ok(true)
+    }
+
+    /// The tables that are pinned or may have new rows.
+    async fn candidates(
+        &self,
+        session: &SqlSession,
+        to: &PgSnapshot,
+        is_active: bool,
+    ) -> Result<VecDeque<u32>, Failure> {
+        if !is_active {
+            return Ok(self.pinned().map(|table| table.oid).collect());
+        }
+        let (state, tables) = (&self.feed.ledger.state, &self.catalog.tables);
+        let condition = |table: &Table| {
+            let entry = state.entry(table.oid).filter(|entry| entry.pin.is_none())?;
+            match self.wanted_mark(table).ok().filter(|mark| *mark == entry.mark)? {
+                Some(_) => Some(state.unsent(table)),
+                None => Some(NewRows::until(to, table, state)?.candidates()),
+            }
+        };
+        let probed = tables.values().filter(|_| tables.len() > 1);
+        let probed: Vec<_> =
+            probed.filter_map(|table| Some((&**table, condition(table)?))).collect();
+        let found = probe(session, &probed).await?;
+        if !probed.is_empty() {
+            self.feed.ledger.owner.holder.incarnation.verify(session).await?;
+        }
+        Ok(tables.keys().copied().filter(|oid| found.get(oid) != Some(&false)).collect())
+    }
+
+    /// Schedules a backfill for rows whose `xid` is NULL or comes from a server that was further ahead.
+    async fn audit(&mut self, session: &SqlSession, is_active: bool) -> Result<(), Failure> {
+        let began = Instant::now();
+        let next = began + AUDIT + Duration::from_millis(20 * self.catalog.tables.len() as u64);
+        self.audit_at = self.audit_at.or(is_active.then_some(next));
+        if self.audit_at.is_none_or(|at| began < at) {
+            return Ok(());
+        }
+        let (now, state) = (Progress::now(session).await?, &self.feed.ledger.state);
+        let condition = |table: &Table| {
+            state.entry(table.oid).filter(|entry| entry.pin.is_none() && entry.mark.is_none())?;
+            let (xid, _) = table.transaction_columns()?;
+            // A backfill could not publish more recent rows yet, and would be repeated.
+            Some(format!(
+                "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
+                now.snapshot.xmax,
+                state.unsent(table),
+                now.is_recent()
+            ))
+        };
+        let probed: Vec<_> = self
+            .catalog
+            .tables
+            .values()
+            .filter_map(|table| Some((&**table, condition(table)?)))
+            .collect();
+        for (oid, _) in probe(session, &probed).await?.into_iter().filter(|(_, has_rows)| *has_rows)
+        {
+            self.pin(oid, Repair::Backfill, "it has rows with a NULL or foreign transaction ID");
+        }
+        // A slow search is repeated less often.
+        self.audit_at = is_active.then(|| next + began.elapsed() * 100);
+        Ok(())
+    }
+
+    fn end(&mut self, Round { to, at, has_events, .. }: Round) {
+        let progress = Progress { snapshot: to, horizon: 0 };
+        // A resumed round has skipped tables.
+        let is_whole = at.is_some();
+        let advance = move |state: &mut State| {
+            state.advance(&progress);
+            state.checkpoint.at = at.clone().or(state.checkpoint.at.take());
+        };
+        if has_events {
+            self.feed.ledger.record(advance);
+            self.pause = SHORTEST;
+        } else {
+            self.feed.ledger.record_idle(advance);
+        }
+        if is_whole && !std::mem::replace(&mut self.has_polled, true) {
+            self.feed.report_position();
+        }
+    }
+
+    async fn read_page(
+        &mut self,
+        session: &SqlSession,
+        round: &mut Round,
+        table: &Arc<Table>,
+    ) -> Result<(), Failure> {
+        let (oid, mark) = (table.oid, self.wanted_mark(table)?);
+        if self.feed.ledger.state.entry(oid).is_some_and(|entry| entry.mark != mark) {
+            match mark {
+                Some(mark) => self.adopt_mark(session, table, mark).await?,
+                None => {
+                    self.pin(oid, Repair::Backfill, "it is no longer polled by its status column");
+                }
+            }
+            return Ok(());
+        }
+        let limits = self.prepare_page(session, table).await?;
+        let ledger = &self.feed.ledger;
+        let (page, after) = match (&mark, NewRows::until(&round.to, table, &ledger.state)) {
+            (None, Some(rows)) => {
+                rows.page(
+                    session,
+                    &ledger.owner.holder.incarnation,
+                    round.after,
+                    &mut round.places,
+                    limits,
+                )
+                .await?
+            }
+            (None, None) => {
+                return Err(Failure::transient(format!(
+                    "table `{}` can no longer be polled",
+                    table.name
+                ))
+                .code(CHANGED));
+            }
+            (Some(_), _) => {
+                let page = self.unmarked(session, table, limits).await?;
+                let after = page.continues_after(limits).map(|_| 0);
+                (page, after)
+            }
+        };
+        let has_rows = !page.rows.is_empty();
+        self.feed.dispatch(session, table, page.rows, self.stored.entry(oid).or_default()).await?;
+        (round.after, round.has_events) = (after, round.has_events || has_rows);
+        let cursor = RoundCursor { to: round.to.clone(), oid, after };
+        let rejoins = after.is_none() && self.feed.ledger.state.pin_of(oid).is_some();
+        if has_rows || rejoins {
+            self.feed.ledger.record(move |state| {
+                if rejoins {
+                    // A status column proves nothing about the snapshot.
+                    let snapshot =
+                        if mark.is_some() { PgSnapshot::default() } else { cursor.to.clone() };
+                    state.rejoin(oid, &Progress { snapshot, horizon: 0 });
+                }
+                state.checkpoint.round = Some(cursor.clone());
+            });
+        }
+        if after.is_none() {
+            round.next_table();
+        }
+        Ok(())
+    }
+
+    async fn unmarked(
+        &self,
+        session: &SqlSession,
+        table: &Table,
+        limits: PageLimits,
+    ) -> Result<RowPage, Failure> {
+        let (ledger, identity) = (&self.feed.ledger, table.identity());
+        let waiting = ledger.marks.waiting().filter(|it| it.table.oid == table.oid);
+        if waiting.map(|it| it.rows.len()).sum::<usize>() >= MOST_UNMARKED {
+            return Err(Failure::transient(format!(
+                "too many delivered rows of `{}` cannot be marked",
+                table.name
+            ))
+            .code("55P03"));
+        }
+        let rows = format!(
+            "{} WHERE {} AND {identity} <> ALL ({}) LIMIT {}",
+            select(
+                table,
+                &format!(
+                    "row_number() OVER (ORDER BY {} ROWS UNBOUNDED PRECEDING)",
+                    table.mark_order()
+                ),
+                Some(&identity)
+            ),
+            ledger.state.unsent(table),
+            text_array(ledger.in_flight(table.oid)),
+            limits.rows
+        );
+        PageQuery::new(rows)
+            .read(session, table, Some(&ledger.owner.holder.incarnation), limits)
+            .await
+    }
+}
