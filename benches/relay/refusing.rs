@@ -187,7 +187,8 @@ impl<'a> Scene<'a> {
         let sql = self.bench.database.sql();
         let end = sql.lsn("SELECT pg_current_wal_insert_lsn()").await;
         let confirmed = format!(
-            "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = '{}'",
+            "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
+             FROM pg_replication_slots WHERE slot_name = '{}'",
             self.table
         );
         wait_while_moving(&format!("{end} to be confirmed"), async || {

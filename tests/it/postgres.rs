@@ -8,6 +8,7 @@ pub(crate) mod backfill;
 pub(crate) mod history;
 pub(crate) mod parked_table;
 pub(crate) mod state_format;
+pub(crate) mod progress;
 pub(crate) mod resend;
 pub(crate) mod cleaning;
 pub(crate) mod recorded;

@@ -41,6 +41,7 @@ pub(crate) use database::Database;
 pub(crate) use kafka_connect::KafkaConnect;
 pub(crate) use parked::{listed, parked, run_parked, skip};
 pub(crate) use pool::{Lent, Pool};
+pub(crate) use port::free_port;
 pub(crate) use private_alertmanager::{PASSWORD, PrivateAlertmanager, USER};
 pub(crate) use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka, TokenCheck};
 pub(crate) use private_pooler::PrivatePooler;

@@ -35,7 +35,10 @@ fn counts(report: &Value) -> Vec<(&str, u64)> {
 
 /// Every row that is there counts as published, whatever runs elsewhere on the server. No relay may run that says otherwise.
 pub(crate) async fn count_as_published(database: &Database) {
-    let publish = "UPDATE pgoutbox.relay SET published_at = now(),
-                       published_to = format('%1$s:%1$s:', pg_current_xact_id())::pg_snapshot";
+    let publish = "
+        UPDATE pgoutbox.relay SET epoch = own, polled = polled::jsonb || jsonb_build_object(
+            'at', now()::text, 'position', pg_current_wal_insert_lsn(),
+            'progress', jsonb_build_object('snapshot', format('%1$s:%1$s:', own), 'horizon', own))
+        FROM CAST(pg_current_xact_id()::text AS bigint) AS own WHERE slot LIKE '%/state'";
     database.sql().run(publish).await;
 }

@@ -10,16 +10,17 @@ use crate::support::{
 };
 
 on_postgres!(
-    a_slot_that_was_made_anew_is_refused,
-    a_slot_that_is_made_anew_under_a_running_relay_halts_it,
+    a_slot_recreated_between_runs_is_backfilled,
+    a_slot_recreated_under_a_running_relay_is_backfilled,
     a_server_that_was_put_back_is_read_from_where_it_stands,
-    a_slot_is_confirmed_though_its_limit_cannot_be_written,
+    a_slot_is_confirmed_though_the_state_cannot_be_written,
+    a_server_without_free_connections_does_not_stall_the_stream,
     a_server_at_rest_gets_no_write,
     a_table_of_an_earlier_release_is_brought_up_to_date,
 );
 
 /// As a failover tool, Terraform or a person does it between two runs of the relay.
-async fn a_slot_that_was_made_anew_is_refused(server: Server) {
+async fn a_slot_recreated_between_runs_is_backfilled(server: Server) {
     let scene = Scene::new(Database::create(server, "anew").await).await;
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.insert(1..=3).await;
@@ -30,17 +31,14 @@ async fn a_slot_that_was_made_anew_is_refused(server: Server) {
     scene.make_slot_anew().await;
     scene.insert(5..=5).await;
 
-    let refusal = Refusal::of(&scene.settings, &[]).await;
-    let refusal = refusal.says(1, &["is not the slot that this relay last read"]);
     let check = Relay::command(&scene.settings, "check", &[]);
-    assert_eq!(check.status.code(), Some(1));
-    scene.follow(&refusal.fix).await;
+    assert!(String::from_utf8_lossy(&check.stdout).contains("slot was recreated"), "{check:?}");
     let _relay = Relay::streaming(&scene.settings).await;
     scene.reads(5);
 }
 
 /// The relay is away for a moment only, and the slot's new position is close to the old one.
-async fn a_slot_that_is_made_anew_under_a_running_relay_halts_it(server: Server) {
+async fn a_slot_recreated_under_a_running_relay_is_backfilled(server: Server) {
     let scene = Scene::new(Database::create(server, "moment").await).await;
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.insert(1..=3).await;
@@ -56,13 +54,9 @@ async fn a_slot_that_is_made_anew_under_a_running_relay_halts_it(server: Server)
     scene.insert(9..=9).await;
     relay.signal("CONT");
 
-    relay.wait_state("halted").await;
-    let status = relay.status().await.unwrap();
-    assert!(status["reason"].as_str().unwrap().contains("is not the slot"), "{status}");
-    // Nor does it take it after a restart.
+    relay.wait_for_log(&["ERROR", "slot was recreated"]).await;
+    // The gap is stored, so it survives a crash.
     relay.kill();
-    let refusal = Refusal::of(&scene.settings, &[]).await.says(1, &["is not the slot"]);
-    scene.follow(&refusal.fix).await;
     let _relay = Relay::streaming(&scene.settings).await;
     scene.reads(9);
 }
@@ -87,9 +81,7 @@ async fn a_server_that_was_put_back_is_read_from_where_it_stands(server: Server)
     scene.insert(101..=103).await;
     let mut reader = Reader::new(&scene.topics);
     reader.read_until("what will not have happened", |all| first_texts(all).len() == 6);
-    let seen = "SELECT (SELECT pg_snapshot_xmax(published_to) FROM pgoutbox.relay)
-                         > max(xmin::text)::xid8 FROM outbox";
-    scene.wait_for(seen).await;
+    scene.wait_published().await;
     proxy.cut();
     postgres.kill();
     postgres.put_back();
@@ -144,19 +136,16 @@ async fn a_promoted_standby_that_has_the_slot_goes_on() {
     scene.reads(8);
 }
 
-/// The relay and the primary die together, and the failover tool makes the slot at once: it begins before the limit
-/// that the relay had written ahead.
+/// The relay and the primary die together, and the failover tool makes the slot at once.
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_that_a_slot_made_at_a_failover_lacks_are_counted() {
+async fn rows_that_a_slot_made_at_a_failover_lacks_are_backfilled() {
     let mut primary = PrivatePostgres::start(Server::Newest, &[]).await;
     let standby = primary.start_standby(&[]).await;
     let mut scene = Scene::new(Database::create_on(&primary.cluster(), "failover").await).await;
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.insert(1..=3).await;
     scene.reads(3);
-    scene
-        .wait_for("SELECT published_at > (SELECT max(created_at) FROM outbox) FROM pgoutbox.relay")
-        .await;
+    scene.wait_published().await;
     relay.kill();
     scene.insert(4..=6).await;
     let end = scene.database.wal_end().await;
@@ -173,10 +162,7 @@ async fn rows_that_a_slot_made_at_a_failover_lacks_are_counted() {
     let url = scene.database.relay_url_at(standby.cluster().port());
     scene.settings = scene.settings.with("source.postgres.url", url);
     let mut relay = Relay::streaming(&scene.settings).await;
-    let line = relay.wait_for_log(&["WARN", "3 rows are not known to be published"]).await;
-    let line: serde_json::Value = serde_json::from_str(&line).unwrap();
-    // The relay goes on by itself.
-    scene.follow(line["fix"].as_str().unwrap()).await;
+    relay.wait_for_log(&["ERROR", "slot was recreated"]).await;
     scene.reads(6);
 }
 
@@ -197,8 +183,9 @@ async fn a_server_after_pg_upgrade_goes_on() {
     let sql = new.cluster().connect(scene.database.name()).await;
     insert_on(&sql, 4..=6).await;
     let mut relay = Relay::streaming(&scene.settings).await;
-    relay.wait_for_log(&["the server was upgraded", "not known to be published"]).await;
+    relay.wait_for_log(&["the server was upgraded"]).await;
     scene.reads(6);
+    assert!(!relay.log().contains("recover"));
     assert!(relay.terminate().await.success());
     // From now on it is known as any other.
     let relay = Relay::streaming(&scene.settings).await;
@@ -207,37 +194,51 @@ async fn a_server_after_pg_upgrade_goes_on() {
 
 /// Only what is confirmed frees WAL: a table that is read-only, say, or a server with no connection to spare must
 /// not fill the disk. A relay that comes back then still knows its own slot.
-async fn a_slot_is_confirmed_though_its_limit_cannot_be_written(server: Server) {
-    let scene = Scene::new(Database::create(server, "limit").await).await;
-    let relay = Relay::streaming(&scene.settings).await;
+async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) {
+    // An ANALYZE would repeat the Relation message, after which a row needs the guard.
+    let postgres = PrivatePostgres::start(server, &[("autovacuum", "off")]).await;
+    let scene = Scene::new(Database::create_on(&postgres.cluster(), "limit").await).await;
+    let mut relay = Relay::streaming(&scene.settings).await;
     let sql = scene.database.sql();
     let name = scene.database.name();
     let faults = [
         ("REVOKE UPDATE ON pgoutbox.relay FROM {}", "GRANT UPDATE ON pgoutbox.relay TO {}"),
         ("ALTER ROLE {} CONNECTION LIMIT 0", "ALTER ROLE {} CONNECTION LIMIT -1"),
     ];
-    for (n, (begin, end)) in (1..).zip(faults) {
-        scene.wait_for("SELECT slot_limit > pg_current_wal_lsn() FROM pgoutbox.relay").await;
+    for (n, (begin, end)) in [1, 3].into_iter().zip(faults) {
+        scene.insert(n..=n).await;
+        scene.wait_published().await;
         sql.run(&begin.replace("{}", name)).await;
         scene.end_connections("pgoutbox:% guard").await;
-        let limit = sql.lsn("SELECT slot_limit FROM pgoutbox.relay").await;
-        let fill = "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000))
-                    FROM generate_series(1, 20)";
-        while scene.database.wal_end().await <= limit {
-            sql.run(fill).await;
-        }
-        let position = scene.database.wal_end().await;
-        scene.insert(n..=n).await;
-        scene.reads(n);
+        let position = scene.database.wal_end().await.plus(1);
+        scene.insert(n + 1..=n + 1).await;
+        scene.reads(n + 1);
         // The event's commit; what others write after it is not ours to confirm without a guard.
         scene.database.wait_confirmed(position).await;
+        relay.wait_for_log(&["cannot write `pgoutbox.relay`"]).await;
 
         scene.end_connections("pgoutbox:%").await;
         sql.run(&end.replace("{}", name)).await;
-        let written = format!("SELECT slot_limit > '{position}' FROM pgoutbox.relay");
-        scene.wait_for(&written).await;
     }
-    assert!(relay.log().contains("cannot write `pgoutbox.relay`"));
+    scene.wait_published().await;
+    assert!(!relay.log().contains("slot was recreated"));
+}
+
+/// The first row of a table waits for a catalog check, which needs the guard's connection.
+async fn a_server_without_free_connections_does_not_stall_the_stream(server: Server) {
+    let scene = Scene::new(Database::create(server, "full").await).await;
+    let settings = scene.settings.clone().with("source.postgres.wal_sender_timeout", "5s");
+    let _relay = Relay::streaming(&settings).await;
+    scene
+        .database
+        .sql()
+        .run(&format!("ALTER ROLE {} CONNECTION LIMIT 0", scene.database.name()))
+        .await;
+    let is_overdue = "SELECT backend_start < now() - interval '7 s' FROM pg_stat_activity
+                      WHERE datname = current_database() AND application_name LIKE '% guard'";
+    scene.wait_for(is_overdue).await;
+    scene.insert(1..=1).await;
+    scene.reads(1);
 }
 
 async fn a_server_at_rest_gets_no_write(server: Server) {
@@ -247,7 +248,7 @@ async fn a_server_at_rest_gets_no_write(server: Server) {
     scene.insert(1..=3).await;
     scene.reads(3);
     // What was published is noted once or twice, and then nothing more.
-    scene.wait_for("SELECT updated_at < now() - interval '3 s' FROM pgoutbox.relay").await;
+    scene.wait_for("SELECT updated_at < now() - interval '3 s' FROM pgoutbox.relay WHERE slot = current_database()").await;
 }
 
 /// `check` names what is missing, `run` does not start, and `init` adds it.
@@ -330,6 +331,11 @@ impl Scene {
                 false => self.database.sql().run(&step).await,
             }
         }
+    }
+
+    async fn wait_published(&self) {
+        let all = "SELECT bool_and(pg_visible_in_snapshot(outbox.xmin::text::xid8, published_to)) FROM outbox, pgoutbox.relay";
+        self.wait_for(all).await;
     }
 
     /// Waits until a query gives true.

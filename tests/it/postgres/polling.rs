@@ -72,7 +72,7 @@ impl PolledOutbox {
     pub(crate) async fn wait_settled(&self) {
         let query = format!(
             "SELECT NOT EXISTS (SELECT FROM outbox WHERE NOT pg_visible_in_snapshot(xid, published_to))
-                    AND polled::json->>'round' IS NULL, published_to, polled
+                    AND polled::jsonb->'held' = '{{}}', published_to, polled
              FROM pgoutbox.relay WHERE slot = '{}'",
             self.database.name()
         );

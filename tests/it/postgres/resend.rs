@@ -79,13 +79,13 @@ fn resend(settings: &Settings, arguments: &[&str]) -> String {
 /// Whether everything that was asked for is done.
 async fn is_done(database: &Database) -> bool {
     let open = "SELECT count(*) FROM pgoutbox.relay
-                WHERE resend IS NOT NULL AND resend->>'ended_at' IS NULL";
+                WHERE slot = current_database() AND resend IS NOT NULL AND resend->>'ended_at' IS NULL";
     database.sql().value(open).await.as_deref() == Some("0")
 }
 
 async fn wait_done(database: &Database) {
     wait_while_moving("events to be sent again", async || {
-        let progress = "SELECT resend->>'sent' || (resend->'cursor')::text FROM pgoutbox.relay";
+        let progress = "SELECT resend->>'sent' || (resend->'cursor')::text FROM pgoutbox.relay WHERE slot = current_database()";
         let seen = database.sql().value(progress).await;
         if is_done(database).await { Ok(()) } else { Err(seen) }
     })

@@ -233,7 +233,11 @@ async fn a_new_timeline_with_the_slot_runs_and_is_remembered(server: Server) {
     Relay::init(&scene.settings, &scene.database.admin_url());
     let before = scene.marker().await;
     // As if the promotion lay between the two.
-    scene.database.sql().run("UPDATE pgoutbox.relay SET timeline = timeline + 1").await;
+    scene
+        .database
+        .sql()
+        .run("UPDATE pgoutbox.relay SET timeline = timeline + 1 WHERE slot = current_database()")
+        .await;
     let mut relay = scene.runs().await;
     relay.wait_for_log(&["promoted"]).await;
     let after = scene.marker().await;
@@ -316,7 +320,7 @@ impl Scene {
     }
 
     async fn marker(&self) -> Value {
-        let query = "SELECT to_jsonb(relay) FROM pgoutbox.relay";
+        let query = "SELECT to_jsonb(relay) FROM pgoutbox.relay WHERE slot = current_database()";
         serde_json::from_str(&self.database.sql().value(query).await.unwrap()).unwrap()
     }
 }

@@ -144,10 +144,12 @@ impl Database {
         self.sql.value(&query).await.unwrap()
     }
 
-    /// CONF of the cases: what the slot has been told; `None` while there is no slot.
+    /// CONF of the cases: what the slot has been told; `None` while there is no slot. Rounds up a position that was
+    /// confirmed one byte short (docs/state.md, rule 7).
     pub(crate) async fn confirmed(&self) -> Option<Lsn> {
         let query = format!(
-            "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = '{}'",
+            "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
+             FROM pg_replication_slots WHERE slot_name = '{}'",
             self.name
         );
         self.sql.value(&query).await.map(|lsn| lsn.parse().unwrap())

@@ -315,13 +315,19 @@ struct ConfigFile {
     _dir: TempDir,
     path: PathBuf,
     program: PathBuf,
+    sabotage: Option<&'static str>,
 }
 
 impl ConfigFile {
     fn new(settings: &Settings) -> Self {
         let dir = TempDir::new().unwrap();
         let path = dir.path().join("relay.yaml");
-        let file = Self { _dir: dir, path, program: settings.program.clone() };
+        let file = Self {
+            _dir: dir,
+            path,
+            program: settings.program.clone(),
+            sabotage: settings.sabotage,
+        };
         file.write(settings);
         file
     }
@@ -333,6 +339,7 @@ impl ConfigFile {
     fn command(&self, command: &str) -> Command {
         let mut process = Command::new(&self.program);
         process.arg(command).arg("-c").arg(&self.path);
+        process.envs(self.sabotage.map(|fault| ("PGOUTBOX_SABOTAGE", fault)));
         process
     }
 }

@@ -46,7 +46,7 @@ impl Server {
 
 /// A client program of PostgreSQL, `psql` say, for a server of any version.
 pub(crate) fn postgres_client(program: &str) -> Command {
-    Command::new(Server::Newest.programs().join(program))
+    Command::new(Server::Newest.or_fallback().programs().join(program))
 }
 
 /// One of the two RabbitMQ versions that every case is tested on.

@@ -17,6 +17,8 @@ pub(crate) struct Settings {
     written: Option<String>,
     /// Benchmarks run an older build beside this one.
     pub(crate) program: PathBuf,
+    /// The fault to inject into the relay and its commands.
+    pub(crate) sabotage: Option<&'static str>,
 }
 
 impl Settings {
@@ -136,6 +138,6 @@ impl Settings {
 
 impl From<Value> for Settings {
     fn from(file: Value) -> Self {
-        Self { file, written: None, program: env!("CARGO_BIN_EXE_pgoutbox").into() }
+        Self { file, written: None, sabotage: None, program: env!("CARGO_BIN_EXE_pgoutbox").into() }
     }
 }

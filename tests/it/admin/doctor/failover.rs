@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use super::*;
+use crate::admin::verify::count_as_published;
 use crate::support::postgres_client;
 
 /// PostgreSQL has failover slots from 17 on.
@@ -45,5 +46,5 @@ async fn without_failover(healthy: &Healthy) {
     sql.value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     sql.value(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     // The rows that it does not bring are another matter.
-    sql.run("UPDATE pgoutbox.relay SET published_to = pg_current_snapshot()").await;
+    count_as_published(&healthy.database).await;
 }

@@ -1,6 +1,7 @@
 //! The server's settings and the relay's role.
 
 use super::*;
+use crate::admin::verify::count_as_published;
 
 on_postgres!(
     what_the_role_lacks_is_found,
@@ -81,7 +82,7 @@ async fn a_server_that_keeps_too_much_or_too_little_wal_is_found(server: Server)
     let name = healthy.database.name();
     sql.value(&format!("SELECT pg_replication_slot_advance('{name}', pg_current_wal_lsn())")).await;
     // The rows that it passed over are another matter.
-    sql.run("UPDATE pgoutbox.relay SET published_to = pg_current_snapshot()").await;
+    count_as_published(&healthy.database).await;
     sql.set("max_slot_wal_keep_size", "64MB").await;
     healthy.plant_and_mend("SELECT", &[setting, "is 64MiB", "one-hour relay outage loses"]).await;
 

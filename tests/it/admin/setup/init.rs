@@ -144,7 +144,7 @@ async fn a_slot_made_by_somebody_else_is_adopted(server: Server) {
     let settings = settings(&database);
     let said = init(&database, &settings, &[]).await;
     assert!(said.contains(&format!("adopted  slot {name}")), "{said}");
-    let marker = "SELECT created_at FROM pgoutbox.relay";
+    let marker = "SELECT created_at FROM pgoutbox.relay WHERE slot = current_database()";
     assert_eq!(database.sql().rows(marker).await, [[None]]);
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
     database.sql().run("DELETE FROM pgoutbox.relay").await;

@@ -23,7 +23,9 @@ async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
         table.insert(sql, 1..=3).await;
         relay.wait_printed(3).await;
         let printed = sql.value("SELECT now()").await.unwrap();
-        let is_marked = format!("SELECT published_at > '{printed}' FROM pgoutbox.relay");
+        let is_marked = format!(
+            "SELECT published_at > '{printed}' FROM pgoutbox.relay WHERE slot = current_database()"
+        );
         wait_until("the rows to be marked as published", async || {
             // So that there is something to confirm.
             sql.run("SELECT pg_logical_emit_message(true, 'x', 'x')").await;
@@ -111,7 +113,7 @@ async fn a_marker_of_another_system_stops(server: Server) {
     let ended = command(&settings, "init", &[]).await;
     assert!(!ended.success && ended.stderr.contains("system 42"), "{ended:?}");
 
-    Relay::follow(&settings, support::typed(&fix).last().unwrap());
+    Relay::follow(&settings, &support::typed(&fix)[0]);
     let mut relay = Relay::streaming(&settings).await;
     TABLES[0].insert(database.sql(), 3..=3).await;
     let sent = relay.wait_printed(3).await;
@@ -149,7 +151,7 @@ async fn rows_that_are_deleted_at_once_are_warned_of(server: Server) {
     let sql = database.sql();
     TABLES[0].insert(sql, 1..=1).await;
     relay.wait_printed(1).await;
-    let is_marked = "SELECT published_to::text <> published_from::text FROM pgoutbox.relay";
+    let is_marked = "SELECT published_to::text <> published_from::text FROM pgoutbox.relay WHERE slot = current_database()";
     wait_until("the row to be known as published", async || {
         sql.run("SELECT pg_logical_emit_message(true, 'x', 'x')").await;
         (sql.value(is_marked).await.as_deref() == Some("t")).then_some(())

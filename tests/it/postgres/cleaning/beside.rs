@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{OLD_DAY, clean, with_retention};
 use crate::admin::setup::init;
+use crate::admin::verify::count_as_published;
 use crate::support::{
     Database, PrivatePostgres, Server, Settings, Sql, Topics, kafka_brokers, sized, wait_until,
 };
@@ -75,7 +76,7 @@ async fn beside_writers(
     ))
     .await;
     // As if all of them had been sent.
-    sql.run("UPDATE pgoutbox.relay SET published_to = pg_current_snapshot()").await;
+    count_as_published(&database).await;
     sql.run("VACUUM ANALYZE outbox").await;
     let mut writers = JoinSet::new();
     for _ in 0..WRITERS {

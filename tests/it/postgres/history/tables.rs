@@ -1,6 +1,6 @@
 //! Tables and partitions that are not what they were.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Scene;
 use crate::support::{Database, Relay, Server, typed};
@@ -10,19 +10,19 @@ on_postgres!(
     a_partition_that_was_detached_before_it_was_read_halts,
     a_table_that_was_renamed_is_waited_for,
     commits_wait_while_the_publication_leaves_a_table_out,
-    rows_written_while_a_table_was_made_anew_are_counted,
+    rows_written_while_a_table_was_made_anew_are_backfilled,
 );
 
 /// Somebody takes `publish_via_partition_root` away while the relay runs, and a new partition is written to.
 async fn a_partition_that_comes_under_its_own_name_is_sent(server: Server) {
     let scene = Scene::partitioned(Database::create(server, "part").await).await;
-    let _relay = Relay::streaming(&scene.settings).await;
+    let mut relay = Relay::streaming(&scene.settings).await;
     scene.insert(1..=3).await;
     scene.reads(3);
     scene.publish_via_root(false).await;
     scene.add_partition().await;
     scene.insert(4..=6).await;
-    scene.reads(6);
+    relay.wait_state("halted").await;
     scene.publish_via_root(true).await;
     scene.insert(7..=7).await;
     scene.reads(7);
@@ -38,7 +38,6 @@ async fn a_partition_that_was_detached_before_it_was_read_halts(server: Server) 
     sql.run("ALTER TABLE outbox DETACH PARTITION later").await;
     sql.run("CREATE TABLE last PARTITION OF outbox DEFAULT").await;
     scene.publish_via_root(true).await;
-    scene.insert(4..=4).await;
     let mut relay = Relay::start(&scene.settings);
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
@@ -54,6 +53,8 @@ async fn a_partition_that_was_detached_before_it_was_read_halts(server: Server) 
     scene.settings = scene.settings.with("source.postgres.tables", tables);
     Relay::init(&scene.settings, &scene.database.admin_url());
     let _relay = Relay::streaming(&scene.settings).await;
+    scene.reads(3);
+    scene.insert(4..=4).await;
     scene.reads(4);
 }
 
@@ -63,7 +64,6 @@ async fn a_table_that_was_renamed_is_waited_for(server: Server) {
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.insert(1..=1).await;
     scene.reads(1);
-    scene.wait_for("SELECT published_of IS NOT NULL FROM pgoutbox.relay").await;
     let sql = scene.database.sql();
     sql.run("ALTER TABLE outbox RENAME TO events").await;
     let write = "INSERT INTO events (aggregate_type, aggregate_id, type, payload)
@@ -97,7 +97,6 @@ async fn commits_wait_while_the_publication_leaves_a_table_out(server: Server) {
     Relay::init(&scene.settings, &scene.database.admin_url());
     let mut relay = Relay::streaming(&scene.settings).await;
     let name = scene.database.name();
-    scene.wait_for("SELECT published_of LIKE '%public.other%' FROM pgoutbox.relay").await;
     sql.run(&format!("ALTER PUBLICATION {name} DROP TABLE other")).await;
     relay.wait_state("halted").await;
     let before = scene.database.wal_end().await;
@@ -110,7 +109,8 @@ async fn commits_wait_while_the_publication_leaves_a_table_out(server: Server) {
     sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE other")).await;
     scene.database.wait_confirmed(scene.database.wal_end().await).await;
     // Though nothing has ever been sent from that table.
-    relay.wait_for_log(&["WARN", "was recreated", "not known to be published"]).await;
+    relay.wait_for_log(&["backfill started", "public.other"]).await;
+    scene.database.wait_confirmed(scene.database.wal_end().await).await;
     relay.wait_state("streaming").await;
 
     // Nor does a relay that stops meanwhile say that all is confirmed.
@@ -121,12 +121,11 @@ async fn commits_wait_while_the_publication_leaves_a_table_out(server: Server) {
 }
 
 /// A migration renames the table and makes it anew; it comes into the publication a moment later.
-async fn rows_written_while_a_table_was_made_anew_are_counted(server: Server) {
+async fn rows_written_while_a_table_was_made_anew_are_backfilled(server: Server) {
     let scene = Scene::new(Database::create(server, "renamed").await).await;
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.insert(1..=1).await;
     scene.reads(1);
-    scene.wait_for("SELECT published_of IS NOT NULL FROM pgoutbox.relay").await;
     let sql = scene.database.sql();
     sql.run(
         "BEGIN; ALTER TABLE outbox RENAME TO outbox_old;
@@ -139,32 +138,9 @@ async fn rows_written_while_a_table_was_made_anew_are_counted(server: Server) {
         "ALTER PUBLICATION {name} ADD TABLE outbox; GRANT SELECT ON outbox TO {name}"
     ))
     .await;
-    let words = ["WARN", "was recreated", "3 rows are not known to be published"];
-    let line = relay.wait_for_log(&words).await;
-    assert!(line.contains("`pgoutbox recover -c "), "{line}");
-    let line: Value = serde_json::from_str(&line).unwrap();
-    let check = Relay::command(&scene.settings, "check", &[]);
-    let check = String::from_utf8_lossy(&check.stdout).into_owned();
-    assert!(check.contains("3 rows are not known to be published"), "{check}");
-    Relay::follow(&scene.settings, &typed(line["fix"].as_str().unwrap())[0]);
-    scene.reads(4);
-    let streams = "SELECT polled IS NULL AND published_of IS NOT NULL FROM pgoutbox.relay";
-    scene.wait_for(streams).await;
-
-    // Or nobody needs them.
-    let alter = format!("ALTER PUBLICATION {name}");
-    sql.run(&format!("{alter} DROP TABLE outbox")).await;
-    let lost = "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('order', 'a', 'x')";
-    sql.run(lost).await;
-    sql.run(&format!("{alter} ADD TABLE outbox")).await;
-    relay.wait_for_log(&["WARN", "was recreated", "1 row is not known to be published"]).await;
-    let init = ["--url", &scene.database.admin_url()];
-    let init = Relay::command(&scene.settings, "init", &init);
-    assert!(String::from_utf8_lossy(&init.stdout).contains("1 row is not known"), "{init:?}");
-    // From now on what is published is known again.
-    let before = sql.value("SELECT now()").await.unwrap();
+    relay.wait_for_log(&["backfill started", "public.outbox"]).await;
     scene.insert(5..=5).await;
-    scene.wait_for(&format!("SELECT published_at > '{before}' FROM pgoutbox.relay")).await;
+    scene.reads(5);
 }
 
 impl Scene {

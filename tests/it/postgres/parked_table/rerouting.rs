@@ -1,7 +1,8 @@
 //! Stored events move to the queue that a new event of their key would join.
 
+use pgoutbox::internals::config::Config;
 use pgoutbox::internals::outbox::Value;
-use pgoutbox::internals::parked::{self, Fate, ParkedEvent, Rows, TableName};
+use pgoutbox::internals::parked::{self, Catalog, Fate, ParkedEvent, TableName};
 
 use super::{SLOT, Scene, at, parked_event};
 use crate::support::Server;
@@ -67,7 +68,10 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
         [Value::Text(b"a  "), Value::Omitted(5000)],
     );
     scene.park(&[ParkedEvent { fate: Fate::Dead, ..parked_event(at(1, 0), row, "a", None) }]).await;
-    let rows = Rows { table: table("renamed"), id: "event_id".to_owned(), ..Rows::default() };
+    let text =
+        "source: {postgres: {url: x, tables: [{table: public.renamed, columns: {id: event_id}}]}}";
+    let source = Config::parse(text, None, &|_| None).unwrap().source;
+    let rows = Catalog::table(&scene.session, &source, &source.tables[0]).await.unwrap().unwrap();
     let sql = format!("SELECT * FROM renamed WHERE event_id IN ({})", parked::needed_rows(&rows));
     assert_eq!(scene.sql().rows(&sql).await, [[Some("a  ".to_owned())]]);
 }

@@ -49,6 +49,13 @@ impl Scene {
             (is_read == to_wal && is_there == to_wal).then_some(())
         })
         .await;
+        if to_wal {
+            // The stream must also pass the rows that the backfill has sent.
+            let database = &self.outbox.database;
+            let done = "SELECT slot FROM pgoutbox.relay WHERE slot LIKE '%/state' AND NOT resend @? '$.tables.*.pin'";
+            wait_until("the backfill", async || database.sql().value(done).await).await;
+            database.wait_confirmed(database.wal_end().await).await;
+        }
         relay.wait_state("streaming").await;
     }
 }
@@ -160,7 +167,7 @@ async fn a_mark_is_set_for_what_the_wal_has_brought(server: Server) {
     }
     reader.read_count(50);
     // The marker says so a moment later.
-    let published = "SELECT bool_and(age(xmin) > age(pg_snapshot_xmin(published_to)::xid))
+    let published = "SELECT bool_and(pg_visible_in_snapshot(xmin::text::xid8, published_to))
                      FROM outbox, (SELECT published_to FROM pgoutbox.relay) AS relay";
     wait_until("all of it to be known as published", async || {
         (database.sql().value(published).await.as_deref() == Some("t")).then_some(())
@@ -197,19 +204,12 @@ async fn a_slot_that_was_left_on_the_way_is_named(server: Server) {
 async fn a_slot_that_was_made_again_on_the_way_is_replaced(server: Server) {
     let scene = Scene::new(server, "switchagain").await;
     let (database, topics) = (&scene.outbox.database, &scene.outbox.topics);
-    // An event that is refused keeps the relay on the way for some seconds.
-    topics.create("order", 1, 1, &REFUSES).await;
+    let name = database.name();
     database.insert("order", "a", 1).await;
     let mut relay = scene.start(true);
-    let name = database.name();
-    let noted = format!(
-        "SELECT polled::json->'slot'->>'position' FROM pgoutbox.relay WHERE slot = '{name}'"
-    );
-    wait_until("the slot to be noted", async || database.sql().value(&noted).await).await;
+    relay.wait_for_log(&["slot creation finished"]).await;
     relay.kill();
-    let drop = format!("SELECT pg_drop_replication_slot('{name}')");
-    database.sql().value(&drop).await;
-    topics.configure("order", &[]).await;
+    database.drop_slots().await;
     database.insert("order", "a", 2).await;
     let create = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
     database.sql().value(&create).await;
@@ -228,7 +228,7 @@ async fn a_parked_event_outlives_every_switch(server: Server) {
     let mut relay = scene.start(true);
     relay.wait_for_log(&["slot creation started"]).await;
     open.run("COMMIT").await;
-    relay.wait_for_log(&["replication started"]).await;
+    scene.has_gone_over(&mut relay, true).await;
     relay.kill();
     for _ in 0..2 {
         database.wait_parked([1]).await;

@@ -1,6 +1,7 @@
 //! What a relay that polls costs its server, and what it says about itself.
 
 use super::PolledOutbox;
+use crate::admin::verify::count_as_published;
 use crate::support::{Reader, Relay, Server, sized, wait_until};
 
 on_postgres!(history_is_not_read_again, what_is_unsent_is_counted);
@@ -29,10 +30,7 @@ async fn history_is_not_read_again(server: Server) {
     }
     sql.run("CREATE UNIQUE INDEX ON outbox (seq)").await;
     // From here on, as if all of that had been sent.
-    sql.run(
-        "UPDATE pgoutbox.relay SET published_to = pg_current_snapshot(), published_at = now(), polled = NULL",
-    )
-    .await;
+    count_as_published(&outbox.database).await;
     let before = read_rows(&outbox).await;
     // The smaller its part of the table, the more a page tempts the server to look for it in the order that is wanted.
     let settings = outbox.settings.clone().with("source.postgres.window.events", rows / 2000);

@@ -61,7 +61,7 @@ async fn a36_a_large_replay_fits_into_the_usual_memory(server: Server) {
     }
     let peak = relay.peak_memory();
     let took = "SELECT (resend->>'ended_at')::timestamptz - (resend->>'asked_at')::timestamptz
-                FROM pgoutbox.relay";
+                FROM pgoutbox.relay WHERE slot = current_database()";
     eprintln!(
         "{events} events again in {}, {} live ones, the longest took {} ms ({before} before); memory {} KiB",
         sql.value(took).await.unwrap(),

@@ -52,7 +52,7 @@ async fn a_new_tenant_is_taken_up_while_the_relay_runs(server: Server) {
     let status = relay.status().await.unwrap();
     assert!(status["reason"].as_str().unwrap().contains("`tenant_3.outbox`"), "{status}");
     sql.run(&typed(status["fix"].as_str().unwrap())[0]).await;
-    let line = relay.wait_for_log(&["WARN", "not known to be published"]).await;
+    let line = relay.wait_for_log(&["WARN", "cannot be backfilled automatically"]).await;
     let line: Value = serde_json::from_str(&line).unwrap();
     Relay::follow(&settings, &typed(line["fix"].as_str().unwrap())[0]);
     relay.wait_for_log(&["{\"id\":", "tenant_3.outbox"]).await;

@@ -70,6 +70,7 @@ async fn a06_slot_active_held_by_a_relay_that_says_nothing_is_no_standby(server:
     scene.database.sql().run(&grant).await;
     let first = Relay::streaming(&scene.settings).await;
     let holder = scene.database.walsender().await.unwrap().pid;
+    wait_until("a status update", async || scene.database.walsender().await?.reply_time).await;
     first.signal("STOP");
     let mut second = Relay::start(&scene.second());
     scene.stands_by(&mut second, holder).await;

@@ -21,7 +21,11 @@ async fn a08_failover_without_the_slot_halts_until_it_is_recovered(server: Serve
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
     let old = database.sql().value("SELECT system_identifier FROM pg_control_system()").await;
-    let marked = database.sql().lsn("SELECT created_lsn FROM pgoutbox.relay").await.to_string();
+    let marked = database
+        .sql()
+        .lsn("SELECT created_lsn FROM pgoutbox.relay WHERE slot = current_database()")
+        .await
+        .to_string();
 
     let mut relay = Relay::streaming(&settings).await;
     insert(database.sql(), 1..=10).await;

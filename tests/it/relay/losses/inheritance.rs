@@ -5,7 +5,7 @@ use crate::support::{Server, typed};
 
 on_postgres!(
     rows_of_published_children_are_delivered,
-    rows_of_an_unpublished_child_stay_until_they_are_recovered
+    rows_of_an_unpublished_child_stay_until_they_are_backfilled
 );
 
 async fn rows_of_published_children_are_delivered(server: Server) {
@@ -27,7 +27,7 @@ async fn rows_of_published_children_are_delivered(server: Server) {
     clean_past_now(&database, &settings, "grandchild").await;
 }
 
-async fn rows_of_an_unpublished_child_stay_until_they_are_recovered(server: Server) {
+async fn rows_of_an_unpublished_child_stay_until_they_are_backfilled(server: Server) {
     let database = Database::create(server, "latechild").await;
     let sql = database.sql();
     sql.run(&format!("CREATE TABLE outbox ({UUID}, {COLUMNS}, {POLLABLE})")).await;
@@ -40,10 +40,8 @@ async fn rows_of_an_unpublished_child_stay_until_they_are_recovered(server: Serv
     assert!(status["reason"].as_str().unwrap().contains("public.child"), "{status}");
     assert_eq!(status["publication_gap"]["hint"], status["fix"]);
 
-    sql.run(&typed(status["fix"].as_str().unwrap())[0]).await;
-    relay.wait_for_log(&["WARN", "pgoutbox recover -c"]).await;
     assert!(clean(&database, &settings));
     assert_eq!(count(&database, "child").await, 1);
-    assert!(Relay::command(&settings, "recover", &[]).status.success());
+    sql.run(&typed(status["fix"].as_str().unwrap())[0]).await;
     wait_delivered(&relay, "unpublished").await;
 }

@@ -28,7 +28,9 @@ async fn a_status_column_that_is_never_null_is_refused_with_a_working_fix(server
         table["table"] = json!("public.outbox");
         let fixed = settings(&database, "table", table);
         Relay::init(&fixed, &database.admin_url());
-        assert!(!clean(&database, &wrong));
+        // The stored status column decides, not the configured one.
+        assert!(clean(&database, &wrong));
+        assert_eq!(count(&database, "outbox").await, 1);
         wait_delivered(&Relay::streaming(&fixed).await, "unsent").await;
     }
 }

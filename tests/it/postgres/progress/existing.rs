@@ -1,0 +1,74 @@
+//! `init --existing send` sends exactly what it announces.
+
+use serde_json::json;
+
+use super::scene::{Scene, Verdict, delivers, event, message};
+
+scenarios!(
+    rows_without_xid_or_order_come_first,
+    a_corrected_condition_applies_to_existing_rows_only,
+    a_table_without_unsent_rows_sends_no_history,
+    messages_written_before_the_first_run_are_kept,
+);
+
+async fn rows_without_xid_or_order_come_first(mut scene: Scene) -> Verdict {
+    scene
+        .run(
+            &[
+                &event("outbox", 1),
+                &event("outbox", 2),
+                "ALTER TABLE outbox ALTER seq DROP NOT NULL",
+            ]
+            .join(";"),
+        )
+        .await;
+    scene.run("UPDATE outbox SET xid = NULL, seq = nullif(seq, 1)").await;
+    scene.set("mode", "table");
+    scene.admin(&["init", "--existing", "send"]);
+    scene.insert(3).await;
+    let relay = scene.start().await;
+    delivers(&relay, &[1, 2, 3]).await?;
+    scene.wait_cleaned("outbox").await;
+    Ok(())
+}
+
+async fn a_corrected_condition_applies_to_existing_rows_only(mut scene: Scene) -> Verdict {
+    scene.insert(1).await;
+    scene.insert(2).await;
+    scene.set("mode", "table");
+    let init = |condition| {
+        scene
+            .try_as(&scene.settings, &["init", "--existing", "send", "--existing-where", condition])
+            .0
+    };
+    assert!(!init("sqe = 2"));
+    assert!(init("seq = 2"));
+    scene.insert(3).await;
+    delivers(&scene.start().await, &[2, 3]).await
+}
+
+async fn a_table_without_unsent_rows_sends_no_history(mut scene: Scene) -> Verdict {
+    scene.run("ALTER TABLE outbox ADD processed_at timestamptz; CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL)").await;
+    scene
+        .run(
+            &[&event("outbox", 1), "UPDATE outbox SET processed_at = now()", &event("outbox_2", 2)]
+                .join(";"),
+        )
+        .await;
+    scene.set("tables", json!(["public.outbox", "public.outbox_2"]));
+    scene.admin(&["init", "--existing", "send"]);
+    let relay = scene.start().await;
+    delivers(&relay, &[2]).await?;
+    scene.insert(3).await;
+    delivers(&relay, &[2, 3]).await
+}
+
+async fn messages_written_before_the_first_run_are_kept(mut scene: Scene) -> Verdict {
+    scene.fill(1).await;
+    scene.set("messages", json!([{"prefix": "outbox"}]));
+    scene.admin(&["init", "--existing", "send"]);
+    scene.run(&message(1)).await;
+    let mut relay = scene.start().await;
+    relay.wait_printed(2).await;
+    delivers(&relay, &[1]).await
+}

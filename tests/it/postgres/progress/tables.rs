@@ -1,0 +1,125 @@
+//! Tables that join or leave the configuration or the publication.
+
+use serde_json::json;
+
+use super::scene::{PUBLISH, Scene, UNPUBLISH, Verdict, delivers, equal, event};
+use crate::support::{Relay, typed};
+
+scenarios!(
+    a_publication_gap_is_backfilled unless "never_pin",
+    no_row_overtakes_a_brief_gap unless "skip_gate",
+    a_tenant_is_sent_from_its_first_row unless "trust_new_tables",
+    an_unordered_gap_is_reported_until_recover unless "backfill_unordered",
+    a_table_added_during_a_rollout_is_owed_from_init,
+    another_relays_tenant_is_kept_until_it_is_pruned,
+    a_relay_without_events_does_not_block_cleaning,
+);
+
+const CREATE: &str =
+    "CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL); GRANT SELECT ON outbox_2 TO $name";
+
+async fn a_publication_gap_is_backfilled(scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    for statement in
+        [&event("outbox", 1), UNPUBLISH, &event("outbox", 2), PUBLISH, &event("outbox", 3)]
+    {
+        scene.run(statement).await;
+    }
+    let relay = scene.start().await;
+    delivers(&relay, &[1, 2, 3]).await?;
+    scene.wait_cleaned("outbox").await;
+    Ok(())
+}
+
+async fn no_row_overtakes_a_brief_gap(scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    let relay = scene.start().await;
+    scene.insert(1).await;
+    delivers(&relay, &[1]).await?;
+    scene.run(&[UNPUBLISH, &event("outbox", 2), PUBLISH, &event("outbox", 3)].join(";")).await;
+    delivers(&relay, &[1, 2, 3]).await
+}
+
+async fn a_tenant_is_sent_from_its_first_row(mut scene: Scene) -> Verdict {
+    scene.set("tables", json!(["public.outbox*"]));
+    scene.admin(&["init"]);
+    let relay = scene.start().await;
+    scene
+        .run(
+            &[CREATE, &event("outbox_2", 1), "ALTER PUBLICATION $name ADD TABLE outbox_2"]
+                .join(";"),
+        )
+        .await;
+    scene.run(&event("outbox_2", 2)).await;
+    delivers(&relay, &[1, 2]).await
+}
+
+async fn an_unordered_gap_is_reported_until_recover(scene: Scene) -> Verdict {
+    scene.run("ALTER TABLE outbox DROP seq").await;
+    scene.admin(&["init"]);
+    scene.run(&[UNPUBLISH, &event("outbox", 1), PUBLISH].join(";")).await;
+    scene.insert(2).await;
+    let mut relay = scene.start().await;
+    delivers(&relay, &[2]).await?;
+    let status = relay
+        .wait_status("the alert", |it| it["alerts"].to_string().contains("PgoutboxTableGap"))
+        .await;
+    let gap = &status["monitor"]["gaps"][0];
+    assert_eq!((&gap["table"], &gap["rows"]), (&json!("public.outbox"), &json!(2)));
+    for command in ["status", "check"] {
+        let output =
+            String::from_utf8(Relay::command(&scene.settings, command, &[]).stdout).unwrap();
+        assert!(
+            output.lines().any(|line| line.contains("public.outbox") && line.contains(" 2 ")),
+            "{output}"
+        );
+        assert!(output.contains("pgoutbox recover"), "{output}");
+    }
+    equal(&scene.clean("outbox").await, &[1, 2])?;
+    Relay::follow(&scene.settings, &typed(gap["fix"].as_str().unwrap())[0]);
+    relay.wait_status("the gap to close", |it| it["monitor"]["gaps"] == json!([])).await;
+    delivers(&relay, &[2, 1]).await
+}
+
+async fn a_table_added_during_a_rollout_is_owed_from_init(mut scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    let mut old = scene.start().await;
+    scene.run(&[CREATE, &event("outbox_2", 1)].join(";")).await;
+    scene.set("tables", json!(["public.outbox", "public.outbox_2"]));
+    scene.admin(&["init"]);
+    scene.run(&event("outbox_2", 2)).await;
+    scene.fill(1).await;
+    scene.database.wait_confirmed(scene.database.wal_end().await).await;
+    assert!(old.terminate().await.success());
+    equal(&scene.clean("outbox_2").await, &[2])?;
+    scene.run(&event("outbox_2", 3)).await;
+    delivers(&scene.start().await, &[2, 3]).await
+}
+
+async fn another_relays_tenant_is_kept_until_it_is_pruned(mut scene: Scene) -> Verdict {
+    let narrow = scene.second_relay();
+    scene.set("tables", json!(["public.outbox*"]));
+    assert!(scene.try_as(&scene.second_relay(), &["init"]).0);
+    scene.run(&[CREATE, &event("outbox_2", 1)].join(";")).await;
+    scene.admin(&["init"]);
+    equal(&scene.clean("outbox_2").await, &[1])?;
+    assert!(scene.try_as(&narrow, &["init"]).0);
+    equal(&scene.clean("outbox_2").await, &[1])?;
+    assert!(scene.try_as(&narrow, &["init", "--prune"]).0);
+    equal(&scene.clean("outbox_2").await.len(), &0)
+}
+
+/// Afterwards, neither relay's writes keep the other one writing.
+async fn a_relay_without_events_does_not_block_cleaning(scene: Scene) -> Verdict {
+    scene.run("CREATE PUBLICATION second FOR TABLE outbox WHERE (type = 'other') WITH (publish = 'insert')").await;
+    let second = scene.second_relay();
+    scene.admin(&["init"]);
+    assert!(scene.try_as(&second, &["init"]).0);
+    let (relay, quiet) = (scene.start().await, Relay::streaming(&second).await);
+    scene.insert(1).await;
+    delivers(&relay, &[1]).await?;
+    scene.wait_for("SELECT bool_and(pg_visible_in_snapshot(xid, published_to)) FROM outbox, pgoutbox.relay").await;
+    scene.wait_cleaned("outbox").await;
+    scene.wait_for("SELECT max(updated_at) < now() - interval '6 s' FROM pgoutbox.relay").await;
+    equal(&quiet.printed().len(), &0)
+}
