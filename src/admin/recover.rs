@@ -11,7 +11,7 @@ use crate::postgres::preflight::wrong_kind;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot;
 use crate::postgres::store::state::{Repair, Selection, Source, State};
-use crate::postgres::store::{Edit, StateFormat, Unsent, View};
+use crate::postgres::store::{Edit, StateFormat, Unsent, View, tables_with_event};
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
 
@@ -61,6 +61,8 @@ struct Request {
     options: RecoverOptions,
     /// Replaces the progress of every configured table.
     from: Option<Progress>,
+    /// The table and ID of each event to exclude.
+    excluded: Vec<(u32, String)>,
 }
 
 pub async fn plan(config: &Config, options: RecoverOptions) -> Result<RecoverPlan<'_>, Failure> {
@@ -80,7 +82,14 @@ pub async fn plan(config: &Config, options: RecoverOptions) -> Result<RecoverPla
         wrong_kind(name, &slot, &settings.dbname).map_or(Ok(()), Err)?;
     }
     own_reader(&view)?;
-    let request = Request { from: start(&session, &options).await?, options };
+    let mut request =
+        Request { from: start(&session, &options).await?, options, excluded: Vec::new() };
+    let mut unfiltered = view.clone();
+    request.apply_to(config, &mut unfiltered);
+    for id in &request.options.without {
+        let tables = tables_with_event(&session, &unfiltered, id).await?;
+        request.excluded.extend(tables.into_iter().map(|oid| (oid, id.clone())));
+    }
     request.apply_to(config, &mut view);
     let View { state, catalog, .. } = &view;
     let pinned: Vec<_> = catalog
@@ -146,13 +155,16 @@ impl Request {
     }
 
     fn apply_to_table(&self, state: &mut State, table: &Table) {
-        let (oid, without) = (table.oid, &self.options.without);
+        let oid = table.oid;
+        let without: Vec<_> =
+            self.excluded.iter().filter(|it| it.0 == oid).map(|(_, id)| id).collect();
         if self.from.is_some() || !without.is_empty() && state.pin_of(oid).is_none() {
             state.pin(oid, Repair::Requested, REQUESTED);
         }
         if let Some(from) = &self.from {
             // A polling relay then marks what this covers.
             state.edit(oid, |entry| (entry.progress, entry.mark) = (from.clone(), None));
+            state.edit_pin(oid, |pin| (pin.selections, pin.error) = (Vec::new(), None));
         }
         // A backfill under way continues from its cursor.
         state.edit_pin(oid, |pin| {

@@ -23,7 +23,7 @@ pub use format::StateFormat;
 pub use inactive::LeftBehind;
 pub use owner::Owner;
 pub use stored::Stored;
-pub use unsent::{Unsent, count_rows, made_after_slot};
+pub use unsent::{Unsent, count_rows, made_after_slot, tables_with_event};
 pub use view::{View, no_relay};
 pub use write::{Edit, check_writable, create_relay, record_slot, set_timeline};
 

@@ -136,6 +136,10 @@ async fn release_copies(
         catalog.tables.values().filter(|it| parked.contains(&it.name) && it.check_shape().is_ok())
     {
         let will_be_read = match (state.checkpoint.source, table.transaction_columns()) {
+            // The slot may have passed parked rows that came after the backfill was measured.
+            (Source::Slot, _) if state.backfills(source, table) => {
+                state.target(source, table).map_or("true".to_owned(), |target| target.rows(table))
+            }
             _ if state.backfills(source, table) => "true".to_owned(),
             (Source::Tables, _) if state.mark(table).is_some() => "true".to_owned(),
             (Source::Tables, Some((xid, _))) => {

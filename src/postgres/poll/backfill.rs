@@ -7,7 +7,7 @@ use tracing::info;
 use super::poller::{Poller, SHORTEST};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::rows::block_count;
-use crate::postgres::store::state::{BackfillCursor, Phase, Source, State, Target};
+use crate::postgres::store::state::{BackfillCursor, Phase, Selection, Source, State, Target};
 use crate::postgres::survey::{Goal, Outcome};
 use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select};
 use crate::postgres::table::{Incarnation, Table};
@@ -114,11 +114,32 @@ impl Poller {
             info!(table = %table.name, "the backfill has read all rows");
             self.pause = SHORTEST;
         }
+        if let Some(rest) = self.after_unordered(table, &target, next.as_ref()) {
+            self.stored.remove(&oid);
+            self.feed.ledger.record(move |state| state.narrow(oid, &rest));
+            return Ok(());
+        }
         self.feed.ledger.record(move |state| match &next {
             Some(_) => state.checkpoint.backfill.clone_from(&next),
             None => state.backfilled(oid, &target.progress),
         });
         Ok(())
+    }
+
+    /// The rows to measure again, once those without an order value are read: an update may have numbered some of them.
+    fn after_unordered(
+        &self,
+        table: &Table,
+        target: &Target,
+        next: Option<&BackfillCursor>,
+    ) -> Option<Selection> {
+        let (pin, condition) =
+            (self.feed.ledger.state.pin_of(table.oid)?, Phase::Ordered.rows(table, target));
+        let is_due = target.has_unordered
+            && table.order.is_some()
+            && next?.phase == Phase::Ordered
+            && pin.selections.iter().all(|it| it.condition != condition);
+        is_due.then(|| Selection { condition, scope: Some(target.progress.clone()) })
     }
 }
 
@@ -167,7 +188,7 @@ impl Scan<'_> {
     }
 
     async fn ordered(&self, cursor: BackfillCursor) -> Scanned {
-        let Some((_, first, last)) = &self.target.range else {
+        let Some((first, last)) = &self.target.range else {
             return Ok((RowPage::default(), None));
         };
         let last = if sabotage::active(Fault::UnboundedBackfill) { i64::MAX } else { *last };

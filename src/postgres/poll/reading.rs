@@ -172,6 +172,9 @@ impl Poller {
             }
             return Ok(());
         }
+        if let Some(mark) = &mark {
+            self.mark_excluded(session, table, mark).await?;
+        }
         let limits = self.prepare_page(session, table).await?;
         let ledger = &self.feed.ledger;
         let (page, after) = match (&mark, NewRows::until(&round.to, table, &ledger.state)) {

@@ -84,7 +84,7 @@ impl Poller {
         table: &Table,
         mark: Mark,
     ) -> Result<(), Failure> {
-        let (state, holder) = (&self.feed.ledger.state, self.feed.ledger.owner.holder.clone());
+        let (state, holder) = (&self.feed.ledger.state, &self.feed.ledger.owner.holder);
         let filter = state.entry(table.oid).and_then(|entry| entry.filter.as_ref());
         if let Some(conflict) =
             relays::mark_conflict(&Stored::all(session).await?, &holder.slot, table, filter, &mark)
@@ -97,16 +97,48 @@ impl Poller {
             self.feed.ledger.owner.state().published(table),
             state.events(table)
         );
-        while mark_where(session, &holder, table, &mark, &published, MARKED_AT_ONCE).await?
-            == MARKED_AT_ONCE
-        {
-            self.feed.tend(session).await?;
-        }
+        self.mark_all(session, table, &mark, &published).await?;
         let oid = table.oid;
         self.feed.ledger.record(move |state| {
             let progress = state.progress(oid);
             state.edit(oid, |entry| (entry.mark, entry.progress) = (Some(mark.clone()), progress));
         });
+        Ok(())
+    }
+
+    /// Marks the rows that an operator has excluded. They would be read once the table's pin is gone.
+    pub(super) async fn mark_excluded(
+        &mut self,
+        session: &SqlSession,
+        table: &Table,
+        mark: &Mark,
+    ) -> Result<(), Failure> {
+        let state = self.feed.ledger.owner.state();
+        if state.pin_of(table.oid).is_none_or(|pin| pin.selections.is_empty()) {
+            return Ok(());
+        }
+        let excluded = format!(
+            "{} AND {} AND ({}) IS NOT TRUE",
+            table.is_same(),
+            state.events(table),
+            state.selected(table)
+        );
+        self.mark_all(session, table, mark, &excluded).await
+    }
+
+    async fn mark_all(
+        &mut self,
+        session: &SqlSession,
+        table: &Table,
+        mark: &Mark,
+        condition: &str,
+    ) -> Result<(), Failure> {
+        let holder = self.feed.ledger.owner.holder.clone();
+        while mark_where(session, &holder, table, mark, condition, MARKED_AT_ONCE).await?
+            == MARKED_AT_ONCE
+        {
+            self.feed.tend(session).await?;
+        }
         Ok(())
     }
 

@@ -74,6 +74,22 @@ impl State {
             let pin = entry.pin.get_or_insert_with(|| Pin::new(repair, reason));
             (pin.repair, pin.target, entry.progress) = (pin.repair.max(repair), None, progress);
         });
+        self.drop_cursors(oid);
+    }
+
+    /// Starts a table's backfill over with only the selected rows.
+    pub fn narrow(&mut self, oid: u32, selection: &Selection) {
+        self.pin(oid, Repair::Backfill, "its backfill is incomplete");
+        self.edit_pin(oid, |pin| pin.selections.push(selection.clone()));
+    }
+
+    /// Removes a table with its cursors.
+    pub fn forget(&mut self, oid: u32) {
+        self.registry_mut().tables.remove(&oid);
+        self.drop_cursors(oid);
+    }
+
+    fn drop_cursors(&mut self, oid: u32) {
         self.checkpoint.round.take_if(|cursor| cursor.oid == oid);
         self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
     }

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::format::require_supported;
 use super::import::RelayRow;
-use super::state::{Source, State};
+use super::state::{Entry, Repair, Source, State};
 use crate::config::SourceConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::schema::{TableState, table_state};
@@ -108,7 +108,7 @@ impl Stored {
         // A format 1 binary proves nothing about pinned tables, and forgets those that it does not read.
         let imported = std::mem::replace(&mut state.registry, Arc::clone(&earlier.registry));
         let mut kept = earlier.clone();
-        kept.pin_all(super::state::Repair::Backfill, "an earlier release ran without reading it");
+        kept.pin_all(Repair::Backfill, "an earlier release ran without reading it");
         let tables = &mut state.registry_mut().tables;
         tables.clone_from(&kept.registry.tables);
         for (oid, entry) in
@@ -118,7 +118,15 @@ impl Stored {
             let name = earlier.entry(*oid).unwrap_or(entry).name.clone();
             // A table that was owed before the rollback may have rows that the old binary passed over.
             if earlier.entry(*oid).is_some() || !earlier.registry.matches(&name) {
-                tables.insert(*oid, super::state::Entry { filter, name, ..entry.clone() });
+                // The mirror has only the oldest progress of all tables.
+                let is_rewound =
+                    entry.pin.as_ref().is_some_and(|pin| pin.repair == Repair::Requested);
+                let progress = if is_rewound {
+                    entry.progress.clone()
+                } else {
+                    entry.progress.max(&earlier.progress(*oid))
+                };
+                tables.insert(*oid, Entry { filter, name, progress, ..entry.clone() });
             }
         }
         state

@@ -181,6 +181,34 @@ pub async fn count_rows(
         .ok_or_else(|| Failure::transient("counting rows: unexpected query result"))
 }
 
+/// The tables that `recover --without id` refers to. Tenants can share IDs, so an unsendable row takes precedence.
+pub async fn tables_with_event(
+    session: &SqlSession,
+    view: &View,
+    id: &str,
+) -> Result<Vec<u32>, Failure> {
+    let (mut found, mut unsendable) = (Vec::new(), Vec::new());
+    for table in
+        view.catalog.tables.values().filter(|it| it.may_select() && it.check_shape().is_ok())
+    {
+        let row = format!("{} AND NOT {}", view.state.unsent(table), table.other_than(id));
+        let sql = format!("{LONG_READ}SELECT FROM {} WHERE {row} LIMIT 1", table.name.sql());
+        if !session.texts(&format!("reading `{}`", table.name), &sql).await?.is_empty() {
+            found.push(table);
+            unsendable.extend(first_unsendable(session, table, &row).await?.map(|_| table.oid));
+        }
+    }
+    match &found[..] {
+        _ if !unsendable.is_empty() => Ok(unsendable),
+        [first, second, ..] => Err(Failure::fixable(format!(
+            "tables `{}` and `{}` both have an unpublished event `{id}`",
+            first.name, second.name
+        ))
+        .fix("delete the unwanted row, and omit `--without`")),
+        _ => Ok(found.iter().map(|table| table.oid).collect()),
+    }
+}
+
 /// The ID of the first row that meets `condition` and that the server cannot send.
 async fn first_unsendable(
     session: &SqlSession,

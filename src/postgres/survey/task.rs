@@ -10,7 +10,7 @@ use super::writers::{self, Writer, Writers};
 use super::{Goal, Outcome, SurveyJob};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::store::state::Target;
-use crate::postgres::table::{Incarnation, Progress};
+use crate::postgres::table::Incarnation;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
@@ -90,8 +90,13 @@ impl Survey {
             });
         }
         if let Some(target) = self.target.take() {
-            let writers_before = Progress::now(session).await?.snapshot.xmax;
-            return Ok(Outcome::Target(Target { writers_before, ..target }));
+            // The writers that have just ended may also have rows before the range.
+            let Target { writers_before, range, has_unordered, .. } =
+                self.job.target(session, incarnation).await?;
+            let lowest = range.map_or(i64::MAX, |(first, _)| first);
+            let range = target.range.map(|(first, last)| (first.min(lowest), last));
+            let has_unordered = has_unordered || target.has_unordered;
+            return Ok(Outcome::Target(Target { writers_before, range, has_unordered, ..target }));
         }
         if self.job.goal == Goal::Inventory {
             return self.job.inventory(session, incarnation).await;

@@ -58,11 +58,15 @@ impl Init<'_> {
             return Ok(());
         }
         let existing = self.existing(added).await?;
-        let edit = Edit::begin(session, name).await?;
+        let mut edit = Edit::begin(session, name).await?;
         let View { stored, catalog, .. } = View::require(session, source).await?;
         let mut state = stored.state(&catalog, Some(source));
         if self.options.prune {
             self.prune(&mut state, &catalog)?;
+            // A running session merges added entries, but would keep using removed ones.
+            if stored.is_trusted && stored.current().is_some() {
+                edit.take(&mut state, &catalog).await?;
+            }
         }
         state.remember(source);
         existing.register(&mut state, true);
@@ -82,18 +86,13 @@ impl Init<'_> {
                     ),
                 )?,
                 Some(table) if table.filter.is_none() && entry.filter.take().is_some() => {
-                    self.say(
-                        "removed",
-                        &format!(
-                            "the stored row filter of table {}; restart the relay",
-                            entry.name
-                        ),
-                    )?;
+                    self.say("removed", &format!("the stored row filter of table {}", entry.name))?;
                 }
                 Some(_) => {}
             }
         }
-        registry.tables.retain(|oid, _| catalog.tables.contains_key(oid));
+        let removed = state.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid));
+        removed.for_each(|oid| state.forget(oid));
         Ok(())
     }
 

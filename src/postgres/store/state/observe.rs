@@ -41,8 +41,8 @@ impl State {
             return;
         };
         let is_continuous = table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
-        let range = entry.pin.as_ref().and_then(|pin| pin.target.as_ref()?.range.as_ref());
-        if range.is_some_and(|(order, ..)| table.order.as_ref() != Some(order)) {
+        let target = entry.pin.as_ref().and_then(|pin| pin.target.as_ref());
+        if target.is_some_and(|target| target.order != table.order) {
             self.pin(table.oid, Repair::Backfill, "its order column changed");
         } else if self.checkpoint.source == Source::Slot && !is_continuous {
             self.pin(table.oid, Repair::Backfill, "its publication changed");

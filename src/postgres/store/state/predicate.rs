@@ -81,6 +81,15 @@ impl State {
     }
 }
 
+impl Target {
+    /// An SQL condition for the rows that the backfill reads.
+    pub fn rows(&self, table: &Table) -> String {
+        let order = Phase::Ordered.key(table, self);
+        let (first, last) = self.range.unwrap_or((1, 0));
+        format!("coalesce({order} BETWEEN {first} AND {last}, {})", self.has_unordered)
+    }
+}
+
 impl Phase {
     /// An SQL condition for the phase's rows.
     pub fn rows(self, table: &Table, target: &Target) -> String {

@@ -63,7 +63,7 @@ pub enum Repair {
     Requested,
 }
 
-/// An operator's choice among the rows to backfill.
+/// Limits the rows to backfill: an operator's choice, or what an earlier pass has left.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Selection {
     /// An SQL condition for the rows to send.
@@ -77,8 +77,10 @@ pub struct Selection {
 pub struct Target {
     /// Holds once the backfill is settled.
     pub progress: Progress,
-    /// The order column, with its lowest and highest value among the rows to send.
-    pub range: Option<(String, i64, i64)>,
+    /// The table's order column when it was measured.
+    pub order: Option<String>,
+    /// Its lowest and highest value among the rows to send.
+    pub range: Option<(i64, i64)>,
     /// Some rows have no order value.
     pub has_unordered: bool,
     /// The writers of all rows within `range` precede this transaction.

@@ -9,6 +9,10 @@ scenarios!(
     later_rows_are_left_to_the_slot unless "unbounded_backfill",
     only_backfilled_events_are_suppressed unless "discard_overlap",
     a_resend_does_not_overtake_the_backlog,
+    an_awaited_row_before_the_range_comes_first,
+    rows_that_get_an_order_column_are_still_sent,
+    rows_that_get_an_order_value_are_still_sent,
+    a_pruned_table_leaves_no_cursor,
 );
 
 /// The condition that the stored state names this writer as the cause of a delay.
@@ -108,4 +112,60 @@ async fn a_resend_does_not_overtake_the_backlog(scene: Scene) -> Verdict {
     Relay::follow(&scene.settings, &format!("pgoutbox resend --id {id} --no-wait"));
     wait_until("the replay", async || numbers(&relay).get(2).copied()).await;
     equal(&numbers(&relay), &[1, 2, 2])
+}
+
+async fn an_awaited_row_before_the_range_comes_first(scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    scene.run(&[UNPUBLISH, PUBLISH].join(";")).await;
+    let earlier = scene.begin("LOCK outbox IN ROW EXCLUSIVE MODE").await;
+    let relay = Relay::start(&scene.settings);
+    scene.wait_for_state(&is_awaited(&earlier).await).await;
+    let writer = straddle(&scene).await;
+    earlier.run("COMMIT").await;
+    scene.wait_for_state(&is_awaited(&writer).await).await;
+    writer.run("COMMIT").await;
+    delivers(&relay, &[1, 2]).await
+}
+
+async fn rows_that_get_an_order_column_are_still_sent(scene: Scene) -> Verdict {
+    number_during_backfill(
+        scene,
+        "ALTER TABLE outbox DROP seq",
+        "ALTER TABLE outbox ADD seq bigserial",
+    )
+    .await
+}
+
+async fn rows_that_get_an_order_value_are_still_sent(scene: Scene) -> Verdict {
+    let before = "ALTER TABLE outbox ALTER seq DROP NOT NULL; UPDATE outbox SET seq = NULL";
+    number_during_backfill(scene, before, "UPDATE outbox SET seq = DEFAULT").await
+}
+
+async fn number_during_backfill(scene: Scene, before: &str, during: &str) -> Verdict {
+    scene.fill(2000).await;
+    scene.insert(1).await;
+    scene.run(before).await;
+    scene.admin(&["init", "--existing", "send"]);
+    interrupt_backfill(&scene).await;
+    scene.run(during).await;
+    scene.insert(2).await;
+    delivers(&scene.start().await, &[1, 2]).await
+}
+
+async fn a_pruned_table_leaves_no_cursor(scene: Scene) -> Verdict {
+    scene.insert(1).await;
+    scene.fill(2000).await;
+    scene.admin(&["init", "--existing", "send", "--existing-where", "seq > 1"]);
+    interrupt_backfill(&scene).await;
+    let without = scene.settings.clone().with("source.postgres.tables", vec!["public.other"]);
+    assert!(scene.try_as(&without, &["init", "--prune", "--create-table"]).0);
+    scene.admin(&["init", "--existing", "send"]);
+    scene.insert(2).await;
+    delivers(&scene.start().await, &[1, 2]).await
+}
+
+async fn interrupt_backfill(scene: &Scene) {
+    let mut relay = Relay::start(&scene.throttled());
+    scene.wait_for_state("checkpoint @@ '$.backfill.after > 1'").await;
+    relay.kill();
 }

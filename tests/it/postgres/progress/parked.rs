@@ -9,6 +9,7 @@ scenarios!(
     parked_events_keep_their_order_after_a_restore unless "keep_foreign_positions",
     a_backfill_omits_skipped_events unless "ignore_copies",
     a_gap_is_backfilled_between_parked_and_live_events,
+    a_parked_event_beyond_a_backfill_is_kept,
     parked_events_follow_a_renamed_table_and_domain_column,
 );
 
@@ -94,5 +95,25 @@ async fn parked_events_follow_a_renamed_table_and_domain_column(mut scene: Scene
         .await;
     scene.run(&event("events", 2).replace("payload", "body")).await;
     scene.set("tables", json!([{"table": "public.events", "columns": {"payload": "body"}}]));
+    delivers(&scene.start().await, &[1, 2]).await
+}
+
+/// A table can stream while its backfill is measured, if it gets no Relation message. The state of that race is planted here.
+async fn a_parked_event_beyond_a_backfill_is_kept(scene: Scene) -> Verdict {
+    scene.fill(1).await;
+    scene.admin(&["init"]);
+    let mut relay = scene.start_unrouted().await;
+    scene.park(1).await;
+    relay.terminate().await;
+    scene.admin(&["recover", "--from", "3:3:"]);
+    let target = json!({
+        "progress": {"snapshot": "3:3:", "horizon": 0}, "order": "seq", "range": [1, 1], "has_unordered": false, "writers_before": 3,
+    });
+    scene.run(&format!(
+        "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint,
+             resend = jsonb_set(resend, ARRAY['tables', 'outbox'::regclass::oid::text, 'pin', 'target'], '{target}')
+         WHERE slot LIKE '%/state'"
+    )).await;
+    scene.insert(2).await;
     delivers(&scene.start().await, &[1, 2]).await
 }

@@ -10,6 +10,7 @@ scenarios!(
     a_status_column_has_one_owner unless "share_mark",
     polling_needs_no_wal_function,
     a_locked_row_delays_no_event,
+    an_excluded_row_stays_excluded,
     a_failing_mark_is_reported_and_repeats_no_event,
     a_transaction_keeps_its_order_with_random_ids,
     a_row_filter_outlives_its_publication,
@@ -132,4 +133,19 @@ async fn a_row_filter_outlives_its_publication(mut scene: Scene) -> Verdict {
         .run(&["DROP PUBLICATION $name", &event("outbox", 1), &event("outbox", 2)].join(";"))
         .await;
     delivers(&scene.start().await, &[2]).await
+}
+
+async fn an_excluded_row_stays_excluded(mut scene: Scene) -> Verdict {
+    scene.use_status_column().await;
+    scene.admin(&["init"]);
+    scene.insert(1).await;
+    scene.admin(&[
+        "recover",
+        "--without",
+        &scene.sql.value("SELECT id FROM outbox").await.unwrap(),
+    ]);
+    let relay = scene.start().await;
+    scene.wait_for_state("NOT registry @? '$.tables.*.pin'").await;
+    scene.insert(2).await;
+    delivers(&relay, &[2]).await
 }

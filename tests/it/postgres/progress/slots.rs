@@ -11,6 +11,7 @@ scenarios!(
     undelivered_messages_survive_recover_and_a_refused_switch,
     an_adopted_slot_is_drained_before_polling,
     recover_replaces_an_earlier_request,
+    recover_refuses_to_exclude_an_ambiguous_id,
 );
 
 const CREATE_SLOT: &str = "SELECT pg_create_logical_replication_slot('$name', 'pgoutput')";
@@ -80,8 +81,20 @@ async fn recover_replaces_an_earlier_request(scene: Scene) -> Verdict {
     scene.insert(1).await;
     let snapshot = scene.sql.value("SELECT pg_current_snapshot()").await.unwrap();
     scene.insert(2).await;
+    let id = scene.sql.value("SELECT id FROM outbox WHERE seq = 2").await.unwrap();
+    scene.admin(&["recover", "--without", &id]);
     scene.admin(&["recover", "--skip"]);
     scene.admin(&["recover", "--from", &snapshot]);
     scene.insert(3).await;
     delivers(&Relay::start(&scene.settings), &[2, 3]).await
+}
+
+async fn recover_refuses_to_exclude_an_ambiguous_id(mut scene: Scene) -> Verdict {
+    scene.run("CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL)").await;
+    scene.set("tables", json!(["public.outbox*"]));
+    scene.admin(&["init"]);
+    scene.run(&[&event("outbox", 1), "INSERT INTO outbox_2 TABLE outbox"].join(";")).await;
+    let id = scene.sql.value("SELECT id FROM outbox").await.unwrap();
+    let (is_ok, output) = scene.try_as(&scene.settings, &["recover", "--without", &id]);
+    equal(&(is_ok, output.contains("`public.outbox_2`")), &(false, true))
 }
