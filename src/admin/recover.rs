@@ -162,6 +162,11 @@ impl Request {
             state.pin(oid, Repair::Requested, REQUESTED);
         }
         if let Some(from) = &self.from {
+            // A kept slot still delivers the rows before a later snapshot, and they must not be overtaken.
+            let stored = state.progress(oid);
+            let is_later = !stored.snapshot.covers(&from.snapshot) && !stored.snapshot.is_empty();
+            let from =
+                if is_later && state.checkpoint.source == Source::Slot { &stored } else { from };
             // A polling relay then marks what this covers.
             state.edit(oid, |entry| (entry.progress, entry.mark) = (from.clone(), None));
             state.edit_pin(oid, |pin| (pin.selections, pin.error) = (Vec::new(), None));

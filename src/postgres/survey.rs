@@ -132,7 +132,7 @@ impl SurveyJob {
     fn answers(&self, other: &Self) -> bool {
         let (ours, theirs) = (&self.table, &other.table);
         (self.goal, &self.unsent) == (other.goal, &other.unsent)
-            && (&ours.name, &ours.fingerprint, &ours.order)
-                == (&theirs.name, &theirs.fingerprint, &theirs.order)
+            && (&ours.name, &ours.fingerprint, ours.order_number())
+                == (&theirs.name, &theirs.fingerprint, theirs.order_number())
     }
 }

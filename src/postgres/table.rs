@@ -93,6 +93,11 @@ impl Table {
         self.order.as_deref().map(escape_identifier)
     }
 
+    /// Identifies the order column: unlike its name, this changes when the column is dropped and added again.
+    pub fn order_number(&self) -> Option<i16> {
+        Some(self.column(self.order.as_ref()?)?.number)
+    }
+
     pub fn created_at_sql(&self) -> Option<String> {
         Some(escape_identifier(&self.columns.get(self.shape.created_at?)?.name))
     }

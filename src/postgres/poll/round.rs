@@ -31,6 +31,14 @@ impl Round {
         Some(Self { to, tables, after, has_events: true, ..Self::default() })
     }
 
+    /// Reads the current table from its start if its order column was replaced.
+    pub(super) fn follow(&mut self, old: &Catalog, new: &Catalog) {
+        let order = |catalog: &Catalog| catalog.get(*self.tables.front()?)?.order_number();
+        if order(old) != order(new) {
+            (self.after, self.places) = (None, RowPlaces::default());
+        }
+    }
+
     pub(super) fn next_table(&mut self) {
         self.tables.pop_front();
         (self.after, self.places) = (None, RowPlaces::default());

@@ -44,6 +44,9 @@ impl Poller {
                 now.name == rows.table.name && now.identity() == rows.table.identity()
             })
         });
+        if let Some(round) = &mut self.round {
+            round.follow(&self.catalog, &catalog);
+        }
         let mut observed = ledger.state.clone();
         observed.observe(&source, &catalog);
         (self.catalog, self.must_refresh) = (Arc::clone(&catalog), false);
@@ -161,7 +164,9 @@ impl Poller {
                 return Ok(());
             }
             Err(failure) if !is_of_table(&failure) => return Err(failure),
-            Err(failure) if table.may_select() => failure,
+            Err(failure) if table.may_select() => {
+                self.feed.ledger.state.with_condition_fix(oid, failure)
+            }
             Err(failure) => failure.fix(table.select_fix(&self.polling.settings.user)),
         };
         let is_lasting = failure.class() != Class::Transient;

@@ -96,6 +96,7 @@ impl State {
 
     /// Records why a pinned table cannot be read.
     pub fn set_error(&mut self, oid: u32, failure: &Failure) {
+        let failure = self.with_condition_fix(oid, failure.clone());
         let fix = failure
             .known_fix()
             .unwrap_or("the relay retries; if this persists, run `pgoutbox check`");

@@ -38,8 +38,8 @@ impl SurveyJob {
         if !is_same {
             return Err(Failure::transient(format!("{doing}: the table was renamed")));
         }
-        let (order, range) = (table.order.clone(), first.zip(last));
-        Ok(Target { writers_before: progress.snapshot.xmax, progress, order, range, has_unordered })
+        let range = first.zip(last);
+        Ok(Target { writers_before: progress.snapshot.xmax, progress, range, has_unordered })
     }
 
     pub(super) async fn inventory(

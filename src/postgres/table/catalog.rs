@@ -25,7 +25,7 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 // Every DDL statement gives some catalog row a new `xmin`. Temporary tables come and go too often to count.
 const SIGNATURE: &str = "\
 SELECT concat(count(*), '/', sum(hashtext(xmin::text))) FROM (
-    SELECT xmin FROM pg_class WHERE ($1 OR relname = ANY ($2::text[]::name[])) AND relkind IN ('r', 'p') AND relpersistence <> 't'
+    SELECT xmin FROM pg_class WHERE ($1 OR relispartition OR relname = ANY ($2::text[]::name[])) AND relkind IN ('r', 'p') AND relpersistence <> 't'
     UNION ALL SELECT xmin FROM pg_attribute
               WHERE attrelid = ANY (ARRAY(SELECT oid FROM pg_class WHERE relname = ANY ($2::text[]::name[]) AND NOT $1)) AND attnum > 0
     UNION ALL SELECT xmin FROM pg_namespace

@@ -24,6 +24,8 @@ pub(super) enum ValueLength {
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct TableColumn {
     pub(super) name: String,
+    /// `pg_attribute.attnum`.
+    pub(super) number: i16,
     pub(super) own_type: String,
     pub(super) is_short: bool,
     pub(super) type_oid: u32,

@@ -24,7 +24,7 @@ SELECT class.oid::bigint, wanted.is_configured,
        row_security_active(class.oid) AS hides_rows,
        ARRAY(
            SELECT json_build_object(
-               'name', attname, 'own_type', atttypid::text, 'is_short', attlen > 0, 'is_nullable', NOT attnotnull,
+               'name', attname, 'number', attnum, 'own_type', atttypid::text, 'is_short', attlen > 0, 'is_nullable', NOT attnotnull,
                'category', type.typcategory,
                -- pgoutput reports the base type of a domain.
                'type_oid', CASE WHEN type.typtype <> 'd' THEN type.oid::bigint ELSE (
@@ -52,6 +52,7 @@ SELECT class.oid::bigint, wanted.is_configured,
           AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = publication.oid AND pnnspid = schema.oid)) AS filter,
        -- The part before `#` is the fingerprint of format 1.
        CASE WHEN publication.pubinsert AND cover.is_complete
+                 AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY (tree.members) AND relkind = 'r' AND relpersistence = 'u')
             THEN concat_ws('#', concat_ws('/', class.oid, publication.oid, publication.xmin, cover.own), cover.others) END AS fingerprint,
        array_remove(cover.writers || publication.xmin::text::bigint, NULL) AS covered_by
 FROM wanted

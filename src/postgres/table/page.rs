@@ -113,10 +113,14 @@ impl PageQuery {
     ) -> Result<RowPage, Failure> {
         let Self { rows, extra, lock_timeout, statement_timeout } = self;
         let doing = format!("polling `{}`", table.name);
-        let types: Vec<_> = table.columns.iter().map(|column| &*column.own_type).collect();
+        let types: Vec<_> = table
+            .columns
+            .iter()
+            .map(|column| format!("{}:{}", column.number, column.own_type))
+            .collect();
         let sql = format!(
             "{PINNED}SET LOCAL lock_timeout = '{lock_timeout}'; SET LOCAL statement_timeout = '{statement_timeout}'; {};
-             SELECT {}, {} AND string_agg(atttypid::text, ',' ORDER BY attnum) = '{}', {extra}
+             SELECT {}, {} AND string_agg(concat(attnum, ':', atttypid), ',' ORDER BY attnum) = '{}', {extra}
              FROM pg_attribute WHERE attrelid = '{}' AND attnum > 0 AND NOT attisdropped",
             statement(table, &rows, limits),
             incarnation.map_or("true", Incarnation::condition),

@@ -69,11 +69,15 @@ impl Init<'_> {
     pub(super) async fn all_existing(&mut self) -> Result<Existing, Failure> {
         let catalog =
             Catalog::read(self.context.session, &self.context.config.source, Vec::new()).await?;
-        self.existing(catalog.tables.into_values().collect()).await
+        self.existing(catalog.tables.into_values().collect(), self.options.backfill).await
     }
 
-    /// Counts the rows, which also validates the condition, and asks what to do with them. Stores nothing.
-    pub(super) async fn existing(&mut self, tables: Vec<Arc<Table>>) -> Result<Existing, Failure> {
+    /// Counts the rows, which also validates the condition, and asks about them unless `backfill` is set. Stores nothing.
+    pub(super) async fn existing(
+        &mut self,
+        tables: Vec<Arc<Table>>,
+        backfill: Option<bool>,
+    ) -> Result<Existing, Failure> {
         let (source, session) = (&self.context.config.source, self.context.session);
         let at = Some(functions::now(session).await?);
         let (mut existing, mut found) = (
@@ -99,7 +103,7 @@ impl Init<'_> {
         }
         existing.has_rows = !found.is_empty();
         existing.sends = if existing.has_rows {
-            self.wants_existing(&found)?
+            self.wants_existing(&found, backfill)?
         } else {
             self.options.backfill == Some(true)
         };
@@ -111,7 +115,11 @@ impl Init<'_> {
         Ok(existing)
     }
 
-    fn wants_existing(&mut self, found: &[(Arc<Table>, Option<u64>)]) -> Result<bool, Failure> {
+    fn wants_existing(
+        &mut self,
+        found: &[(Arc<Table>, Option<u64>)],
+        backfill: Option<bool>,
+    ) -> Result<bool, Failure> {
         let rows = |(table, rows): &(Arc<Table>, Option<u64>)| {
             format!(
                 "{} of {}",
@@ -120,7 +128,7 @@ impl Init<'_> {
             )
         };
         let rows = found.iter().map(rows).collect::<Vec<_>>().join(", ");
-        let sends = match self.options.backfill {
+        let sends = match backfill {
             Some(backfill) => backfill,
             None => self.options.is_manual && self.observer.confirm_backfill(&rows)?,
         };

@@ -57,7 +57,9 @@ impl Init<'_> {
         {
             return Ok(());
         }
-        let existing = self.existing(added).await?;
+        // Like plain `run`, `run --init` sends an added table from its first row.
+        let backfill = self.options.backfill.or((!self.options.is_manual).then_some(true));
+        let existing = self.existing(added, backfill).await?;
         let mut edit = Edit::begin(session, name).await?;
         let View { stored, catalog, .. } = View::require(session, source).await?;
         let mut state = stored.state(&catalog, Some(source));

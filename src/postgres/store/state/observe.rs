@@ -41,13 +41,15 @@ impl State {
             return;
         };
         let is_continuous = table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
-        let target = entry.pin.as_ref().and_then(|pin| pin.target.as_ref());
-        if target.is_some_and(|target| target.order != table.order) {
-            self.pin(table.oid, Repair::Backfill, "its order column changed");
-        } else if self.checkpoint.source == Source::Slot && !is_continuous {
+        let may_have_cursor = entry.pin.is_some() || self.checkpoint.source == Source::Tables;
+        if may_have_cursor && entry.order != table.order_number() {
+            self.pin(table.oid, Repair::Poll, "its order column changed");
+        }
+        if self.checkpoint.source == Source::Slot && !is_continuous {
             self.pin(table.oid, Repair::Backfill, "its publication changed");
         }
         self.edit(table.oid, |entry| {
+            entry.order = table.order_number();
             entry.fingerprint.clone_from(&table.fingerprint);
             if table.fingerprint.is_some() || table.filter.is_some() {
                 entry.filter.clone_from(&table.filter);

@@ -2,6 +2,7 @@
 
 use super::{BackfillCursor, Phase, RoundCursor, Selection, State, Target};
 use crate::postgres::table::{Mark, Table};
+use crate::primitives::failure::Failure;
 
 /// A row's physical location as a number of 48 bits.
 const LOCATION: &str = "(((ctid::text::point)[0]::bigint << 16) + (ctid::text::point)[1]::bigint)";
@@ -52,6 +53,20 @@ impl State {
             Some(passed) => format!("{} AND ({passed}) IS NOT TRUE", self.unsent(table)),
             None => self.unsent(table),
         }
+    }
+
+    /// Names the stored conditions if `failure` is about an undefined column.
+    pub fn with_condition_fix(&self, oid: u32, failure: Failure) -> Failure {
+        let Some(entry) = self.entry(oid).filter(|_| failure.peer_code() == Some("42703")) else {
+            return failure;
+        };
+        let selections =
+            entry.pin.iter().flat_map(|pin| &pin.selections).filter(|it| it.condition != "true");
+        let selections = selections
+            .map(|it| format!("restore the columns of `{}` until the backfill ends", it.condition));
+        let filter = entry.filter.iter().map(|it| format!("restore the columns of the stored row filter `{it}`, or remove it with `pgoutbox init --prune`"));
+        let fix = selections.chain(filter).collect::<Vec<_>>().join("; ");
+        if fix.is_empty() { failure } else { failure.fix(fix) }
     }
 
     fn passed_by_round(&self, table: &Table) -> Option<String> {

@@ -32,6 +32,8 @@ pub struct Entry {
     pub pin: Option<Pin>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
+    /// The number of the order column, to which cursors and targets refer.
+    pub order: Option<i16>,
     /// The row filter in SQL. It outlives the publication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
@@ -77,9 +79,7 @@ pub struct Selection {
 pub struct Target {
     /// Holds once the backfill is settled.
     pub progress: Progress,
-    /// The table's order column when it was measured.
-    pub order: Option<String>,
-    /// Its lowest and highest value among the rows to send.
+    /// The lowest and highest value of the order column among the rows to send.
     pub range: Option<(i64, i64)>,
     /// Some rows have no order value.
     pub has_unordered: bool,
@@ -109,7 +109,15 @@ impl Registry {
 impl Entry {
     pub fn new(table: &Table, progress: Progress, pin: Option<Pin>) -> Self {
         let (fingerprint, filter) = (table.fingerprint.clone(), table.filter.clone());
-        Self { name: table.name.clone(), progress, pin, fingerprint, filter, mark: None }
+        Self {
+            name: table.name.clone(),
+            progress,
+            pin,
+            fingerprint,
+            order: table.order_number(),
+            filter,
+            mark: None,
+        }
     }
 }
 

@@ -13,6 +13,8 @@ scenarios!(
     rows_that_get_an_order_column_are_still_sent,
     rows_that_get_an_order_value_are_still_sent,
     a_pruned_table_leaves_no_cursor,
+    a_replaced_order_column_restarts_a_round,
+    a_condition_without_its_column_is_named,
 );
 
 /// The condition that the stored state names this writer as the cause of a delay.
@@ -162,6 +164,33 @@ async fn a_pruned_table_leaves_no_cursor(scene: Scene) -> Verdict {
     scene.admin(&["init", "--existing", "send"]);
     scene.insert(2).await;
     delivers(&scene.start().await, &[1, 2]).await
+}
+
+async fn a_replaced_order_column_restarts_a_round(mut scene: Scene) -> Verdict {
+    scene.set("mode", "table");
+    scene.admin(&["init"]);
+    scene.fill(2000).await;
+    scene.insert(1).await;
+    let relay = Relay::start(&scene.throttled());
+    scene.wait_for_state("checkpoint @@ '$.round.after > 1'").await;
+    scene.run("DELETE FROM outbox WHERE payload = '{}'; ALTER TABLE outbox DROP seq, ADD seq bigserial").await;
+    scene.insert(2).await;
+    delivers(&relay, &[1, 2]).await
+}
+
+async fn a_condition_without_its_column_is_named(scene: Scene) -> Verdict {
+    scene.insert(1).await;
+    scene.run("ALTER TABLE outbox ADD done boolean").await;
+    scene.admin(&["init", "--existing", "send", "--existing-where", "done IS NULL"]);
+    scene.run("ALTER TABLE outbox RENAME done TO other").await;
+    let mut relay = Relay::start(&scene.settings);
+    relay
+        .wait_status("the fix", |it| {
+            it["monitor"]["gaps"][0]["fix"].to_string().contains("`done IS NULL`")
+        })
+        .await;
+    scene.run("ALTER TABLE outbox RENAME other TO done").await;
+    delivers(&relay, &[1]).await
 }
 
 async fn interrupt_backfill(scene: &Scene) {

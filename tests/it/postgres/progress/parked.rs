@@ -107,7 +107,7 @@ async fn a_parked_event_beyond_a_backfill_is_kept(scene: Scene) -> Verdict {
     relay.terminate().await;
     scene.admin(&["recover", "--from", "3:3:"]);
     let target = json!({
-        "progress": {"snapshot": "3:3:", "horizon": 0}, "order": "seq", "range": [1, 1], "has_unordered": false, "writers_before": 3,
+        "progress": {"snapshot": "3:3:", "horizon": 0}, "range": [1, 1], "has_unordered": false, "writers_before": 3,
     });
     scene.run(&format!(
         "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint,

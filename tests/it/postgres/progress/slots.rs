@@ -11,6 +11,7 @@ scenarios!(
     undelivered_messages_survive_recover_and_a_refused_switch,
     an_adopted_slot_is_drained_before_polling,
     recover_replaces_an_earlier_request,
+    recover_from_a_later_snapshot_does_not_overtake_the_slot,
     recover_refuses_to_exclude_an_ambiguous_id,
 );
 
@@ -97,4 +98,13 @@ async fn recover_refuses_to_exclude_an_ambiguous_id(mut scene: Scene) -> Verdict
     let id = scene.sql.value("SELECT id FROM outbox").await.unwrap();
     let (is_ok, output) = scene.try_as(&scene.settings, &["recover", "--without", &id]);
     equal(&(is_ok, output.contains("`public.outbox_2`")), &(false, true))
+}
+
+async fn recover_from_a_later_snapshot_does_not_overtake_the_slot(scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    scene.insert(1).await;
+    let snapshot = scene.sql.value("SELECT pg_current_snapshot()").await.unwrap();
+    scene.insert(2).await;
+    scene.admin(&["recover", "--from", &snapshot]);
+    delivers(&scene.start().await, &[1, 2]).await
 }

@@ -11,6 +11,8 @@ scenarios!(
     a_tenant_is_sent_from_its_first_row unless "trust_new_tables",
     an_unordered_gap_is_reported_until_recover unless "backfill_unordered",
     a_table_added_during_a_rollout_is_owed_from_init,
+    run_with_init_sends_an_added_table_from_its_first_row,
+    an_unlogged_partition_is_a_gap,
     another_relays_tenant_is_kept_until_it_is_pruned,
     a_relay_without_events_does_not_block_cleaning,
 );
@@ -122,4 +124,32 @@ async fn a_relay_without_events_does_not_block_cleaning(scene: Scene) -> Verdict
     scene.wait_cleaned("outbox").await;
     scene.wait_for("SELECT max(updated_at) < now() - interval '6 s' FROM pgoutbox.relay").await;
     equal(&quiet.printed().len(), &0)
+}
+
+async fn run_with_init_sends_an_added_table_from_its_first_row(mut scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    scene.run(&[CREATE, &event("outbox_2", 1)].join(";")).await;
+    scene.set("tables", json!(["public.outbox", "public.outbox_2"]));
+    scene.set("url", scene.database.admin_url());
+    let mut relay = Relay::start_with(&scene.settings, &["--init"], &[]);
+    relay.wait_state("streaming").await;
+    scene.run(&event("outbox_2", 2)).await;
+    delivers(&relay, &[1, 2]).await
+}
+
+/// The published table first becomes a partition, so `init` must publish its new parent.
+async fn an_unlogged_partition_is_a_gap(scene: Scene) -> Verdict {
+    scene.run(
+        "ALTER PUBLICATION $name SET (publish_via_partition_root = true); ALTER TABLE outbox RENAME TO old;
+         CREATE TABLE outbox (LIKE old INCLUDING DEFAULTS) PARTITION BY LIST (seq); ALTER TABLE outbox ATTACH PARTITION old DEFAULT",
+    ).await;
+    scene.admin(&["init"]);
+    let mut relay = scene.start().await;
+    scene.run("CREATE UNLOGGED TABLE fast PARTITION OF outbox FOR VALUES IN (1)").await;
+    scene.insert(1).await;
+    let status = relay.wait_status("a halt", |it| it["state"] == "halted").await;
+    scene.insert(2).await;
+    equal(&scene.clean("outbox").await, &[1, 2])?;
+    scene.run(&typed(status["fix"].as_str().unwrap())[0]).await;
+    delivers(&relay, &[1, 2]).await
 }

@@ -45,7 +45,13 @@ SELECT wanted.index - 1 AS index,
            JOIN pg_namespace AS leaf_schema ON leaf_schema.oid = leaf_class.relnamespace
            JOIN names ON names.schemaname = leaf_schema.nspname
                      AND names.tablename = leaf_class.relname
-           WHERE leaf.isleaf AND leaf.relid <> class.oid) AS publishes_partitions,
+           WHERE leaf.isleaf AND leaf.relid <> class.oid
+             AND NOT (SELECT pubviaroot FROM pg_publication WHERE pubname = $3::text::name)) AS publishes_partitions,
+       (SELECT json_build_object('schema', nspname, 'table', part.relname)
+        FROM pg_partition_tree(class.oid) AS tree
+        JOIN pg_class AS part ON part.oid = tree.relid
+        JOIN pg_namespace ON pg_namespace.oid = part.relnamespace
+        WHERE tree.isleaf AND part.relpersistence = 'u' LIMIT 1) AS unlogged_partition,
        ARRAY(
            SELECT json_build_object('schema', member_schema.nspname, 'table', member.relname)
            FROM (SELECT class.oid AS relid
@@ -99,6 +105,7 @@ pub(super) struct Found {
     /// Others that a column list leaves out.
     unpublished_columns: Vec<String>,
     publishes_partitions: bool,
+    unlogged_partition: Option<TableName>,
     /// The table or partitions of it that have no replica identity.
     pub(super) keyless: Vec<TableName>,
     pub(super) partitions: Vec<TableName>,
@@ -135,6 +142,11 @@ impl Found {
         Some(if let Some(kind) = self.why_unpublishable() {
             let what = format!("is {kind}, which PostgreSQL does not replicate");
             (what, "use an ordinary table instead".to_owned())
+        } else if let Some(partition) = &self.unlogged_partition {
+            let what = format!(
+                "has the unlogged partition `{partition}`, which PostgreSQL does not replicate"
+            );
+            (what, format!("`ALTER TABLE {} SET LOGGED`", partition.sql()))
         } else if self.is_unlisted() {
             let what = format!("is not in publication `{publication}`");
             (what, alter(publication, &format!("ADD TABLE {table}")))
