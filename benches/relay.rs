@@ -11,7 +11,7 @@
 //! `BENCH_ROWS`, `BENCH_RUNS` and `BENCH_ONLY` (a comma-separated list of name prefixes) make it
 //! shorter; `BENCH_SERVER=oldest` takes the oldest supported PostgreSQL; `BENCH_PROPERTIES` sets
 //! librdkafka's properties (`linger.ms=20,compression.type=lz4`). `BENCH_FAULT_SECONDS` is how long a destination refuses
-//! events, in the figures `parking/…`, and `BENCH_SECONDS` how long tables are polled, in `polling/…`.
+//! events, in the figures `parking/…`, and `BENCH_SECONDS` how long tables are polled, in `polling/…` and `tenants/…`.
 
 #![allow(
     dead_code,
@@ -101,6 +101,8 @@ mod run;
 mod seen;
 #[path = "relay/steady.rs"]
 mod steady;
+#[path = "relay/tenants.rs"]
+mod tenants;
 #[path = "relay/usage.rs"]
 mod usage;
 #[path = "relay/usual_loop.rs"]
@@ -134,6 +136,7 @@ fn main() {
         steady::all(&bench, &mut report).await;
         backfill::all(&bench, &mut report).await;
         polling::all(&bench, &mut report).await;
+        tenants::all(&bench, &mut report).await;
         memory::all(&bench, &mut report).await;
         rabbitmq::all(&bench, &mut report).await;
         parking::all(&bench, &mut report).await;

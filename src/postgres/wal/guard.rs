@@ -119,12 +119,15 @@ impl Guard {
                 },
             }
             let is_busy = self.keeper.as_ref().is_some_and(Keeper::is_busy);
-            let next =
-                Instant::now() + if is_busy { MIN_INTERVAL } else { self.subscription.interval };
+            let pause = self
+                .keeper
+                .as_ref()
+                .map_or(MIN_INTERVAL, |it| it.check_interval().max(MIN_INTERVAL));
+            let next = Instant::now() + if is_busy { pause } else { self.subscription.interval };
             tokio::select! {
                 failure = session.closed() => return Err(failure),
                 () = sleep_until(next.min(renew_at)) => {}
-                () = async { self.marks.look_wanted.notified().await; sleep(MIN_INTERVAL).await } => {}
+                () = async { self.marks.look_wanted.notified().await; sleep(pause).await } => {}
                 () = async { sleep(HEARING).await; self.marks.look_now.notified().await } => {}
             }
         }

@@ -108,6 +108,11 @@ impl Keeper {
         &self.catalog.signature
     }
 
+    /// The time between routine catalog checks that keeps their cost independent of the number of tables.
+    pub(super) fn check_interval(&self) -> Duration {
+        Duration::from_millis(self.catalog.tables.len() as u64)
+    }
+
     /// Whether there will be something to write soon.
     pub(super) fn is_busy(&self) -> bool {
         self.pending.is_some()
