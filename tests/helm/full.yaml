@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.2.0
+    helm.sh/chart: pgoutbox-0.3.0
 spec:
   podSelector:
     matchLabels:
@@ -36,9 +36,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.2.0
+    helm.sh/chart: pgoutbox-0.3.0
 spec:
   maxUnavailable: 1
   # Pods that are unready during a broker outage must not block eviction.
@@ -57,9 +57,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.2.0
+    helm.sh/chart: pgoutbox-0.3.0
 data:
   pgoutbox.yaml: |
     grace_period: 1m
@@ -104,9 +104,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.2.0
+    helm.sh/chart: pgoutbox-0.3.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -115,6 +115,7 @@ spec:
     app.kubernetes.io/instance: shop
   ports:
     - {name: http, port: 7432, targetPort: http}
+
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -124,9 +125,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.2.0
+    helm.sh/chart: pgoutbox-0.3.0
 spec:
   replicas: 3
   # A new pod must be ready, on standby, before an old pod stops.
@@ -229,8 +230,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: pgoutbox-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: pgoutbox-0.3.0
     release: kube-prometheus-stack
 spec:
   selector:
@@ -282,6 +283,7 @@ data:
         slot: shop
         url: postgres://relay@db.example.com/shop?sslmode=verify-full&sslrootcert=/etc/pgoutbox/ca.crt
         wal_sender_timeout: 10s
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -325,6 +327,7 @@ data:
         slot: shop
         url: postgres://relay@db.example.com/shop?sslmode=verify-full&sslrootcert=/etc/pgoutbox/ca.crt
         wal_sender_timeout: 10s
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -376,6 +379,7 @@ spec:
           envFrom:
             - secretRef: {name: shop}
             - secretRef: {name: shop-admin}
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
