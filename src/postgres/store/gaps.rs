@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::state::{Pin, Source, State};
 use super::unsent::count_rows;
-use crate::config::{Origin, SourceConfig};
+use crate::config::{Origin, SourceConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::gap::TableGap;
 use crate::postgres::table::{Catalog, Table};
@@ -85,7 +85,13 @@ impl State {
     ) -> (String, Option<String>) {
         let is_streamed = self.checkpoint.source == Source::Slot;
         let (obstacle, fix) = if is_streamed && table.fingerprint.is_none() {
-            ("the publication does not cover it".to_owned(), "`pgoutbox init`".to_owned())
+            let fix = match source.mode {
+                SourceMode::Wal => "`pgoutbox init`",
+                SourceMode::Table => {
+                    "if the switch to polling stalls, run the relay with its previous configuration and repair the publication"
+                }
+            };
+            ("the publication does not cover it".to_owned(), fix.to_owned())
         } else if !table.may_select() {
             (format!("role `{role}` cannot read all its rows"), table.select_fix(role))
         } else if let Err(failure) = table.check_shape() {

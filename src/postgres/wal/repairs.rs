@@ -13,7 +13,7 @@ use super::watermarks::Watermarks;
 use crate::postgres::store::state::{Action, State};
 use crate::postgres::survey::{Goal, Outcome, Surveys};
 use crate::postgres::table::{Catalog, Incarnation, Table};
-use crate::primitives::failure::with_file;
+use crate::primitives::failure::{Failure, with_file};
 use crate::primitives::lsn::Lsn;
 
 #[derive(Debug)]
@@ -57,6 +57,7 @@ impl Repairs {
     pub(super) fn plan(&mut self, state: &State, catalog: &Catalog) {
         let source = &self.subscription.source;
         let (mut held, mut watched, mut wanted) = (HashSet::new(), HashSet::new(), Vec::new());
+        let mut obstacle = None;
         for table in catalog.tables.values().filter(|table| state.pin_of(table.oid).is_some()) {
             if state.backfills(source, table) {
                 held.extend(&table.members);
@@ -66,12 +67,23 @@ impl Repairs {
                         .is_none()
                         .then(|| (Arc::clone(table), Goal::Target)),
                 );
-            } else if table.fingerprint.is_none()
-                && table.order.is_some()
-                && self.subscription.drain.is_none()
-            {
-                // Its backfill starts once the publication covers it again.
+            } else if State::awaits_backfill(source, table) {
                 held.extend(&table.members);
+                obstacle = obstacle.or_else(|| {
+                    let (reason, fix) = state.explain(
+                        source,
+                        table,
+                        state.pin_of(table.oid)?,
+                        &self.subscription.settings.user,
+                    );
+                    Some(
+                        Failure::fixable(format!(
+                            "table `{}` cannot be backfilled yet: {reason}",
+                            table.name
+                        ))
+                        .fix(fix?),
+                    )
+                });
             } else if table.may_select()
                 && table.fingerprint.is_some()
                 && table.check_shape().is_ok()
@@ -83,7 +95,7 @@ impl Repairs {
         self.outcomes = self.surveys.sync(state, wanted);
         self.reported.retain(|oid| watched.contains(oid));
         let mut delayed = self.outcomes.iter().filter(|(table, _)| held.contains(&table.oid));
-        let delay = delayed.find_map(|(_, outcome)| outcome.failure().cloned());
+        let delay = delayed.find_map(|(_, outcome)| outcome.failure().cloned()).or(obstacle);
         // Parked events get the new name when the next session starts.
         let renamed = state.renames(catalog).into_iter().filter_map(|(oid, ..)| catalog.get(oid));
         held.extend(renamed.flat_map(|table| &table.members));

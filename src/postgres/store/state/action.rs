@@ -46,6 +46,12 @@ impl State {
         }
     }
 
+    /// Whether a pinned table is backfilled once its publication or its columns are repaired. Its later rows wait for that.
+    pub fn awaits_backfill(source: &SourceConfig, table: &Table) -> bool {
+        table.order.is_some()
+            && (table.fingerprint.is_none() || source.origin == Origin::Any && table.may_select())
+    }
+
     /// The extent of the table's backfill, if that can run now.
     pub fn target(&self, source: &SourceConfig, table: &Table) -> Option<&Target> {
         self.pin_of(table.oid)?.target.as_ref().filter(|_| self.backfills(source, table))

@@ -13,6 +13,8 @@ scenarios!(
     a_table_added_during_a_rollout_is_owed_from_init,
     run_with_init_sends_an_added_table_from_its_first_row,
     an_unlogged_partition_is_a_gap,
+    no_row_overtakes_a_gap_while_a_column_is_missing,
+    no_row_overtakes_a_gap_during_a_drain,
     another_relays_tenant_is_kept_until_it_is_pruned,
     a_relay_without_events_does_not_block_cleaning,
 );
@@ -151,5 +153,35 @@ async fn an_unlogged_partition_is_a_gap(scene: Scene) -> Verdict {
     scene.insert(2).await;
     equal(&scene.clean("outbox").await, &[1, 2])?;
     scene.run(&typed(status["fix"].as_str().unwrap())[0]).await;
+    delivers(&relay, &[1, 2]).await
+}
+
+async fn no_row_overtakes_a_gap_while_a_column_is_missing(scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    obstruct_backfill(
+        scene,
+        "ALTER TABLE outbox RENAME payload TO body",
+        "ALTER TABLE outbox RENAME body TO payload",
+    )
+    .await
+}
+
+async fn no_row_overtakes_a_gap_during_a_drain(mut scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    scene.set("mode", "table");
+    obstruct_backfill(scene, UNPUBLISH, PUBLISH).await
+}
+
+async fn obstruct_backfill(scene: Scene, obstacle: &str, repair: &str) -> Verdict {
+    for statement in [UNPUBLISH, &event("outbox", 1), PUBLISH, &event("outbox", 2), obstacle] {
+        scene.run(statement).await;
+    }
+    let mut relay = Relay::start(&scene.settings);
+    relay
+        .wait_status("a stall or an event", |it| {
+            it["state"] == "blocked" || it["events_received"] != 0
+        })
+        .await;
+    scene.run(repair).await;
     delivers(&relay, &[1, 2]).await
 }
