@@ -7,6 +7,7 @@ use super::http;
 use super::port::free_port;
 use super::process::{Process, server_command, server_directory};
 use super::services::{java, registry_arguments};
+use super::wait_until;
 
 /// Where it speaks Confluent's API.
 const API: &str = "/apis/ccompat/v6";
@@ -46,7 +47,9 @@ impl PrivateRegistry {
     pub(crate) async fn register(&self, subject: &str, kind: &str, schema: &str) -> u32 {
         let path = format!("{API}/subjects/{subject}/versions");
         let body = json!({"schemaType": kind, "schema": schema}).to_string();
-        let (code, answer) = http::post(self.port, &path, &body).await.expect("an answer");
+        // The first request can time out on a busy machine. Registering the same schema again returns the same ID.
+        let (code, answer) =
+            wait_until("a registration", async || http::post(self.port, &path, &body).await).await;
         assert_eq!(code, 200, "{answer}");
         let answer: Value = serde_json::from_str(&answer).unwrap();
         answer["id"].as_u64().unwrap().try_into().unwrap()
