@@ -40,6 +40,7 @@ pub async fn start(
         file: config.file,
         copied,
         needed: report.needed,
+        names: Default::default(),
         partitions: report.coverage.map(|it| it.partitions).unwrap_or_default(),
         interval: config.monitor.interval,
         source: config.source,

@@ -68,6 +68,8 @@ pub struct Subscription {
     pub needed: HashMap<TableName, Vec<String>>,
     /// Partitions of the configured tables, with their table.
     pub partitions: HashMap<TableName, TableName>,
+    /// The current names of the configured tables, by OID. Empty unless a rename ends the session.
+    pub names: HashMap<u32, TableName>,
     /// How often the catalogue is looked at while nothing requires it.
     pub interval: Duration,
     pub format: StateFormat,

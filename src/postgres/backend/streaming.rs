@@ -1,5 +1,6 @@
 //! Opens a stream from the replication slot.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
@@ -52,7 +53,13 @@ impl Postgres {
             None => None,
         };
         let coverage = report.coverage.as_ref();
+        let view = report.view.iter().filter(|_| format != StateFormat::V0);
+        let names: HashMap<_, _> = view
+            .flat_map(|it| &it.catalog.tables)
+            .map(|(oid, table)| (*oid, table.name.clone()))
+            .collect();
         let subscription = Subscription {
+            names: names.clone(),
             settings: self.settings.clone(),
             application_name: name,
             source: config.source.clone(),
@@ -90,6 +97,10 @@ impl Postgres {
             true => Some(self.take_streaming(context, &session, action, &wal, confirmed).await?),
             false => None,
         };
+        let mut tables = owned.iter().flat_map(|(_, catalog, _)| catalog.tables.values());
+        if tables.any(|table| names.get(&table.oid).is_some_and(|name| *name != table.name)) {
+            return Err(Failure::transient("a table was renamed while the session started"));
+        }
         let holder = owned.as_ref().map(|(owner, ..)| owner.holder.clone());
         let (storage, store, resender) = match holder.clone() {
             Some(holder) => self.open_store(config, &session, holder, confirmed.lsn()).await?,

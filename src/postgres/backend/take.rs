@@ -132,6 +132,10 @@ async fn release_copies(
     catalog: &Catalog,
 ) -> Result<(), Failure> {
     let (state, parked) = (owner.state(), owner.holder.tables(session).await?);
+    let repeated_from = match state.checkpoint.source {
+        Source::Slot => state.checkpoint.position,
+        Source::Tables => Lsn::new(u64::MAX),
+    };
     for table in
         catalog.tables.values().filter(|it| parked.contains(&it.name) && it.check_shape().is_ok())
     {
@@ -152,7 +156,7 @@ async fn release_copies(
             table.polling_mark().ok().flatten().filter(|_| source.mode == SourceMode::Table);
         let is_unsent = adopted.map_or("true".to_owned(), |mark| mark.is_unsent());
         let condition = format!("{} AND {will_be_read} AND {is_unsent}", state.pending(table));
-        match owner.holder.release_copies(session, table, &condition).await {
+        match owner.holder.release_copies(session, table, &condition, repeated_from).await {
             // The copies stay, and the read omits their rows.
             Err(failure) if is_lasting(&failure) => {
                 warn!(table = %table.name, %failure, "cannot compare parked events with their table");

@@ -120,7 +120,11 @@ impl Relations {
     fn configured(&self, relation: &Relation) -> Option<TableConfig> {
         let name = table_name(relation);
         let table = |name: &TableName| self.subscription.source.table(&name.schema, &name.table);
-        self.partitions.get(&name).and_then(table).or_else(|| table(&name))
+        let written = self.partitions.get(&name).and_then(table).or_else(|| table(&name))?;
+        // The name is part of the ordering key, so rows from before a rename get the new one, unless another table has theirs.
+        let names = &self.subscription.names;
+        let renamed = names.get(&relation.id).filter(|_| names.values().all(|it| *it != name));
+        renamed.and_then(table).or(Some(written))
     }
 }
 

@@ -36,12 +36,13 @@ impl ParkingHolder {
 
     /// Removes the parked copies of the rows that meet `condition`, which must be certain to be read: an earlier event
     /// of their key may be among those rows, and would otherwise queue behind them. Only the tail of a queue is removed,
-    /// so that no event that exists only here overtakes.
+    /// so that no event that exists only here overtakes. Events from `repeated_from` on cannot: they follow the read.
     pub async fn release_copies(
         &self,
         session: &SqlSession,
         table: &Table,
         condition: &str,
+        repeated_from: Lsn,
     ) -> Result<(), Failure> {
         if sabotage::active(Fault::IgnoreCopies) {
             return Ok(());
@@ -50,7 +51,8 @@ impl ParkingHolder {
             "{LONG_READ}SET LOCAL synchronous_commit = local; {}
              DELETE FROM pgoutbox.parked WHERE {} AND {} AND ctid = ANY (ARRAY(
                  SELECT location FROM (
-                     SELECT location, bool_and(is_copy) OVER (PARTITION BY key ORDER BY commit_lsn DESC, ordinal DESC) AS is_tail
+                     SELECT location, is_copy AND bool_and(is_copy OR commit_lsn >= '{repeated_from}')
+                                OVER (PARTITION BY key ORDER BY commit_lsn DESC, ordinal DESC) AS is_tail
                      FROM matched WHERE fate = 'parked') AS queued
                  WHERE is_tail))",
             self.matched(table, condition),

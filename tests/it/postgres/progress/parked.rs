@@ -10,6 +10,8 @@ scenarios!(
     a_backfill_omits_skipped_events unless "ignore_copies",
     a_gap_is_backfilled_between_parked_and_live_events,
     a_parked_event_beyond_a_backfill_is_kept,
+    a_backfill_does_not_overtake_unconfirmed_parked_events,
+    a_renamed_tenants_backlog_keeps_its_ordering_key,
     parked_events_follow_a_renamed_table_and_domain_column,
 );
 
@@ -116,4 +118,40 @@ async fn a_parked_event_beyond_a_backfill_is_kept(scene: Scene) -> Verdict {
     )).await;
     scene.insert(2).await;
     delivers(&scene.start().await, &[1, 2]).await
+}
+
+/// The queue ends with an event whose row is deleted.
+async fn a_backfill_does_not_overtake_unconfirmed_parked_events(mut scene: Scene) -> Verdict {
+    scene.run("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
+    scene.set("tables", json!(["public.outbox", "public.other"]));
+    scene.admin(&["init"]);
+    let mut relay = scene.start_unrouted().await;
+    scene.run("ALTER PUBLICATION $name DROP TABLE other").await;
+    relay.wait_state("halted").await;
+    scene.insert(1).await;
+    scene
+        .run(
+            &[&event("outbox", 0).replace("'0'", "'{}'"), "DELETE FROM outbox WHERE seq = 2"]
+                .join(";"),
+        )
+        .await;
+    wait_until("two parked events", async || listed(&scene.settings, &[]).get(1).cloned()).await;
+    relay.kill();
+    scene
+        .run(
+            &["ALTER PUBLICATION $name ADD TABLE other", UNPUBLISH, &event("outbox", 2), PUBLISH]
+                .join(";"),
+        )
+        .await;
+    delivers(&scene.start().await, &[1, 2]).await
+}
+
+async fn a_renamed_tenants_backlog_keeps_its_ordering_key(mut scene: Scene) -> Verdict {
+    scene.set("tables", json!(["public.outbox*"]));
+    scene.admin(&["init"]);
+    scene.insert(1).await;
+    scene.run(&["ALTER TABLE outbox RENAME TO outbox_2", &event("outbox_2", 2)].join(";")).await;
+    let _relay = scene.start_unrouted().await;
+    wait_until("two parked events", async || listed(&scene.settings, &[]).get(1).cloned()).await;
+    equal(&scene.sql.rows("SELECT DISTINCT unit_hash FROM pgoutbox.parked").await.len(), &1)
 }
