@@ -61,6 +61,8 @@ pub(super) struct Keeper {
     /// Until the horizon gets here, rows without an `xid` may count as unpublished.
     wanted_horizon: u64,
     statistics: Option<(i64, Instant)>,
+    /// The statistics have shown a write since the last snapshot was considered.
+    has_writes: bool,
     /// The end of the WAL after the last write.
     written_to: Lsn,
 }
@@ -99,6 +101,7 @@ impl Keeper {
             transactions: 0,
             wanted_horizon: 0,
             statistics: None,
+            has_writes: false,
             written_to: Lsn::ZERO,
         }
     }
@@ -122,6 +125,8 @@ impl Keeper {
 
     /// Takes a snapshot, then checks the catalog, and tells the reader which tables it may stream.
     pub(super) async fn check(&mut self, session: &SqlSession) -> Result<Moment, Failure> {
+        // First, so that the snapshot sees every write that the statistics count: no later read would report it again.
+        self.read_statistics(session).await?;
         let (source, began) = (&self.subscription.source, Instant::now());
         let now = Moment::read(session, &self.owner.holder.has_epoch()).await?;
         if !now.is_ours {
@@ -163,7 +168,7 @@ impl Keeper {
         let must_store = settled.is_some_and(|settled| stored < settled && is_waited_for(settled));
         let mut proof = self.pending.clone().filter(|it| Some(it.end) <= settled);
         if self.subscription.drain.is_none() && (proof.is_some() || self.pending.is_none()) {
-            self.pending = self.next_snapshot(session, now, is_last).await?.or(proof.clone());
+            self.pending = self.next_snapshot(now, is_last).or(proof.clone());
             proof = self.pending.clone().filter(|it| Some(it.end) <= settled).or(proof);
         }
         self.write(session, proof, settled, must_store).await?;
@@ -236,16 +241,11 @@ impl Keeper {
     }
 
     /// `now`, if storing it would publish more rows. The writes of relays alone never cause another write.
-    async fn next_snapshot(
-        &mut self,
-        session: &SqlSession,
-        now: Moment,
-        is_last: bool,
-    ) -> Result<Option<Moment>, Failure> {
+    fn next_snapshot(&mut self, now: Moment, is_last: bool) -> Option<Moment> {
         if !is_last && self.taken_at.is_some_and(|at| at.elapsed() < PACE) {
-            return Ok(None);
+            return None;
         }
-        let has_writes = self.has_writes(session).await?;
+        let has_writes = std::mem::take(&mut self.has_writes);
         let last = self
             .pending
             .as_ref()
@@ -258,15 +258,15 @@ impl Keeper {
         } else if !(last.horizon < self.wanted_horizon.min(*horizon)
             || last.snapshot.xmax + TRANSACTIONS < snapshot.xmax)
         {
-            return Ok(None);
+            return None;
         }
         (self.transactions, self.taken_at) = (transactions, Some(Instant::now()));
-        Ok(Some(Moment { at: now.at.filter(|_| has_events), ..now }))
+        Some(Moment { at: now.at.filter(|_| has_events), ..now })
     }
 
-    async fn has_writes(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+    async fn read_statistics(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if self.statistics.is_some_and(|(_, at)| at.elapsed() < STATISTICS) {
-            return Ok(false);
+            return Ok(());
         }
         let oids: Vec<i64> = self
             .catalog
@@ -277,9 +277,8 @@ impl Keeper {
             .map(i64::from)
             .collect();
         let writes = session.query_one("reading table statistics", WRITES, &[&oids]).await?.get(0);
-        Ok(self
-            .statistics
-            .replace((writes, Instant::now()))
-            .is_none_or(|(before, _)| before != writes))
+        let before = self.statistics.replace((writes, Instant::now()));
+        self.has_writes |= before.is_none_or(|(before, _)| before != writes);
+        Ok(())
     }
 }
