@@ -53,6 +53,11 @@ async fn relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<String>
     }
     let mut relay = Relay::start(settings);
     let confirmed = |status: &Value| status["confirmed"].as_str()?.parse::<Lsn>().ok();
+    // A poller's position is a counter, which cannot be compared with the WAL.
+    let is_read = |status: &Value| match status["monitor"]["unsent_events"].as_u64() {
+        Some(unsent) => unsent == 0 && status["state"] == "streaming",
+        None => confirmed(status) >= Some(end),
+    };
     // Where a connector stops, a relay goes on without the event.
     let stop = |status: &Value| {
         let obstacle = &status["parked"]["obstacles"][0];
@@ -65,7 +70,7 @@ async fn relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<String>
     let status = relay
         .wait_status("the last row to be confirmed", |status| {
             // On a slow machine, events are parked before the broker has created their topic.
-            let is_sent = confirmed(status) >= Some(end) && status["parked"]["events"] == 0;
+            let is_sent = is_read(status) && status["parked"]["events"] == 0;
             is_sent || stop(status).is_some()
         })
         .await;
