@@ -63,7 +63,9 @@ struct Link {
 }
 
 impl Link {
-    async fn serve(self, mut client: TcpStream) -> io::Result<()> {
+    async fn serve(mut self, mut client: TcpStream) -> io::Result<()> {
+        // A shutdown of PostgreSQL waits for connections that have not sent their startup packet.
+        self.gate.wait_for(|stalled| !stalled).await.map_err(io::Error::other)?;
         let mut server = TcpStream::connect(("127.0.0.1", self.upstream)).await?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
