@@ -126,6 +126,7 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     let holder = edit.take(&mut view.state, &view.catalog).await?;
     if !view.stored.is_trusted {
         holder.renumber(&session).await?;
+        holder.follow_rows(&session, &view.catalog).await?;
     }
     if !view.stored.is_trusted || request.options.skip {
         edit.set_origin(request.from.as_ref().map(|from| &from.snapshot)).await?;

@@ -1,19 +1,21 @@
 //! Stored events whose rows a table read will return again, under new positions.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
 
 use super::ParkingHolder;
 use super::own_row::{ENCODING, stored_forms};
 use super::read::event;
+use super::rerouting::rename_tables;
 use super::stored::{StoredEvent, text_of};
 use crate::config::SourceConfig;
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::page::{KEPT_VALUE, LONG_READ};
-use crate::postgres::table::{Table, digest, digest_columns};
+use crate::postgres::table::{Catalog, Table, digest, digest_columns};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
@@ -55,7 +57,7 @@ impl ParkingHolder {
                                 OVER (PARTITION BY key ORDER BY commit_lsn DESC, ordinal DESC) AS is_tail
                      FROM matched WHERE fate = 'parked') AS queued
                  WHERE is_tail))",
-            self.matched(table, condition),
+            self.matched(table, &table.name, condition),
             table.is_same(),
             self.locks_epoch()
         );
@@ -73,7 +75,7 @@ impl ParkingHolder {
         let sql = format!(
             "{LONG_READ}{} SELECT to_json(parked) FROM pgoutbox.parked
              WHERE ctid = ANY (ARRAY(SELECT location FROM matched WHERE is_copy AND fate <> 'halted'))",
-            self.matched(table, condition)
+            self.matched(table, &table.name, condition)
         );
         digests(session, source, &sql).await
     }
@@ -120,8 +122,38 @@ impl ParkingHolder {
         self.change(session, "renumbering parked events", &sql, &[]).await.map(drop)
     }
 
-    /// A `WITH` clause for the table's stored events. `is_copy` compares what [`digest`] hashes.
-    fn matched(&self, table: &Table, condition: &str) -> String {
+    /// Moves the stored events of each unknown table to the one table that has their rows. A dump keeps no OID, so only
+    /// the rows can show that a table was renamed.
+    pub async fn follow_rows(
+        &self,
+        session: &SqlSession,
+        catalog: &Catalog,
+    ) -> Result<(), Failure> {
+        let (stored, tables) = (self.tables(session).await?, || catalog.tables.values());
+        let is_unknown =
+            |name: &&TableName| !name.schema.is_empty() && tables().all(|it| it.name != **name);
+        let may_be_renamed = |table: &&Arc<Table>| {
+            !stored.contains(&table.name) && table.may_select() && table.check_shape().is_ok()
+        };
+        for old in stored.iter().filter(is_unknown) {
+            let mut found = Vec::new();
+            for table in tables().filter(may_be_renamed) {
+                let matched = self.matched(table, old, "true");
+                let sql =
+                    format!("{LONG_READ}{matched} SELECT 1 FROM matched WHERE is_copy LIMIT 1");
+                if !session.texts(DOING, &sql).await?.is_empty() {
+                    found.push((old.clone(), table.name.clone()));
+                }
+            }
+            if found.len() == 1 {
+                rename_tables(session, self, &found).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A `WITH` clause for the events stored under `name`. `is_copy` compares what [`digest`] hashes with the table's rows.
+    fn matched(&self, table: &Table, name: &TableName, condition: &str) -> String {
         let short = |text: &str| {
             format!(
                 "CASE WHEN octet_length({text}) > {KEPT_VALUE} THEN octet_length({text}) ELSE hashtextextended({text} COLLATE \"C\", 0) END"
@@ -150,7 +182,7 @@ impl ParkingHolder {
                  WHERE EXISTS (SELECT FROM stored) AND {condition} AND {} IN (SELECT id FROM stored)
              ), matched AS (
                  SELECT stored.*, present.content IS NOT NULL AS is_copy FROM stored LEFT JOIN present USING (content))",
-            in_store(&table.id), each(&in_store), literal(&self.slot), stored_forms(&table.name.schema), stored_forms(&table.name.table),
+            in_store(&table.id), each(&in_store), literal(&self.slot), stored_forms(&name.schema), stored_forms(&name.table),
             each(&in_row), table.name.sql(), in_row(&table.id)
         )
     }

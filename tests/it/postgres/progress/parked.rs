@@ -8,6 +8,7 @@ use crate::support::{Relay, listed, parked, wait_until};
 scenarios!(
     parked_events_keep_their_order_after_a_restore unless "keep_foreign_positions",
     a_backfill_omits_skipped_events unless "ignore_copies",
+    a_skipped_event_stays_skipped_in_a_restored_and_renamed_table,
     a_gap_is_backfilled_between_parked_and_live_events,
     a_parked_event_beyond_a_backfill_is_kept,
     a_backfill_does_not_overtake_unconfirmed_parked_events,
@@ -70,6 +71,21 @@ async fn a_backfill_omits_skipped_events(scene: Scene) -> Verdict {
     relay.terminate().await;
     scene.admin(&["recover", "--from", &snapshot]);
     scene.insert(2).await;
+    delivers(&scene.start().await, &[2]).await
+}
+
+async fn a_skipped_event_stays_skipped_in_a_restored_and_renamed_table(
+    mut scene: Scene,
+) -> Verdict {
+    scene.admin(&["init"]);
+    let mut relay = scene.start_unrouted().await;
+    scene.park(1).await;
+    parked(&scene.settings, &["skip", "--all", "--reason", "a test"]);
+    relay.terminate().await;
+    scene.restore().await;
+    scene.run(&["ALTER TABLE outbox RENAME TO events", &event("events", 2)].join(";")).await;
+    scene.set("tables", json!(["public.events"]));
+    scene.admin(&["recover"]);
     delivers(&scene.start().await, &[2]).await
 }
 
