@@ -10,6 +10,7 @@ use tracing::warn;
 
 use super::Subscription;
 use super::watermarks::Watermarks;
+use crate::postgres::replication::publication::no_table;
 use crate::postgres::store::state::{Action, State};
 use crate::postgres::survey::{Goal, Outcome, Surveys};
 use crate::postgres::table::{Catalog, Incarnation, Table};
@@ -90,6 +91,12 @@ impl Repairs {
             {
                 watched.extend(&table.members);
                 wanted.push((Arc::clone(table), Goal::Inventory));
+            }
+        }
+        for table in catalog.others.values() {
+            if let Some(name) = state.renamed_with_gap(source, table) {
+                held.extend(&table.members);
+                obstacle.get_or_insert_with(|| no_table(name, Some(table.name.clone())));
             }
         }
         self.outcomes = self.surveys.sync(state, wanted);

@@ -8,6 +8,8 @@ use crate::postgres::table::{Catalog, Progress, Table};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
+const NOT_CONFIGURED: &str = "the relay ran without it in its configuration";
+
 impl State {
     /// Registers new tables, and pins those that a process with this configuration cannot prove anything about.
     pub fn observe(&mut self, source: &SourceConfig, catalog: &Catalog) {
@@ -19,7 +21,7 @@ impl State {
         registry.publication.clone_from(&source.publication);
         registry.tables.retain(|oid, _| !catalog.dropped.contains(oid));
         for oid in self.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
-            self.pin(oid, Repair::Backfill, "the relay ran without it in its configuration");
+            self.pin(oid, Repair::Backfill, NOT_CONFIGURED);
         }
         catalog.tables.values().for_each(|table| self.observe_table(table));
     }
@@ -80,6 +82,14 @@ impl State {
             Some((table.oid, entry.name.clone(), table.name.clone()))
         };
         catalog.tables.values().filter_map(|table| renamed(table)).collect()
+    }
+
+    /// The configured name of a table that already had a gap when it was renamed. The slot's backlog still has that name.
+    pub fn renamed_with_gap(&self, source: &SourceConfig, table: &Table) -> Option<&TableName> {
+        let Entry { name, pin, .. } = self.entry(table.oid)?;
+        let is_listed = source.tables.iter().any(|it| TableName::from(it) == *name);
+        let has_gap = pin.as_ref().is_some_and(|pin| pin.reason != NOT_CONFIGURED);
+        (is_listed && has_gap && table.order.is_some()).then_some(name)
     }
 
     /// What remains true in a logical copy of the database: names, row filters and status columns, but no OID, snapshot

@@ -15,6 +15,7 @@ scenarios!(
     an_unlogged_partition_is_a_gap,
     no_row_overtakes_a_gap_while_a_column_is_missing,
     no_row_overtakes_a_gap_during_a_drain,
+    no_row_overtakes_a_gap_while_its_table_is_renamed,
     another_relays_tenant_is_kept_until_it_is_pruned,
     a_relay_without_events_does_not_block_cleaning,
 );
@@ -172,7 +173,31 @@ async fn no_row_overtakes_a_gap_during_a_drain(mut scene: Scene) -> Verdict {
     obstruct_backfill(scene, UNPUBLISH, PUBLISH).await
 }
 
+async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    let mut relay = start_obstructed(&scene, "ALTER TABLE outbox RENAME payload TO body").await;
+    scene.wait_for_state("registry @? '$.tables.*.pin'").await;
+    scene
+        .run("ALTER TABLE outbox RENAME body TO payload; ALTER TABLE outbox RENAME TO events")
+        .await;
+    relay
+        .wait_status("the new name or an event", |it| {
+            it["reason"].to_string().contains("was renamed") || it["events_received"] != 0
+        })
+        .await;
+    scene.set("tables", json!(["public.events"]));
+    relay.reload(&scene.settings);
+    delivers(&relay, &[1, 2]).await
+}
+
 async fn obstruct_backfill(scene: Scene, obstacle: &str, repair: &str) -> Verdict {
+    let relay = start_obstructed(&scene, obstacle).await;
+    scene.run(repair).await;
+    delivers(&relay, &[1, 2]).await
+}
+
+/// Leaves event 1 in a gap that cannot be backfilled yet, and event 2 in the slot.
+async fn start_obstructed(scene: &Scene, obstacle: &str) -> Relay {
     for statement in [UNPUBLISH, &event("outbox", 1), PUBLISH, &event("outbox", 2), obstacle] {
         scene.run(statement).await;
     }
@@ -182,6 +207,5 @@ async fn obstruct_backfill(scene: Scene, obstacle: &str, repair: &str) -> Verdic
             it["state"] == "blocked" || it["events_received"] != 0
         })
         .await;
-    scene.run(repair).await;
-    delivers(&relay, &[1, 2]).await
+    relay
 }
