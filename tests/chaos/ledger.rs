@@ -117,7 +117,8 @@ impl Event {
         };
         if !has_row && exposure == Exposure::Gap {
             duty.may_be_lost = Some("deleted row or message in a gap or while polling");
-        } else if self.kind == Kind::Deleted {
+        }
+        if self.kind == Kind::Deleted {
             duty.may_be_late = Some("deleted row overtaken by a table read");
         } else if has_row && !self.has_sequence {
             duty.may_be_late = Some("table read without a sequence");
