@@ -61,6 +61,8 @@ pub enum Exposure {
     TableRead,
     /// Events do not reach the slot.
     Gap,
+    /// Those of one inheritance child do not, while the rest of its table streams until the relay notices.
+    ChildGap,
 }
 
 /// Above 8 KiB, because smaller values never make an event undeliverable.
@@ -109,19 +111,21 @@ impl Event {
         self.outcome == Outcome::Committed && self.duties.get(&relay).is_some_and(Duty::is_pending)
     }
 
-    /// Applies the documented limits. A row with a sequence value is never exempt.
+    /// Applies the documented limits. A row is never exempt from delivery.
     pub fn expose(&mut self, relay: usize, exposure: Exposure) {
         let has_row = self.has_row();
         let Some(duty) = self.duties.get_mut(&relay).filter(|duty| duty.is_pending()) else {
             return;
         };
-        if !has_row && exposure == Exposure::Gap {
+        if !has_row && exposure >= Exposure::Gap {
             duty.may_be_lost = Some("deleted row or message in a gap or while polling");
         }
         if self.kind == Kind::Deleted {
             duty.may_be_late = Some("deleted row overtaken by a table read");
         } else if has_row && !self.has_sequence {
             duty.may_be_late = Some("table read without a sequence");
+        } else if exposure == Exposure::ChildGap {
+            duty.may_be_late = Some("table with an unpublished inheritance child");
         }
     }
 

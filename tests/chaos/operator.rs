@@ -63,6 +63,10 @@ impl Walk<'_> {
                 self.expose(relay, Some(table), Exposure::Gap);
             }
         }
+        // The old binary creates its slot only after the backfill.
+        if send && self.runs_old_binary {
+            self.expose(relay, None, Exposure::Gap);
+        }
         Ok(())
     }
 

@@ -73,14 +73,10 @@ impl Walk<'_> {
     }
 
     /// Publishes a new tenant or child before its first rows, after them, or not at all.
-    fn publish_sometime(&mut self, table: usize, name: &str) -> Result<bool> {
+    fn publish_sometime(&mut self, table: usize, name: &str, gap: Exposure) -> Result<bool> {
         let is_late = self.rng.random();
         for relay in self.live_relays() {
-            self.expose(
-                relay,
-                Some(table),
-                if is_late { Exposure::Gap } else { Exposure::TableRead },
-            );
+            self.expose(relay, Some(table), if is_late { gap } else { Exposure::TableRead });
         }
         if is_late {
             self.write_to(Some(table), Kind::Plain, 3)?;
@@ -90,7 +86,7 @@ impl Walk<'_> {
             if !is_late && self.alter(&repair).unwrap_or(false) {
                 continue;
             }
-            self.expose(relay, Some(table), Exposure::Gap);
+            self.expose(relay, Some(table), gap);
             if self.rng.random_bool(0.7) {
                 self.hold(Fault::Publication { repair });
             }
@@ -123,7 +119,7 @@ pub fn add_tenant(walk: &mut Walk, _: usize) -> Result<bool> {
     let model = walk.pick_table(Table::is_tenant).filter(|_| walk.tables.len() < MAX_TABLES);
     let Some(model) = model else { return Ok(false) };
     let table = walk.create_table(true, walk.tables[model].shape)?;
-    walk.publish_sometime(table, &walk.tables[table].name.clone())
+    walk.publish_sometime(table, &walk.tables[table].name.clone(), Exposure::Gap)
 }
 
 pub fn lock_table(walk: &mut Walk, _: usize) -> Result<bool> {
@@ -204,7 +200,8 @@ pub fn add_partition(walk: &mut Walk, _: usize) -> Result<bool> {
 
 pub fn add_child(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = extend(walk, Layout::Inherited)? else { return Ok(false) };
-    walk.publish_sometime(table, &walk.tables[table].child(walk.tables[table].children))
+    let child = walk.tables[table].child(walk.tables[table].children);
+    walk.publish_sometime(table, &child, Exposure::ChildGap)
 }
 
 pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
