@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-slow test-upgrade simulate chaos check bench parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
+.PHONY: help demo demo-cassandra test test-slow test-upgrade simulate chaos check bench parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -14,6 +14,11 @@ demo: ## Relay events to local Kafka and RabbitMQ brokers and verify delivery (D
 	@dev/services allowed build postgres kafka rabbitmq
 	@dev/services install build
 	@dev/demo
+
+demo-cassandra: ## Relay events from a local Cassandra node to Kafka and verify delivery (DEMO_SECONDS=15)
+	@dev/services allowed build cassandra kafka
+	@dev/services install build
+	@dev/demo-cassandra
 
 test: ## Test every feature on real servers (FILTER=part_of_a_name)
 	@dev/test fast $(FILTER)
@@ -41,10 +46,12 @@ check: ## Run shellcheck, rustfmt and clippy
 	dev/cargo clippy --locked --all-targets $(FEATURES) -- -D warnings
 	dev/cargo clippy --locked --test chaos $(FEATURES) -- -D warnings
 
+# Cassandra runs with its optimizing compiler, as in production.
+bench: export CASSANDRA_JIT_LEVEL := 4
 bench: ## Measure throughput, latency and memory; write the results to target/bench.jsonl
 	@dev/services install
 	cargo bench --locked --features internals --bench relay --no-run
-	dev/with-services bench postgres kafka rabbitmq -- cargo bench --locked --features internals --bench relay
+	dev/with-services bench postgres cassandra kafka rabbitmq -- cargo bench --locked --features internals --bench relay
 
 parity: export PGOUTBOX_SERVICES_SYNC := off
 parity: ## Record Debezium's output for the cases in tests/parity (PGOUTBOX_PARITY=case,case)

@@ -14,3 +14,5 @@ pub mod resend;
 pub mod clean;
 pub mod parked;
 pub mod tail;
+#[cfg(feature = "cassandra")]
+pub mod cassandra;

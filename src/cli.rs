@@ -123,6 +123,17 @@ impl ConfigArgs {
         Ok(Config::load(&self.config)?)
     }
 
+    /// The same for a command that has no Cassandra form.
+    pub(crate) fn load_postgres(&self, command: &str) -> Result<Config, Failure> {
+        let config = self.load()?;
+        match config.source.cassandra {
+            Some(_) => {
+                Err(Failure::configuration(format!("`pgoutbox {command}` needs PostgreSQL")))
+            }
+            None => Ok(config),
+        }
+    }
+
     /// Nobody has named a file, and the usual one is not there.
     pub(crate) fn is_absent(&self) -> bool {
         self.config == Path::new(USUAL_FILE) && !self.config.exists()

@@ -7,6 +7,8 @@
 
 mod alerts;
 mod amqp;
+mod buckets;
+mod cassandra;
 mod cloudevents;
 mod command;
 mod condition;
@@ -57,6 +59,11 @@ pub use alerts::{
     ReceiverKind, Severity, WAL_STATUSES,
 };
 pub use amqp::AmqpUrl;
+#[cfg(feature = "cassandra")]
+pub use buckets::{Buckets, MinuteFormat};
+pub use cassandra::CassandraConfig;
+#[cfg(feature = "cassandra")]
+pub use cassandra::{ReadConsistency, Shard};
 pub use cloudevents::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
 pub use command::SecretCommand;
 pub use condition::{Condition, MatchConfig};
@@ -243,18 +250,23 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         "alerts",
     ])?;
     let source = source::source(&fields)?;
-    let has_slot = source.slot.is_some();
+    let is_cassandra = source.cassandra.is_some();
+    let has_slot = source.slot.is_some() || is_cassandra;
     let sinks = fields.read_or("sinks", "{stdout: {stdout: {}}}", |f| sink::sinks(f, has_slot))?;
     let unmatched =
         [("park", OnUnmatched::Park), ("halt", OnUnmatched::Halt), ("drop", OnUnmatched::Drop)];
     let halt = [("stay", OnHalt::Stay), ("exit", OnHalt::Exit)];
     let (http_listen, http_token, http_payloads) =
         fields.read_or("http", "{listen: 127.0.0.1:7432}", http::http)?;
-    let config = Config {
+    let mut config = Config {
         name: fields.read_or("name", "pgoutbox", name)?,
-        routes: route::routes(&fields, &sinks)?,
+        routes: route::routes(
+            &fields,
+            &sinks,
+            if is_cassandra { &route::CASSANDRA } else { &route::POSTGRES },
+        )?,
         on_unmatched: fields.read_or("on_unmatched", "park", |f| f.choice(&unmatched))?,
-        parking: fields.read_or("parking", "{}", parking::parking)?,
+        parking: fields.read_or("parking", "{}", |f| parking::parking(f, is_cassandra))?,
         on_halt: fields.read_or("on_halt", "stay", |f| f.choice(&halt))?,
         max_rate: fields.read("max_rate", Field::count)?,
         grace_period: fields.read_or("grace_period", "25s", |f| f.duration(Duration::ZERO))?,
@@ -269,6 +281,7 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         source,
         sinks,
     };
+    config.alerts.rules.retain(|rule| rule.metric.applies(is_cassandra));
     Ok(Config { shown: show::show(root), ..config })
 }
 

@@ -1,4 +1,4 @@
-//! A transactional outbox relay for PostgreSQL.
+//! A transactional outbox relay for PostgreSQL and Cassandra.
 //!
 //! ARCHITECTURE.md describes the modules. Each uses only those above it in the list below.
 
@@ -10,6 +10,8 @@ mod routing;
 mod sink;
 mod relay;
 mod postgres;
+#[cfg(feature = "cassandra")]
+mod cassandra;
 mod admin;
 mod service;
 pub mod cli;
@@ -19,6 +21,14 @@ pub use primitives::lsn;
 /// What the project's own tests and benchmarks look at from outside. A release has nothing of it.
 #[cfg(feature = "internals")]
 pub mod internals {
+    #[cfg(feature = "cassandra")]
+    pub mod cassandra {
+        pub use crate::cassandra::client::Client;
+        pub use crate::cassandra::schema;
+        pub use crate::cassandra::store::lease::{Lease, LeaseRow};
+        pub use crate::cassandra::store::parked::ParkedStore;
+        pub use crate::cassandra::store::table::StatePartition;
+    }
     pub mod config {
         pub use crate::config::{
             AlertMetric, AlertRule, AmqpUrl, Config, CreateTopics, KafkaConfig, KafkaTokens,

@@ -12,6 +12,7 @@ mod created;
 mod shape;
 mod tuple;
 mod logical;
+pub mod pairs;
 
 use std::sync::Arc;
 
@@ -102,6 +103,11 @@ impl Shape {
         }
     }
 
+    /// Index of the first column of this type.
+    pub fn column_of_type(&self, type_oid: u32) -> Option<usize> {
+        self.columns.iter().position(|column| column.type_oid == type_oid)
+    }
+
     /// Index of the column with exactly this name.
     pub fn column(&self, name: &str) -> Option<usize> {
         self.columns.iter().position(|column| column.name == name)
@@ -138,6 +144,16 @@ impl OutboxEvent {
 /// Built-in types whose text means something other than itself, by PostgreSQL's own numbers (its
 /// `pg_type.dat`).
 pub mod types {
+    // PostgreSQL has no types with these four numbers.
+    /// Binary data, not in hexadecimal.
+    pub const BYTES: u32 = 1;
+    /// See [`pairs`](super::pairs).
+    pub const PAIRS: u32 = 2;
+    /// The same, for headers that the source adds to every message.
+    pub const SOURCE_HEADERS: u32 = 3;
+    /// Unless it is NULL, why the row cannot be delivered.
+    pub const DEFECT: u32 = 4;
+
     pub const BOOL: u32 = 16;
     pub const BYTEA: u32 = 17;
     pub const INT8: u32 = 20;

@@ -35,6 +35,7 @@ mod tests;
 
 pub use dead_letter::TARGET;
 pub use event::{CONTENT_TYPE, Content, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex};
+pub use obstacle::UNMATCHED;
 pub use ordering::{KeyColumns, ordering_hash};
 pub use resent::{RESENT, ResendTarget};
 pub use router::{EventPlace, Placed, Routed, Router, Undeliverable};

@@ -4,4 +4,6 @@ pub mod status;
 pub mod alert;
 pub mod http;
 pub mod signals;
+pub mod backend;
+mod monitor;
 pub mod process;

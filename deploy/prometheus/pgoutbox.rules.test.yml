@@ -148,6 +148,27 @@ tests:
       - eval_time: 14m
         alertname: PgoutboxPublishErrors
         exp_alerts: []
+  - name: PgoutboxLag
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_lag_seconds{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "1 600x20 1x20"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: PgoutboxLag
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: the Cassandra group is 10m 0s behind"
+              description: "The lag excludes the configured delay. Run pgoutbox status to see the cause."
+              runbook_url: docs/runbooks/lag.md
+      - eval_time: 7m
+        alertname: PgoutboxLag
+        exp_alerts: []
   - name: PgoutboxParked
     interval: 15s
     input_series:

@@ -61,6 +61,15 @@ groups:
           summary: "{{ $labels.relay }}: {{ $value | humanize }} failed deliveries per minute"
           description: "Failed deliveries are retried in order. See pgoutbox_events_failed_total for the sink and error code."
           runbook_url: docs/runbooks/publish-errors.md
+      - alert: PgoutboxLag
+        expr: pgoutbox_lag_seconds > 300
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: the Cassandra group is {{ $value | humanizeDuration }} behind"
+          description: "The lag excludes the configured delay. Run pgoutbox status to see the cause."
+          runbook_url: docs/runbooks/lag.md
       - alert: PgoutboxParked
         expr: pgoutbox_parked_events > 0
         for: 0s

@@ -1,14 +1,14 @@
 # The relay under demonstration, and what it says of itself.
 # shellcheck shell=bash
 
-readonly RELAY=${CARGO_TARGET_DIR:-$REPOSITORY/target}/debug/pgoutbox CONNECTOR=connectors/shop.yaml
+readonly RELAY=${CARGO_TARGET_DIR:-$REPOSITORY/target}/debug/pgoutbox
 readonly RELAY_START_SECONDS=20 RELAY_STOP_SECONDS=30
 BUILD_PID='' RELAY_PID=''
 
 # Servers wait for the network and for each other, this for the processor. The crates are those of the tests: they are there in a
 # fraction of a release's time, and `make test` goes on with them. Cargo shall not wait for make's own jobs.
 start_build() {
-    MAKEFLAGS='' MFLAGS='' CARGO_PROFILE_DEV_DEBUG=0 dev/cargo build --locked 7>&- &
+    MAKEFLAGS='' MFLAGS='' CARGO_PROFILE_DEV_DEBUG=0 dev/cargo build --locked "$@" 7>&- &
     BUILD_PID=$!
 }
 
@@ -20,7 +20,7 @@ finish_build() {
 # pgoutbox COMMAND...: shown as a user types it, and run. What is private to the demo comes from the environment, but for
 # the administrator's URL.
 pgoutbox() {
-    say "  \$ pgoutbox ${*/"$SHOP_ADMIN_URL"/"\$ADMIN_URL"}"
+    say "  \$ pgoutbox ${*/"${SHOP_ADMIN_URL:-postgres://}"/"\$ADMIN_URL"}"
     "$RELAY" "$@" 2>"$DIR/$1.log" | indent ||
         fail_with_log "$DIR/$1.log" "pgoutbox $1 ended with exit code ${PIPESTATUS[0]}"
 }

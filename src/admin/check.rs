@@ -32,6 +32,11 @@ use crate::primitives::failure::Failure;
 
 /// Everything there is to check. Fails only where the configuration cannot be used.
 pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
+    #[cfg(feature = "cassandra")]
+    if let Some(cassandra) = &config.source.cassandra {
+        let (findings, destinations) = super::cassandra::check(config, cassandra).await;
+        return Ok([findings, sinks::ask(config, None, destinations).await?].concat());
+    }
     let settings = Settings::of(config)?;
     let (preflight, session) = preflight(config, &settings, Reading::New).await?;
     let Preflight { mut findings, slot, .. } = preflight;
@@ -51,7 +56,7 @@ pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
             .extend(doctor::in_any_mode(&Context { config, settings: &settings, session }).await);
         reword(&mut findings, session).await;
     }
-    findings.extend(sinks::ask(config, session.as_ref()).await?);
+    findings.extend(sinks::ask(config, session.as_ref(), Vec::new()).await?);
     Ok(findings)
 }
 

@@ -8,15 +8,26 @@ use crate::postgres::store::parked::{self, ParkedLine, ParkedRow};
 use crate::primitives::failure::Failure;
 use crate::relay::parked::{Fate, ParkedFilter};
 
-/// One relay's rows in `pgoutbox.parked`.
-pub struct ParkedTable {
-    session: SqlSession,
-    slot: String,
+/// One relay's parked events.
+pub enum ParkedTable {
+    Postgres {
+        session: Box<SqlSession>,
+        slot: String,
+    },
+    #[cfg(feature = "cassandra")]
+    Cassandra(Box<super::cassandra::ParkedEvents>),
 }
 
 impl ParkedTable {
     /// Validates the configuration, awaits `refresh`, which lets the relay bring the table up to date, and connects.
     pub async fn open(config: &Config, refresh: impl Future<Output = ()>) -> Result<Self, Failure> {
+        #[cfg(feature = "cassandra")]
+        if let Some(cassandra) = &config.source.cassandra {
+            refresh.await;
+            return Ok(Self::Cassandra(
+                super::cassandra::ParkedEvents::read(config, cassandra).await?.into(),
+            ));
+        }
         let slot = config
             .source
             .slot
@@ -25,7 +36,7 @@ impl ParkedTable {
         refresh.await;
         let session =
             connection::to_state(config, &Settings::of(config)?, "pgoutbox parked").await?;
-        Ok(Self { session, slot })
+        Ok(Self::Postgres { session: session.into(), slot })
     }
 
     pub async fn find(
@@ -35,7 +46,13 @@ impl ParkedTable {
         after: Option<Place>,
         limit: usize,
     ) -> Result<Vec<ParkedLine>, Failure> {
-        parked::find(&self.session, &self.slot, filter, fates, after, limit).await
+        match self {
+            Self::Postgres { session, slot } => {
+                parked::find(session, slot, filter, fates, after, limit).await
+            }
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(events) => Ok(events.find(filter, fates, after, limit)),
+        }
     }
 
     pub async fn check_unambiguous(
@@ -43,13 +60,26 @@ impl ParkedTable {
         filter: &ParkedFilter,
         fates: &[Fate],
     ) -> Result<(), Failure> {
-        parked::check_unambiguous(&self.session, &self.slot, filter, fates).await
+        match self {
+            Self::Postgres { session, slot } => {
+                parked::check_unambiguous(session, slot, filter, fates).await
+            }
+            // There is only one table.
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(_) => Ok(()),
+        }
     }
 
     pub async fn show(&self, id: &str, table: Option<String>) -> Result<Vec<ParkedRow>, Failure> {
-        let filter = ParkedFilter { table, ..ParkedFilter::default() };
-        let mut rows = parked::show(&self.session, &self.slot, id).await?;
-        rows.retain(|row| filter.includes_table(&row.line.schema, &row.line.table));
-        Ok(rows)
+        let filter = ParkedFilter { ids: vec![id.to_owned()], table, ..ParkedFilter::default() };
+        match self {
+            Self::Postgres { session, slot } => {
+                let mut rows = parked::show(session, slot, id).await?;
+                rows.retain(|row| filter.includes_table(&row.line.schema, &row.line.table));
+                Ok(rows)
+            }
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(events) => events.show(&filter).await,
+        }
     }
 }

@@ -33,7 +33,34 @@ pub struct ResendOptions {
     pub rate: Option<u32>,
 }
 
-/// Access to a relay's stored resend job.
+/// Where a backend keeps resend requests.
+pub trait ResendStore {
+    type Request;
+
+    /// Validates the request and counts its events. `None` if the options contain no selection.
+    async fn plan(
+        &self,
+        options: &ResendOptions,
+    ) -> Result<Option<ResendPlan<Self::Request>>, Failure>;
+
+    /// Submits the request. Fails if another one is in progress.
+    async fn apply(&self, request: &Self::Request) -> Result<(), Failure>;
+
+    /// The latest job, with its progress.
+    async fn latest(&self) -> Result<ResendJob, Failure>;
+
+    async fn cancel(&self) -> Result<(), Failure>;
+}
+
+pub struct ResendPlan<R> {
+    pub request: R,
+    pub events: u64,
+    pub keys: u64,
+    /// What the selection misses.
+    pub notes: Vec<String>,
+}
+
+/// Access to a relay's resend job in PostgreSQL.
 pub struct ResendJobs<'a> {
     session: SqlSession,
     config: &'a Config,
@@ -50,19 +77,41 @@ impl<'a> ResendJobs<'a> {
             connection::to_state(config, &Settings::of(config)?, "pgoutbox resend").await?;
         Ok(Self { session, config, slot })
     }
+}
 
-    /// The latest job, with its progress.
-    pub async fn latest(&self) -> Result<ResendJob, Failure> {
+impl ResendStore for ResendJobs<'_> {
+    type Request = ResendJob;
+
+    async fn plan(
+        &self,
+        options: &ResendOptions,
+    ) -> Result<Option<ResendPlan<ResendJob>>, Failure> {
+        let planned = |job: ResendJob| ResendPlan {
+            events: job.events,
+            keys: job.keys,
+            request: job,
+            notes: Vec::new(),
+        };
+        Ok(plan(self, options).await?.map(planned))
+    }
+
+    async fn apply(&self, job: &ResendJob) -> Result<(), Failure> {
+        if resend::ask(&self.session, self.slot, job).await? {
+            return Ok(());
+        }
+        Err(refused(&self.session, self.slot).await?)
+    }
+
+    async fn latest(&self) -> Result<ResendJob, Failure> {
         resend::read(&self.session, self.slot).await?.ok_or_else(nothing)
     }
 
-    pub async fn cancel(&self) -> Result<(), Failure> {
+    async fn cancel(&self) -> Result<(), Failure> {
         resend::cancel(&self.session, self.slot).await?.then_some(()).ok_or_else(nothing)
     }
 }
 
-/// Validates the request and counts its events. `None` if the options contain no selection.
-pub async fn plan(
+async fn plan(
     jobs: &ResendJobs<'_>,
     options: &ResendOptions,
 ) -> Result<Option<ResendJob>, Failure> {
@@ -110,14 +159,6 @@ pub async fn plan(
     }))
 }
 
-/// Submits the job. Fails if another one is in progress.
-pub async fn apply(jobs: &ResendJobs<'_>, job: &ResendJob) -> Result<(), Failure> {
-    if resend::ask(&jobs.session, jobs.slot, job).await? {
-        return Ok(());
-    }
-    Err(refused(&jobs.session, jobs.slot).await?)
-}
-
 impl ResendOptions {
     fn target(&self, config: &Config) -> Result<Option<ResendTarget>, Failure> {
         let leads =
@@ -141,7 +182,7 @@ impl ResendOptions {
     }
 }
 
-fn nothing() -> Failure {
+pub(super) fn nothing() -> Failure {
     Failure::definite("no resend is in progress")
         .fix("select events to resend; see `pgoutbox resend --help`")
 }

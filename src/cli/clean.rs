@@ -52,9 +52,16 @@ pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
 
 impl CleanArgs {
     async fn clean(&self, config: &Config) -> Result<(), Failure> {
+        let mut screen = Screen::new(true);
+        #[cfg(feature = "cassandra")]
+        if let Some(cassandra) = &config.source.cassandra {
+            let reports =
+                crate::admin::cassandra::clean(config, cassandra, self.keep, self.dry_run).await?;
+            return self.show(config, reports, &mut screen);
+        }
         let plan = clean::plan(config, self.keep).await?;
         let is_watched = !self.json && io::stdout().is_terminal();
-        let (mut screen, mut shown) = (Screen::new(true), Instant::now());
+        let mut shown = Instant::now();
         let mut observe = |event: CleanEvent<'_>| {
             match event {
                 CleanEvent::Denied(failure) => {
@@ -73,10 +80,19 @@ impl CleanArgs {
             }
             Ok(())
         };
-        let mut reports = match self.dry_run {
+        let reports = match self.dry_run {
             true => plan.preview(&mut observe).await?,
             false => clean::apply(&plan, &mut observe).await?,
         };
+        self.show(config, reports, &mut screen)
+    }
+
+    fn show(
+        &self,
+        config: &Config,
+        mut reports: Vec<CleaningReport>,
+        screen: &mut Screen,
+    ) -> Result<(), Failure> {
         for held in reports.iter_mut().flat_map(|report| &mut report.held_back) {
             held.fix = fix_with_file(&held.fix, config.file.as_deref());
         }

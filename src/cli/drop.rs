@@ -49,17 +49,27 @@ pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
 impl DropArgs {
     async fn drop(self, config: &Config) -> Result<(), Failure> {
         let Self { url, slot, force, dry_run, .. } = self;
-        let plan = drop::plan(config, DropOptions { url, slot, force }).await?;
-        if dry_run {
-            show(&plan.steps, ["drop", "stop", "keep"])?;
-            return plan.check();
+        let options = DropOptions { url, slot, force };
+        #[cfg(feature = "cassandra")]
+        if let Some(cassandra) = &config.source.cassandra {
+            let plan =
+                crate::admin::cassandra::GroupDrop::plan(config, cassandra, &options).await?;
+            if !dry_run {
+                plan.apply().await?;
+            }
+            return show(&plan.steps, dry_run).and_then(|()| plan.check());
         }
-        drop::apply(&plan).await?;
-        show(&plan.steps, ["dropped", "stopped", "kept"])
+        let plan = drop::plan(config, options).await?;
+        if !dry_run {
+            drop::apply(&plan).await?;
+        }
+        show(&plan.steps, dry_run).and_then(|()| plan.check())
     }
 }
 
-fn show(steps: &[DropStep], [drop, end, keep]: [&str; 3]) -> Result<(), Failure> {
+fn show(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
+    let [drop, end, keep] =
+        if dry_run { ["drop", "stop", "keep"] } else { ["dropped", "stopped", "kept"] };
     let line = |step: &DropStep| match step {
         DropStep::Drop(what, _) => format!("{drop:8} {what}\n"),
         DropStep::End(what, _) => format!("{end:8} {what}\n"),

@@ -125,7 +125,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     if inbox {
         let settings = match &setup.url {
             Some(url) => Settings::parse(url.expose(), None)?,
-            None => Settings::of(&config.load()?)?,
+            None => Settings::of(&config.load_postgres("init --inbox")?)?,
         };
         let settings = Settings { may_be_pooled: true, ..settings };
         runtime()?.block_on(inbox::create(&settings, role.as_deref(), &mut Console(&mut out)))?;
@@ -139,11 +139,19 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
     let options = setup.options();
     if print {
-        write(&mut out, &init::plan(&config, &options)?.script())?;
+        write(&mut out, &script(&config, &options)?)?;
     } else {
         runtime()?.block_on(init(&config, &options, &mut out))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn script(config: &Config, options: &InitOptions) -> Result<String, Failure> {
+    #[cfg(feature = "cassandra")]
+    if let Some(cassandra) = &config.source.cassandra {
+        return crate::admin::cassandra::script(cassandra, options);
+    }
+    Ok(init::plan(config, options)?.script())
 }
 
 /// Plans and applies the setup, with one line on `out` for each step.
@@ -152,6 +160,12 @@ pub(super) async fn init(
     options: &InitOptions,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
+    #[cfg(feature = "cassandra")]
+    if let Some(cassandra) = &config.source.cassandra {
+        let done =
+            crate::admin::cassandra::init(config, cassandra, options, &mut Console(out)).await;
+        return done.map_err(|failure| with_file(failure, config));
+    }
     let plan = init::plan(config, options)?;
     init::apply(&plan, &mut Console(out)).await.map_err(|failure| with_file(failure, config))
 }

@@ -26,7 +26,8 @@ const CRATES: &[&str] = &["pgoutbox", "rdkafka", "tokio_postgres", "rustls", "hy
 
 /// Silent, whatever is asked for: lapin logs returned messages with their payloads, and at `trace` the
 /// login. What it has to say comes as errors.
-const SILENT: &str = "lapin";
+/// The same goes for the Cassandra driver.
+const SILENT: [&str; 2] = ["lapin", "scylla"];
 
 /// On a terminal, `is_direct` leaves out what only a service has to say.
 pub(super) fn init(is_direct: bool) -> Result<(), Failure> {
@@ -44,7 +45,7 @@ pub(super) fn init(is_direct: bool) -> Result<(), Failure> {
             .unwrap_or_else(|| EnvFilter::new(usual)),
     };
     // As a directive of the filter, a longer target would beat it: `lapin::channel=trace`.
-    let heard = filter_fn(|metadata| !metadata.target().starts_with(SILENT));
+    let heard = filter_fn(|metadata| !SILENT.iter().any(|it| metadata.target().starts_with(it)));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)

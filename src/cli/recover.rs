@@ -50,7 +50,7 @@ pub(super) struct RecoverArgs {
 }
 
 pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
-    let config = arguments.config.load()?;
+    let config = arguments.config.load_postgres("recover")?;
     let done = runtime()?.block_on(arguments.recover(&config));
     done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
 }

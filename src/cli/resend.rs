@@ -13,7 +13,7 @@ use self::progress::follow;
 use super::parked::RelayLine;
 use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::resend::{self, ResendJobs, ResendOptions};
+use crate::admin::resend::{ResendJobs, ResendOptions, ResendStore};
 use crate::config::Config;
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::unit::counted;
@@ -96,20 +96,29 @@ pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
 
 impl ResendArgs {
     async fn resend(&self, config: &Config) -> Result<(), Failure> {
-        let jobs = ResendJobs::open(config).await?;
+        #[cfg(feature = "cassandra")]
+        if let Some(cassandra) = &config.source.cassandra {
+            let jobs = crate::admin::cassandra::GroupResends::open(config, cassandra).await?;
+            return self.submit(&jobs, config).await;
+        }
+        self.submit(&ResendJobs::open(config).await?, config).await
+    }
+
+    async fn submit(&self, jobs: &impl ResendStore, config: &Config) -> Result<(), Failure> {
         if self.cancel {
             jobs.cancel().await?;
-        } else if let Some(plan) = resend::plan(&jobs, &self.options()).await? {
+        } else if let Some(plan) = jobs.plan(&self.options()).await? {
+            plan.notes.iter().for_each(|text| note(text));
             let (events, keys) = (counted(plan.events, "event"), counted(plan.keys, "key"));
             print(&format!("resend      {events} of {keys}\n")).map_err(unwritable)?;
             if self.dry_run {
                 return Ok(());
             }
-            resend::apply(&jobs, &plan).await?;
+            jobs.apply(&plan.request).await?;
         }
         let heard = self.wake(config).await;
         if !self.no_wait {
-            return follow(&jobs, config, || self.wake(config)).await;
+            return follow(jobs, config, || self.wake(config)).await;
         }
         if let Err(failure) = heard {
             let fix = failure.known_fix().map_or_else(String::new, |fix| format!("; {fix}"));

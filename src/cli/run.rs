@@ -13,9 +13,9 @@ use super::direct::{self, Direct, DirectArgs};
 use super::{ConfigArgs, init, runtime, with_file};
 use crate::admin::init::InitOptions;
 use crate::config::{Config, Secret};
-use crate::postgres::backend::Postgres;
 use crate::primitives::failure::{Class, Failure};
 use crate::relay::{Options, Relay};
+use crate::service::backend::AnyBackend;
 use crate::service::http;
 use crate::service::process::Service;
 use crate::service::signals::{self, SignalAsk};
@@ -116,7 +116,7 @@ async fn run_relay(
         bound = http::bind_free(first).await;
         config.http_listen = bound.as_ref().and_then(|listener| listener.local_addr().ok());
     }
-    let relay = Relay::new(config.clone(), Postgres::new(config)?, options)?;
+    let relay = Relay::new(config.clone(), AnyBackend::new(config)?, options)?;
     let service = Service::start(&relay, bound).await?;
     let mut asked = signals::listen(config.file.is_some())?;
     if let Some(setup) = init {

@@ -50,7 +50,7 @@ pub(super) struct VerifyArgs {
 }
 
 pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
-    let config = arguments.config.load()?;
+    let config = arguments.config.load_postgres("verify")?;
     let runtime = runtime()?;
     let report = runtime.block_on(arguments.verify(&config));
     // A topic may still be waited for, whose answer nobody needs.

@@ -33,6 +33,8 @@ impl Refused {
 pub struct ParkingConfig {
     pub max_events: usize,
     pub max_bytes: u64,
+    /// An event that is itself the cause of this many rejections becomes a dead letter.
+    pub max_attempts: Option<u32>,
 }
 
 /// `refused` and `dead_letter` of a route to `target` in the sink `of`.
@@ -62,11 +64,19 @@ pub(super) fn refused(
     }
 }
 
-pub(super) fn parking(field: &Field<'_>) -> Result<ParkingConfig, ConfigError> {
-    let fields = field.fields(&["max_events", "max_bytes"])?;
-    let max_bytes = fields.read_or("max_bytes", "1GiB", |field| field.size(1 << 20, 1 << 50))?;
+/// Cassandra keeps parked events in one partition, with a range tombstone between any two.
+pub(super) fn parking(field: &Field<'_>, is_cassandra: bool) -> Result<ParkingConfig, ConfigError> {
+    let fields = field.fields(&["max_events", "max_bytes", "max_attempts"])?;
+    let (events, bytes) = if is_cassandra { ("10000", "64MiB") } else { ("200000", "1GiB") };
+    let max_bytes = fields.read_or("max_bytes", bytes, |field| field.size(1 << 20, 1 << 50))?;
+    let max_events = fields.read_or("max_events", events, |field| match field.count()? {
+        25_001.. if is_cassandra => Err(field.invalid("must be at most 25000 with Cassandra")),
+        count => Ok(count),
+    })?;
+    let max_attempts = fields.read("max_attempts", Field::count)?;
     Ok(ParkingConfig {
-        max_events: fields.read_or("max_events", "200000", Field::count)?,
+        max_events,
         max_bytes: u64::try_from(max_bytes).unwrap_or(u64::MAX),
+        max_attempts: max_attempts.map(|count| u32::try_from(count).unwrap_or(u32::MAX)),
     })
 }

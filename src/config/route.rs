@@ -17,8 +17,27 @@ const MAX_HEADERS: usize = 200;
 /// The router numbers them by 16 bits, and needs one number for itself.
 const MAX_ROUTES: usize = 65_535;
 
-/// As EventRouter has them, each with its template.
-const DEFAULT_HEADERS: [(&str, &str); 2] = [("id", "${id}"), ("eventType", "${event_type}")];
+/// What a route omits, by source.
+pub(super) struct RouteDefaults {
+    /// The topic or exchange.
+    destination: &'static str,
+    /// Each with its template.
+    headers: [(&'static str, &'static str); 2],
+    headers_from: Option<&'static str>,
+}
+
+/// As EventRouter has them.
+pub(super) const POSTGRES: RouteDefaults = RouteDefaults {
+    destination: "outbox.event.${aggregate_type}",
+    headers: [("id", "${id}"), ("eventType", "${event_type}")],
+    headers_from: None,
+};
+
+pub(super) const CASSANDRA: RouteDefaults = RouteDefaults {
+    destination: "${aggregate_type}",
+    headers: [("id", "${id}"), ("payload_version", "${payload_version}")],
+    headers_from: Some("headers"),
+};
 
 /// The keys of a route, but for those of its [`message`]; those that say where to depend on the sink's kind.
 const KEYS: [&str; 12] = [
@@ -109,11 +128,12 @@ impl RouteConfig {
 pub(super) fn routes(
     root: &Fields<'_>,
     sinks: &[(String, SinkConfig)],
+    defaults: &RouteDefaults,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
     match sinks {
-        [_] => root.read_or("routes", "[{}]", |field| list(field, sinks)),
+        [_] => root.read_or("routes", "[{}]", |field| list(field, sinks, defaults)),
         _ => match root.get("routes") {
-            Some(field) => list(field, sinks),
+            Some(field) => list(field, sinks, defaults),
             None => {
                 let message = "`routes` is missing: it is required to assign events to sinks";
                 Err(ConfigError::invalid(root.field.location, message))
@@ -125,6 +145,7 @@ pub(super) fn routes(
 fn list(
     field: &Field<'_>,
     sinks: &[(String, SinkConfig)],
+    defaults: &RouteDefaults,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
     let mut routes: Vec<RouteConfig> = Vec::new();
     let mut catch_all = None;
@@ -133,7 +154,7 @@ fn list(
             let must = format!("is unreachable: the route on line {line} matches every event");
             return Err(item.invalid(&must));
         }
-        let route = route(item, sinks)?;
+        let route = route(item, sinks, defaults)?;
         catch_all = route.matches.is_empty().then_some(item.location);
         routes.push(route);
     }
@@ -144,7 +165,11 @@ fn list(
     }
 }
 
-fn route(item: &Field<'_>, sinks: &[(String, SinkConfig)]) -> Result<RouteConfig, ConfigError> {
+fn route(
+    item: &Field<'_>,
+    sinks: &[(String, SinkConfig)],
+    defaults: &RouteDefaults,
+) -> Result<RouteConfig, ConfigError> {
     let fields = item.fields(&[&KEYS[..], &message::KEYS].concat())?;
     let matches = fields.read("match", conditions)?.unwrap_or_default();
     if fields.read("drop", |f| f.choice(&[("true", true), ("false", false)]))? == Some(true) {
@@ -161,14 +186,18 @@ fn route(item: &Field<'_>, sinks: &[(String, SinkConfig)]) -> Result<RouteConfig
              plain JSON";
         return Err(schema.invalid(must));
     }
-    let target = target(&fields, name, kind)?;
+    let target = target(&fields, name, kind, defaults.destination)?;
     Ok(RouteConfig {
         matches,
         sink,
         refused: refused(&fields, name, &target)?,
         target,
-        headers: fields.read_or("headers", "{}", headers)?,
-        headers_from: fields.read("headers_from", Field::column)?,
+        headers: fields.read_or("headers", "{}", |field| headers(field, defaults))?,
+        headers_from: match (fields.get("headers_from"), defaults.headers_from) {
+            (Some(field), Some(_)) if field.is_null() => None,
+            (_, Some(column)) => Some(fields.read_or("headers_from", column, Field::column)?),
+            (_, None) => fields.read("headers_from", Field::column)?,
+        },
         message,
         schema: fields.read("schema", schema)?,
     })
@@ -207,20 +236,23 @@ fn sink(field: &Field<'_>, sinks: &[(String, SinkConfig)]) -> Result<usize, Conf
 }
 
 /// The default ones first, whatever the file makes of them; `null` leaves one out.
-fn headers(field: &Field<'_>) -> Result<Vec<(String, TemplateText)>, ConfigError> {
+fn headers(
+    field: &Field<'_>,
+    defaults: &RouteDefaults,
+) -> Result<Vec<(String, TemplateText)>, ConfigError> {
     let (named, fields) = (field.named()?, field.open()?);
     if named.len() > MAX_HEADERS {
         return Err(field.invalid(&format!("can have at most {MAX_HEADERS} headers")));
     }
     let mut headers = Vec::new();
-    for (name, template) in DEFAULT_HEADERS {
+    for (name, template) in defaults.headers {
         if fields.get(name).is_some_and(Field::is_null) {
             continue;
         }
         headers.push((name.to_owned(), fields.read_or(name, template, Field::template)?));
     }
     for (name, header) in named {
-        if DEFAULT_HEADERS.iter().all(|(default, _)| *default != name) {
+        if defaults.headers.iter().all(|(default, _)| *default != name) {
             headers.push((name.to_owned(), header.template()?));
         }
     }

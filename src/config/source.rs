@@ -1,11 +1,12 @@
-//! `source.postgres`.
+//! `source`, and its settings for PostgreSQL.
 
 use std::time::Duration;
 
 use super::field::{Field, Fields};
 use super::password::password;
 use super::{
-    ConfigError, LogicalConfig, PasswordSource, Secret, TableConfig, TablePattern, logical, table,
+    CassandraConfig, ConfigError, LogicalConfig, PasswordSource, Secret, TableConfig, TablePattern,
+    cassandra, logical, table,
 };
 
 /// While events gather nothing else of the slot is looked after.
@@ -33,6 +34,8 @@ const KEYS: [&str; 14] = [
 
 #[derive(Clone, Debug)]
 pub struct SourceConfig {
+    /// If set, only `tables`, `poll_interval` and the size limits apply besides it.
+    pub cassandra: Option<CassandraConfig>,
     /// URL or key=value string, without its password if `password` is given.
     pub url: Secret,
     /// Replaces the URL's password.
@@ -82,8 +85,44 @@ pub enum Origin {
 }
 
 pub(super) fn source(root: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
-    let source = root.need("source")?.fields(&["postgres"])?;
-    let fields = source.need("postgres")?.fields(&KEYS)?;
+    let source = root.need("source")?.fields(&["postgres", "cassandra"])?;
+    match (source.get("cassandra"), source.get("postgres")) {
+        (Some(field), None) => of_cassandra(&field.fields(&cassandra::KEYS)?),
+        (Some(field), Some(_)) => Err(field.invalid("cannot be combined with `source.postgres`")),
+        (None, _) => of_postgres(source.need("postgres")?),
+    }
+}
+
+fn of_cassandra(fields: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
+    let cassandra = cassandra::cassandra(fields)?;
+    let (window_bytes, window_events) = fields.read_or("window", "{}", window)?;
+    Ok(SourceConfig {
+        tables: vec![cassandra.table_config()],
+        cassandra: Some(cassandra),
+        poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
+        window_bytes,
+        window_events,
+        max_event_size: max_event_size(fields)?,
+        url: Secret::new(""),
+        password: None,
+        mode: SourceMode::Table,
+        slot: None,
+        publication: String::new(),
+        origin: Origin::Any,
+        patterns: Vec::new(),
+        messages: Vec::new(),
+        gather: Duration::ZERO,
+        wal_sender_timeout: None,
+    })
+}
+
+/// PostgreSQL itself holds no value above 1GiB.
+fn max_event_size(fields: &Fields<'_>) -> Result<usize, ConfigError> {
+    fields.read_or("max_event_size", "16MiB", |f| f.size(1 << 10, 1 << 30))
+}
+
+fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
+    let fields = field.fields(&KEYS)?;
     let least_timeout = Duration::from_secs(1);
     let messages = fields.read("messages", logical::messages)?.unwrap_or_default();
     let may_have_none = !messages.is_empty();
@@ -103,6 +142,7 @@ pub(super) fn source(root: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
         return Err(ConfigError::invalid(location, message));
     }
     Ok(SourceConfig {
+        cassandra: None,
         url: fields.need("url")?.filled_text().map(Secret::new)?,
         password: password(&fields)?,
         mode,
@@ -117,8 +157,7 @@ pub(super) fn source(root: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
         messages,
         window_bytes,
         window_events,
-        // PostgreSQL itself holds no value above 1GiB.
-        max_event_size: fields.read_or("max_event_size", "16MiB", |f| f.size(1 << 10, 1 << 30))?,
+        max_event_size: max_event_size(&fields)?,
         gather: fields.read_or("gather", "5ms", gather)?,
         wal_sender_timeout: fields.read("wal_sender_timeout", |f| f.duration(least_timeout))?,
     })
@@ -156,6 +195,11 @@ fn gather(field: &Field<'_>) -> Result<Duration, ConfigError> {
 }
 
 impl SourceConfig {
+    /// The consumer group, if the source has groups rather than a slot.
+    pub fn group(&self) -> Option<&str> {
+        self.cassandra.as_ref().map(|cassandra| cassandra.group.as_str())
+    }
+
     /// The configuration of this table, if it is one of the outbox tables.
     pub fn table(&self, schema: &str, table: &str) -> Option<TableConfig> {
         let like = self.kind(schema, table)?.clone();

@@ -37,13 +37,13 @@ impl TargetConfig {
     }
 }
 
-/// By default the topic is EventRouter's, and exchange and routing key are Debezium Server's.
+/// `default` is the topic or the exchange. The other defaults are EventRouter's and Debezium Server's.
 pub(super) fn target(
     fields: &Fields<'_>,
     of: &str,
     sink: &SinkConfig,
+    default: &'static str,
 ) -> Result<TargetConfig, ConfigError> {
-    let default = "outbox.event.${aggregate_type}";
     match sink {
         SinkConfig::Kafka(_) | SinkConfig::Stdout | SinkConfig::Null => {
             refuse(fields, &["exchange", "routing_key"], of, "`topic` and `key`")?;

@@ -41,7 +41,10 @@ fn an_url_alone_is_a_whole_configuration() {
     assert_eq!((topic.parts.len(), key.parts.len()), (2, 1));
     assert_eq!(config.on_unmatched, OnUnmatched::Park);
     assert!(matches!(route.refused, Refused::Park));
-    assert_eq!(config.parking, ParkingConfig { max_events: 200_000, max_bytes: 1 << 30 });
+    assert_eq!(
+        config.parking,
+        ParkingConfig { max_events: 200_000, max_bytes: 1 << 30, max_attempts: None }
+    );
     assert_eq!(config.on_halt, OnHalt::Stay);
     assert_eq!(config.grace_period, Duration::from_secs(25));
     assert_eq!(config.http_listen, Some("127.0.0.1:7432".parse().unwrap()));
@@ -101,7 +104,10 @@ fn every_key_is_read() {
     assert_eq!(source.wal_sender_timeout, Some(Duration::from_secs(30)));
     assert_eq!(config.monitor.interval, Duration::from_secs(1));
     assert_eq!(config.on_unmatched, OnUnmatched::Drop);
-    assert_eq!(config.parking, ParkingConfig { max_events: 1000, max_bytes: 64 << 20 });
+    assert_eq!(
+        config.parking,
+        ParkingConfig { max_events: 1000, max_bytes: 64 << 20, max_attempts: None }
+    );
     assert_eq!(config.on_halt, OnHalt::Exit);
     assert_eq!(config.grace_period, Duration::from_secs(5));
     assert_eq!(config.http_listen, None);
@@ -217,7 +223,7 @@ fn a_usual_mistake_is_told_with_its_place_and_what_to_write() {
     tests/wrong/debezium_option.yaml:5:5: unknown key `publication.name`, did you mean `publication`?
     tests/wrong/drop_with_topic.yaml:11:5: `topic` cannot be combined with `drop: true`
     tests/wrong/duration_without_unit.yaml:5:15: `grace_period` must be a duration, as in `30s`, `250ms` or `5m`
-    tests/wrong/indentation.yaml:3:3: unknown key `url`, expected one of: `postgres`
+    tests/wrong/indentation.yaml:3:3: unknown key `url`, expected one of: `postgres`, `cassandra`
     tests/wrong/look_ahead.yaml:9:33: `routes[0].match.event_type.regex` uses lookahead or lookbehind, which is not supported: match the events to exclude in an earlier route
     tests/wrong/mark_with_policy.yaml:6:63: `source.postgres.tables[0].on_update` must be `ignore` when `mark` is set, because the relay updates the status column
     tests/wrong/partition_for_rabbitmq.yaml:9:5: `partition` does not apply to sink `tasks`, which takes `exchange` and `routing_key`
@@ -458,7 +464,7 @@ fn every_connector_is_a_configuration_in_an_environment_that_sets_nothing() {
         let text = std::fs::read_to_string(&path).unwrap();
         Config::parse(&text, Some(path), &|_| None).unwrap()
     };
-    assert_eq!(yaml.map(read).count(), 13);
+    assert_eq!(yaml.map(read).count(), 14);
 }
 
 pub(super) const RABBITMQ: &str = r#"

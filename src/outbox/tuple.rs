@@ -67,7 +67,14 @@ impl Tuple {
 
     /// A row made of these values, for what is not read from a replication stream.
     pub fn from_values<'a>(values: impl IntoIterator<Item = Value<'a>>) -> Self {
-        let mut bytes = BytesMut::new();
+        Self::with_buffer(BytesMut::new(), values)
+    }
+
+    /// The same in `bytes`, which must be empty.
+    pub fn with_buffer<'a>(
+        mut bytes: BytesMut,
+        values: impl IntoIterator<Item = Value<'a>>,
+    ) -> Self {
         values.into_iter().for_each(|value| value.put(&mut bytes));
         Self { bytes: bytes.freeze() }
     }

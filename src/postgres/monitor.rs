@@ -29,12 +29,10 @@ pub use report::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
 use super::client::{Settings, connect, renew_after};
 use super::danger::Danger;
 use crate::config::{Config, SourceMode, WalVolume};
-use crate::postgres::backend::Postgres;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::Relay;
 use crate::relay::report::state::RelayStatus;
 use look::{Looker, free_bytes, inbox_duplicates};
 use tables::TableMonitor;
@@ -71,8 +69,8 @@ struct Job {
 
 impl SlotMonitor {
     /// Begins to watch the slot of `relay`. Must be called in a runtime.
-    pub fn start(relay: &Relay<Postgres>) -> Self {
-        let (jobs, job) = watch::channel(Job::of(relay));
+    pub fn start(config: &Config, settings: &Settings, relay: Receiver<RelayStatus>) -> Self {
+        let (jobs, job) = watch::channel(Job::of(config, settings, relay));
         let (sender, reports) = watch::channel(SlotReport::default());
         tokio::spawn(Monitor::new(sender, &job.borrow()).run(job.clone()));
         Self { reports, jobs }
@@ -80,15 +78,14 @@ impl SlotMonitor {
 
     /// Watches for the relay that takes over in this process, with another configuration of the same name.
     /// What was seen so far is remembered, so lag and forecast go on, and so do the reports.
-    pub fn turn_to(&self, relay: &Relay<Postgres>) {
-        self.jobs.send_replace(Job::of(relay));
+    pub fn turn_to(&self, config: &Config, settings: &Settings, relay: Receiver<RelayStatus>) {
+        self.jobs.send_replace(Job::of(config, settings, relay));
     }
 }
 
 impl Job {
-    fn of(relay: &Relay<Postgres>) -> Self {
-        let Relay { config, backend, .. } = relay;
-        Self { config: config.clone(), settings: backend.settings.clone(), relay: relay.status() }
+    fn of(config: &Config, settings: &Settings, relay: Receiver<RelayStatus>) -> Self {
+        Self { config: config.clone(), settings: settings.clone(), relay }
     }
 
     /// Whether positions and looks of the job `before` can be compared with this one's.

@@ -48,6 +48,7 @@ pub struct Metrics {
     /// By a route with `refused: dead_letter`.
     pub events_dead: IntCounter,
     pub events_skipped: IntCounter,
+    pub late_events: IntCounter,
     pub seconds_since_confirm: Gauge,
     pub active: IntGauge,
     pub source_connected: IntGauge,
@@ -156,15 +157,19 @@ impl Metrics {
             events_refused: dropped.with_label_values(&["refused"]),
             events_dead: counter(
                 "events_dead_total",
-                "Events dead-lettered to a topic, an exchange or `pgoutbox.parked`",
+                "Events dead-lettered to a topic, an exchange or the table of parked events",
             )?,
             events_skipped: counter("events_skipped_total", "Events skipped by an operator")?,
+            late_events: counter(
+                "late_events_total",
+                "Cassandra rows that a sweep found behind the cursor",
+            )?,
             seconds_since_confirm: gauge(
                 "seconds_since_confirm",
-                "Seconds for which the confirmed position has not advanced although the WAL grew",
+                "Seconds for which the confirmed position has not advanced although the source has",
             )?,
-            active: flag("active", "1 while this relay holds the slot")?,
-            source_connected: flag("source_connected", "1 while replication is connected")?,
+            active: flag("active", "1 while this relay is the active one")?,
+            source_connected: flag("source_connected", "1 while the source is connected")?,
             alerts: AlertMetrics::new(r)?,
             cleaning: CleaningMetrics::new(r)?,
             reloads: counters("reloads_total", "Configuration reloads", &["outcome"])?,

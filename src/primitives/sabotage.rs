@@ -74,6 +74,8 @@ pub enum Fault {
     ForgetBrokers,
     /// Leaves parked events under the sink and ordering key of an earlier configuration.
     SkipReroute,
+    /// Completes a sweep of Cassandra buckets without sending the late rows that it finds.
+    SkipSweep,
 }
 
 /// Whether this build can commit faults at all.

@@ -67,6 +67,23 @@ pub enum Opened<S> {
     Standby(State),
 }
 
+impl<S> Opened<S> {
+    pub fn map<T>(self, wrap: impl FnOnce(S) -> T) -> Opened<T> {
+        let Stream { source, batches, start, store, storage, resender } = match self {
+            Self::Stream(stream) => *stream,
+            Self::Standby(state) => return Opened::Standby(state),
+        };
+        Opened::Stream(Box::new(Stream {
+            source: wrap(source),
+            batches,
+            start,
+            store,
+            storage,
+            resender,
+        }))
+    }
+}
+
 /// An open stream. Its handles are channels, so there is no dynamic call per event.
 #[derive(Debug)]
 pub struct Stream<S> {

@@ -74,7 +74,11 @@ impl<B: Backend> Relay<B> {
         })?;
         let (desk, requests) = Desk::new();
         Ok(Self {
-            publisher: Publisher::new(backend.cursor_name(&config), options.journal.clone()),
+            publisher: Publisher::new(
+                backend.cursor_name(&config),
+                config.source.group().map(str::to_owned),
+                options.journal.clone(),
+            ),
             config,
             backend,
             metrics: Arc::new(metrics),

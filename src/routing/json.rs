@@ -112,9 +112,9 @@ impl Form {
             _ => return Self::Text,
         };
         match type_oid {
-            types::BYTEA => Self::Binary,
+            types::BYTEA | types::BYTES => Self::Binary,
             types::BOOL => Self::Boolean,
-            types::JSON | types::JSONB => Self::Json,
+            types::JSON | types::JSONB | types::PAIRS => Self::Json,
             types::INT2 | types::INT4 | types::INT8 => Self::Number,
             types::NUMERIC | types::FLOAT4 | types::FLOAT8 => Self::Number,
             _ => Self::Text,

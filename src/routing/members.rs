@@ -1,4 +1,4 @@
-//! `headers_from`: the members of a JSON column as headers.
+//! `headers_from`: the members of a JSON column, or a column of pairs, as headers.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -31,6 +31,34 @@ pub(super) fn add(
         let index = u8::try_from(names.len()).ok().filter(|_| !name.contains('\0'));
         let value = value_of(value.get()).ok_or_else(obstacle)?;
         headers.values.push((index.ok_or_else(obstacle)?, value));
+        names.push(name.into());
+    }
+    headers.names = names.into();
+    Ok(())
+}
+
+/// Adds the pairs in the column at `column`. A header that is there already stays, unless its index is in `replaced`.
+pub(super) fn add_pairs(
+    row: &Row<'_>,
+    column: usize,
+    replaced: &[u8],
+    headers: &mut Headers,
+) -> Result<(), Obstacle> {
+    let mut pairs = row.pairs(column)?;
+    if pairs.is_empty() {
+        return Ok(());
+    }
+    let mut names = headers.names.to_vec();
+    let is_given = |index: u8| {
+        names.get(usize::from(index)).is_some_and(|known| pairs.iter().any(|it| *it.0 == **known))
+    };
+    headers.values.retain(|(index, _)| !(replaced.contains(index) && is_given(*index)));
+    pairs.retain(|(name, _)| headers.iter().all(|(known, _)| known != *name));
+    let obstacle =
+        || Obstacle::NotHeaders(row.name(&ValueSource::Column { index: column, type_oid: 0 }));
+    for (name, value) in pairs {
+        let index = u8::try_from(names.len()).ok().filter(|_| !name.contains('\0'));
+        headers.values.push((index.ok_or_else(obstacle)?, value.map(|it| row.share_part(it))));
         names.push(name.into());
     }
     headers.names = names.into();

@@ -38,7 +38,7 @@ impl MessageParts {
     pub(super) fn bind(config: &MessageConfig, shape: &Shape, headers: u8) -> Self {
         let content = match ValueSource::of(Role::Payload.name(), shape) {
             ValueSource::Column { type_oid: types::JSON | types::JSONB, .. } => Content::Json,
-            ValueSource::Column { type_oid: types::BYTEA, .. } => Content::Binary,
+            ValueSource::Column { type_oid: types::BYTEA | types::BYTES, .. } => Content::Binary,
             _ => Content::Text,
         };
         let partition = config.partition.as_ref().and_then(|column| column.parts.first());

@@ -4,12 +4,17 @@ use super::row::{subject, table_name};
 use crate::outbox::Shape;
 use crate::primitives::failure::{Class, Failure};
 
+/// The error code of an event that no route matches.
+pub const UNMATCHED: &str = "unmatched";
+
 #[derive(Debug)]
 pub(super) enum Obstacle {
     NoId,
     /// Only a logical message can lack one.
     NoPayload,
     NoRoute,
+    /// What the source found wrong with the row.
+    Malformed(String),
     /// A NULL where the destination needs a value.
     Null {
         column: String,
@@ -51,8 +56,9 @@ impl Obstacle {
             Self::NoPayload => {
                 ("no_payload", "its content is not a JSON object with a payload".to_owned(), None)
             }
+            Self::Malformed(defect) => ("malformed", defect.clone(), None),
             Self::NoRoute => (
-                "unmatched",
+                UNMATCHED,
                 "no route matches it".to_owned(),
                 Some("add a route for it or set `on_unmatched: drop`".to_owned()),
             ),

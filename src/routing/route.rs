@@ -12,7 +12,7 @@ use super::row::{Row, ValueSource, table_name};
 use super::target::Target;
 use super::template::Template;
 use super::{Content, Headers, RouteIndex, SinkIndex, members};
-use crate::config::{MatchConfig, RouteConfig};
+use crate::config::{Location, MatchConfig, RouteConfig};
 use crate::outbox::{Shape, types};
 
 #[derive(Debug)]
@@ -25,6 +25,10 @@ pub(super) struct Route {
     header_names: Arc<[Box<str>]>,
     headers: Vec<(u8, Template)>,
     headers_from: Option<ValueSource>,
+    /// The indexes of the default headers, which a row's own pairs replace.
+    defaults: Vec<u8>,
+    /// The [`types::SOURCE_HEADERS`] column.
+    source_headers: Option<usize>,
     pub(super) message: MessageParts,
     /// What goes in front of values; mostly nothing.
     prefix: Bytes,
@@ -64,6 +68,13 @@ impl Route {
             // A row can be older than a column that only a header shows.
             headers: headers.filter(|(_, header)| !header.lacks_a_column()).collect(),
             headers_from: headers_from.filter(|column| !column.is_missing()),
+            defaults: (0..=u8::MAX)
+                .zip(&config.headers)
+                .filter_map(|(index, (_, text))| {
+                    (text.location == Location::default()).then_some(index)
+                })
+                .collect(),
+            source_headers: shape.column_of_type(types::SOURCE_HEADERS),
             message,
             prefix: config.schema.as_ref().map(|schema| schema.prefix.clone()).unwrap_or_default(),
         })
@@ -112,8 +123,15 @@ impl Route {
             values.push((*index, value));
         }
         let mut headers = Headers { names: Arc::clone(&self.header_names), values };
-        if let Some(column) = &self.headers_from {
-            members::add(row, column, &mut headers)?;
+        if let Some(index) = self.source_headers {
+            members::add_pairs(row, index, &[], &mut headers)?;
+        }
+        match &self.headers_from {
+            Some(ValueSource::Column { index, type_oid: types::PAIRS }) => {
+                members::add_pairs(row, *index, &self.defaults, &mut headers)?;
+            }
+            Some(column) => members::add(row, column, &mut headers)?,
+            None => {}
         }
         Ok(headers)
     }

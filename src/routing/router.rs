@@ -23,7 +23,7 @@ use crate::config::{
     ColumnConfig, Config, ConfigError, Location, OnUnmatched, Refused, RouteConfig, SourceConfig,
     TableConfig, TimestampConfig, did_you_mean, nearest,
 };
-use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, types};
 use crate::primitives::failure::Failure;
 
 /// Shapes whose plan is kept: a table has a new one only when it is altered, or after a reconnect.
@@ -88,6 +88,8 @@ struct Plan {
     shape: Arc<Shape>,
     routes: Routes,
     ordering: Ordering,
+    /// The [`types::DEFECT`] column.
+    defect: Option<usize>,
 }
 
 impl Router {
@@ -181,6 +183,8 @@ impl Router {
         transaction: Transaction,
     ) -> Result<ControlFlow<Unwanted, impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, Obstacle>
     {
+        // First, because a route could drop the row for lack of a value that cannot be read.
+        plan.defect.map_or(Ok(()), |index| row.check_defect(index))?;
         // An event that nobody wants need not have anything.
         let taker = match plan.routes.first(row) {
             Ok(Some(Route { target: None, .. })) => return Ok(Break(Routed::Dropped)),
@@ -264,6 +268,7 @@ impl Router {
             shape: Arc::clone(shape),
             routes: Routes::new(routes.collect()),
             ordering: Ordering::new(shape, order_by),
+            defect: shape.column_of_type(types::DEFECT),
         }
     }
 

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::filter;
 use super::obstacle::Obstacle;
 use crate::config::{Filter, TemplatePart};
-use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Value, types};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Value, pairs, types};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::parse_hex;
 
@@ -20,6 +20,8 @@ pub(super) enum ValueSource {
         index: usize,
         type_oid: u32,
     },
+    /// The value of this name in the [`types::PAIRS`] column at this index.
+    Member(usize, String),
     /// Always the same.
     Constant(Bytes),
     Lsn,
@@ -62,9 +64,17 @@ impl ValueSource {
             Some(RoleSource::Literal(value)) => Self::Constant(value.clone()),
             Some(RoleSource::Missing) | None => match shape.column(name) {
                 Some(index) => Self::at(index, shape),
-                None => Self::Missing(name.into()),
+                None => Self::member(name, shape).unwrap_or_else(|| Self::Missing(name.into())),
             },
         }
+    }
+
+    /// `column.name`.
+    fn member(path: &str, shape: &Shape) -> Option<Self> {
+        let (column, name) = path.split_once('.')?;
+        let index = shape.column(column)?;
+        (shape.columns.get(index)?.type_oid == types::PAIRS)
+            .then(|| Self::Member(index, name.into()))
     }
 
     fn at(index: usize, shape: &Shape) -> Self {
@@ -134,6 +144,14 @@ impl<'e> Row<'e> {
                 Some(_) => "false".to_owned(),
                 None => return Ok(None),
             },
+            ValueSource::Column { index, type_oid: types::PAIRS } => match self.column(*index)? {
+                Some(bytes) => pairs::to_json(bytes),
+                None => return Ok(None),
+            },
+            ValueSource::Member(index, name) => {
+                let found = self.pairs(*index)?.into_iter().find(|(other, _)| other == name);
+                return Ok(found.and_then(|(_, value)| value).map(Cow::Borrowed));
+            }
             ValueSource::Column { index, .. } => {
                 return Ok(self.column(*index)?.map(Cow::Borrowed));
             }
@@ -214,10 +232,28 @@ impl<'e> Row<'e> {
     pub(super) fn name(&self, source: &ValueSource) -> String {
         match source {
             ValueSource::Column { index, .. } => self.column_name(*index),
+            ValueSource::Member(index, name) => format!("{}.{name}", self.column_name(*index)),
             ValueSource::Filtered(source, _) => self.name(source),
             // Never NULL, or never found.
             _ => String::new(),
         }
+    }
+
+    /// The pairs in the column at `index`; NULL has none.
+    pub(super) fn pairs(&self, index: usize) -> Result<Vec<pairs::Pair<'e>>, Obstacle> {
+        let Some(bytes) = self.column(index)? else { return Ok(Vec::new()) };
+        pairs::parse(bytes).ok_or_else(|| Obstacle::NotHeaders(self.column_name(index)))
+    }
+
+    /// A counted reference to part of one of the row's values.
+    pub(super) fn share_part(&self, part: &[u8]) -> Bytes {
+        self.event.tuple.share(part)
+    }
+
+    /// Fails if the source has found the row malformed. `index` is its [`types::DEFECT`] column.
+    pub(super) fn check_defect(&self, index: usize) -> Result<(), Obstacle> {
+        let defect = self.column(index)?.map(|text| String::from_utf8_lossy(text).into_owned());
+        defect.map_or(Ok(()), |defect| Err(Obstacle::Malformed(defect)))
     }
 
     fn column(&self, index: usize) -> Result<Option<&'e [u8]>, Obstacle> {

@@ -15,13 +15,12 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::alert::Alerts;
+use super::backend::AnyBackend;
 use super::http::{self, HttpServer};
+use super::monitor::Monitor;
 use super::signals::{Asked, SignalAsk};
 use super::status::Status;
 use crate::config::{Config, InputFile};
-use crate::postgres::backend::Postgres;
-use crate::postgres::monitor::SlotMonitor;
-use crate::postgres::retention::Cleaner;
 use crate::primitives::failure::Failure;
 use crate::relay::report::journal::Tone;
 use crate::relay::report::state::State;
@@ -36,22 +35,22 @@ const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
 /// What watches over a relay, and stays when the next one takes over.
 pub struct Service {
-    monitor: SlotMonitor,
+    monitor: Monitor,
     alerts: Alerts,
     server: Option<HttpServer>,
 }
 
 /// A relay that takes over, and its HTTP endpoint's address where that was taken beforehand.
-type Next = (Relay<Postgres>, Option<TcpListener>);
+type Next = (Relay<AnyBackend>, Option<TcpListener>);
 
 impl Service {
     /// Watches over `relay` from before it runs: a halt at its start is seen too.
     pub async fn start(
-        relay: &Relay<Postgres>,
+        relay: &Relay<AnyBackend>,
         bound: Option<TcpListener>,
     ) -> Result<Self, Failure> {
         let config = &relay.config;
-        let monitor = SlotMonitor::start(relay);
+        let monitor = Monitor::start(relay);
         let (status, alerts) = observe(relay, &monitor, None);
         let server = serve(bound, config.http_listen, status).await?;
         Ok(Self { monitor, alerts, server })
@@ -61,7 +60,7 @@ impl Service {
     /// those before.
     pub async fn run(
         mut self,
-        mut relay: Relay<Postgres>,
+        mut relay: Relay<AnyBackend>,
         mut asked: Asked,
     ) -> Result<(), Failure> {
         loop {
@@ -98,15 +97,15 @@ impl Service {
 
 /// The status of `relay`, and its alerts, which go on from those `before`.
 fn observe(
-    relay: &Relay<Postgres>,
-    monitor: &SlotMonitor,
+    relay: &Relay<AnyBackend>,
+    monitor: &Monitor,
     before: Option<&Alerts>,
 ) -> (Status, Alerts) {
     relay.journal.allow_payloads(relay.config.http_payloads);
     let status = Status {
         config: Arc::new(relay.config.clone()),
         relay: relay.status(),
-        slots: monitor.reports.clone(),
+        slots: monitor.reports(),
         metrics: Arc::clone(&relay.metrics),
         liveness: relay.liveness.clone(),
         alerts: Arc::default(),
@@ -134,7 +133,7 @@ async fn serve(
 /// Runs one relay, made from `config`, until it ends: by itself, by a stop, or because the next is ready.
 /// `listen` is where its HTTP endpoint answers.
 async fn run_one(
-    relay: Relay<Postgres>,
+    relay: Relay<AnyBackend>,
     config: &Config,
     listen: Option<SocketAddr>,
     asked: &mut Asked,
@@ -143,7 +142,7 @@ async fn run_one(
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
     let status = relay.status();
     let stands_by = move || matches!(status.borrow().state, State::Standby { .. });
-    let _cleaner = Cleaner::start(config, &relay.backend.settings, Arc::clone(&metrics), stands_by);
+    let _cleaner = relay.backend.start_cleaner(config, Arc::clone(&metrics), stands_by);
     let prepare = || tokio::spawn(prepare(config.clone(), listen, options.clone()));
     let (ask, stop) = Stop::new();
     let mut relay = pin!(relay.run(stop));
@@ -202,7 +201,7 @@ async fn prepare(
         let fix = "restart the relay; its name is used in metrics and database connections";
         return Err(Failure::configuration(message).fix(fix));
     }
-    let backend = Postgres::new(&config)?;
+    let backend = AnyBackend::new(&config)?;
     let next = Relay::new(config, backend, options)?;
     next.try_start(&running).await?;
     let bound = match next.config.http_listen {

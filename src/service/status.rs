@@ -32,6 +32,11 @@ pub use headline::{Headline, WalRoom};
 pub use line::StatusLine;
 pub use lines::lines;
 
+/// A consumer group's status omits these fields, and its `monitor` has only those.
+const POSTGRES_FIELDS: [&str; 5] =
+    ["slot", "confirmed", "received", "confirmed_lag_bytes", "publication_gap"];
+const GROUP_MONITOR_FIELDS: [&str; 3] = ["looked_at", "failure", "lag_seconds"];
+
 /// Everything that can be asked about one relay.
 #[derive(Clone, Debug)]
 pub struct Status {
@@ -83,7 +88,18 @@ impl Status {
 
     /// The relay's status as a JSON object.
     pub fn json(&self) -> serde_json::Result<String> {
-        serde_json::to_string_pretty(&self.answer())
+        let answer = self.answer();
+        if answer.relay.group.is_none() {
+            return serde_json::to_string_pretty(&answer);
+        }
+        let mut json = serde_json::to_value(answer)?;
+        if let Some(fields) = json.as_object_mut() {
+            fields.retain(|name, _| !POSTGRES_FIELDS.contains(&name.as_str()));
+        }
+        if let Some(fields) = json.get_mut("monitor").and_then(serde_json::Value::as_object_mut) {
+            fields.retain(|name, _| GROUP_MONITOR_FIELDS.contains(&name.as_str()));
+        }
+        serde_json::to_string_pretty(&json)
     }
 
     pub fn answer(&self) -> StatusAnswer {
@@ -95,6 +111,7 @@ impl Status {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_seconds: now.seconds_since(relay.started_at),
             events_received: self.metrics.events_received.get(),
+            late_events: relay.group.as_ref().map(|_| self.metrics.late_events.get()),
             confirmed_lag_bytes: confirmed_lag(&relay, &monitor),
             oldest_unacknowledged_seconds: oldest_age(&relay, now),
             monitor_age_seconds: monitor.looked_at.map(|at| now.seconds_since(at)),
@@ -123,6 +140,9 @@ pub struct StatusAnswer {
     pub uptime_seconds: f64,
     /// Events that it has read in that time.
     pub events_received: u64,
+    /// Rows that sweeps have found in that time; only with Cassandra.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub late_events: Option<u64>,
     /// `None` if there is no slot, or the server has not reported anything yet.
     pub confirmed_lag_bytes: Option<u64>,
     /// `None` if nothing is unsettled.

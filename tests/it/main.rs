@@ -21,6 +21,7 @@ mod routing;
 mod sink;
 mod relay;
 mod postgres;
+mod cassandra;
 mod admin;
 mod service;
 mod cli;

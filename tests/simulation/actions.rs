@@ -21,6 +21,7 @@ impl fmt::Display for History {
 pub enum Setting {
     Refused(&'static str),
     DeadLetterTopic,
+    AttemptLimit,
     OnUnmatched(&'static str),
     SmallWindow,
     SmallStore,

@@ -98,9 +98,14 @@ impl World<'_> {
     }
 
     fn abandons_poison(&self) -> bool {
-        [Setting::Refused("drop"), Setting::Refused("dead_letter"), Setting::DeadLetterTopic]
-            .into_iter()
-            .any(|it| self.has(it))
+        [
+            Setting::Refused("drop"),
+            Setting::Refused("dead_letter"),
+            Setting::DeadLetterTopic,
+            Setting::AttemptLimit,
+        ]
+        .into_iter()
+        .any(|it| self.has(it))
     }
 
     pub fn observe_sink(&mut self, observation: Observation) -> Checked {

@@ -1,5 +1,6 @@
-//! The contract of `src/relay/store.rs`. Every case runs against the in-memory store and the PostgreSQL worker.
+//! The contract of `src/relay/store.rs`. Every case runs against the in-memory store and both backends.
 
+mod cassandra;
 mod subjects;
 
 use pgoutbox::internals::failure::Failure;
@@ -24,6 +25,11 @@ macro_rules! cases {
             }
 
             #[tokio::test]
+            async fn cassandra() {
+                super::$case(&mut super::cassandra::Cassandra::new().await).await;
+            }
+
+            #[tokio::test]
             async fn postgres() {
                 with_postgres(async |store| super::$case(store).await).await;
             }
@@ -45,7 +51,7 @@ async fn an_event_is_loaded_as_it_was_parked(store: &mut impl Subject) {
     let (before, event) = (store.open(0).await.barrier, rejected(1, 3));
     let answer = store.call(StoreJob::Park(vec![event.clone()])).await;
     let StoreAnswer::Parked(Ok(receipt)) = answer else { panic!("{answer:?}") };
-    assert!(receipt.missing.is_empty() && receipt.barrier > before);
+    assert!(receipt.missing.is_empty() && store.is_later(receipt.barrier, before));
     let loaded = load(store, &[1], 1).await;
     assert_eq!(format!("{:?}", loaded[0].events), format!("{:?}", [event]));
 }
@@ -104,7 +110,7 @@ async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl Subject) 
             .call(StoreJob::Remove(vec![place(1), place(2)], vec![(place(2), refusal(1))]))
             .await;
         assert!(
-            matches!(answer, StoreAnswer::Removed { events: 1, barrier } if barrier > before),
+            matches!(answer, StoreAnswer::Removed { events: 1, barrier } if store.is_later(barrier, before)),
             "{answer:?}"
         );
         let left = content(store).await;

@@ -44,16 +44,19 @@ pub fn routed_config(settings: &[Setting], routing: Routing) -> Rc<Config> {
 
 fn parse(settings: &[Setting], routing: Routing) -> Config {
     let (mut policy, mut rest, mut window) = ("refused: park".to_owned(), String::new(), 64);
+    let mut parking = Vec::new();
     for setting in settings {
         match setting {
             Setting::Refused(word) => policy = format!("refused: {word}"),
             Setting::DeadLetterTopic => policy = "dead_letter: {topic: dead}".to_owned(),
             Setting::OnUnmatched(word) => rest += &format!("on_unmatched: {word}\n"),
             Setting::SmallWindow => window = 4,
-            Setting::SmallStore => rest += "parking: {max_events: 3}\n",
+            Setting::SmallStore => parking.push("max_events: 3"),
+            Setting::AttemptLimit => parking.push("max_attempts: 2"),
             Setting::RateLimit => rest += "max_rate: 20\n",
         }
     }
+    rest += &format!("parking: {{{}}}\n", parking.join(", "));
     let route = |topic| {
         let (name, sink) = (TOPIC_NAMES[topic], routing.sink_name(routing.broker(topic)?));
         Some(format!(

@@ -68,6 +68,7 @@ pub fn history(seed: u64) -> History {
         (0.4, Setting::SmallWindow),
         (0.15, Setting::SmallStore),
         (0.1, Setting::RateLimit),
+        (0.15, Setting::AttemptLimit),
     ];
     let kinds = [
         (0.6, Kind::Poison),

@@ -153,3 +153,44 @@ alerts:
     - manual_table_gaps: {above: 0}
     - holding_transaction_seconds: {above: 1m}
     - monitor_up: {above: 0}
+---
+source:
+  cassandra:
+    contact_points: ["a:9042"]
+    datacenter: dc1
+    user: relay
+    password: secret
+    tls: {}
+    verify_address: false
+    keyspace: shop
+    table: outbox_events
+    columns: {topic: topic, partition_id: partition_id, bucket: bucket, offset: offset, key: key, value: value, payload_version: payload_version, headers: headers}
+    lock_table: consumer_lock
+    lock_columns: {group_id: group_id, topic: topic, partition_id: partition_id, offset: offset, locked_till: locked_till}
+    group: billing
+    topics: [orders]
+    partitions: 4
+    shard: {index: 0, of: 2}
+    buckets: {minutes: "%Y%m%d%H%M", time_zone: "+03:00"}
+    delay: 10s
+    sweeps: [1m]
+    consistency: quorum
+    page_size: 100
+    poll_interval: 1s
+    lease: 15s
+    retention: {keep: 3d}
+    window: {bytes: 16MiB, events: 100}
+    max_event_size: 1MiB
+parking: {max_attempts: 5}
+alerts: {rules: [{lag_seconds: {above: 1m}}]}
+---
+source:
+  cassandra:
+    contact_points: a
+    user: relay
+    password_command: "cat password"
+    keyspace: shop
+    group: billing
+    topics: orders
+    partitions: 1
+    buckets: {pool: [a, b]}

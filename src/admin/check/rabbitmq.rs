@@ -67,7 +67,7 @@ fn too_large(subject: &str, limit: usize, max_event_size: usize) -> Option<Findi
     );
     (max_event_size > limit).then(|| {
         Finding::warning(subject, message).fix(format!(
-            "`max_event_size: {limit}` under `source.postgres`; or set both `max_message_size = \
+            "`max_event_size: {limit}` in the source's settings; or set both `max_message_size = \
              {max_event_size}` in rabbitmq.conf and `max_message_size: {max_event_size}` in the \
              sink, which cannot query the broker's limit"
         ))

@@ -14,23 +14,24 @@ use crate::net::registry;
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Finding;
 use crate::primitives::failure::{Class, Failure};
+use crate::routing::Destination;
 use crate::sink::start::{FixedDestinations, Trial, try_sinks};
 
 /// How long reading rows may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Starts every sink and stops it again, and looks at the routes and at every broker. Rows are read over
-/// `session`, if there is one. Fails only where the configuration cannot be compiled.
+/// `session`, if there is one; otherwise `rows` has their sinks and destinations. Fails only where the configuration cannot be compiled.
 pub(super) async fn ask(
     config: &Config,
     session: Option<&SqlSession>,
+    mut rows: Vec<(usize, Destination)>,
 ) -> Result<Vec<Finding>, Failure> {
     let trials = try_sinks(config).await?;
     let mut findings = scatter::scatters(config);
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
         findings.push(of_schema(schema).await);
     }
-    let mut rows = Vec::new();
     let depends_on_events = config.routes.iter().any(|route| route.target.depends_on_events());
     if let Some(session) = session.filter(|_| depends_on_events) {
         match within(PATIENCE, rows::destinations(config, session)).await {

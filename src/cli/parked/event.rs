@@ -91,7 +91,8 @@ fn state(event: &ParkedLine) -> Vec<StatusLine> {
         ),
         Fate::Halted => (
             "halted",
-            "PostgreSQL retains WAL until this event is delivered or skipped".to_owned(),
+            "the relay's position cannot advance until this event is delivered or skipped"
+                .to_owned(),
             Tone::Bad,
         ),
         Fate::Dead => {

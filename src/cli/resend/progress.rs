@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::admin::resend::ResendJobs;
+use crate::admin::resend::ResendStore;
 use crate::cli::screen::{Screen, StatusLine, Tone};
 use crate::cli::unwritable;
 use crate::config::Config;
@@ -23,7 +23,7 @@ const STILL: u32 = 3;
 
 /// Shows how far the last request is until it is done. `wake` fails if no relay is there to do it.
 pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
-    jobs: &ResendJobs<'_>,
+    jobs: &impl ResendStore,
     config: &Config,
     wake: impl Fn() -> F,
 ) -> Result<(), Failure> {

@@ -28,6 +28,8 @@ pub enum AlertMetric {
     SlotUnreadWalBytes,
     /// Age of the oldest WAL that is not confirmed.
     SlotLagSeconds,
+    /// How far a Cassandra group is behind, without its configured delay.
+    LagSeconds,
     /// Rows that are not sent yet, where tables are polled.
     UnsentEvents,
     /// What can still be written before the slot may be lost.
@@ -87,7 +89,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 36] = {
+const METRICS: [(AlertMetric, &str, Unit); 37] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -104,6 +106,7 @@ const METRICS: [(AlertMetric, &str, Unit); 36] = {
         (M::SlotUnlimitedWalBytes, "slot_unlimited_wal_bytes", Unit::Bytes),
         (M::SlotUnreadWalBytes, "slot_unread_wal_bytes", Unit::Bytes),
         (M::SlotLagSeconds, "slot_lag_seconds", Unit::Seconds),
+        (M::LagSeconds, "lag_seconds", Unit::Seconds),
         (M::UnsentEvents, "unsent_events", Unit::Count),
         (M::SlotSafeWalBytes, "slot_safe_wal_bytes", Unit::Bytes),
         (M::SlotSecondsToExhaustion, "slot_seconds_to_exhaustion", Unit::Seconds),
@@ -141,6 +144,23 @@ impl AlertMetric {
 
     pub fn unit(self) -> Unit {
         self.entry().map_or(Unit::Count, |(.., unit)| unit)
+    }
+
+    /// Whether a relay with this kind of source has the metric.
+    pub fn applies(self, is_cassandra: bool) -> bool {
+        let needs_postgres = self.name().starts_with("slot_")
+            || matches!(
+                self,
+                Self::UnsentEvents
+                    | Self::SecondsSinceConfirm
+                    | Self::MissingPartitions
+                    | Self::WalsenderSynchronous
+                    | Self::PublicationGap
+                    | Self::TableGaps
+                    | Self::ManualTableGaps
+                    | Self::HoldingTransactionSeconds
+            );
+        if is_cassandra { !needs_postgres } else { self != Self::LagSeconds }
     }
 
     pub(super) fn named(wanted: &str) -> Option<Self> {

@@ -36,13 +36,14 @@ type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u6
 
 /// `deploy/prometheus` has the same rules.
 #[rustfmt::skip]
-const DEFAULTS: [DefaultRule; 29] = {
+const DEFAULTS: [DefaultRule; 30] = {
     use Bound::{Above, Below};
     use Severity::{Critical, Warning};
     [
         ("PgoutboxBacklog", "backlog", Warning, M::WindowEvents, Above, 10_000.0, 5_000.0, 300),
         ("PgoutboxSlotLagBytes", "slot-lag-bytes", Warning, M::SlotConfirmedLagBytes, Above, GIB, 768.0 * MIB, 300),
         ("PgoutboxSlotLagSeconds", "slot-lag-seconds", Warning, M::SlotLagSeconds, Above, 5.0 * MINUTE, MINUTE, 30),
+        ("PgoutboxLag", "lag", Warning, M::LagSeconds, Above, 5.0 * MINUTE, MINUTE, 30),
         ("PgoutboxSlotExhaustion", "slot-exhaustion", Warning, M::SlotSecondsToExhaustion, Below, 6.0 * HOUR, 8.0 * HOUR, 120),
         ("PgoutboxSlotExhaustionImminent", "slot-exhaustion", Critical, M::SlotSecondsToExhaustion, Below, HOUR, 2.0 * HOUR, 30),
         ("PgoutboxDiskExhaustion", "disk-exhaustion", Warning, M::SlotSecondsToFullDisk, Below, 6.0 * HOUR, 8.0 * HOUR, 120),

@@ -27,7 +27,12 @@ fn without_a_section_the_defaults_are_on_and_there_is_no_receiver() {
     let lag = rule(&alerts, "PgoutboxSlotLagSeconds");
     assert_eq!((lag.threshold, lag.clear, lag.wait), (300.0, 60.0, Duration::from_secs(30)));
     assert_eq!(lag.runbook_url.as_deref(), Some("docs/runbooks/slot-lag-seconds.md"));
-    assert_eq!(alerts.rules, AlertRule::defaults("docs/runbooks"));
+    assert_eq!(alerts.rules, postgres_defaults());
+}
+
+fn postgres_defaults() -> Vec<AlertRule> {
+    let all = AlertRule::defaults("docs/runbooks");
+    all.into_iter().filter(|rule| rule.name != "PgoutboxLag").collect()
 }
 
 #[test]
@@ -106,7 +111,7 @@ fn every_key_is_read() {
     let halted = rule(&alerts, "PgoutboxHalted");
     assert_eq!(halted.runbook_url.as_deref(), Some("https://wiki/halted"));
     assert!(alerts.rules.iter().all(|rule| rule.name != "PgoutboxSlotLagSeconds"));
-    assert_eq!(alerts.rules.len(), AlertRule::defaults("docs/runbooks").len() + 1);
+    assert_eq!(alerts.rules.len(), postgres_defaults().len() + 1);
 }
 
 #[test]

@@ -174,13 +174,13 @@ impl Parker {
             StoreAnswer::Parked(Ok(receipt)) => self.on_parked(cx, &receipt),
             StoreAnswer::Parked(Err(failure)) => {
                 if self.queues.why_not_written().is_none() {
-                    warn!(%failure, "cannot write to `pgoutbox.parked`; undeliverable events stay in memory");
+                    warn!(%failure, "cannot store parked events; undeliverable events stay in memory");
                 }
                 self.queues.not_written(failure, cx.now.instant);
             }
             StoreAnswer::Loaded(Ok(pages)) => self.on_loaded(cx, pages),
             StoreAnswer::Loaded(Err(failure)) => {
-                warn!(%failure, "cannot read `pgoutbox.parked`");
+                warn!(%failure, "cannot read parked events");
                 self.queues.not_loaded(cx.now.instant);
             }
             StoreAnswer::Removed { events, barrier } => self.on_removed(cx, events, barrier),

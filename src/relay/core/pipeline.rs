@@ -37,6 +37,7 @@ pub(super) struct Limits {
     pub(super) window_bytes: usize,
     pub(super) max_event_size: usize,
     pub(super) parked: ParkedTotals,
+    pub(super) max_attempts: Option<u32>,
     pub(super) grace_period: Duration,
     pub(super) on_halt: OnHalt,
 }
@@ -58,6 +59,7 @@ impl Pipeline {
                 events: config.parking.max_events as u64,
                 bytes: config.parking.max_bytes,
             },
+            max_attempts: config.parking.max_attempts,
             grace_period: config.grace_period,
             on_halt: config.on_halt,
         };

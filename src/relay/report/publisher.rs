@@ -15,10 +15,15 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    pub fn new(slot: Option<String>, journal: Journal) -> Self {
+    pub fn new(slot: Option<String>, group: Option<String>, journal: Journal) -> Self {
         let now = Timestamp::now();
-        let status =
-            RelayStatus { slot, started_at: now, state_since: now, ..RelayStatus::default() };
+        let status = RelayStatus {
+            slot,
+            group,
+            started_at: now,
+            state_since: now,
+            ..RelayStatus::default()
+        };
         Self { status: watch::Sender::new(status), journal }
     }
 

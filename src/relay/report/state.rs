@@ -40,7 +40,7 @@ pub enum State {
 
 impl Default for State {
     fn default() -> Self {
-        Self::Starting { reason: "connecting to PostgreSQL and the brokers".to_owned() }
+        Self::Starting { reason: "connecting to the database and the brokers".to_owned() }
     }
 }
 
@@ -140,6 +140,9 @@ pub struct RelayStatus {
     pub state_since: Timestamp,
     /// The slot; `None` before a temporary one has its name.
     pub slot: Option<String>,
+    /// The consumer group of a source that has a lease instead of a slot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// The position last confirmed to the server.
     pub confirmed: Position,
     /// The end of the server's WAL, as last heard from it.
@@ -179,12 +182,24 @@ impl RelayStatus {
 
     /// Why the relay does not stream; of one in standby, who does.
     pub fn reason(&self) -> String {
-        let slot =
-            self.slot.as_ref().map_or("the slot".to_owned(), |slot| format!("slot `{slot}`"));
         match &self.state {
-            State::Standby { holder } => format!("{slot} is held by {holder}"),
+            State::Standby { holder } => format!("{} is held by {holder}", self.stream_name()),
             state => state.reason().unwrap_or_default().to_owned(),
         }
+    }
+
+    /// What the relay reads, for messages.
+    pub fn stream_name(&self) -> String {
+        match (&self.group, &self.slot) {
+            (Some(group), _) => format!("group `{group}`"),
+            (None, Some(slot)) => format!("slot `{slot}`"),
+            (None, None) => "the slot".to_owned(),
+        }
+    }
+
+    /// What the active relay holds, for messages.
+    pub fn lock_name(&self) -> &'static str {
+        if self.group.is_some() { "the lease" } else { "the slot" }
     }
 
     /// Whether this sink, or a destination of it, takes nothing: as it reports itself, or since a refused event holds the

@@ -46,7 +46,7 @@ impl Readings {
         let cause = match state {
             State::Streaming => return each(self.disconnected(), blocked),
             State::Standby { holder } => {
-                format!("the relay is on standby: {holder} holds the slot")
+                format!("the relay is on standby: {holder} holds {}", self.relay.lock_name())
             }
             _ => format!("the relay is {}: {}", state.name(), state.reason().unwrap_or_default()),
         };

@@ -77,6 +77,7 @@ impl Readings {
             },
             M::SlotUnreadWalBytes => monitor?.unread_wal_bytes.map(|bytes| bytes as f64),
             M::SlotLagSeconds => monitor?.lag_seconds,
+            M::LagSeconds => relay.group.as_ref().and(monitor?.lag_seconds),
             M::UnsentEvents => monitor?.unsent_events.map(|events| events as f64),
             M::SlotSafeWalBytes => or_no_limit(slot?.safe_wal_size.map(|bytes| bytes as f64)),
             M::SlotSecondsToExhaustion => or_no_limit(monitor?.seconds_to_exhaustion),
@@ -113,7 +114,7 @@ impl Readings {
     /// `None` if nothing is wrong, because a rule may also fire on the good side of a figure.
     fn words(&self, metric: M, shown: &str) -> Option<Words> {
         let Self { relay, slot: report, .. } = self;
-        let slot = relay.slot.as_ref().map_or("the slot".to_owned(), |it| format!("slot `{it}`"));
+        let slot = relay.stream_name();
         let late = |headline: String| (headline, self.why_not_confirmed(), None);
         let kept = |headline: String, fix: Option<Remedy>| {
             (headline, self.why_wal_is_kept(), fix.map(|fix| fix.render(report.managed.as_ref())))
@@ -137,6 +138,7 @@ impl Readings {
                 late(format!("the oldest unpublished row was written {shown} ago"))
             }
             M::SlotLagSeconds => late(format!("{slot} is {shown} behind the server")),
+            M::LagSeconds => late(format!("{slot} is {shown} behind, not counting its delay")),
             M::UnsentEvents => late(format!("the polled tables have {shown} unpublished rows")),
             M::SlotUnreadWalBytes => late(format!("{shown} of WAL for {slot} has not been read")),
             M::SlotRetainedWalBytes => {
@@ -195,7 +197,7 @@ impl Readings {
             }
             M::MonitorUp => {
                 let cause = report.failure.clone().unwrap_or_default();
-                let headline = "the slot cannot be monitored".to_owned();
+                let headline = format!("{} cannot be monitored", relay.lock_name());
                 (headline, vec![(cause, None)], Some(CHECK.to_owned()))
             }
             M::WindowFull if shown == "0" => return None,

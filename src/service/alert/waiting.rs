@@ -5,7 +5,7 @@ use super::readings::Readings;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::relay::report::state::{HoldsBack, ObstacleStatus, ParkedStatus, decide};
 
-const AT_LIMIT: &str = "parking stops at either limit: events then accumulate in memory, and after that in the server's WAL";
+const AT_LIMIT: &str = "parking stops at either limit: events then accumulate in memory, and after that in the database";
 
 impl Readings {
     /// How many events are parked.

@@ -174,7 +174,7 @@ fn named(mut request: ParkedRequest, peer: IpAddr) -> ParkedRequest {
 
 /// Why a relay in standby does nothing.
 fn elsewhere(holder: &str) -> Failure {
-    Failure::transient(format!("this relay is in standby: the slot is held by {holder}"))
+    Failure::transient(format!("this relay is in standby: the source is held by {holder}"))
         .fix("send the request to the active relay: `--url http://HOST:PORT`")
 }
 

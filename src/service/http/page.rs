@@ -29,6 +29,9 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 struct PageAnswer {
     name: String,
     version: String,
+    /// Set for a source without a WAL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<String>,
     now: Timestamp,
     /// For the next `?after=`: everything that was written down up to here is in this answer.
     last: u64,
@@ -146,6 +149,7 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
         check: served.checks.report(),
         hour: asked("hour").map(|_| journal.hour()),
         sinks: answer.relay.sinks,
+        group: answer.relay.group,
         name: answer.name,
         version: answer.version,
         now,

@@ -71,7 +71,7 @@ async fn not_ready_says_why_and_the_known_fix() {
     check(
         &get_path(&server, "/readyz").await,
         503,
-        "starting: connecting to PostgreSQL and the brokers\n",
+        "starting: connecting to the database and the brokers\n",
     );
     let reason = "event `1` is too large".to_owned();
     let halted = State::Halted { reason, fix: Some("parked skip --id 1".to_owned()) };

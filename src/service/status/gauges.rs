@@ -24,13 +24,14 @@ pub(super) fn gauges(
     // What was seen before the server went away may be long out of date.
     let unknown = SlotReport::default();
     let monitor = if monitor.failure.is_none() { monitor } else { &unknown };
-    let gauges = [
-        vec![up, lag],
-        of_relay(relay, now),
-        of_slot(monitor),
-        of_server(monitor),
-        of_gaps(monitor),
-    ];
+    let has_group = relay.group.is_some();
+    let group_lag = monitor.lag_seconds.filter(|_| has_group);
+    let group_lag =
+        one("lag_seconds", "How far a Cassandra group is behind, without its delay", group_lag);
+    let mut gauges = vec![vec![up, group_lag], of_relay(relay, now)];
+    if !has_group {
+        gauges.extend([vec![lag], of_slot(monitor), of_server(monitor), of_gaps(monitor)]);
+    }
     gauges.into_iter().flatten().collect()
 }
 
@@ -38,7 +39,7 @@ fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
     let age = oldest_age(relay, now).unwrap_or(0.0);
     let waiting = number(Some(relay.parked.waiting));
     let figure = |figure: fn(&ParkedStatus) -> u64| number(relay.parked.table().map(figure));
-    let gap = flag(relay.publication_gap.is_some());
+    let gap = flag(relay.publication_gap.is_some()).filter(|_| relay.group.is_none());
     let state = |name| (name, flag(name == relay.state.name()));
     let by_sink = |name, help, is_set: &dyn Fn(&SinkStatus) -> bool| {
         each(name, help, "sink", relay.sinks.iter().map(|it| (&*it.name, flag(is_set(it)))))
@@ -63,16 +64,8 @@ fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
             "Events in memory that were rejected or wait behind a rejected event",
             waiting,
         ),
-        one(
-            "parked_events",
-            "Events in `pgoutbox.parked` awaiting delivery",
-            figure(|it| it.events),
-        ),
-        one(
-            "parked_bytes",
-            "Bytes of parked and dead-lettered events in `pgoutbox.parked`",
-            figure(|it| it.bytes),
-        ),
+        one("parked_events", "Parked events awaiting delivery", figure(|it| it.events)),
+        one("parked_bytes", "Bytes of parked and dead-lettered events", figure(|it| it.bytes)),
         one("parked_keys", "Ordering keys with parked events", figure(|it| it.keys)),
         one(
             "parked_share",

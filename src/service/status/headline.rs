@@ -39,7 +39,11 @@ impl Headline {
             State::Halted { fix: Some(fix), .. } => (Tone::Bad, relay.reason(), Some(fix.clone())),
             State::Standby { .. } => (
                 Tone::Good,
-                format!("{}; this relay takes over when the slot is released", relay.reason()),
+                format!(
+                    "{}; this relay takes over when {} is released",
+                    relay.reason(),
+                    relay.lock_name()
+                ),
                 None,
             ),
             state => (state.tone(), relay.reason(), fix_of_alert),

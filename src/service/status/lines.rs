@@ -42,7 +42,10 @@ fn relay(status: &StatusAnswer) -> StatusLine {
     let uptime = show_seconds(*uptime_seconds);
     let reconnects = match relay.reconnects {
         0 => String::new(),
-        count => format!(", {} to PostgreSQL", counted(count, "reconnect")),
+        count => {
+            let source = if relay.group.is_some() { "Cassandra" } else { "PostgreSQL" };
+            format!(", {} to {source}", counted(count, "reconnect"))
+        }
     };
     StatusLine::new("relay", format!("{name}, version {version}, up for {uptime}{reconnects}"))
 }

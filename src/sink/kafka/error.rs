@@ -67,7 +67,7 @@ pub(super) fn too_large_for_client(size: usize) -> Failure {
     let message = format!("an event of {size} bytes exceeds the Kafka producer's size limit");
     Failure::new(Class::Poison, message)
         .code(name(Code::MessageSizeTooLarge))
-        .fix("raise `source.postgres.max_event_size`, which determines that limit")
+        .fix("raise the source's `max_event_size`, which determines that limit")
 }
 
 /// Where an operator's commands connect to, and who we are there.

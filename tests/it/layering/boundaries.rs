@@ -4,11 +4,12 @@ use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source, is_within};
 
 /// Crates, and the only modules that may use them.
-const OWNERS: [(&str, &[&str]); 5] = [
+const OWNERS: [(&str, &[&str]); 6] = [
     ("lapin", &["sink/rabbitmq"]),
     ("rdkafka", &["sink/kafka"]),
     ("prometheus", &["primitives/metrics", "service/status", "service/http"]),
     ("tokio_postgres", &["postgres", "admin"]),
+    ("scylla", &["cassandra/client", "cassandra/offset"]),
     ("clap", &["cli"]),
 ];
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source, is_within};
 
-const FOLDERS: [&str; 11] = [
+const FOLDERS: [&str; 12] = [
     "primitives",
     "config",
     "net",
@@ -14,6 +14,7 @@ const FOLDERS: [&str; 11] = [
     "sink",
     "relay",
     "postgres",
+    "cassandra",
     "admin",
     "service",
     "cli",
@@ -89,7 +90,7 @@ fn cycles(folder: &str, files: &[&str], sources: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn each_of_the_eleven_folders_uses_only_earlier_ones() {
+fn each_folder_uses_only_earlier_ones() {
     assert_eq!(modules_of("lib"), FOLDERS);
     assert_none(&order_violations("", &FOLDERS, &ALL));
 }
@@ -97,6 +98,11 @@ fn each_of_the_eleven_folders_uses_only_earlier_ones() {
 #[test]
 fn a_postgres_module_uses_only_earlier_ones() {
     assert_none(&order_violations("postgres/", &modules_of("postgres"), &ALL));
+}
+
+#[test]
+fn a_cassandra_module_uses_only_earlier_ones() {
+    assert_none(&order_violations("cassandra/", &modules_of("cassandra"), &ALL));
 }
 
 #[test]

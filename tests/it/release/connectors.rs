@@ -49,7 +49,11 @@ fn every_file_has_a_test() {
     let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/connectors")).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let files: BTreeSet<_> = names.filter(|name| name.ends_with(".yaml")).collect();
-    assert_eq!(files, TESTED.iter().map(|&name| name.to_owned()).collect());
+    // `cassandra::commands` has the test of the last one.
+    assert_eq!(
+        files,
+        TESTED.iter().chain(&["cassandra.yaml"]).map(|&name| name.to_owned()).collect()
+    );
 }
 
 const KAFKA_OUTBOX: &str = "

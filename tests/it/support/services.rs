@@ -154,6 +154,11 @@ pub(crate) fn debezium_libraries() -> String {
     variable("DEBEZIUM_LIBS")
 }
 
+/// The address of the shared Cassandra node.
+pub(crate) fn cassandra_node() -> String {
+    variable("CASSANDRA_NODES")
+}
+
 fn variable(name: &str) -> String {
     env::var(name).unwrap_or_else(|_| {
         panic!("{name} is not set: run `make test`, or eval \"$(dev/services env)\"")

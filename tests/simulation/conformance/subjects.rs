@@ -22,6 +22,11 @@ pub trait Subject {
     fn submit(&mut self, job: StoreJob);
     async fn answer(&mut self) -> StoreAnswer;
 
+    /// Whether a write's barrier is as it must be after an earlier one.
+    fn is_later(&self, barrier: Option<Position>, before: Option<Position>) -> bool {
+        barrier > before
+    }
+
     async fn call(&mut self, job: StoreJob) -> StoreAnswer {
         self.submit(job);
         self.answer().await

@@ -32,7 +32,7 @@ const BY_AGE: [(&str, i64, &str, i64); 4] = [
     (
         "message.timestamp.after.max.ms",
         SKEW,
-        "if the PostgreSQL clock is further ahead of the broker clock than this, events are \
+        "if the source clock is further ahead of the broker clock than this, events are \
          rejected and block their ordering keys",
         3_600_000,
     ),

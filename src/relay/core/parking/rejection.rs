@@ -14,7 +14,7 @@ use crate::relay::core::unsettled::Unsettled;
 use crate::relay::parked::{Fate, Refusal};
 use crate::relay::report::journal::SeenOutcome;
 use crate::relay::store::StoreJob;
-use crate::routing::{RouteIndex, Undeliverable, ordering_hash};
+use crate::routing::{RouteIndex, UNMATCHED, Undeliverable, ordering_hash};
 
 impl Parker {
     /// `attempts` is how often the broker rejected this very event; `None` if its destination or sink is blocked.
@@ -48,7 +48,8 @@ impl Parker {
             }
         }
         let refusal = convert::refusal(event.refusal.as_deref(), &cause, attempts.unwrap_or(1));
-        let fate = self.decide(cx, Some(event.event.route), &cause, cause.failure.is_of_event());
+        let (route, is_of_event) = (Some(event.event.route), cause.failure.is_of_event());
+        let fate = self.decide(cx, route, &cause, is_of_event, refusal.attempts);
         if fate == Some(Fate::Dead) {
             warn!(event = cause.event, reason = %cause.failure, "event permanently rejected; dead-lettering it");
             if let Some(letter) =
@@ -96,7 +97,7 @@ impl Parker {
             SeenOutcome::Refused,
             &cause.failure.to_string(),
         );
-        let Some(fate) = self.decide(cx, route, &cause, true) else {
+        let Some(fate) = self.decide(cx, route, &cause, true, 1) else {
             return cx.marks.settle(number);
         };
         let key = if is_unread {
@@ -124,8 +125,8 @@ impl Parker {
         earlier: Option<&Refusal>,
     ) {
         let cause = count_unroutable(cx, event);
-        let (fate, refusal) =
-            (self.decide(cx, event.route, &cause, true), convert::refusal(earlier, &cause, 1));
+        let refusal = convert::refusal(earlier, &cause, 1);
+        let fate = self.decide(cx, event.route, &cause, true, refusal.attempts);
         self.reject_stored(cx, tried, place, fate, cause, refusal);
     }
 
@@ -136,6 +137,7 @@ impl Parker {
         route: Option<RouteIndex>,
         cause: &Cause,
         is_skippable: bool,
+        attempts: u32,
     ) -> Option<Fate> {
         let (Cause { event, destination, failure, .. }, metrics) = (cause, &cx.pipeline.metrics);
         if is_skippable && cx.pipeline.skip.contains(event) {
@@ -156,6 +158,15 @@ impl Parker {
                 Some(Fate::Dead)
             }
             (Refused::Halt, _) => Some(Fate::Halted),
+            // An outage, or a missing topic or route, is no reason to break the order of a key.
+            _ if failure.is_of_event()
+                && failure.peer_code() != Some(UNMATCHED)
+                && self.has_store()
+                && cx.pipeline.limits.max_attempts.is_some_and(|most| attempts >= most) =>
+            {
+                metrics.events_dead.inc();
+                Some(Fate::Dead)
+            }
             _ => Some(Fate::Parked),
         }
     }

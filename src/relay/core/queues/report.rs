@@ -84,7 +84,7 @@ impl Parking {
     pub fn why_not_written(&self) -> Option<String> {
         if self.is_full() {
             return Some(format!(
-                "`pgoutbox.parked` is full: {} events, {} bytes (`parking.max_events`, `parking.max_bytes`)",
+                "the table of parked events is full: {} events, {} bytes (`parking.max_events`, `parking.max_bytes`)",
                 self.totals.events, self.totals.bytes
             ));
         }

@@ -256,7 +256,7 @@ fn a_limit_that_comes_near_is_told_with_what_follows() {
     check(&readings, M::ParkedShare, 0.9);
     let (_, explanation) = known(&readings, M::ParkedShare);
     insta::assert_snapshot!(explanation.headline, @"180 of at most 200 events are parked, using 12KiB of at most 1GiB");
-    assert!(explanation.cause.ends_with("after that in the server's WAL"), "{explanation:?}");
+    assert!(explanation.cause.ends_with("after that in the database"), "{explanation:?}");
 }
 
 #[test]

@@ -101,6 +101,7 @@ function display(said) {
   document.title = `${said.headline.state} – ${said.name}`;
   find("#name").textContent = said.name;
   find("#version").textContent = `pgoutbox ${said.version}`;
+  for (const part of [find("#room"), charts[0].figure]) part.hidden = Boolean(said.group);
   displayHeadline(said.headline, said.now);
   displayGaps(said);
   displayPosition(said);

@@ -19,6 +19,15 @@ const NAMED: usize = 3;
 /// Everything about the slot.
 pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     let monitor = &status.monitor;
+    if let Some(group) = &status.relay.group {
+        let lag = figure(monitor.lag_seconds, |lag| {
+            format!("{}, not counting the delay", show_seconds(lag))
+        });
+        let late = counted(status.late_events.unwrap_or_default(), "late row");
+        let lines =
+            [StatusLine::new("group", format!("{group}, {late}")), StatusLine::new("lag", lag)];
+        return lines.into_iter().chain(monitor_itself(monitor)).collect();
+    }
     if let Some(unsent) = monitor.unsent_events {
         let oldest = figure(monitor.lag_seconds, show_seconds);
         let text =

@@ -25,6 +25,7 @@ fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
         relay: relay.clone(),
         uptime_seconds: 11_520.0,
         events_received: 1_234_600,
+        late_events: None,
         confirmed_lag_bytes: Some(relay.confirmed_lag_bytes()),
         oldest_unacknowledged_seconds: relay.oldest_unacknowledged.map(|_| 12.5),
         monitor: monitor.clone(),

@@ -24,13 +24,19 @@ fn metrics_match_the_list() {
 
 #[test]
 fn alerts_match_the_list() {
-    let url = "postgres://relay@127.0.0.1/unused";
-    let settings =
-        Settings::from(json!({"source": {"postgres": {"url": url}}, "http": {"listen": "off"}}));
-    let output = Relay::subcommand(&settings, "alerts", &["list", "--json"]);
-    assert!(output.status.success(), "{output:?}");
-    let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let built_in = answer["alerts"].as_array().unwrap().iter().map(|rule| {
+    let cassandra = json!({"contact_points": "a", "keyspace": "k", "group": "g", "topics": "t", "partitions": 1});
+    let sources = [
+        json!({"postgres": {"url": "postgres://relay@127.0.0.1/unused"}}),
+        json!({"cassandra": cassandra}),
+    ];
+    let rules = sources.map(|source| {
+        let settings = Settings::from(json!({"source": source, "http": {"listen": "off"}}));
+        let output = Relay::subcommand(&settings, "alerts", &["list", "--json"]);
+        assert!(output.status.success(), "{output:?}");
+        let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
+        answer["alerts"].as_array().unwrap().clone()
+    });
+    let built_in = rules.iter().flatten().map(|rule| {
         let words = ["name", "severity", "metric"].map(|key| rule[key].as_str().unwrap());
         format!("built-in {}", words.join(" "))
     });

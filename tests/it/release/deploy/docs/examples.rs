@@ -39,7 +39,9 @@ fn load(block: &str) -> Result<Option<Config>, String> {
     if !SECTIONS.iter().any(|section| example.get(section).is_some()) {
         return Ok(None);
     }
-    let is_complete = document.pointer("/source/postgres/url").is_some();
+    let is_complete = ["/source/postgres/url", "/source/cassandra"]
+        .iter()
+        .any(|it| document.pointer(it).is_some());
     let text = if is_complete { block.into_owned() } else { completed(example.clone()) };
     let config = Config::parse(&text, None, &|_| Some("secret".to_owned()));
     config.map(Some).map_err(|error| error.to_string())

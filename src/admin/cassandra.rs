@@ -1,0 +1,185 @@
+//! The commands for a Cassandra source, in the terms that the command line prints.
+
+mod parked;
+mod resend;
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+pub use self::parked::ParkedEvents;
+pub use self::resend::GroupResends;
+use super::drop::{DropOptions, DropStep};
+use super::init::{InitObserver, InitOptions};
+use crate::cassandra::inventory;
+use crate::cassandra::offset::Offset;
+use crate::cassandra::outbox::{Bucket, Outbox, Projection, Row, RowId};
+use crate::cassandra::preflight::{Check, Connected, Outcome, SAMPLE};
+use crate::cassandra::retention::{self, Cleaned};
+use crate::cassandra::setup::{self, SetupOptions};
+use crate::cassandra::teardown::Teardown;
+use crate::config::{CassandraConfig, Config};
+use crate::outbox::Transaction;
+use crate::postgres::preflight::{Finding, Level};
+use crate::postgres::retention::{CleaningReport, HeldBack};
+use crate::primitives::failure::Failure;
+use crate::routing::{Destination, Routed, Router};
+
+/// Fails at the first of the options that was given.
+fn refuse_options<const N: usize>(options: [(&str, bool); N]) -> Result<(), Failure> {
+    match options.into_iter().find(|(_, is_given)| *is_given) {
+        Some((option, _)) => Err(Failure::configuration(format!("`{option}` needs PostgreSQL"))),
+        None => Ok(()),
+    }
+}
+
+fn setup_options(options: &InitOptions) -> Result<SetupOptions, Failure> {
+    refuse_options([
+        ("--url", options.url.is_some()),
+        ("--partitioned", options.partitioned),
+        ("--notify", options.notify),
+        ("--share-publication", options.share_publication),
+        ("--existing-where", options.existing_where.is_some()),
+    ])?;
+    Ok(SetupOptions {
+        create_table: options.create_table,
+        skip_existing: options.backfill == Some(false),
+        prune: options.prune,
+    })
+}
+
+/// `init --print`.
+pub fn script(cassandra: &CassandraConfig, options: &InitOptions) -> Result<String, Failure> {
+    Ok(setup::script(cassandra, setup_options(options)?.create_table))
+}
+
+pub async fn init(
+    config: &Config,
+    cassandra: &CassandraConfig,
+    options: &InitOptions,
+    observer: &mut dyn InitObserver,
+) -> Result<(), Failure> {
+    let mut report = |verb: &str, what: &str| observer.report(verb, what);
+    setup::init(&config.source, cassandra, setup_options(options)?, &mut report).await
+}
+
+/// The source's findings, and the sinks and destinations of a sample of its rows.
+pub(super) async fn check(
+    config: &Config,
+    cassandra: &CassandraConfig,
+) -> (Vec<Finding>, Vec<(usize, Destination)>) {
+    let connected = match Connected::open(config, cassandra).await {
+        Ok(connected) => connected,
+        Err(failure) => return (vec![Finding::from_failure("Cassandra", &failure)], Vec::new()),
+    };
+    let finding = |Check { subject, outcome }| match outcome {
+        Outcome::Ok(message) => Finding::ok(subject, message),
+        Outcome::Warning(failure) => {
+            Finding { severity: Level::Warning, ..Finding::from_failure(subject, &failure) }
+        }
+        Outcome::Error(failure) => Finding::from_failure(subject, &failure),
+    };
+    let findings = connected.checks(config).await.into_iter().map(finding).collect();
+    // A failure to read has its own finding.
+    (findings, destinations(config, &connected.outbox).await.unwrap_or_default())
+}
+
+async fn destinations(
+    config: &Config,
+    outbox: &Outbox,
+) -> Result<Vec<(usize, Destination)>, Failure> {
+    let (mut router, mut found) = (Router::new(config), HashSet::new());
+    let heads = inventory::sample(outbox, SAMPLE).await?;
+    for head in heads.iter().filter(|head| outbox.config.topics.contains(&head.topic)).take(50) {
+        let bucket = Bucket {
+            partition: head.partition.try_into().unwrap_or_default(),
+            name: (*head.bucket).into(),
+        };
+        let query =
+            outbox.select(Projection::Rows, &head.topic, &bucket, (Offset::MIN, Offset::MAX), 1);
+        for cells in outbox.client.run(&outbox.name, &query, outbox.consistency).await?.rows {
+            let row = Row {
+                id: RowId { offset: head.offset, partition: bucket.partition },
+                bucket: std::sync::Arc::clone(&bucket.name),
+                cells,
+            };
+            if let Routed::Deliver(event) =
+                router.route(outbox.event(&head.topic, &row, None), &Transaction::default())
+            {
+                found.insert((usize::from(event.sink.0), event.destination));
+            }
+        }
+    }
+    Ok(found.into_iter().collect())
+}
+
+/// One report per topic. `keep` overrides the configured period.
+pub async fn clean(
+    config: &Config,
+    cassandra: &CassandraConfig,
+    keep: Option<Duration>,
+    is_dry: bool,
+) -> Result<Vec<CleaningReport>, Failure> {
+    let keep = keep.or(cassandra.keep).ok_or_else(|| {
+        Failure::configuration("`source.cassandra.retention` is not configured")
+            .fix("`pgoutbox clean --keep 3d`")
+    })?;
+    let connected = Connected::open(config, cassandra).await?;
+    let report = |Cleaned { topic, rows, held }| CleaningReport {
+        table: format!("topic {topic}"),
+        rows,
+        overdue: held.as_ref().map_or(0, |held| held.rows),
+        held_back: Vec::from_iter(held.map(|it| HeldBack {
+            by: it.by,
+            rows: it.rows,
+            fix: it.fix,
+            is_relay: true,
+        })),
+        ..CleaningReport::default()
+    };
+    Ok(retention::clean(&connected, keep, is_dry).await?.into_iter().map(report).collect())
+}
+
+/// What `drop` would do.
+pub struct GroupDrop {
+    teardown: Option<Teardown>,
+    refusal: Option<Failure>,
+    pub steps: Vec<DropStep>,
+}
+
+impl GroupDrop {
+    pub async fn plan(
+        config: &Config,
+        cassandra: &CassandraConfig,
+        options: &DropOptions,
+    ) -> Result<Self, Failure> {
+        refuse_options([("--url", options.url.is_some()), ("--slot", options.slot.is_some())])?;
+        let (teardown, mut refusal, mut steps) =
+            (Teardown::find(cassandra).await?, None, Vec::new());
+        if let Some(teardown) = &teardown {
+            refusal = if options.force { None } else { teardown.refusal(&config.source).await? };
+            let why = "its consumers can resume from them; until they do, they hold back retention";
+            steps.push(DropStep::Drop(
+                format!("the state and parked events of group {}", teardown.group.name),
+                String::new(),
+            ));
+            steps.push(DropStep::Keep(
+                format!("its offsets in {}", cassandra.lock_table),
+                why.to_owned(),
+            ));
+        }
+        Ok(Self { teardown, refusal, steps })
+    }
+
+    /// Fails if a relay is running or events would be lost, unless the drop is forced.
+    pub fn check(&self) -> Result<(), Failure> {
+        let Some(failure) = self.refusal.clone() else { return Ok(()) };
+        let fix = format!("{} `pgoutbox drop --force`", failure.known_fix().unwrap_or_default());
+        Err(failure.fix(fix))
+    }
+
+    pub async fn apply(&self) -> Result<(), Failure> {
+        self.check()?;
+        let Some(teardown) = &self.teardown else { return Ok(()) };
+        teardown.execute().await
+    }
+}

@@ -1,0 +1,94 @@
+//! Opens the driver's session.
+
+use std::time::Duration;
+
+use openssl::error::ErrorStack;
+use openssl::ssl::{SslConnector, SslFiletype, SslMethod, SslVerifyMode};
+use openssl::x509::store::X509StoreBuilder;
+use scylla::client::execution_profile::ExecutionProfile;
+use scylla::client::session::{OpenSsl010Config, Session};
+use scylla::client::session_builder::SessionBuilder;
+use scylla::policies::load_balancing::DefaultPolicy;
+use scylla::policies::retry::FallthroughRetryPolicy;
+use scylla::statement::SerialConsistency;
+use tokio::time::timeout;
+
+use super::error;
+use crate::config::{CassandraConfig, TlsFiles};
+use crate::net::password;
+use crate::primitives::failure::Failure;
+
+/// Longer than the server's own timeouts, whose errors say more.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const KEEPALIVE: Duration = Duration::from_secs(5);
+/// `X509_V_ERR_IP_ADDRESS_MISMATCH`.
+const ADDRESS_MISMATCH: i32 = 64;
+
+pub(super) async fn session(config: &CassandraConfig) -> Result<Session, Failure> {
+    let mut policy = DefaultPolicy::builder();
+    if let Some(datacenter) = &config.datacenter {
+        policy = policy.prefer_datacenter(datacenter.clone());
+    }
+    let profile = ExecutionProfile::builder()
+        .load_balancing_policy(policy.build())
+        .retry_policy(std::sync::Arc::new(FallthroughRetryPolicy::new()))
+        // With the default, `LOCAL_SERIAL`, each data center could grant the same lease.
+        .serial_consistency(Some(SerialConsistency::Serial))
+        .request_timeout(Some(REQUEST_TIMEOUT));
+    let tls = config.tls.as_ref().map(|files| tls(files, config.verify_address)).transpose();
+    let tls = tls.map_err(|error| {
+        Failure::fixable("cannot load the files of `source.cassandra.tls`")
+            .cause(error)
+            .fix("check that they exist, are readable and are in PEM format")
+    })?;
+    let mut builder = SessionBuilder::new()
+        .known_nodes(&config.contact_points)
+        .default_execution_profile_handle(profile.build().into_handle())
+        .keyspaces_to_fetch([&config.keyspace])
+        .keepalive_interval(KEEPALIVE)
+        .keepalive_timeout(2 * KEEPALIVE)
+        .tls_context(tls);
+    if let Some((user, source)) = &config.login {
+        builder =
+            builder.user(user, password::wait_for(source, "source.cassandra").await?.expose());
+    }
+    let session = timeout(CONNECT_TIMEOUT, builder.build()).await.map_err(|_| {
+        Failure::transient("connecting to Cassandra: timed out").fix("check `nodetool status`")
+    })?;
+    let session = session.map_err(|error| error::of_session(&error, &config.contact_points))?;
+    let mut known = datacenters(&session);
+    known.dedup();
+    match &config.datacenter {
+        Some(wanted) if !known.contains(wanted) => {
+            Err(Failure::fixable(format!("the cluster has no data center `{wanted}`"))
+                .fix(format!("set `source.cassandra.datacenter` to `{}`", known.join("` or `"))))
+        }
+        _ => Ok(session),
+    }
+}
+
+pub(super) fn datacenters(session: &Session) -> Vec<String> {
+    let cluster = session.get_cluster_state();
+    let mut names: Vec<_> =
+        cluster.get_nodes_info().iter().filter_map(|node| node.datacenter.clone()).collect();
+    names.sort_unstable();
+    names
+}
+
+/// The driver knows nodes only by address, and checks that against their certificates.
+fn tls(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, ErrorStack> {
+    let mut builder = SslConnector::builder(SslMethod::tls_client())?;
+    if let Some(ca_file) = &files.ca_file {
+        builder.set_cert_store(X509StoreBuilder::new()?.build());
+        builder.set_ca_file(ca_file)?;
+    }
+    if let Some((certificate, key)) = &files.identity {
+        builder.set_certificate_chain_file(certificate)?;
+        builder.set_private_key_file(key, SslFiletype::PEM)?;
+    }
+    builder.set_verify_callback(SslVerifyMode::PEER, move |is_valid, context| {
+        is_valid || !verify_address && context.error().as_raw() == ADDRESS_MISMATCH
+    });
+    Ok(OpenSsl010Config::new(builder))
+}

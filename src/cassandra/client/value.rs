@@ -1,0 +1,176 @@
+//! Values in their wire format. Users choose the types of their columns, so the driver's typed interface does not fit.
+
+use bytes::Bytes;
+use scylla::deserialize::row::ColumnIterator;
+use scylla::frame::response::result::{ColumnType, NativeType};
+use scylla::response::query_result::QueryResult;
+use scylla::serialize::SerializationError;
+use scylla::serialize::value::SerializeValue;
+use scylla::serialize::writers::{CellWriter, WrittenCellProof};
+use smallvec::SmallVec;
+
+use crate::cassandra::offset::Offset;
+use crate::primitives::failure::Failure;
+
+/// A bound value. Numbers and text take the form of their column's type.
+#[derive(Clone, Debug)]
+pub enum Param {
+    Null,
+    Int(i64),
+    Text(String),
+    Bytes(Bytes),
+}
+
+/// One row's values. They keep their whole response in memory.
+#[derive(Clone, Debug, Default)]
+pub struct Cells(SmallVec<[Option<Bytes>; 5]>);
+
+#[derive(Debug, Default)]
+pub struct Rows {
+    names: Vec<String>,
+    pub rows: Vec<Cells>,
+}
+
+impl Param {
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Null | Self::Int(_) => 8,
+            Self::Text(text) => text.len(),
+            Self::Bytes(bytes) => bytes.len(),
+        }
+    }
+}
+
+impl SerializeValue for Param {
+    fn serialize<'b>(
+        &self,
+        typ: &ColumnType,
+        writer: CellWriter<'b>,
+    ) -> Result<WrittenCellProof<'b>, SerializationError> {
+        let (number, width) = match (self, integer_width(typ)) {
+            (Self::Null, _) => return Ok(writer.set_null()),
+            (Self::Bytes(bytes), _) => return write(writer, bytes),
+            (Self::Text(text), None) => return write(writer, text.as_bytes()),
+            (Self::Int(number), None) => return write(writer, number.to_string().as_bytes()),
+            (Self::Text(text), Some(width)) => {
+                (text.parse().map_err(SerializationError::new)?, width)
+            }
+            (Self::Int(number), Some(width)) => (*number, width),
+        };
+        let bytes = number.to_be_bytes();
+        match bytes.get(8 - width..).filter(|bytes| integer(bytes) == Some(number)) {
+            Some(bytes) => write(writer, bytes),
+            None => {
+                Err(SerializationError::new(Failure::fixable(format!("{number} is out of range"))))
+            }
+        }
+    }
+}
+
+fn write<'b>(
+    writer: CellWriter<'b>,
+    bytes: &[u8],
+) -> Result<WrittenCellProof<'b>, SerializationError> {
+    writer.set_value(bytes).map_err(SerializationError::new)
+}
+
+fn integer_width(typ: &ColumnType) -> Option<usize> {
+    match typ {
+        ColumnType::Native(NativeType::TinyInt) => Some(1),
+        ColumnType::Native(NativeType::SmallInt) => Some(2),
+        ColumnType::Native(NativeType::Int) => Some(4),
+        ColumnType::Native(NativeType::BigInt | NativeType::Timestamp) => Some(8),
+        _ => None,
+    }
+}
+
+fn integer(bytes: &[u8]) -> Option<i64> {
+    let (first, rest) = bytes.split_first().filter(|_| bytes.len() <= 8)?;
+    Some(
+        rest.iter().fold(first.cast_signed().into(), |number, byte| number << 8 | i64::from(*byte)),
+    )
+}
+
+impl From<&str> for Param {
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
+    }
+}
+
+impl From<i64> for Param {
+    fn from(number: i64) -> Self {
+        Self::Int(number)
+    }
+}
+
+impl From<u32> for Param {
+    fn from(number: u32) -> Self {
+        Self::Int(number.into())
+    }
+}
+
+impl From<Offset> for Param {
+    fn from(offset: Offset) -> Self {
+        Self::Bytes(Bytes::copy_from_slice(&offset.to_bytes()))
+    }
+}
+
+impl<T: Into<Self>> From<Option<T>> for Param {
+    fn from(value: Option<T>) -> Self {
+        value.map_or(Self::Null, Into::into)
+    }
+}
+
+impl Cells {
+    pub fn bytes(&self, index: usize) -> Option<&[u8]> {
+        self.0.get(index)?.as_deref()
+    }
+
+    pub fn text(&self, index: usize) -> Option<&str> {
+        std::str::from_utf8(self.bytes(index)?).ok()
+    }
+
+    /// An integer of any width, or a timestamp in milliseconds.
+    pub fn int(&self, index: usize) -> Option<i64> {
+        integer(self.bytes(index)?)
+    }
+
+    pub fn offset(&self, index: usize) -> Option<Offset> {
+        Offset::from_bytes(self.bytes(index)?)
+    }
+
+    pub fn size(&self) -> usize {
+        self.0.iter().flatten().map(Bytes::len).sum()
+    }
+}
+
+impl Rows {
+    pub(super) fn of(result: QueryResult) -> Result<Self, Failure> {
+        if !result.is_rows() {
+            return Ok(Self::default());
+        }
+        let result = result.into_rows_result().map_err(invalid)?;
+        let names = result.column_specs().iter().map(|spec| spec.name().to_owned()).collect();
+        let mut rows = Vec::new();
+        for row in result.rows::<ColumnIterator<'_, '_>>().map_err(invalid)? {
+            let cells = row.map_err(invalid)?.map(|cell| Ok(cell?.slice.map(|it| it.to_bytes())));
+            let cells: Result<_, scylla::errors::DeserializationError> = cells.collect();
+            rows.push(Cells(cells.map_err(invalid)?));
+        }
+        Ok(Self { names, rows })
+    }
+
+    /// Whether a conditional statement took effect.
+    pub fn is_applied(&self) -> bool {
+        self.rows.first().and_then(|row| row.int(0)) == Some(1)
+    }
+
+    /// The first row and the index of one of its columns: what a condition that failed has found.
+    pub fn found(&self, column: &str) -> Option<(&Cells, usize)> {
+        self.rows.first().zip(self.names.iter().position(|name| name == column))
+    }
+}
+
+fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> Failure {
+    Failure::transient("Cassandra sent an invalid result").cause(error)
+}

@@ -1,0 +1,259 @@
+//! The outbox table: its statements, and its rows as events.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use serde_json::value::RawValue;
+
+use super::client::{Cells, Client, Consistency, Query, TableName, identifier};
+use super::offset::{Offset, uuid_text};
+use super::schema::{self, Kind};
+use crate::config::{CassandraConfig, ReadConsistency, SourceConfig};
+use crate::outbox::{Column, OutboxEvent, Shape, Tuple, Value, pairs, types};
+use crate::primitives::failure::Failure;
+
+/// The cells of a full read, after the offset.
+const KEY: usize = 1;
+const VALUE: usize = 2;
+const VERSION: usize = 3;
+const HEADERS: usize = 4;
+
+#[derive(Debug)]
+pub struct Outbox {
+    pub client: Client,
+    pub config: CassandraConfig,
+    pub name: TableName,
+    pub consistency: Consistency,
+    /// The CQL condition for one bucket: topic, partition and bucket.
+    pub in_bucket: String,
+    pub bucket_kind: Kind,
+    select_offsets: Arc<str>,
+    select_rows: Arc<str>,
+    key: Kind,
+    version: Option<Kind>,
+    headers: Option<Kind>,
+    shape: Arc<Shape>,
+}
+
+/// One partition of the table, within a topic.
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    pub partition: u32,
+    pub name: Arc<str>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Row {
+    pub id: RowId,
+    pub bucket: Arc<str>,
+    pub cells: Cells,
+}
+
+/// Identifies a row within its topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RowId {
+    pub offset: Offset,
+    pub partition: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Projection {
+    Offsets,
+    Rows,
+}
+
+impl Outbox {
+    /// Fails if the table does not fit the configuration.
+    pub async fn describe(
+        client: Client,
+        source: &SourceConfig,
+        config: &CassandraConfig,
+    ) -> Result<Arc<Self>, Failure> {
+        let (spec, names) = (schema::outbox(config), &config.columns);
+        let table = spec.require(&client).await?;
+        let [topic, partition, bucket, offset, key, value] = [
+            &names.topic,
+            &names.partition,
+            &names.bucket,
+            &names.offset,
+            &names.key,
+            &names.value,
+        ]
+        .map(|name| identifier(name));
+        // A column that the table lacks is replaced, so that the others keep their indexes.
+        let [version, headers] = [&names.version, &names.headers]
+            .map(|name| name.as_deref().map_or(offset.clone(), identifier));
+        let in_bucket = format!("{topic} = ? AND {partition} = ? AND {bucket} = ?");
+        let select = |columns: &str| {
+            format!(
+                "SELECT {columns} FROM {} WHERE {in_bucket} AND {offset} > ? AND {offset} <= ? ORDER BY {offset} ASC LIMIT ?",
+                spec.name.cql()
+            )
+            .into()
+        };
+        let kind = |name: &Option<String>| name.as_ref().map(|name| table.kind(name));
+        Ok(Arc::new(Self {
+            client,
+            config: config.clone(),
+            consistency: match config.consistency {
+                ReadConsistency::EachQuorum => Consistency::EachQuorum,
+                ReadConsistency::Quorum => Consistency::Quorum,
+                ReadConsistency::LocalQuorum => Consistency::LocalQuorum,
+                ReadConsistency::All => Consistency::All,
+            },
+            bucket_kind: table.kind(&names.bucket),
+            select_offsets: select(&offset),
+            select_rows: select(&format!("{offset}, {key}, {value}, {version}, {headers}")),
+            key: table.kind(&names.key),
+            version: kind(&names.version),
+            headers: kind(&names.headers),
+            shape: Arc::new(shape(source, columns(table.kind(&names.value), kind(&names.version)))),
+            in_bucket,
+            name: spec.name,
+        }))
+    }
+
+    pub fn shape(&self) -> &Arc<Shape> {
+        &self.shape
+    }
+
+    /// The partitions of the configured shard.
+    pub fn own_partitions(&self) -> Vec<u32> {
+        (0..self.config.partitions).filter(|it| self.config.shard.has(*it)).collect()
+    }
+
+    /// The first `limit` rows after `after` and up to `until`.
+    pub fn select(
+        &self,
+        projection: Projection,
+        topic: &str,
+        bucket: &Bucket,
+        (after, until): (Offset, Offset),
+        limit: usize,
+    ) -> Query {
+        let text =
+            if projection == Projection::Rows { &self.select_rows } else { &self.select_offsets };
+        let limit = u32::try_from(limit).unwrap_or(1);
+        Query::new(
+            Arc::clone(text),
+            [
+                topic.into(),
+                bucket.partition.into(),
+                (*bucket.name).into(),
+                after.into(),
+                until.into(),
+                limit.into(),
+            ],
+        )
+    }
+
+    /// The message key of a fully read row.
+    pub fn key<'a>(&self, row: &'a Row) -> Option<Cow<'a, [u8]>> {
+        text(&row.cells, KEY, self.key)
+    }
+
+    /// `added` are further headers, encoded as [`pairs`].
+    pub fn event(&self, topic: &str, row: &Row, added: Option<&[u8]>) -> OutboxEvent {
+        let Row { id, bucket, cells } = row;
+        let (key, value) = (self.key(row), cells.bytes(VALUE));
+        let version = self.version.and_then(|kind| text(cells, VERSION, kind));
+        let (headers, defect) = match self.headers(cells) {
+            Err(raw) => {
+                let raw = pairs::encode(&[("raw", Some(raw))]);
+                (Some(Cow::Owned(raw)), Some("its headers are not a JSON object"))
+            }
+            Ok(headers) if key.is_none() && value.is_none() => {
+                (headers, Some("it has neither a key nor a value, as after the expiry of a TTL"))
+            }
+            Ok(headers) => (headers, None),
+        };
+        let (partition, offset) = (id.partition.to_string(), uuid_text(id.offset.to_bytes()));
+        let values = [
+            Some(&offset[..]),
+            Some(topic.as_bytes()),
+            Some(partition.as_bytes()),
+            Some(bucket.as_bytes()),
+            key.as_deref(),
+            value,
+            version.as_deref(),
+            headers.as_deref(),
+            added,
+            defect.map(str::as_bytes),
+        ];
+        let size = values.iter().map(|value| value.map_or(1, |value| value.len() + 5)).sum();
+        let tuple = Tuple::with_buffer(
+            BytesMut::with_capacity(size),
+            values.map(|it| it.map_or(Value::Null, Value::Text)),
+        );
+        OutboxEvent { shape: Arc::clone(&self.shape), tuple }
+    }
+
+    /// Encoded as [`pairs`], or else the value that is invalid.
+    fn headers<'a>(&self, cells: &'a Cells) -> Result<Option<Cow<'a, [u8]>>, &'a [u8]> {
+        match self.headers.zip(cells.bytes(HEADERS)) {
+            None | Some((_, [])) => Ok(None),
+            Some((Kind::Map, map)) => Ok(Some(Cow::Borrowed(map))),
+            Some((_, json)) => json_headers(json).map(|pairs| Some(Cow::Owned(pairs))).ok_or(json),
+        }
+    }
+}
+
+/// The shape of events with these columns. A Cassandra source has exactly one table.
+pub fn shape(source: &SourceConfig, columns: Vec<Column>) -> Shape {
+    Shape::of(&source.tables.first().cloned().unwrap_or_default(), columns)
+}
+
+/// The topic and ID of the row behind an event.
+pub fn origin(event: &OutboxEvent) -> Option<(String, RowId)> {
+    let text = |name| match event.tuple.value(event.shape.column(name)?)? {
+        Value::Text(text) => std::str::from_utf8(text).ok(),
+        _ => None,
+    };
+    let id = RowId {
+        offset: text("offset")?.parse().ok()?,
+        partition: text("partition_id")?.parse().ok()?,
+    };
+    Some((text("topic")?.to_owned(), id))
+}
+
+fn columns(value: Kind, version: Option<Kind>) -> Vec<Column> {
+    let columns = [
+        ("offset", types::UUID),
+        ("topic", types::TEXT),
+        ("partition_id", types::INT4),
+        ("bucket", types::TEXT),
+        ("key", types::TEXT),
+        ("value", if value == Kind::Blob { types::BYTES } else { types::TEXT }),
+        ("payload_version", if version == Some(Kind::Integer) { types::INT8 } else { types::TEXT }),
+        ("headers", types::PAIRS),
+        ("@headers", types::SOURCE_HEADERS),
+        ("@defect", types::DEFECT),
+    ];
+    columns.map(|(name, type_oid)| Column { name: name.to_owned(), type_oid }).into()
+}
+
+/// Numbers and UUIDs as text, and everything else as it is.
+pub fn text(cells: &Cells, index: usize, kind: Kind) -> Option<Cow<'_, [u8]>> {
+    let bytes = cells.bytes(index)?;
+    Some(match (kind, cells.int(index), bytes.try_into()) {
+        (Kind::Integer | Kind::Timestamp, Some(number), _) => Cow::Owned(number.to_string().into()),
+        (Kind::Uuid | Kind::TimeUuid, _, Ok(uuid)) => Cow::Owned(uuid_text(uuid).into()),
+        _ => Cow::Borrowed(bytes),
+    })
+}
+
+/// As `headers_from` reads JSON: a string is its text, and anything else but `null` is its JSON.
+fn json_headers(json: &[u8]) -> Option<Vec<u8>> {
+    let members: Option<BTreeMap<String, &RawValue>> = serde_json::from_slice(json).ok()?;
+    let value = |json: &RawValue| {
+        serde_json::from_str::<Option<String>>(json.get())
+            .unwrap_or_else(|_| Some(json.get().to_owned()))
+    };
+    let members: Vec<_> =
+        members.iter().flatten().map(|(name, json)| (name, value(json))).collect();
+    let members =
+        members.iter().map(|(name, value)| (name.as_str(), value.as_deref().map(str::as_bytes)));
+    Some(pairs::encode(&members.collect::<Vec<_>>()))
+}

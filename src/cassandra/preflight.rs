@@ -1,0 +1,157 @@
+//! What `run` needs of the cluster. It stops at the first error, whereas `check` prints every finding.
+
+mod layout;
+
+use std::sync::Arc;
+
+pub use self::layout::check_rows;
+use super::client::{Client, Consistency, Query, identifier};
+use super::inventory;
+use super::offset::Offset;
+use super::outbox::{Bucket, Outbox, Projection};
+use super::schema;
+use super::store::lease::LeaseRow;
+use super::store::locks::LockTable;
+use super::store::registry::{Group, Registry, no_state};
+use super::store::table::StatePartition;
+use crate::config::{CassandraConfig, Config};
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
+use crate::routing::Router;
+
+/// The number of buckets that are compared with the configuration.
+pub const SAMPLE: usize = 500;
+
+#[derive(Clone, Debug)]
+pub struct Check {
+    pub subject: String,
+    pub outcome: Outcome,
+}
+
+#[derive(Clone, Debug)]
+pub enum Outcome {
+    Ok(String),
+    Warning(Failure),
+    Error(Failure),
+}
+
+/// A registered group, with everything that commands need to work on it.
+#[derive(Clone, Debug)]
+pub struct Connected {
+    pub outbox: Arc<Outbox>,
+    pub registry: Registry,
+    pub group: Group,
+}
+
+impl Connected {
+    pub async fn open(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
+        let client = Client::connect(cassandra).await?;
+        let outbox = Outbox::describe(client.clone(), &config.source, cassandra).await?;
+        for table in schema::tables(cassandra).iter().skip(1) {
+            table.require(&client).await?;
+        }
+        let registry = Registry::new(&client, cassandra);
+        Ok(Self { group: registry.require(cassandra).await?, outbox, registry })
+    }
+
+    /// The state of the configured shard.
+    pub fn relay(&self) -> StatePartition {
+        self.registry.relay(&self.group, self.outbox.config.shard.index)
+    }
+
+    pub async fn lease(&self, relay: &StatePartition) -> Result<LeaseRow, Failure> {
+        LeaseRow::read(relay).await?.ok_or_else(|| no_state(&self.group.name))
+    }
+
+    pub async fn checks(&self, config: &Config) -> Vec<Check> {
+        let (outbox, group) = (&self.outbox, &self.group);
+        let mut datacenters = outbox.client.datacenters();
+        let nodes = counted(datacenters.len() as u64, "node");
+        datacenters.dedup();
+        let routes = Router::new(config).check_columns(outbox.shape()).map_err(Failure::from);
+        let access =
+            self.check_access().await.map(|()| "are readable and writable as needed".to_owned());
+        let lease = self.lease(&self.relay()).await.map(|row| match row.holder() {
+            Some(holder) => format!("its lease was last held by {holder}"),
+            None => "its lease is free".to_owned(),
+        });
+        let mut checks = vec![
+            Check::of("cluster", Ok(format!("{nodes} in `{}`", datacenters.join("`, `")))),
+            Check::of(
+                format!("table `{}`", outbox.name),
+                routes.map(|()| "has the required columns".to_owned()),
+            ),
+            Check::of("tables", access),
+            Check::of(format!("group `{}`", group.name), lease),
+        ];
+        if first_error(&checks).is_ok() {
+            checks.extend(sampled(outbox).await);
+        }
+        for topic in group.topics.keys().filter(|topic| !outbox.config.topics.contains(topic)) {
+            let failure =
+                Failure::fixable("is no longer configured, but still holds back retention");
+            checks.push(Check::warning(
+                format!("topic `{topic}`"),
+                failure.fix("`pgoutbox init --prune`"),
+            ));
+        }
+        checks
+    }
+
+    /// Tries each kind of statement on a row that does not exist.
+    async fn check_access(&self) -> Result<(), Failure> {
+        let Outbox { client, config, name, in_bucket, consistency, .. } = &*self.outbox;
+        let bucket = Bucket {
+            partition: 0,
+            name: config
+                .buckets
+                .names(super::offset::minute_of(super::offset::ago(config.delay)))
+                .swap_remove(0)
+                .into(),
+        };
+        let read =
+            self.outbox.select(Projection::Offsets, "/", &bucket, (Offset::MIN, Offset::MAX), 1);
+        client.run(name, &read, *consistency).await?;
+        self.relay().remove("check", "").await?;
+        LockTable::new(client, config).check_writable().await?;
+        let sent = schema::sent(config).name;
+        let text = format!(
+            "DELETE FROM {} WHERE relay = '/' AND topic = '/' AND minute = 0 AND second = 0 AND page = 0 IF EXISTS",
+            sent.cql()
+        );
+        client.run(&sent, &Query::new(text, []), Consistency::Quorum).await?;
+        if config.keep.is_some() {
+            let offset = identifier(&config.columns.offset);
+            let text =
+                format!("DELETE FROM {} WHERE {in_bucket} AND {offset} = ? IF EXISTS", name.cql());
+            let values = ["/".into(), 0_u32.into(), (*bucket.name).into(), Offset::MIN.into()];
+            client.run(name, &Query::new(text, values), Consistency::Quorum).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Check {
+    pub fn of(subject: impl Into<String>, result: Result<String, Failure>) -> Self {
+        Self { subject: subject.into(), outcome: result.map_or_else(Outcome::Error, Outcome::Ok) }
+    }
+
+    pub fn warning(subject: impl Into<String>, failure: Failure) -> Self {
+        Self { subject: subject.into(), outcome: Outcome::Warning(failure) }
+    }
+}
+
+/// Compares a sample of the rows with the configuration.
+pub async fn sampled(outbox: &Outbox) -> Vec<Check> {
+    match inventory::sample(outbox, SAMPLE).await {
+        Ok(heads) => check_rows(&outbox.config, &heads),
+        Err(failure) => vec![Check::warning("rows", failure.while_doing("cannot be sampled"))],
+    }
+}
+
+pub fn first_error(checks: &[Check]) -> Result<(), Failure> {
+    checks.iter().try_for_each(|check| match &check.outcome {
+        Outcome::Error(failure) => Err(failure.clone()),
+        Outcome::Ok(_) | Outcome::Warning(_) => Ok(()),
+    })
+}

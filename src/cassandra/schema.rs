@@ -1,0 +1,291 @@
+//! The four tables: their DDL, and what an existing one must have.
+
+use std::collections::BTreeMap;
+
+use super::client::{Client, Consistency, Query, TableName, identifier};
+use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, nearest};
+use crate::primitives::failure::Failure;
+
+/// The CQL types that the relay treats alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Text,
+    Blob,
+    Integer,
+    Timestamp,
+    Uuid,
+    TimeUuid,
+    /// From text to text or blob.
+    Map,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    Partition,
+    Clustering,
+    /// Anywhere in the primary key.
+    Key,
+    Regular,
+}
+
+#[derive(Clone, Debug)]
+struct ColumnSpec {
+    name: String,
+    /// Its key under `columns` or `lock_columns`.
+    setting: &'static str,
+    /// The type that `init` creates.
+    cql: &'static str,
+    accepted: &'static [Kind],
+    part: Part,
+}
+
+#[derive(Clone, Debug)]
+pub struct TableSpec {
+    pub name: TableName,
+    /// For the application's tables, the settings that name them and their columns.
+    pub settings: Option<[&'static str; 2]>,
+    columns: Vec<ColumnSpec>,
+}
+
+/// An existing table that fits its [`TableSpec`].
+#[derive(Clone, Debug)]
+pub struct Described(BTreeMap<String, Kind>);
+
+/// The outbox, lock, state and sent tables.
+pub fn tables(config: &CassandraConfig) -> [TableSpec; 4] {
+    [outbox(config), locks(config), state(config), sent(config)]
+}
+
+pub fn outbox(config: &CassandraConfig) -> TableSpec {
+    use Kind::{Blob, Integer, Map, Text, TimeUuid, Timestamp, Uuid};
+    let names = &config.columns;
+    let is_number = |name: &String| name.parse::<i64>().is_ok_and(|it| it.to_string() == *name);
+    let bucket: &[Kind] = match &config.buckets {
+        Buckets::Minutes(MinuteFormat::Epoch(60_000)) => &[Text, Integer, Timestamp],
+        buckets if buckets.names(0).iter().all(is_number) => &[Text, Integer],
+        _ => &[Text],
+    };
+    let mut columns = vec![
+        column(&names.topic, "topic", "text", &[Text], Part::Partition),
+        column(&names.partition, "partition_id", "int", &[Integer], Part::Partition),
+        column(&names.bucket, "bucket", "text", bucket, Part::Partition),
+        column(&names.offset, "offset", "timeuuid", &[TimeUuid], Part::Clustering),
+        column(&names.key, "key", "blob", &[Blob, Text, Integer, Uuid, TimeUuid], Part::Regular),
+        column(&names.value, "value", "blob", &[Blob, Text], Part::Regular),
+    ];
+    let optional = [
+        (&names.version, "payload_version", "int", &[Integer, Text][..]),
+        (&names.headers, "headers", "frozen<map<text, text>>", &[Map, Text, Blob]),
+    ];
+    columns.extend(optional.into_iter().filter_map(|(name, setting, cql, accepted)| {
+        Some(column(name.as_ref()?, setting, cql, accepted, Part::Regular))
+    }));
+    let name = TableName::new(&config.keyspace, &config.table);
+    TableSpec { name, settings: Some(["table", "columns"]), columns }
+}
+
+pub fn locks(config: &CassandraConfig) -> TableSpec {
+    let [group, topic, partition, offset, until] = &config.lock_columns;
+    let columns = vec![
+        column(group, "group_id", "text", &[Kind::Text], Part::Key),
+        column(topic, "topic", "text", &[Kind::Text], Part::Key),
+        column(partition, "partition_id", "int", &[Kind::Integer], Part::Key),
+        column(offset, "offset", "timeuuid", &[Kind::TimeUuid], Part::Regular),
+        column(until, "locked_till", "timestamp", &[Kind::Timestamp], Part::Regular),
+    ];
+    let name = TableName::new(&config.keyspace, &config.lock_table);
+    TableSpec { name, settings: Some(["lock_table", "lock_columns"]), columns }
+}
+
+pub fn state(config: &CassandraConfig) -> TableSpec {
+    let text = |name, part| column(name, "", "text", &[Kind::Text], part);
+    let columns = vec![
+        text("relay", Part::Partition),
+        text("kind", Part::Clustering),
+        text("name", Part::Clustering),
+        text("owner", Part::Regular),
+        column("version", "", "bigint", &[Kind::Integer], Part::Regular),
+        text("meta", Part::Regular),
+        column("body", "", "blob", &[Kind::Blob], Part::Regular),
+    ];
+    TableSpec { name: TableName::new(&config.keyspace, "pgoutbox_state"), settings: None, columns }
+}
+
+pub fn sent(config: &CassandraConfig) -> TableSpec {
+    let text = |name| column(name, "", "text", &[Kind::Text], Part::Partition);
+    let number = |name, part| column(name, "", "bigint", &[Kind::Integer], part);
+    let columns = vec![
+        text("relay"),
+        text("topic"),
+        number("minute", Part::Partition),
+        number("second", Part::Clustering),
+        number("page", Part::Clustering),
+        column("offsets", "", "blob", &[Kind::Blob], Part::Regular),
+    ];
+    TableSpec { name: TableName::new(&config.keyspace, "pgoutbox_sent"), settings: None, columns }
+}
+
+fn column(
+    name: &str,
+    setting: &'static str,
+    cql: &'static str,
+    accepted: &'static [Kind],
+    part: Part,
+) -> ColumnSpec {
+    ColumnSpec { name: name.to_owned(), setting, cql, accepted, part }
+}
+
+impl TableSpec {
+    pub fn ddl(&self) -> String {
+        let definition = |it: &ColumnSpec| format!("    {} {},\n", identifier(&it.name), it.cql);
+        let columns: String = self.columns.iter().map(definition).collect();
+        format!(
+            "CREATE TABLE IF NOT EXISTS {} (\n{columns}    PRIMARY KEY {}\n)",
+            self.name.cql(),
+            self.primary_key()
+        )
+    }
+
+    /// `None` if the table does not exist.
+    pub async fn describe(&self, client: &Client) -> Result<Option<Described>, Failure> {
+        let text = "SELECT column_name, kind, type FROM system_schema.columns WHERE keyspace_name = ? AND table_name = ?";
+        let query = Query::new(text, [(*self.name.keyspace).into(), (*self.name.table).into()]);
+        let rows = client.run(&self.name, &query, Consistency::LocalOne).await?.rows;
+        let found: BTreeMap<_, _> = rows
+            .iter()
+            .filter_map(|row| Some((row.text(0)?, (row.text(1)?, row.text(2)?))))
+            .collect();
+        if found.is_empty() {
+            return Ok(None);
+        }
+        let kinds = self.columns.iter().map(|it| Ok((it.name.clone(), self.check(it, &found)?)));
+        let kinds = kinds.collect::<Result<_, Failure>>()?;
+        let keys =
+            found.values().filter(|(part, _)| ["partition_key", "clustering"].contains(part));
+        if keys.count() != self.columns.iter().filter(|it| it.part != Part::Regular).count() {
+            return Err(self.wrong_key());
+        }
+        Ok(Some(Described(kinds)))
+    }
+
+    pub async fn require(&self, client: &Client) -> Result<Described, Failure> {
+        if let Some(described) = self.describe(client).await? {
+            return Ok(described);
+        }
+        require_keyspace(client, &self.name).await?;
+        Err(Failure::fixable(format!("table `{}` does not exist", self.name)).fix(match self.settings {
+            Some([table, _]) => {
+                format!("correct `source.cassandra.{table}`, or create it: `pgoutbox init --create-table`")
+            }
+            None => "`pgoutbox init`".to_owned(),
+        }))
+    }
+
+    fn check(
+        &self,
+        spec: &ColumnSpec,
+        found: &BTreeMap<&str, (&str, &str)>,
+    ) -> Result<Kind, Failure> {
+        let ColumnSpec { name, setting, cql, .. } = spec;
+        let rename = match self.settings {
+            Some([_, columns]) => {
+                format!("set `source.cassandra.{columns}.{setting}` to a column of type `{cql}`")
+            }
+            None => {
+                "rename the table that has taken this name, then run `pgoutbox init`".to_owned()
+            }
+        };
+        let Some((part, cql)) = found.get(name.as_str()) else {
+            let meant = did_you_mean(nearest(name, found.keys().copied()));
+            let or_null = if ["payload_version", "headers"].contains(setting) {
+                ", or to `null`"
+            } else {
+                ""
+            };
+            return Err(Failure::fixable(format!(
+                "table `{}` has no column `{name}`{meant}",
+                self.name
+            ))
+            .fix(format!("{rename}{or_null}")));
+        };
+        let Some(kind) = Kind::of(cql).filter(|kind| spec.accepted.contains(kind)) else {
+            let message = format!(
+                "column `{name}` of table `{}` has the unsupported type `{cql}`",
+                self.name
+            );
+            let or_format = if *setting == "bucket" {
+                ", or `source.cassandra.buckets` to a matching format"
+            } else {
+                ""
+            };
+            return Err(Failure::fixable(message).fix(format!("{rename}{or_format}")));
+        };
+        let fits = match spec.part {
+            Part::Partition => *part == "partition_key",
+            Part::Clustering => *part == "clustering",
+            Part::Key => ["partition_key", "clustering"].contains(part),
+            Part::Regular => *part == "regular",
+        };
+        if fits { Ok(kind) } else { Err(self.wrong_key()) }
+    }
+
+    fn wrong_key(&self) -> Failure {
+        Failure::fixable(format!(
+            "table `{}` must have `PRIMARY KEY {}`",
+            self.name,
+            self.primary_key()
+        ))
+        .fix("`pgoutbox init --print --create-table` prints the expected tables")
+    }
+
+    fn primary_key(&self) -> String {
+        let names = |parts: &[Part]| -> Vec<String> {
+            let columns = self.columns.iter().filter(|it| parts.contains(&it.part));
+            columns.map(|it| identifier(&it.name)).collect()
+        };
+        let partition = format!("({})", names(&[Part::Partition, Part::Key]).join(", "));
+        format!("({})", [vec![partition], names(&[Part::Clustering])].concat().join(", "))
+    }
+}
+
+/// Only an administrator can choose its replication.
+pub async fn require_keyspace(client: &Client, table: &TableName) -> Result<(), Failure> {
+    let text = "SELECT keyspace_name FROM system_schema.keyspaces WHERE keyspace_name = ?";
+    let query = Query::new(text, [(*table.keyspace).into()]);
+    if !client.run(table, &query, Consistency::LocalOne).await?.rows.is_empty() {
+        return Ok(());
+    }
+    let datacenters = client.datacenters();
+    let factor = |nodes: &[String]| {
+        Some(format!(", {}: {}", super::client::literal(nodes.first()?), nodes.len().min(3)))
+    };
+    let factors: String = datacenters.chunk_by(PartialEq::eq).filter_map(factor).collect();
+    Err(Failure::fixable(format!("keyspace `{}` does not exist", table.keyspace)).fix(format!(
+        "correct `source.cassandra.keyspace`, or create it: `CREATE KEYSPACE {} WITH replication = \
+         {{'class': 'NetworkTopologyStrategy'{factors}}}`",
+        identifier(&table.keyspace)
+    )))
+}
+
+impl Described {
+    pub fn kind(&self, column: &str) -> Kind {
+        self.0.get(column).copied().unwrap_or(Kind::Text)
+    }
+}
+
+impl Kind {
+    fn of(cql: &str) -> Option<Self> {
+        let unfrozen =
+            cql.strip_prefix("frozen<").and_then(|it| it.strip_suffix('>')).unwrap_or(cql);
+        Some(match &*unfrozen.replace("ascii", "text") {
+            "text" => Self::Text,
+            "blob" => Self::Blob,
+            "tinyint" | "smallint" | "int" | "bigint" => Self::Integer,
+            "timestamp" => Self::Timestamp,
+            "uuid" => Self::Uuid,
+            "timeuuid" => Self::TimeUuid,
+            "map<text, text>" | "map<text, blob>" => Self::Map,
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,79 @@
+//! Hands pages to the relay, and their progress to the ledger.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::ledger::{Entry, SharedLedger};
+use crate::cassandra::offset::Cursor;
+use crate::cassandra::outbox::{Outbox, Row};
+use crate::cassandra::store::parked::Abandoned;
+use crate::cassandra::store::progress::{Progress, TopicProgress};
+use crate::cassandra::store::sent::SentRows;
+use crate::outbox::{Position, Transaction};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::window::Window;
+use crate::relay::source::{Batch, Change};
+
+pub(super) struct Feed {
+    pub(super) outbox: Arc<Outbox>,
+    pub(super) window: Window,
+    pub(super) batches: mpsc::Sender<Batch>,
+    pub(super) ledger: SharedLedger,
+    /// What holds once everything dispatched is settled.
+    pub(super) progress: Progress,
+    pub(super) abandoned: Abandoned,
+}
+
+impl Feed {
+    /// Sends rows as one page, each with its added headers. Omits skipped events and dead letters, and returns the number of
+    /// the others.
+    pub(super) async fn send(&mut self, topic: &str, rows: Vec<(&Row, Option<&[u8]>)>) -> u64 {
+        let commit_lsn = Lsn::new(self.progress.position);
+        let (mut changes, mut bytes, mut ordinal) = (Vec::with_capacity(2 * rows.len() + 1), 0, 0);
+        for (row, headers) in rows.into_iter().filter(|(row, _)| !self.abandoned.has(topic, row.id))
+        {
+            let (event, commit_time_micros) =
+                (self.outbox.event(topic, row, headers), row.id.offset.time().as_micros());
+            bytes += event.tuple.size();
+            changes.push(Change::Begin(
+                Transaction { xid: 0, commit_lsn, commit_time_micros },
+                ordinal,
+            ));
+            changes.push(Change::Event(event));
+            ordinal += 1;
+        }
+        if changes.is_empty() {
+            return 0;
+        }
+        self.progress.position += 1;
+        changes.push(Change::Commit(Position::new(self.progress.position, 0)));
+        let share = loop {
+            match self.window.try_take(bytes) {
+                Some(share) => break share,
+                None => self.window.has_room(bytes).await,
+            }
+        };
+        // If the relay is ending the session, this page is never confirmed.
+        if self.batches.send(Batch { changes, share }).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        ordinal.into()
+    }
+
+    /// Stores the current progress, and `sent`, once all pages so far are settled.
+    pub(super) fn record(&self, sent: SentRows, has_late: bool) {
+        self.ledger.lock().push(Entry { progress: self.progress.clone(), sent, has_late });
+    }
+
+    /// How far live rows have been dispatched.
+    pub(super) fn cursor(&self, topic: &str) -> Cursor {
+        self.progress.topics.get(topic).map(|topic| topic.cursor).unwrap_or_default()
+    }
+
+    pub(super) fn edit(&mut self, topic: &str, change: impl FnOnce(&mut TopicProgress)) {
+        if let Some(topic) = self.progress.topics.get_mut(topic) {
+            change(topic);
+        }
+    }
+}

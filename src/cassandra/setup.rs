@@ -1,0 +1,168 @@
+//! Creates the tables, and registers a group and its topics. Whatever exists is kept.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::client::{Client, identifier};
+use super::inventory::Inventory;
+use super::offset::{Cursor, Offset, ago, minute_of};
+use super::outbox::Outbox;
+use super::preflight::{first_error, sampled};
+use super::schema::{self, TableSpec};
+use super::store::handover::Handover;
+use super::store::lease::LeaseRow;
+use super::store::locks::{Lock, LockTable};
+use super::store::registry::{Group, Registry, Start};
+use crate::config::{CassandraConfig, SourceConfig};
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SetupOptions {
+    /// Also create the application's tables.
+    pub create_table: bool,
+    /// Rows that exist now count as consumed, unless the lock table has an offset for their partition.
+    pub skip_existing: bool,
+    /// Unregister topics that are not configured.
+    pub prune: bool,
+}
+
+/// Takes each step as a verb and its object.
+pub type Report<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), Failure>;
+
+/// The DDL and grants, as a script for cqlsh.
+pub fn script(config: &CassandraConfig, create_table: bool) -> String {
+    let mut script =
+        "-- Run this as an administrator, then register the group with `pgoutbox init`.\n"
+            .to_owned();
+    let tables = schema::tables(config);
+    script
+        .extend(tables.iter().filter(|it| is_created(it, create_table)).map(|it| it.ddl() + ";\n"));
+    if let Some((user, _)) = &config.login {
+        for (index, table) in tables.iter().enumerate() {
+            let permissions = if index > 0 || config.keep.is_some() {
+                &["SELECT", "MODIFY"][..]
+            } else {
+                &["SELECT"]
+            };
+            let grant =
+                |it| format!("GRANT {it} ON TABLE {} TO {};\n", table.name.cql(), identifier(user));
+            script.extend(permissions.iter().map(grant));
+        }
+    }
+    script
+}
+
+pub async fn init(
+    source: &SourceConfig,
+    config: &CassandraConfig,
+    options: SetupOptions,
+    report: Report<'_>,
+) -> Result<(), Failure> {
+    let client = Client::connect(config).await?;
+    for table in schema::tables(config) {
+        let is_missing = table.describe(&client).await?.is_none();
+        if is_missing && is_created(&table, options.create_table) {
+            schema::require_keyspace(&client, &table.name).await?;
+            client.create(&table.name, &table.ddl()).await?;
+        }
+        table.require(&client).await?;
+        report(if is_missing { "created" } else { "found" }, &format!("table {}", table.name))?;
+    }
+    let (outbox, registry) =
+        (Outbox::describe(client.clone(), source, config).await?, Registry::new(&client, config));
+    first_error(&sampled(&outbox).await)?;
+    // Before the group exists, so that a refusal leaves nothing that holds back retention.
+    let starts =
+        starts(&outbox, registry.group(&config.group).await?.as_ref(), options.skip_existing)
+            .await?;
+    let is_new = registry.add_group(config).await?;
+    let group = registry.require(config).await?;
+    report(if is_new { "created" } else { "found" }, &format!("group {}", group.name))?;
+    for topic in &config.topics {
+        let Some((start, from)) = starts.get(topic) else {
+            report("found", &format!("topic {topic}"))?;
+            continue;
+        };
+        registry.add_topic(&group, topic, start).await?;
+        report("added", &format!("topic {topic}, {from}"))?;
+    }
+    for relay in registry.relays(&group) {
+        LeaseRow::create(&relay).await?;
+    }
+    for topic in group.topics.keys().filter(|topic| options.prune && !config.topics.contains(topic))
+    {
+        Handover::record(&client, config, &group, topic).await?;
+        registry.remove_topic(&group, topic).await?;
+        report("removed", &format!("topic {topic}"))?;
+    }
+    Ok(())
+}
+
+/// Where each configured topic that the group lacks begins, also in words.
+pub async fn starts(
+    outbox: &Arc<Outbox>,
+    group: Option<&Group>,
+    skips: bool,
+) -> Result<BTreeMap<String, (Start, String)>, Failure> {
+    let config = &outbox.config;
+    let is_new = |topic: &&String| group.is_none_or(|group| !group.topics.contains_key(*topic));
+    let (topics, mut starts): (Vec<_>, _) =
+        (config.topics.iter().filter(is_new).collect(), BTreeMap::new());
+    if topics.is_empty() {
+        return Ok(starts);
+    }
+    let (locks, now) =
+        (LockTable::new(&outbox.client, config).all().await?, Offset::before(Timestamp::now()));
+    let mut inventory = None;
+    for topic in topics {
+        let locks =
+            || locks.iter().filter(|lock| lock.group == config.group && lock.topic == *topic);
+        if let Some(lock) = locks().find(|lock| lock.is_live()) {
+            return Err(Failure::transient(format!(
+                "group `{}` is in use by {}",
+                config.group,
+                lock.holder()
+            ))
+            .fix("stop the group's other consumers, and try again once their locks have expired"));
+        }
+        let handover = Handover::claim(&outbox.client, config, topic).await?;
+        let adopt =
+            |lock: &Lock| Some((lock.partition, handover.floor(lock.partition, lock.offset?)));
+        let adopted: BTreeMap<_, _> = locks().filter_map(adopt).collect();
+        let skipped = (0..config.partitions).filter(|_| skips).map(|partition| (partition, now));
+        let floors: BTreeMap<_, _> = skipped.chain(adopted.clone()).collect();
+        // A bucket can have a row of the next minute.
+        let mut first = floors.values().min().map(|floor| minute_of(floor.time()) - 1);
+        if (0..config.partitions).any(|partition| !floors.contains_key(&partition)) {
+            let inventory = match &mut inventory {
+                Some(known) => known,
+                none => none.insert(Inventory::read(outbox).await?),
+            };
+            let latest =
+                minute_of(ago(config.delay + config.sweeps.last().copied().unwrap_or_default()));
+            first =
+                [first, inventory.first(topic, 0).await?, Some(latest)].into_iter().flatten().min();
+        }
+        let from = match (adopted.len(), skips) {
+            (0, true) => "without its existing rows".to_owned(),
+            (0, false) => "from its first row".to_owned(),
+            (count, _) => format!(
+                "after the offsets in {} for {count} of {} partitions",
+                config.lock_table, config.partitions
+            ),
+        };
+        let cursor = Cursor::start(first.unwrap_or_default().min(minute_of(ago(config.delay))));
+        starts.insert(topic.clone(), (Start { cursor, layout: layout(config), floors }, from));
+    }
+    Ok(starts)
+}
+
+/// Changes whenever the configuration names other buckets.
+pub fn layout(config: &CassandraConfig) -> String {
+    format!("{} partitions, {}", config.partitions, config.buckets.signature())
+}
+
+fn is_created(table: &TableSpec, create_table: bool) -> bool {
+    create_table || table.settings.is_none()
+}

@@ -1,0 +1,217 @@
+//! The application's lock table, in which a relay acts as one of its group's consumers.
+//!
+//! This keeps earlier consumers out, and lets them resume after a rollback. The relay's own safety rests on its lease.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+
+use super::progress::Progress;
+use crate::cassandra::client::{Client, Consistency, Param, Query, TableName, identifier};
+use crate::cassandra::offset::{Offset, in_future};
+use crate::cassandra::schema;
+use crate::config::CassandraConfig;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+
+/// Lock rows that are read or written concurrently.
+const CONCURRENCY: usize = 16;
+
+#[derive(Clone, Debug)]
+pub struct LockTable {
+    client: Client,
+    config: CassandraConfig,
+    pub name: TableName,
+    /// The CQL condition for one row: group, topic and partition.
+    row: String,
+}
+
+#[derive(Clone, Debug)]
+pub struct Lock {
+    pub group: String,
+    pub topic: String,
+    pub partition: u32,
+    pub offset: Option<Offset>,
+    /// In milliseconds since 1970.
+    until: Option<i64>,
+}
+
+/// The expiry times that this process has written lately. The table has no owner column, so they identify its locks.
+#[derive(Clone, Debug, Default)]
+pub struct OwnLocks(Arc<parking_lot::Mutex<VecDeque<i64>>>);
+
+impl Lock {
+    pub fn is_live(&self) -> bool {
+        self.until.is_some_and(|until| until > Timestamp::now().as_micros() / 1000)
+    }
+
+    pub fn holder(&self) -> String {
+        format!(
+            "another consumer, which has locked partition {} of `{}`",
+            self.partition, self.topic
+        )
+    }
+}
+
+impl LockTable {
+    pub fn new(client: &Client, config: &CassandraConfig) -> Self {
+        let [group, topic, partition, ..] = config.lock_columns.each_ref().map(|it| identifier(it));
+        let row = format!("{group} = ? AND {topic} = ? AND {partition} = ?");
+        Self {
+            client: client.clone(),
+            config: config.clone(),
+            name: schema::locks(config).name,
+            row,
+        }
+    }
+
+    /// The locks of all groups.
+    pub async fn all(&self) -> Result<Vec<Lock>, Failure> {
+        let columns = self.config.lock_columns.each_ref().map(|it| identifier(it)).join(", ");
+        let query = Query::new(format!("SELECT {columns} FROM {}", self.name.cql()), []);
+        let rows = self.client.pages(&self.name, query, Consistency::Quorum).all().await?;
+        let locks = rows.iter().filter_map(|row| {
+            let (group, topic) = (row.text(0)?.to_owned(), row.text(1)?.to_owned());
+            let partition = row.int(2)?.try_into().ok()?;
+            Some(Lock { group, topic, partition, offset: row.offset(3), until: row.int(4) })
+        });
+        Ok(locks.collect())
+    }
+
+    /// Takes or renews the shard's locks, and commits the cursors to them. Returns a lock that another consumer holds.
+    pub async fn renew(
+        &self,
+        own: &OwnLocks,
+        progress: &Progress,
+    ) -> Result<Option<Lock>, Failure> {
+        let until = in_future(self.config.lease).as_micros() / 1000;
+        let locks = self.read().await?;
+        {
+            let mut own = own.0.lock();
+            let is_own = |lock: &Lock| lock.until.is_some_and(|until| own.contains(&until));
+            if let Some(other) = locks.iter().find(|lock| lock.is_live() && !is_own(lock)) {
+                return Ok(Some(other.clone()));
+            }
+            own.push_front(until);
+            own.truncate(16);
+        }
+        self.write(&locks, until, progress).await
+    }
+
+    /// Commits the cursors, and lets the locks expire now.
+    pub async fn release(&self, own: &OwnLocks, progress: &Progress) -> Result<(), Failure> {
+        let mut locks = self.read().await?;
+        locks.retain(|lock| lock.until.is_some_and(|until| own.0.lock().contains(&until)));
+        self.write(&locks, Timestamp::now().as_micros() / 1000, progress).await.map(drop)
+    }
+
+    /// Fails without the permission to write. Changes nothing.
+    pub async fn check_writable(&self) -> Result<(), Failure> {
+        let query = Query::new(
+            format!("DELETE FROM {} WHERE {} IF EXISTS", self.name.cql(), self.row),
+            ["/".into(), "/".into(), Param::Int(-1)],
+        );
+        self.client.run(&self.name, &query, Consistency::Quorum).await.map(drop)
+    }
+
+    /// The statement that deletes a group's locks for a topic.
+    pub fn delete_statement(&self, group: &str, topic: &str, partitions: &[u32]) -> String {
+        use crate::cassandra::client::literal;
+        let [group_column, topic_column, partition, ..] =
+            self.config.lock_columns.each_ref().map(|it| identifier(it));
+        let partitions: Vec<_> = partitions.iter().map(u32::to_string).collect();
+        format!(
+            "DELETE FROM {} WHERE {group_column} = {} AND {topic_column} = {} AND {partition} IN ({})",
+            self.name.cql(),
+            literal(group),
+            literal(topic),
+            partitions.join(", ")
+        )
+    }
+
+    async fn read(&self) -> Result<Vec<Lock>, Failure> {
+        let CassandraConfig {
+            group,
+            topics,
+            partitions,
+            shard,
+            lock_columns: [.., offset, until],
+            ..
+        } = &self.config;
+        let text: Arc<str> = format!(
+            "SELECT {}, {} FROM {} WHERE {}",
+            identifier(offset),
+            identifier(until),
+            self.name.cql(),
+            self.row
+        )
+        .into();
+        let (mut locks, mut queries) = (Vec::new(), Vec::new());
+        for topic in topics {
+            for partition in (0..*partitions).filter(|it| shard.has(*it)) {
+                queries.push(Query::new(
+                    Arc::clone(&text),
+                    [(**group).into(), (**topic).into(), partition.into()],
+                ));
+                locks.push(Lock {
+                    group: group.clone(),
+                    topic: topic.clone(),
+                    partition,
+                    offset: None,
+                    until: None,
+                });
+            }
+        }
+        let results = self.client.run_all(&self.name, &queries, Consistency::Quorum).await?;
+        for (lock, row) in
+            locks.iter_mut().zip(&results).filter_map(|(lock, it)| Some((lock, it.rows.first()?)))
+        {
+            (lock.offset, lock.until) = (row.offset(0), row.int(1));
+        }
+        Ok(locks)
+    }
+
+    /// Returns a lock that has changed since it was read.
+    async fn write(
+        &self,
+        locks: &[Lock],
+        until: i64,
+        progress: &Progress,
+    ) -> Result<Option<Lock>, Failure> {
+        let [.., offset, expiry] = self.config.lock_columns.each_ref().map(|it| identifier(it));
+        let text: Arc<str> = format!(
+            "UPDATE {} SET {offset} = ?, {expiry} = ? WHERE {} IF {expiry} = ?",
+            self.name.cql(),
+            self.row
+        )
+        .into();
+        for chunk in locks.chunks(CONCURRENCY) {
+            let update = |Lock { group, topic, partition, offset, until: seen }: &Lock| {
+                // An offset never moves backwards: another consumer may have been further.
+                let offset = progress.topics.get(topic).map(|it| it.cursor.offset()).max(*offset);
+                let values = [
+                    offset.into(),
+                    until.into(),
+                    (**group).into(),
+                    (**topic).into(),
+                    (*partition).into(),
+                    (*seen).into(),
+                ];
+                Query::new(Arc::clone(&text), values)
+            };
+            let updates: Vec<_> = chunk.iter().map(update).collect();
+            let running: Vec<_> = updates
+                .iter()
+                .map(|it| self.client.run(&self.name, it, Consistency::Quorum))
+                .collect();
+            let results = try_join_all(running).await?;
+            if let Some((lock, _)) =
+                chunk.iter().zip(results).find(|(_, result)| !result.is_applied())
+            {
+                return Ok(Some(lock.clone()));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,119 @@
+//! Rows of `pgoutbox_state`: JSON documents by partition, kind and name.
+//!
+//! Every write is conditional. Mixing in plain writes would break the order that Paxos gives a partition.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::cassandra::client::{Client, Consistency, Param, Query, TableName};
+use crate::cassandra::schema;
+use crate::config::CassandraConfig;
+use crate::primitives::failure::Failure;
+
+/// One partition of the table.
+#[derive(Clone, Debug)]
+pub struct StatePartition {
+    pub client: Client,
+    pub table: TableName,
+    pub key: String,
+}
+
+const ROW: &str = "relay = ? AND kind = ? AND name = ?";
+
+impl StatePartition {
+    pub fn new(client: &Client, config: &CassandraConfig, key: String) -> Self {
+        Self { client: client.clone(), table: schema::state(config).name, key }
+    }
+
+    /// The documents of one kind, by name.
+    pub async fn list<T: DeserializeOwned>(&self, kind: &str) -> Result<Vec<(String, T)>, Failure> {
+        let text =
+            format!("SELECT name, meta FROM {} WHERE relay = ? AND kind = ?", self.table.cql());
+        let query = Query::new(text, [(*self.key).into(), kind.into()]);
+        let rows = self.client.pages(&self.table, query, Consistency::Quorum).all().await?;
+        let document =
+            |name: Option<&str>, meta| Ok((name.unwrap_or_default().to_owned(), self.parse(meta)?));
+        rows.iter().map(|row| document(row.text(0), row.text(1))).collect()
+    }
+
+    pub async fn get<T: DeserializeOwned>(
+        &self,
+        kind: &str,
+        name: &str,
+    ) -> Result<Option<T>, Failure> {
+        let rows = self
+            .client
+            .run(&self.table, &self.select("meta", kind, name), Consistency::Quorum)
+            .await?;
+        rows.rows.first().map(|row| self.parse(row.text(0))).transpose()
+    }
+
+    /// Writes `new` if the row still has `old`, or does not exist for `None`. Returns whether it did.
+    pub async fn replace<T: Serialize>(
+        &self,
+        kind: &str,
+        name: &str,
+        old: Option<&T>,
+        new: &T,
+    ) -> Result<bool, Failure> {
+        let text = format!("UPDATE {} SET meta = ? WHERE {ROW} IF meta = ?", self.table.cql());
+        let old = old.map_or(Param::Null, |old| Param::Text(json(old)));
+        self.apply(Query::new(
+            text,
+            [Param::Text(json(new)), (*self.key).into(), kind.into(), name.into(), old],
+        ))
+        .await
+    }
+
+    pub async fn remove(&self, kind: &str, name: &str) -> Result<(), Failure> {
+        let text = format!("DELETE FROM {} WHERE {ROW} IF EXISTS", self.table.cql());
+        self.apply(Query::new(text, [(*self.key).into(), kind.into(), name.into()])).await.map(drop)
+    }
+
+    /// Runs a conditional statement, and returns whether it took effect.
+    pub async fn apply(&self, query: Query) -> Result<bool, Failure> {
+        Ok(self.client.run(&self.table, &query, Consistency::Quorum).await?.is_applied())
+    }
+
+    pub fn select(&self, columns: &str, kind: &str, name: &str) -> Query {
+        let text = format!("SELECT {columns} FROM {} WHERE {ROW}", self.table.cql());
+        Query::new(text, [(*self.key).into(), kind.into(), name.into()])
+    }
+
+    /// For a conditional batch: writes a document, and its body if there is one.
+    pub fn put(
+        &self,
+        kind: &str,
+        name: &str,
+        document: &impl Serialize,
+        body: Option<Bytes>,
+    ) -> Query {
+        let set = if body.is_some() { "meta = ?, body = ?" } else { "meta = ?" };
+        let values = [Param::Text(json(document))].into_iter().chain(body.map(Param::Bytes));
+        let values: Vec<_> = values.chain([&*self.key, kind, name].map(Param::from)).collect();
+        Query::new(format!("UPDATE {} SET {set} WHERE {ROW}", self.table.cql()), values)
+    }
+
+    /// For a conditional batch: deletes the rows strictly between two names.
+    pub fn clear(&self, kind: &str, after: &str, before: &str) -> Query {
+        let text = format!(
+            "DELETE FROM {} WHERE relay = ? AND kind = ? AND name > ? AND name < ?",
+            self.table.cql()
+        );
+        Query::new(text, [&*self.key, kind, after, before].map(Param::from))
+    }
+
+    pub fn parse<T: DeserializeOwned>(&self, meta: Option<&str>) -> Result<T, Failure> {
+        serde_json::from_str(meta.unwrap_or_default()).map_err(|error| {
+            Failure::definite(format!("`{}` has an invalid row for `{}`", self.table, self.key))
+                .cause(error)
+                .fix("run the pgoutbox version that wrote it, or a later one")
+        })
+    }
+}
+
+/// The documents have only text keys, so this cannot fail.
+pub fn json(document: &impl Serialize) -> String {
+    serde_json::to_string(document).unwrap_or_default()
+}

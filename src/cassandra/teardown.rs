@@ -1,0 +1,121 @@
+//! Removes a group's state. Its offsets stay in the lock table, from which any consumer can resume.
+
+use std::sync::Arc;
+
+use tokio::time::sleep;
+
+use super::client::Client;
+use super::outbox::{Outbox, Projection};
+use super::scan::Scan;
+use super::schema;
+use super::store::handover::Handover;
+use super::store::lease::{Lease, LeaseRow, is_fenced, renewal_interval};
+use super::store::parked::ParkedIndex;
+use super::store::progress::Progress;
+use super::store::registry::{Group, Registry};
+use super::store::requests::unswept_from;
+use super::store::sent::SentLog;
+use super::store::table::StatePartition;
+use crate::config::{CassandraConfig, Shard, SourceConfig};
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
+use crate::relay::parked::Fate;
+
+/// A group, with however many shards it has.
+#[derive(Debug)]
+pub struct Teardown {
+    client: Client,
+    config: CassandraConfig,
+    registry: Registry,
+    pub group: Group,
+}
+
+impl Teardown {
+    /// `None` if the group has no state.
+    pub async fn find(config: &CassandraConfig) -> Result<Option<Self>, Failure> {
+        let client = Client::connect(config).await?;
+        if schema::state(config).describe(&client).await?.is_none() {
+            return Ok(None);
+        }
+        let registry = Registry::new(&client, config);
+        let group = registry.group(&config.group).await?;
+        Ok(group.map(|group| Self { client, config: config.clone(), registry, group }))
+    }
+
+    /// Why dropping the group would lose events, or stop a relay. The fix ends where the forcing command belongs.
+    pub async fn refusal(&self, source: &SourceConfig) -> Result<Option<Failure>, Failure> {
+        let (name, outbox) =
+            (&self.group.name, Outbox::describe(self.client.clone(), source, &self.config).await?);
+        let (mut parked, mut late) = (0, 0);
+        for (index, relay) in (0..).zip(self.registry.relays(&self.group)) {
+            let Some(row) = LeaseRow::read(&relay).await? else { continue };
+            if let Some(holder) = row.holder() {
+                sleep(3 * renewal_interval(row.progress.lease)).await;
+                if LeaseRow::read(&relay).await?.is_some_and(|now| now.version != row.version) {
+                    let failure = Failure::fixable(format!("group `{name}` is in use by {holder}"));
+                    return Ok(Some(failure.fix("stop its relays first, or stop them with")));
+                }
+            }
+            let records = ParkedIndex::read(&relay, source).await?.records;
+            parked +=
+                records.values().filter(|it| matches!(it.fate, Fate::Parked | Fate::Dead)).count()
+                    as u64;
+            late += self
+                .late_rows(&outbox, &relay, Shard { index, of: self.group.shards }, &row.progress)
+                .await?;
+        }
+        let (what, fix) = match (parked, late) {
+            (0, 0) => return Ok(None),
+            (0, late) => (
+                counted(late, "undelivered late row"),
+                "run the relay until its next sweep has sent them",
+            ),
+            (parked, _) => {
+                (counted(parked, "parked event"), "deliver or skip them (`pgoutbox parked list`)")
+            }
+        };
+        Ok(Some(
+            Failure::fixable(format!("group `{name}` has {what}"))
+                .fix(format!("{fix}, or discard them with")),
+        ))
+    }
+
+    /// Can be repeated after an interruption.
+    pub async fn execute(&self) -> Result<(), Failure> {
+        for topic in self.group.topics.keys() {
+            Handover::record(&self.client, &self.config, &self.group, topic).await?;
+        }
+        for relay in self.registry.relays(&self.group) {
+            while let Some(row) = LeaseRow::read(&relay).await? {
+                match Lease::after(relay.clone(), &row).destroy().await {
+                    Err(failure) if !is_fenced(&failure) => return Err(failure),
+                    _ => {}
+                }
+            }
+            SentLog::new(&relay, &self.config).delete_all().await?;
+        }
+        self.registry.remove_group(&self.group).await
+    }
+
+    /// Rows behind the cursor that a pending sweep would send. Whoever resumes from the lock table misses them.
+    async fn late_rows(
+        &self,
+        outbox: &Arc<Outbox>,
+        relay: &StatePartition,
+        shard: Shard,
+        progress: &Progress,
+    ) -> Result<u64, Failure> {
+        let (sent, mut late) = (SentLog::new(relay, &self.config), 0);
+        for (name, start) in &self.group.topics {
+            let Some(topic) = progress.topics.get(name) else { continue };
+            let partitions = start.of((0..self.config.partitions).filter(|it| shard.has(*it)));
+            let from = unswept_from(relay, name, topic).await?;
+            let mut scan = Scan::new(outbox, name, partitions, Projection::Offsets, from);
+            while scan.cursor() < topic.cursor {
+                late += sent.missing(name, &scan.next(topic.cursor).await?, |_| true).await?.len()
+                    as u64;
+            }
+        }
+        Ok(late)
+    }
+}

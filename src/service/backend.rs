@@ -1,0 +1,142 @@
+//! The backend that a configuration selects. Only control calls pass through here; events use channels.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[cfg(feature = "cassandra")]
+use crate::cassandra::backend::{Cassandra, CassandraSource};
+use crate::config::Config;
+use crate::outbox::Position;
+use crate::postgres::backend::{Postgres, PostgresSource};
+use crate::postgres::retention::Cleaner;
+use crate::primitives::failure::Failure;
+use crate::primitives::metrics::Metrics;
+use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback};
+use crate::relay::source::{Health, Source};
+
+#[derive(Debug)]
+pub enum AnyBackend {
+    Postgres(Box<Postgres>),
+    #[cfg(feature = "cassandra")]
+    Cassandra(Box<Cassandra>),
+}
+
+#[derive(Debug)]
+pub enum AnySource {
+    Postgres(Box<PostgresSource>),
+    #[cfg(feature = "cassandra")]
+    Cassandra(CassandraSource),
+}
+
+/// Evaluates one expression for either variant.
+macro_rules! either {
+    ($value:expr, $inner:ident => $call:expr) => {
+        match $value {
+            Self::Postgres($inner) => $call,
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra($inner) => $call,
+        }
+    };
+}
+
+impl AnyBackend {
+    /// Connects to nothing.
+    pub fn new(config: &Config) -> Result<Self, Failure> {
+        #[cfg(feature = "cassandra")]
+        if let Some(cassandra) = &config.source.cassandra {
+            return Ok(Self::Cassandra(Cassandra::new(cassandra).into()));
+        }
+        Ok(Self::Postgres(Postgres::new(config)?.into()))
+    }
+
+    /// Applies the configured retention until the result is dropped.
+    pub fn start_cleaner(
+        &self,
+        config: &Config,
+        metrics: Arc<Metrics>,
+        stands_by: impl Fn() -> bool + Send + 'static,
+    ) -> Box<dyn Any> {
+        match self {
+            Self::Postgres(postgres) => {
+                Box::new(Cleaner::start(config, &postgres.settings, metrics, stands_by))
+            }
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(it) => {
+                Box::new(crate::cassandra::retention::start(config, &it.config, metrics, stands_by))
+            }
+        }
+    }
+}
+
+impl Backend for AnyBackend {
+    type Source = AnySource;
+
+    fn cursor_name(&self, config: &Config) -> Option<String> {
+        either!(self, it => it.cursor_name(config))
+    }
+
+    async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
+        either!(self, it => Box::pin(it.preflight(config)).await)
+    }
+
+    async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<AnySource>, Failure> {
+        Ok(match self {
+            Self::Postgres(it) => {
+                Box::pin(it.open(context)).await?.map(|it| AnySource::Postgres(it.into()))
+            }
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(it) => Box::pin(it.open(context)).await?.map(AnySource::Cassandra),
+        })
+    }
+
+    async fn closed(
+        &mut self,
+        config: &Config,
+        source: AnySource,
+        failure: Failure,
+        confirmed: Position,
+    ) -> (Failure, Option<Setback>) {
+        match (self, source) {
+            (Self::Postgres(it), AnySource::Postgres(source)) => {
+                Box::pin(it.closed(config, *source, failure, confirmed)).await
+            }
+            #[cfg(feature = "cassandra")]
+            (Self::Cassandra(it), AnySource::Cassandra(source)) => {
+                it.closed(config, source, failure, confirmed).await
+            }
+            #[cfg(feature = "cassandra")]
+            _ => (failure, None),
+        }
+    }
+}
+
+impl Source for AnySource {
+    fn confirm(&self, position: Position) {
+        either!(self, it => it.confirm(position));
+    }
+
+    fn health(&self) -> Health {
+        either!(self, it => it.health())
+    }
+
+    async fn server_stops(&self, grace: Duration) -> Failure {
+        either!(self, it => it.server_stops(grace).await)
+    }
+
+    async fn ended(&mut self) -> Failure {
+        either!(self, it => it.ended().await)
+    }
+
+    async fn close(&mut self) -> Option<Position> {
+        either!(self, it => it.close().await)
+    }
+
+    async fn finish(self) -> Result<(), Failure> {
+        either!(self, it => it.finish().await)
+    }
+
+    async fn abort(self) {
+        either!(self, it => it.abort().await);
+    }
+}

@@ -1,0 +1,11 @@
+//! `source.cassandra`, on real nodes.
+
+mod scene;
+mod delivery;
+mod groups;
+mod parking;
+mod resend;
+mod retention;
+mod commands;
+mod clusters;
+mod walk;

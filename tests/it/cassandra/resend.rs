@@ -1,0 +1,39 @@
+//! Replay of a period.
+
+use super::scene::{Scene, fails, has_words, number, succeeds};
+use crate::support::{OutboxRow, Relay};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_period_is_replayed_with_the_later_rows_of_its_keys() {
+    let mut scene = Scene::without_group().await;
+    for (n, key, minutes) in [(1, 0, 50), (2, 1, 30), (3, 0, 25), (4, 2, 10), (5, 1, 5)] {
+        scene.keyspace.insert(OutboxRow::aged(n, key, minutes * 60)).await;
+    }
+    succeeds(&scene.settings, "init");
+    let last = scene.insert(6, 3).await;
+    scene.settings = scene.with("lease", "60s").with("source.cassandra.sweeps", "1s");
+    let _relay = Relay::streaming(&scene.settings).await;
+    scene.delivers(&[1, 2, 3, 4, 5, 6]);
+    crate::support::wait_until("the cursor to be stored", async || {
+        let (code, _) =
+            super::scene::command(&scene.settings, &format!("resend --dry-run --id {}", last.id()));
+        (code == 0).then_some(())
+    })
+    .await;
+    has_words(
+        &succeeds(&scene.settings, "resend --since 40m --until 20m"),
+        &["3 events of 2 keys", "3 of 3 events"],
+    );
+    let records =
+        scene.reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
+    assert_eq!(records.map(number).collect::<Vec<_>>(), [2, 3, 5]);
+
+    crate::support::wait_until("the first row to be deleted", async || {
+        super::scene::command(&scene.settings, "clean --keep 40m");
+        (scene.keyspace.rows::<(i64,)>("SELECT count(*) FROM $k.outbox_events").await == [(5,)])
+            .then_some(())
+    })
+    .await;
+    fails(&scene.settings, "resend --since 2h --until 40m", &["retention has deleted"]);
+    fails(&scene.settings, "resend --type x", &["`--type` needs PostgreSQL"]);
+}

@@ -1,0 +1,177 @@
+//! A test's own Cassandra keyspace, written to as an application would.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use scylla::client::caching_session::CachingSession;
+use scylla::client::execution_profile::ExecutionProfile;
+use scylla::client::session_builder::SessionBuilder;
+use scylla::deserialize::row::DeserializeRow;
+use scylla::errors::ExecutionError;
+use scylla::policies::load_balancing::DefaultPolicy;
+use scylla::statement::Consistency;
+use scylla::value::CqlTimeuuid;
+use serde_json::json;
+use time::OffsetDateTime;
+use uuid::Uuid;
+
+use super::services::cassandra_node;
+use super::{Settings, Topics, wait_while_moving};
+
+/// Is never dropped: nodes are thrown away as a whole.
+#[derive(Clone)]
+pub(crate) struct Keyspace {
+    pub(crate) session: Arc<CachingSession>,
+    pub(crate) name: String,
+    address: String,
+}
+
+/// A row of the default outbox table.
+#[derive(Clone, Debug)]
+pub(crate) struct OutboxRow {
+    pub(crate) topic: &'static str,
+    pub(crate) partition: i32,
+    pub(crate) bucket: String,
+    pub(crate) offset: CqlTimeuuid,
+    pub(crate) key: Option<String>,
+    pub(crate) value: Option<Vec<u8>>,
+    pub(crate) version: i32,
+    pub(crate) headers: Vec<(&'static str, &'static str)>,
+}
+
+impl OutboxRow {
+    pub(crate) const PARTITIONS: u32 = 4;
+
+    /// Event number `n` of key number `key`, as of now.
+    pub(crate) fn new(n: u32, key: u32) -> Self {
+        Self::at(n, key, OffsetDateTime::now_utc())
+    }
+
+    pub(crate) fn aged(n: u32, key: u32, seconds: u64) -> Self {
+        Self::at(n, key, OffsetDateTime::now_utc() - Duration::from_secs(seconds))
+    }
+
+    pub(crate) fn at(n: u32, key: u32, time: OffsetDateTime) -> Self {
+        let ticks =
+            u64::try_from(time.unix_timestamp_nanos() / 100).unwrap() + 0x01B2_1DD2_1381_4000;
+        let high = ticks << 32 | (ticks >> 32 & 0xFFFF) << 16 | 0x1000 | ticks >> 48;
+        Self {
+            topic: "orders",
+            partition: (key % Self::PARTITIONS).cast_signed(),
+            bucket: format!("{}T{:02}:{:02}", time.date(), time.hour(), time.minute()),
+            offset: CqlTimeuuid::from_u64_pair(high, 1 << 63 | u64::from(n)),
+            key: Some(format!("k{key}")),
+            value: Some(n.to_string().into()),
+            version: 1,
+            headers: Vec::new(),
+        }
+    }
+
+    pub(crate) fn id(&self) -> String {
+        self.offset.to_string()
+    }
+}
+
+impl Keyspace {
+    /// On the shared node.
+    pub(crate) async fn create() -> Self {
+        Self::create_on(&cassandra_node(), "'dc1': 1", SessionBuilder::new()).await
+    }
+
+    /// `replicas` has the replication factor of each data center.
+    pub(crate) async fn create_on(address: &str, replicas: &str, builder: SessionBuilder) -> Self {
+        let this =
+            Self::connect(address, "dc1", format!("k{}", Uuid::new_v4().simple()), builder).await;
+        let replication = format!("{{'class': 'NetworkTopologyStrategy', {replicas}}}");
+        this.run(&format!("CREATE KEYSPACE $k WITH replication = {replication}")).await;
+        this
+    }
+
+    /// Works at `LOCAL_QUORUM` in `datacenter`.
+    pub(crate) async fn connect(
+        address: &str,
+        datacenter: &str,
+        name: String,
+        builder: SessionBuilder,
+    ) -> Self {
+        let profile = ExecutionProfile::builder()
+            .load_balancing_policy(
+                DefaultPolicy::builder().prefer_datacenter(datacenter.to_owned()).build(),
+            )
+            .consistency(Consistency::LocalQuorum);
+        let builder = builder
+            .known_node(address)
+            .default_execution_profile_handle(profile.build().into_handle())
+            .keyspaces_to_fetch([&name]);
+        let connect = async || builder.build().await.map_err(|error| error.to_string());
+        let session = wait_while_moving("a Cassandra session", connect).await;
+        Self {
+            session: Arc::new(CachingSession::from(session, 16)),
+            name,
+            address: address.to_owned(),
+        }
+    }
+
+    /// Group `billing` of topic `orders`, with short timers, to the Kafka topics of `topics`.
+    pub(crate) fn settings(&self, topics: &Topics) -> Settings {
+        Settings::from(json!({
+            "source": {"cassandra": {
+                "contact_points": [self.address],
+                "keyspace": self.name,
+                "group": "billing",
+                "topics": ["orders"],
+                "partitions": OutboxRow::PARTITIONS,
+                "delay": "500ms",
+                "sweeps": ["1s", "1h"],
+                "poll_interval": "200ms",
+                "lease": "3s",
+            }},
+            "sinks": {"events": {"kafka": {"brokers": topics.brokers()}}},
+            "routes": [{"sink": "events", "topic": topics.name("${topic}")}],
+            "monitor": {"interval": "1s"},
+        }))
+        .with_free_http_port()
+    }
+
+    /// Runs statements that are separated by `;`. `$k` stands for the keyspace.
+    pub(crate) async fn run(&self, script: &str) {
+        for statement in
+            script.replace("$k", &self.name).split(';').filter(|it| !it.trim().is_empty())
+        {
+            let result = self.session.get_session().query_unpaged(statement, ()).await;
+            result.unwrap_or_else(|error| panic!("{statement}: {error}"));
+        }
+    }
+
+    pub(crate) async fn rows<R: for<'a> DeserializeRow<'a, 'a>>(&self, query: &str) -> Vec<R> {
+        let result =
+            self.session.get_session().query_unpaged(query.replace("$k", &self.name), ()).await;
+        result.unwrap().into_rows_result().unwrap().rows().unwrap().map(Result::unwrap).collect()
+    }
+
+    pub(crate) async fn insert(&self, row: OutboxRow) -> OutboxRow {
+        self.try_insert(&row).await.unwrap();
+        row
+    }
+
+    pub(crate) async fn try_insert(&self, row: &OutboxRow) -> Result<(), ExecutionError> {
+        let insert = format!(
+            "INSERT INTO {}.outbox_events (topic, partition_id, bucket, offset, key, value, payload_version, headers)
+             VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+            self.name
+        );
+        let OutboxRow { topic, partition, bucket, offset, key, value, version, headers } = row;
+        let headers: std::collections::BTreeMap<_, _> = headers.iter().copied().collect();
+        let values = (
+            topic,
+            partition,
+            bucket,
+            offset,
+            key.as_ref().map(String::as_bytes),
+            value,
+            version,
+            headers,
+        );
+        self.session.execute_unpaged(insert, values).await.map(drop)
+    }
+}
