@@ -32,6 +32,7 @@ mod support {
     mod cluster;
     mod database;
     mod http;
+    mod keyspace;
     mod management;
     mod pool;
     mod port;
@@ -51,12 +52,13 @@ mod support {
     pub(crate) use certificates::Certificates;
     pub(crate) use cluster::{Cluster, Sql};
     pub(crate) use database::Database;
+    pub(crate) use keyspace::{Keyspace, OutboxRow};
     pub(crate) use private_kafka::{KafkaOptions, PrivateKafka};
     pub(crate) use private_postgres::PrivatePostgres;
     pub(crate) use private_rabbit::PrivateRabbit;
     pub(crate) use rabbit::{EXCHANGE, QueueKind, Rabbit};
     pub(crate) use relay::Relay;
-    pub(crate) use services::{RabbitVersion, Server, postgres_client};
+    pub(crate) use services::{RabbitVersion, Server, kafka_brokers, postgres_client};
     pub(crate) use settings::Settings;
     pub(crate) use topic::Topics;
     pub(crate) use versions::is_soak;
@@ -69,6 +71,8 @@ mod backfill;
 mod bare_kafka;
 #[path = "relay/bare_rabbitmq.rs"]
 mod bare_rabbitmq;
+#[path = "relay/cassandra.rs"]
+mod cassandra;
 #[path = "relay/child.rs"]
 mod child;
 #[path = "relay/consumer.rs"]
@@ -126,6 +130,10 @@ fn main() {
         let mut report = Report::new();
         routes::all(&mut report);
         if report.wants_only("routes") {
+            return report.finish();
+        }
+        cassandra::all(&mut report).await;
+        if report.wants_only("cassandra") {
             return report.finish();
         }
         let drains = ["null", "kafka"].iter().any(|name| report.wants_some(name));
