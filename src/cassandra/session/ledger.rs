@@ -86,7 +86,8 @@ impl Ledger {
     }
 
     pub(super) fn health(&self) -> Health {
-        let stall = self.reads.recurring().or(self.writes.recurring()).cloned();
+        // Reads pause while the lease cannot be renewed, so their last failure may be stale.
+        let stall = self.writes.recurring().or(self.reads.recurring()).cloned();
         Health {
             heard: Position::new(self.position, 0),
             stall,

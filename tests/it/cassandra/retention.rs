@@ -53,7 +53,16 @@ async fn rows_stay_until_every_group_has_consumed_them() {
     assert_eq!(left(&scene).await, [2, 3]);
     clean();
     assert_eq!(left(&scene).await, [3]);
-    assert_eq!(scene.keyspace.rows::<(i64,)>("SELECT minute FROM $k.pgoutbox_sent").await.len(), 2);
+    assert_eq!(
+        scene
+            .keyspace
+            .rows::<(String, String, i64)>(
+                "SELECT DISTINCT relay, topic, minute FROM $k.pgoutbox_sent"
+            )
+            .await
+            .len(),
+        2
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
