@@ -2,6 +2,9 @@
 //!
 //! ARCHITECTURE.md describes the modules. Each uses only those above it in the list below.
 
+// Shared modules have parts that only the Cassandra backend uses.
+#![cfg_attr(not(feature = "cassandra"), allow(dead_code, unused_imports))]
+
 mod primitives;
 mod config;
 mod net;

@@ -43,7 +43,6 @@ const MAX_PAGE: u32 = 50_000;
 const LONGEST: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "cassandra"), allow(dead_code))]
 pub struct CassandraConfig {
     /// `host` or `host:port`.
     pub contact_points: Vec<String>,
@@ -77,7 +76,6 @@ pub struct CassandraConfig {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "cassandra"), allow(dead_code))]
 pub struct OutboxColumns {
     pub topic: String,
     pub partition: String,
