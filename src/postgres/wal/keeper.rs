@@ -168,7 +168,10 @@ impl Keeper {
         let must_store = settled.is_some_and(|settled| stored < settled && is_waited_for(settled));
         let mut proof = self.pending.clone().filter(|it| Some(it.end) <= settled);
         if self.subscription.drain.is_none() && (proof.is_some() || self.pending.is_none()) {
-            self.pending = self.next_snapshot(now, is_last).or(proof.clone());
+            // The next snapshot may replace the proof at once, and must then report its events.
+            let at = proof.as_ref().and_then(|it| it.at.clone());
+            let next = self.next_snapshot(now, is_last).map(|it| Moment { at: it.at.or(at), ..it });
+            self.pending = next.or(proof.clone());
             proof = self.pending.clone().filter(|it| Some(it.end) <= settled).or(proof);
         }
         self.write(session, proof, settled, must_store).await?;

@@ -159,5 +159,6 @@ async fn rows_that_are_deleted_at_once_are_warned_of(server: Server) {
     .await;
     assert!(!is_warned().await, "it is still there");
     sql.run("DELETE FROM outbox").await;
-    assert!(is_warned().await);
+    // The snapshot above may have preceded the event.
+    wait_until("the warning", async || is_warned().await.then_some(())).await;
 }
