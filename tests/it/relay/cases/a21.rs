@@ -130,6 +130,10 @@ async fn a21_generated_columns_are_sent_too(server: Server) {
     let polling = settings("table", header);
     Relay::init(&polling, &database.admin_url());
     let _relay = Relay::streaming(&polling).await;
+    // Until the slot is drained, rows come from the WAL, which has no virtual columns.
+    let slots = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()";
+    wait_until("the slot to be dropped", async || (sql.value(slots).await? == "0").then_some(()))
+        .await;
     let seen = reader.read_to_end().len();
     sql.run(insert).await;
     let polled = reader.read_count(seen + 1)[seen].header("n").map(str::to_owned);
