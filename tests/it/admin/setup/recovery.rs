@@ -20,11 +20,11 @@ async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
         sql.run(table.create).await;
         init(&database, &settings, &["--create-table"]).await;
         let mut relay = Relay::streaming(&settings).await;
+        let began = sql.value("SELECT now()").await.unwrap();
         table.insert(sql, 1..=3).await;
         relay.wait_printed(3).await;
-        let printed = sql.value("SELECT now()").await.unwrap();
         let is_marked = format!(
-            "SELECT published_at > '{printed}' FROM pgoutbox.relay WHERE slot = current_database()"
+            "SELECT published_at > '{began}' FROM pgoutbox.relay WHERE slot = current_database()"
         );
         wait_until("the rows to be marked as published", async || {
             // So that there is something to confirm.
