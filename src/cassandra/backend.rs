@@ -199,7 +199,7 @@ fn stand_by(context: OpenContext<'_>, holder: String) {
     context.waiting.send_replace(State::Standby { holder });
 }
 
-/// Keeps the lease until that fails for good.
+/// Renews the lease until a renewal fails permanently.
 async fn renew(lease: &Mutex<Lease>, progress: &Progress) -> Failure {
     loop {
         sleep(renewal_interval(progress.lease)).await;

@@ -18,7 +18,6 @@ pub fn parse(mut bytes: &[u8]) -> Option<Vec<Pair<'_>>> {
     bytes.is_empty().then_some(pairs)
 }
 
-#[cfg_attr(not(feature = "cassandra"), allow(dead_code))]
 pub fn encode(pairs: &[Pair<'_>]) -> Vec<u8> {
     let length = |length: usize| i32::try_from(length).unwrap_or(i32::MAX);
     let mut bytes = length(pairs.len()).to_be_bytes().to_vec();

@@ -46,6 +46,15 @@ struct Parts {
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
+/// The names under which parked events store their class.
+pub const CLASSES: [(Class, &str); 5] = [
+    (Class::Transient, "transient"),
+    (Class::Fixable, "fixable"),
+    (Class::Definite, "definite"),
+    (Class::Poison, "poison"),
+    (Class::Configuration, "configuration"),
+];
+
 impl Failure {
     /// A failure of `class`; `message` is a lower-case fragment that names the thing in backticks.
     pub fn new(class: Class, message: impl Into<String>) -> Self {

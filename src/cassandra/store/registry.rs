@@ -111,7 +111,7 @@ impl Registry {
     }
 
     pub async fn remove_group(&self, group: &Group) -> Result<(), Failure> {
-        // First: without its topics, a relay of the group would register them anew.
+        // First: without its topics, a relay of the group would register them again.
         self.rows.remove(GROUP, &group.name).await?;
         for topic in group.topics.keys() {
             self.remove_topic(group, topic).await?;

@@ -11,18 +11,10 @@ use crate::cassandra::offset::Offset;
 use crate::cassandra::outbox::{self, RowId};
 use crate::config::SourceConfig;
 use crate::outbox::{Column, OutboxEvent, Place, Role, Transaction, Tuple};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{CLASSES, Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::{Assignment, Fate, ParkedEvent, ParkedFilter, Refusal};
-
-const CLASSES: [(Class, &str); 5] = [
-    (Class::Transient, "transient"),
-    (Class::Fixable, "fixable"),
-    (Class::Definite, "definite"),
-    (Class::Poison, "poison"),
-    (Class::Configuration, "configuration"),
-];
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Record {
@@ -194,7 +186,7 @@ impl Record {
         matches!(self.fate, Fate::Parked | Fate::Halted)
     }
 
-    /// Equal for the events of one queue. An event without a key is a queue by itself.
+    /// Equal for the events of one queue. Each event without a key has its own queue.
     pub(super) fn queue(&self, place: Place) -> impl Eq + std::hash::Hash + use<'_> {
         (&self.sink, self.key.as_ref().ok_or(place))
     }

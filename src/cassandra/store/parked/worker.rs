@@ -233,7 +233,7 @@ impl ParkedStore {
             }
         };
         let fate = if skip.is_some() { Fate::Skipped } else { Fate::Parked };
-        // What was given up returns only by its ID.
+        // Skipped events and dead letters are retried only by ID.
         let changes = |record: &Record| match fate {
             Fate::Skipped => record.fate != fate,
             _ => !record.is_waiting() && !filter.ids.is_empty(),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::text::{TextColumn, unescape};
 use crate::outbox::{Column, Place, Role, Value};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{CLASSES, Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::{Fate, ParkedEvent, Refusal};
@@ -220,14 +220,6 @@ impl StoredRefusal {
         Some(Refusal { failure, attempts: *attempts, first_at, last_at })
     }
 }
-
-const CLASSES: [(Class, &str); 5] = [
-    (Class::Transient, "transient"),
-    (Class::Fixable, "fixable"),
-    (Class::Definite, "definite"),
-    (Class::Poison, "poison"),
-    (Class::Configuration, "configuration"),
-];
 
 fn class_name(class: Class) -> &'static str {
     CLASSES.iter().find(|(it, _)| *it == class).map_or("fixable", |(_, name)| name)
