@@ -10,7 +10,10 @@ image:
   tag: ""
   pullSecrets: []
 
-# One replica is active; the rest are standbys. With 1, delivery stops while a failed pod is replaced.
+# Number of shards, each with its own Deployment (docs/scaling.md). Changing it requires `pgoutbox reshard`.
+shards: 1
+
+# Per shard. One replica is active; the rest are standbys. With 1, delivery stops while a failed pod is replaced.
 replicas: 2
 
 # Sized for the default window. Raise the memory limit with `window.bytes`; see docs/sizing.md.
@@ -18,9 +21,12 @@ resources:
   requests: {cpu: 50m, memory: 32Mi}
   limits: {memory: 128Mi}
 
-# Hooks that run `pgoutbox init` before each install and upgrade, and `pgoutbox drop` after uninstall. Only these
-# hooks receive the keys of `adminSecret`, as in `args: [--url, $(ADMIN_URL)]`.
+# Hooks that run `pgoutbox init` before each install and upgrade, `pgoutbox reshard --to SHARDS` before that on upgrades,
+# and `pgoutbox drop` after uninstall. Only these hooks receive the keys of `adminSecret`, as in `args: [--url, $(ADMIN_URL)]`.
 init:
+  enabled: false
+  args: []
+reshard:
   enabled: false
   args: []
 drop:

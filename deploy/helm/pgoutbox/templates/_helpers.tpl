@@ -17,6 +17,26 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 
+{{/* What distinguishes the objects of one shard; each takes (root, index). With one shard, they add nothing. */}}
+{{- define "pgoutbox.shard.name" -}}
+{{- $root := index . 0 -}}
+{{ include "pgoutbox.name" $root }}{{ if gt (int $root.Values.shards) 1 }}-{{ index . 1 }}{{ end }}
+{{- end }}
+
+{{- define "pgoutbox.shard.label" -}}
+{{- if gt (int (index . 0).Values.shards) 1 }}
+pgoutbox/shard: {{ index . 1 | quote }}
+{{- end }}
+{{- end }}
+
+{{- define "pgoutbox.shard.selector" -}}
+{{ include "pgoutbox.selector" (index . 0) }}{{ include "pgoutbox.shard.label" . }}
+{{- end }}
+
+{{- define "pgoutbox.shard.labels" -}}
+{{ include "pgoutbox.labels" (index . 0) }}{{ include "pgoutbox.shard.label" . }}
+{{- end }}
+
 {{/* The relay's file. It listens to all: probes come from the node, metrics from another pod. */}}
 {{- define "pgoutbox.config" -}}
 {{- $http := merge (dict) (.Values.config.http | default dict) (dict "listen" "0.0.0.0:7432") -}}
@@ -50,8 +70,10 @@ volumes:
 {{- end }}
 {{- end }}
 
+{{/* Takes (root) for a job, which covers all shards, and (root, index) for a relay. */}}
 {{- define "pgoutbox.container" -}}
-image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- $root := index . 0 -}}
+image: {{ $root.Values.image.repository }}:{{ $root.Values.image.tag | default $root.Chart.AppVersion }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -59,6 +81,12 @@ securityContext:
 env:
   # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
   - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
+  {{- if gt (int $root.Values.shards) 1 }}
+  - {name: PGOUTBOX_SHARDS, value: {{ int $root.Values.shards | quote }}}
+  {{- range rest . }}
+  - {name: PGOUTBOX_SHARD, value: {{ quote . }}}
+  {{- end }}
+  {{- end }}
 volumeMounts:
   - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
 {{- end }}

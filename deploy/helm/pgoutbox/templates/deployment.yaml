@@ -1,44 +1,47 @@
+{{- range $index := until (int .Values.shards) }}
+{{- $shard := list $ $index }}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ include "pgoutbox.name" . }}
-  labels: {{- include "pgoutbox.labels" . | nindent 4 }}
+  name: {{ include "pgoutbox.shard.name" $shard }}
+  labels: {{- include "pgoutbox.shard.labels" $shard | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ $.Values.replicas }}
   # A new pod must be ready, on standby, before an old pod stops.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   selector:
-    matchLabels: {{- include "pgoutbox.selector" . | nindent 6 }}
+    matchLabels: {{- include "pgoutbox.shard.selector" $shard | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "pgoutbox.selector" . | nindent 8 }}
+      labels: {{- include "pgoutbox.shard.selector" $shard | nindent 8 }}
       annotations:
         # A configuration change triggers a rollout.
-        checksum/config: {{ include "pgoutbox.config" . | sha256sum }}
+        checksum/config: {{ include "pgoutbox.config" $ | sha256sum }}
     spec:
       # `grace_period`, and ten seconds to confirm and close.
-      terminationGracePeriodSeconds: {{ include "pgoutbox.grace" . }}
+      terminationGracePeriodSeconds: {{ include "pgoutbox.grace" $ }}
       # Spread replicas across nodes where possible.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {{- include "pgoutbox.selector" . | nindent 14 }}
+            matchLabels: {{- include "pgoutbox.shard.selector" $shard | nindent 14 }}
           matchLabelKeys: [pod-template-hash]
-      {{- include "pgoutbox.pod" (list . (include "pgoutbox.name" .)) | nindent 6 }}
+      {{- include "pgoutbox.pod" (list $ (include "pgoutbox.name" $)) | nindent 6 }}
       containers:
         - name: pgoutbox
           args: [run]
-          {{- include "pgoutbox.container" . | nindent 10 }}
-          {{- with .Values.existingSecret }}
+          {{- include "pgoutbox.container" $shard | nindent 10 }}
+          {{- with $.Values.existingSecret }}
           envFrom:
             - secretRef: {name: {{ . }}}
           {{- end }}
           ports:
-            - {name: http, containerPort: 7432}
+            - {name: http, containerPort: {{ add 7432 $index }}}
           # Startup normally takes under a second; allow 60 s on a slow node.
           startupProbe:
             httpGet: {path: /livez, port: http}
@@ -54,4 +57,5 @@ spec:
             httpGet: {path: /livez, port: http}
             periodSeconds: 10
             timeoutSeconds: 5
-          resources: {{- toYaml .Values.resources | nindent 12 }}
+          resources: {{- toYaml $.Values.resources | nindent 12 }}
+{{- end }}

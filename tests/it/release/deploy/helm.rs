@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{path, read};
 
 const CHART: &str = "deploy/helm/pgoutbox";
-const RENDERED: [&str; 2] = ["small", "full"];
+const RENDERED: [&str; 3] = ["small", "full", "shards"];
 
 /// The objects that Helm makes of `tests/helm/NAME.values.yaml`.
 fn objects(name: &str) -> Vec<Value> {
@@ -23,6 +23,21 @@ fn objects(name: &str) -> Vec<Value> {
 
 fn deployment(name: &str) -> Value {
     objects(name).into_iter().find(|object| object["kind"] == "Deployment").unwrap()
+}
+
+/// The object of this kind and name in the release with three shards.
+fn sharded(kind: &str, name: &str) -> Value {
+    let is_it = |it: &Value| it["kind"] == kind && it["metadata"]["name"] == name;
+    objects("shards").into_iter().find(is_it).unwrap_or_else(|| panic!("no {kind} `{name}`"))
+}
+
+fn container(workload: &Value) -> &Value {
+    &workload["spec"]["template"]["spec"]["containers"][0]
+}
+
+fn variable<'a>(workload: &'a Value, name: &str) -> Option<&'a str> {
+    let variables = container(workload)["env"].as_array().unwrap();
+    variables.iter().find(|it| it["name"] == name).map(|it| it["value"].as_str().unwrap())
 }
 
 /// A probe as the kubelet makes it.
@@ -117,4 +132,45 @@ fn a_pod_has_the_time_that_its_relay_takes_to_stop() {
             &deployment(name)["spec"]["template"]["spec"]["terminationGracePeriodSeconds"];
         assert_eq!(*seconds, grace + 10, "{name}");
     }
+}
+
+#[test]
+fn each_shard_has_its_own_pods_port_and_disruption_budget() {
+    assert_eq!(objects("shards").iter().filter(|it| it["kind"] == "Deployment").count(), 3);
+    for index in 0..3 {
+        let name = format!("shop-pgoutbox-{index}");
+        let deployment = sharded("Deployment", &name);
+        let selector = &deployment["spec"]["selector"];
+        assert_eq!(selector["matchLabels"]["pgoutbox/shard"], index.to_string());
+        assert_eq!(selector["matchLabels"], deployment["spec"]["template"]["metadata"]["labels"]);
+        assert_eq!(*selector, sharded("PodDisruptionBudget", &name)["spec"]["selector"]);
+        assert_eq!(deployment["spec"]["replicas"], 2);
+        assert_eq!(variable(&deployment, "PGOUTBOX_SHARD"), Some(index.to_string().as_str()));
+        assert_eq!(variable(&deployment, "PGOUTBOX_SHARDS"), Some("3"));
+        assert_eq!(container(&deployment)["ports"][0]["containerPort"], 7432 + index);
+    }
+}
+
+#[test]
+fn hooks_cover_all_shards() {
+    for command in ["init", "reshard", "drop"] {
+        let job = sharded("Job", &format!("shop-pgoutbox-{command}"));
+        assert_eq!(variable(&job, "PGOUTBOX_SHARDS"), Some("3"), "{command}");
+        assert_eq!(variable(&job, "PGOUTBOX_SHARD"), None, "{command}");
+    }
+}
+
+/// `init` refuses a count that differs from the stored one.
+#[test]
+fn an_upgrade_reshards_before_init() {
+    let job = sharded("Job", "shop-pgoutbox-reshard");
+    assert_eq!(job["metadata"]["annotations"]["helm.sh/hook"], "pre-upgrade");
+    assert_eq!(container(&job)["args"], json!(["reshard", "--to", "3", "--url", "$(ADMIN_URL)"]));
+    let weight = |kind, command| -> i32 {
+        let hook = sharded(kind, &format!("shop-pgoutbox-{command}"));
+        let weight = &hook["metadata"]["annotations"]["helm.sh/hook-weight"];
+        weight.as_str().map_or(0, |it| it.parse().unwrap())
+    };
+    assert!(weight("ConfigMap", "reshard") < weight("Job", "reshard"));
+    assert!(weight("Job", "reshard") < weight("Job", "init"));
 }
