@@ -845,3 +845,57 @@ tests:
       - eval_time: 8m
         alertname: PgoutboxNoRelayActive
         exp_alerts: []
+  - name: PgoutboxShardInactive
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_inactive_shards{job="pgoutbox", instance="a:7432", relay="orders", shard="0"}'
+        values: "0 1x40 0x20"
+      - series: 'pgoutbox_inactive_shards{job="pgoutbox", instance="a:7433", relay="orders", shard="1"}'
+        values: "0 1x40 0x20"
+      - series: 'pgoutbox_inactive_shards{job="pgoutbox", instance="b:7432", relay="payments"}'
+        values: "0x160"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: PgoutboxShardInactive
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: PgoutboxShardInactive
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              relay: orders
+            exp_annotations:
+              summary: "orders: shards without a running relay: 1"
+              description: "The events of these shards are not delivered, and their slots retain WAL. Run pgoutbox status to identify them."
+              runbook_url: docs/runbooks/shard-inactive.md
+      - eval_time: 12m
+        alertname: PgoutboxShardInactive
+        exp_alerts: []
+  - name: PgoutboxReshardUnfinished
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_resharding{job="pgoutbox", instance="a:7432", relay="orders", shard="0"}'
+        values: "0 1x140 0x20"
+      - series: 'pgoutbox_resharding{job="pgoutbox", instance="a:7433", relay="orders", shard="1"}'
+        values: "0 1x140 0x20"
+      - series: 'pgoutbox_resharding{job="pgoutbox", instance="b:7432", relay="payments"}'
+        values: "0x160"
+    alert_rule_test:
+      - eval_time: 29m
+        alertname: PgoutboxReshardUnfinished
+        exp_alerts: []
+      - eval_time: 31m
+        alertname: PgoutboxReshardUnfinished
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              relay: orders
+            exp_annotations:
+              summary: "orders: a reshard is unfinished"
+              description: "Its unused slots retain WAL. Run pgoutbox reshard again to finish or cancel it."
+              runbook_url: docs/runbooks/reshard-unfinished.md
+      - eval_time: 37m
+        alertname: PgoutboxReshardUnfinished
+        exp_alerts: []

@@ -22,8 +22,8 @@ groups:
       - alert: PgoutboxNothingDelivered
         expr: |
           pgoutbox_window_events > 0
-          and on (job, instance, relay)
-          sum by (job, instance, relay) (increase(pgoutbox_events_delivered_total[2m])) == 0
+          and on (job, instance, relay, shard)
+          sum by (job, instance, relay, shard) (increase(pgoutbox_events_delivered_total[2m])) == 0
         for: 3m
         labels:
           severity: critical
@@ -53,7 +53,7 @@ groups:
           description: "The broker is connected but is not accepting events. Check for a full queue, too few replicas, a resource alarm or a missing topic."
           runbook_url: docs/runbooks/broker-blocked.md
       - alert: PgoutboxPublishErrors
-        expr: 60 * sum by (job, instance, relay) (rate(pgoutbox_events_failed_total[2m])) > 10
+        expr: 60 * sum by (job, instance, relay, shard) (rate(pgoutbox_events_failed_total[2m])) > 10
         for: 1m
         labels:
           severity: warning
@@ -240,7 +240,7 @@ groups:
       - alert: PgoutboxSlotInactive
         expr: |
           pgoutbox_slot_active == 0
-          and on (job, instance, relay)
+          and on (job, instance, relay, shard)
           pgoutbox_monitor_up == 1
         for: 2m
         labels:
@@ -299,3 +299,24 @@ groups:
           summary: "{{ $labels.relay }} cannot monitor its slot"
           description: "Slot metrics and alerts are stale or missing."
           runbook_url: docs/runbooks/monitor-down.md
+  # Every relay of a set reports the same value, so these rules aggregate them into one alert.
+  - name: pgoutbox-shards
+    rules:
+      - alert: PgoutboxShardInactive
+        expr: max by (job, relay) (pgoutbox_inactive_shards) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: shards without a running relay: {{ $value }}"
+          description: "The events of these shards are not delivered, and their slots retain WAL. Run pgoutbox status to identify them."
+          runbook_url: docs/runbooks/shard-inactive.md
+      - alert: PgoutboxReshardUnfinished
+        expr: max by (job, relay) (pgoutbox_resharding) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: a reshard is unfinished"
+          description: "Its unused slots retain WAL. Run pgoutbox reshard again to finish or cancel it."
+          runbook_url: docs/runbooks/reshard-unfinished.md

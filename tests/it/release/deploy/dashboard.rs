@@ -66,14 +66,17 @@ fn it_can_be_used_with_any_data_source_and_relay() {
     let dashboard = dashboard();
     let variables = dashboard["templating"]["list"].as_array().unwrap();
     let names: Vec<_> = variables.iter().map(|variable| &variable["name"]).collect();
-    assert_eq!(names, ["datasource", "relay"]);
+    assert_eq!(names, ["datasource", "relay", "shard"]);
     for panel in panels(&dashboard).iter().filter(|panel| panel["type"] != "row") {
         assert_eq!(panel["datasource"]["uid"], "${datasource}", "{}", panel["title"]);
     }
     for Query { panel, expression, .. } in queries() {
         let selected = expression.matches("pgoutbox_").count();
         assert_eq!(expression.matches(r#"relay=~"$relay""#).count(), selected, "{panel}");
+        assert_eq!(expression.matches(r#"shard=~"$shard""#).count(), selected, "{panel}");
     }
+    // An unsharded relay has no such label, and only this value matches its absence.
+    assert_eq!(variables[2]["allValue"], ".*");
 }
 
 #[test]
@@ -108,7 +111,8 @@ fn promtool_takes_its_queries() {
         .enumerate()
         .map(|(index, query)| {
             let expression = query.expression.replace("$__rate_interval", "5m");
-            assert!(!expression.replace("$relay", "").contains('$'), "{expression}");
+            let rest = expression.replace("$relay", "").replace("$shard", "");
+            assert!(!rest.contains('$'), "{expression}");
             json!({"record": format!("query_{index}"), "expr": expression})
         })
         .collect();

@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 use pgoutbox::internals::metrics::Family;
 use regex::Regex;
 
-/// Labels that Prometheus adds at the scrape, and the one that all of ours have.
-const OF_ALL: [&str; 3] = ["relay", "instance", "job"];
+/// Labels that Prometheus adds at the scrape, and those that all of ours have; `shard` only in a set.
+const OF_ALL: [&str; 4] = ["relay", "shard", "instance", "job"];
 
 macro_rules! pattern {
     ($name:ident, $text:literal) => {
