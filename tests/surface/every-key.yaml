@@ -194,3 +194,5 @@ source:
     topics: orders
     partitions: 1
     buckets: {pool: [a, b]}
+---
+source: {postgres: {url: "postgres://relay@127.0.0.1/example", slot: example, shard: {index: 0, of: 2, column: aggregate_id}}}
