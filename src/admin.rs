@@ -9,6 +9,8 @@ pub mod import;
 pub mod discover;
 pub mod init;
 pub mod drop;
+pub mod reshard;
+pub mod shards;
 pub mod recover;
 pub mod resend;
 pub mod clean;

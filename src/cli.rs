@@ -9,6 +9,7 @@ mod screen;
 mod direct;
 mod init;
 mod drop;
+mod reshard;
 mod recover;
 mod check;
 mod alerts;
@@ -47,7 +48,7 @@ Examples:
   pgoutbox run -c orders.yaml
   pgoutbox status -c orders.yaml --watch";
 
-/// Publish events from a PostgreSQL outbox table to Kafka or RabbitMQ, with at-least-once delivery
+/// Publish events from an outbox table in PostgreSQL or Cassandra to Kafka or RabbitMQ, with at-least-once delivery
 #[derive(Debug, Parser)]
 #[command(name = "pgoutbox", version, after_help = EXAMPLES, arg_required_else_help = true)]
 struct Cli {
@@ -61,6 +62,8 @@ enum Command {
     Init(init::InitArgs),
     /// Remove a relay's replication slot, publication, relay state and parked events
     Drop(drop::DropArgs),
+    /// Change the number of shards while the application writes
+    Reshard(reshard::ReshardArgs),
     /// Recover from a lost slot: backfill unpublished rows, then resume on a new slot
     Recover(recover::RecoverArgs),
     /// Check that the configuration, database and brokers are ready for `run`
@@ -107,6 +110,9 @@ pub(crate) struct ConfigArgs {
         default_value = USUAL_FILE
     )]
     pub(crate) config: PathBuf,
+    /// Use only this shard; overrides PGOUTBOX_SHARD and `shard.index`
+    #[arg(long, value_name = "INDEX")]
+    shard: Option<u32>,
 }
 
 impl ConfigArgs {
@@ -120,7 +126,7 @@ impl ConfigArgs {
                  --example --url postgres://… > pgoutbox.yaml`",
             ));
         }
-        Ok(Config::load(&self.config)?)
+        Ok(Config::load(&self.config, self.shard)?)
     }
 
     /// The same for a command that has no Cassandra form.
@@ -132,6 +138,16 @@ impl ConfigArgs {
             }
             None => Ok(config),
         }
+    }
+
+    /// Fails if `--shard` is given to a command that always covers the whole PostgreSQL set.
+    pub(crate) fn load_set(&self, command: &str) -> Result<Config, Failure> {
+        let config = self.load()?;
+        if self.shard.is_some() && config.source.cassandra.is_none() {
+            let message = format!("`pgoutbox {command}` always covers all shards");
+            return Err(Failure::configuration(message).fix("omit `--shard`"));
+        }
+        Ok(config)
     }
 
     /// Nobody has named a file, and the usual one is not there.
@@ -153,6 +169,7 @@ pub fn main() -> ExitCode {
     ended(log::init(is_direct).and_then(|()| match cli.command {
         Command::Init(arguments) => init::run(arguments),
         Command::Drop(arguments) => drop::run(arguments),
+        Command::Reshard(arguments) => reshard::run(arguments),
         Command::Recover(arguments) => recover::run(arguments),
         Command::Check(arguments) => check::run(arguments),
         Command::Alerts(arguments) => alerts::run(arguments),

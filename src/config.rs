@@ -31,6 +31,7 @@ mod rabbitmq;
 mod route;
 mod schema;
 mod scalars;
+mod shard;
 mod sink;
 mod source;
 mod table;
@@ -63,7 +64,7 @@ pub use amqp::AmqpUrl;
 pub use buckets::{Buckets, MinuteFormat};
 pub use cassandra::CassandraConfig;
 #[cfg(feature = "cassandra")]
-pub use cassandra::{ReadConsistency, Shard};
+pub use cassandra::ReadConsistency;
 pub use cloudevents::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
 pub use command::SecretCommand;
 pub use condition::{Condition, MatchConfig};
@@ -87,6 +88,7 @@ pub use rabbitmq::{ManagementConfig, RabbitMqConfig, Sasl};
 pub use route::RouteConfig;
 pub(crate) use scalars::{Scalar, scalars};
 pub use schema::SchemaConfig;
+pub use shard::{MAX_SHARDS, Shard, Sharding};
 pub use sink::{KafkaConfig, SinkConfig};
 pub use source::{Origin, SourceConfig, SourceMode};
 pub use table::{ColumnConfig, MarkConfig, OnOperation, Operation, RetentionConfig, TableConfig};
@@ -125,6 +127,8 @@ pub struct Config {
     pub alerts: AlertsConfig,
     /// The file it was read from, for messages; `None` for a configuration made in memory.
     pub file: Option<PathBuf>,
+    /// `--shard`, which also limits a command to that shard.
+    pub shard_flag: Option<u32>,
     /// The other files that it was read from, and those that connections read.
     pub inputs: Vec<InputFile>,
     /// All of it as YAML, defaults too, without its secrets.
@@ -139,12 +143,16 @@ impl Config {
     }
 
     /// Reads `path`, with the process's environment. Fails at the first thing that is wrong.
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+    pub fn load(path: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|error| {
             let message = format!("cannot be read: {error}");
             ConfigError::invalid(Location::default(), message).in_file(Some(path))
         })?;
-        Self::parse(&text, Some(path.to_owned()), &|name| std::env::var(name).ok())
+        let env = |name: &str| match shard_flag {
+            Some(index) if name == shard::INDEX_VARIABLE => Some(index.to_string()),
+            _ => std::env::var(name).ok(),
+        };
+        Ok(Self { shard_flag, ..Self::parse(&text, Some(path.to_owned()), &env)? })
     }
 
     /// Reads `text`, which came from `file`: a relative `${file:…}` starts at its directory. `env`
@@ -276,11 +284,13 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         monitor: fields.read_or("monitor", "{}", monitor::monitor)?,
         alerts: fields.read_or("alerts", "{}", alerts::alerts)?,
         file: None,
+        shard_flag: None,
         inputs: Vec::new(),
         shown: String::new(),
         source,
         sinks,
     };
+    config.move_port(0);
     config.alerts.rules.retain(|rule| rule.metric.applies(is_cassandra));
     Ok(Config { shown: show::show(root), ..config })
 }

@@ -8,6 +8,7 @@ pub mod pgoutput;
 pub mod replication;
 pub mod table;
 pub mod store;
+pub mod shards;
 mod survey;
 pub mod wal;
 pub mod poll;

@@ -24,11 +24,11 @@ pub use rows::destinations_of;
 use std::time::Duration;
 
 use crate::config::{Config, SourceMode};
-use crate::postgres::client::{Settings, SslMode};
+use crate::postgres::client::{Settings, SqlSession, SslMode};
 use crate::postgres::preflight::{
     Context, Finding, Preflight, Reading, polling, preflight, reword,
 };
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Failure, with_file};
 
 /// Everything there is to check. Fails only where the configuration cannot be used.
 pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
@@ -37,27 +37,50 @@ pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
         let (findings, destinations) = super::cassandra::check(config, cassandra).await;
         return Ok([findings, sinks::ask(config, None, destinations).await?].concat());
     }
-    let settings = Settings::of(config)?;
-    let (preflight, session) = preflight(config, &settings, Reading::New).await?;
-    let Preflight { mut findings, slot, .. } = preflight;
-    findings.extend(unverified(&settings));
-    // Where the ordinary connection fails, the replication connection only fails again.
-    if let Some(session) = session.as_ref().filter(|_| config.source.mode == SourceMode::Wal) {
-        let context = Context { config, settings: &settings, session };
-        findings.extend(doctor::ask(&context, slot.as_ref()).await);
-    }
-    if let Some(session) = session.as_ref().filter(|_| config.source.mode == SourceMode::Table) {
-        let context = Context { config, settings: &settings, session };
-        findings.extend(polling::wakeup(&context).await);
-        findings.extend(doctor::other_slots(&context).await);
-    }
-    if let Some(session) = &session {
-        findings
-            .extend(doctor::in_any_mode(&Context { config, settings: &settings, session }).await);
-        reword(&mut findings, session).await;
+    let (settings, mut findings, mut session) = (Settings::of(config)?, Vec::new(), None);
+    for shard in config.selected_shards() {
+        let (mut found, connected) = database(&shard, &settings).await?;
+        // Most findings are the same for all shards.
+        found.retain(|finding| !findings.contains(finding));
+        findings.extend(found);
+        session = connected;
+        if session.is_none() {
+            break;
+        }
     }
     findings.extend(sinks::ask(config, session.as_ref(), Vec::new()).await?);
     Ok(findings)
+}
+
+/// The findings about PostgreSQL for one relay or shard, and the session, if it could connect.
+async fn database(
+    config: &Config,
+    settings: &Settings,
+) -> Result<(Vec<Finding>, Option<SqlSession>), Failure> {
+    let (preflight, session) = preflight(config, settings, Reading::New).await?;
+    let is_in_force = !preflight.is_pending(&config.source)
+        && preflight.findings.iter().all(|it| it.subject != "shards");
+    let Preflight { mut findings, slot, members, .. } = preflight;
+    findings.extend(unverified(settings));
+    let set = members.status().unwrap_or_default();
+    for (message, fix) in set.inactivity().into_iter().chain(set.unfinished_reshard()) {
+        findings
+            .push(Finding::warning("shards", message).fix(with_file(&fix, config.file.as_deref())));
+    }
+    // Where the ordinary connection fails, the replication connection only fails again.
+    if let Some(session) = session.as_ref().filter(|_| is_in_force) {
+        let context = Context { config, settings, session };
+        match config.source.mode {
+            SourceMode::Wal => findings.extend(doctor::ask(&context, slot.as_ref()).await),
+            SourceMode::Table => {
+                findings.extend(polling::wakeup(&context).await);
+                findings.extend(doctor::other_slots(&context).await);
+            }
+        }
+        findings.extend(doctor::in_any_mode(&context).await);
+        reword(&mut findings, session).await;
+    }
+    Ok((findings, session))
 }
 
 /// The answer to `question`, or that there was none in time.

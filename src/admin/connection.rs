@@ -3,6 +3,7 @@
 use crate::config::{Config, Secret};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::preflight::suitable_server;
+use crate::postgres::shards;
 use crate::postgres::store::StateFormat;
 use crate::primitives::failure::{Class, Failure};
 
@@ -41,7 +42,7 @@ pub(super) async fn to_primary(
     Ok(session)
 }
 
-/// Connects and checks that the relay's stored state, if it has any, is in the current format.
+/// Connects and checks that the relay's stored state, if it has any, is in the current format and has this many shards.
 pub(super) async fn to_state(
     config: &Config,
     settings: &Settings,
@@ -51,5 +52,6 @@ pub(super) async fn to_state(
     if let Some(slot) = &config.source.slot {
         StateFormat::require_current(&session, slot).await?;
     }
+    shards::verify_count(&session, &config.source).await?;
     Ok(session)
 }

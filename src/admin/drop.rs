@@ -1,8 +1,12 @@
 //! `pgoutbox drop`: removes what `init` created, unless that would lose events.
 
+use std::collections::BTreeSet;
+
 use super::connection::{self, administrator};
-use crate::config::{Config, Secret};
+use crate::config::{Config, Secret, Shard, SourceConfig};
 use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::shards;
+use crate::postgres::store::members::Members;
 pub use crate::postgres::teardown::DropStep;
 use crate::postgres::teardown::{self, Leaving};
 use crate::primitives::failure::Failure;
@@ -38,10 +42,64 @@ impl DropPlan {
 pub async fn plan(config: &Config, options: DropOptions) -> Result<DropPlan, Failure> {
     let admin = administrator(&Settings::of(config)?, options.url.as_ref())?;
     let session = connection::to_primary(config, &admin, "pgoutbox drop").await?;
-    let leaving = Leaving::find(&session, &config.source, options.slot.as_deref()).await?;
-    let refusal = if options.force { None } else { leaving.refusal(&session).await? };
-    let steps = leaving.steps(&session).await?;
+    let (source, named) = (&config.source, options.slot.as_deref());
+    let set = named.or(source.sharding.set.as_deref());
+    let members = match named {
+        Some(set) => Members::read(&session, set).await?,
+        None => shards::verify_count(&session, source).await?,
+    };
+    let (all, mut refusal) = (leaving(&session, source, named, &members).await?, None);
+    // Pending and replaced shards owe nothing.
+    let owes = |it: &&Leaving| {
+        all.len() == 1 || it.has_marker && it.membership().is_none_or(|it| !it.is_pending)
+    };
+    for leaving in all.iter().filter(owes).filter(|_| !options.force) {
+        refusal = refusal.or(leaving.refusal(&session).await?);
+    }
+    let steps = teardown::steps(&session, set, &all).await?;
     Ok(DropPlan { session, options, refusal, steps })
+}
+
+/// The relay, or every shard that its set has, had or is about to have.
+async fn leaving(
+    session: &SqlSession,
+    source: &SourceConfig,
+    named: Option<&str>,
+    members: &Members,
+) -> Result<Vec<Leaving>, Failure> {
+    let is_configured = named.is_none() || named == source.sharding.set.as_deref();
+    let configured = Some(source.sharding.own.of).filter(|_| is_configured && members.0.is_empty());
+    let replaced = members.replaced().map(|it| it.of);
+    let counts = [members.count(), members.pending_count(), replaced, configured];
+    let counts: BTreeSet<u32> = counts.into_iter().flatten().collect();
+    let Some(set) = named.or(source.sharding.set.as_deref()).filter(|_| counts.last() > Some(&1))
+    else {
+        let source = if is_configured { source.for_shard(Shard::WHOLE) } else { source.clone() };
+        let relay = Leaving::find(session, &source, named).await?;
+        let Some(own) = relay.membership().filter(|it| it.of > 1) else { return Ok(vec![relay]) };
+        let message =
+            format!("this is one of {} shards, which can only be dropped together", own.of);
+        let drop = shell::command(["pgoutbox", "drop", "--slot", &own.set]);
+        return Err(Failure::fixable(message).fix(format!("to drop all of them: `{drop}`")));
+    };
+    let mut all = Vec::new();
+    for shard in counts.into_iter().flat_map(Shard::all) {
+        let (name, mut own) = (shard.name_in(set), source.for_shard(shard));
+        let has_state = members.get(shard).is_some();
+        if !is_configured && has_state {
+            own = source.clone();
+        } else if !is_configured {
+            (own.slot, own.publication) = (Some(name.clone()), name.clone());
+        }
+        // A polling relay merely shares its name with a slot.
+        let owns_slot =
+            shard.of > 1 || members.replaced().is_some_and(|it| it.of == 1 && it.has_slots);
+        all.push(
+            Leaving::find(session, &own, Some(&*name).filter(|_| owns_slot || !is_configured))
+                .await?,
+        );
+    }
+    Ok(all)
 }
 
 /// Drops the objects if the plan passes [`DropPlan::check`].

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::connection::administrator;
 use crate::config::{Config, Secret, SourceMode};
-use crate::postgres::client::Settings;
+use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::setup::script::{ScriptOptions, script};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
@@ -58,13 +58,15 @@ pub struct InitPlan<'a> {
 
 impl InitPlan<'_> {
     /// The plan as an idempotent psql script.
-    pub fn script(&self) -> String {
+    pub fn script(&self) -> Result<String, Failure> {
+        if self.config.source.sharding.is_split() {
+            let message =
+                "`--print` cannot set up shards: their row filters depend on the column types";
+            return Err(Failure::configuration(message).fix("`pgoutbox init --url ADMIN`"));
+        }
         let InitOptions { create_table, partitioned, notify, timeout, .. } = *self.options;
-        script(
-            self.config,
-            &self.settings,
-            &ScriptOptions { create_table, partitioned, notify, timeout },
-        )
+        let options = ScriptOptions { create_table, partitioned, notify, timeout };
+        Ok(script(self.config, &self.settings, &options))
     }
 }
 
@@ -88,6 +90,15 @@ pub fn plan<'a>(config: &'a Config, options: &'a InitOptions) -> Result<InitPlan
 pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
     let done = database::prepare(plan, observer).await;
     done.map_err(|failure| explained(failure, plan.config, plan.options))
+}
+
+/// Creates or repairs what the pending shards of the plan's configuration need (`reshard`).
+pub(super) async fn prepare_pending(
+    plan: &InitPlan<'_>,
+    session: &SqlSession,
+    observer: &mut dyn InitObserver,
+) -> Result<(), Failure> {
+    database::prepare_pending(plan, session, observer).await
 }
 
 /// A lack of privileges has one fix that always works.

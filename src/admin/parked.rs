@@ -8,11 +8,12 @@ use crate::postgres::store::parked::{self, ParkedLine, ParkedRow};
 use crate::primitives::failure::Failure;
 use crate::relay::parked::{Fate, ParkedFilter};
 
-/// One relay's parked events.
+/// The parked events of one relay, or of a set of shards.
 pub enum ParkedTable {
     Postgres {
         session: Box<SqlSession>,
-        slot: String,
+        /// One per shard.
+        slots: Vec<String>,
     },
     #[cfg(feature = "cassandra")]
     Cassandra(Box<super::cassandra::ParkedEvents>),
@@ -28,17 +29,18 @@ impl ParkedTable {
                 super::cassandra::ParkedEvents::read(config, cassandra).await?.into(),
             ));
         }
-        let slot = config
-            .source
-            .slot
-            .clone()
-            .ok_or_else(|| Failure::configuration("parking requires `source.postgres.slot`"))?;
+        let slots: Vec<_> =
+            config.selected_shards().into_iter().filter_map(|it| it.source.slot).collect();
+        if slots.is_empty() {
+            return Err(Failure::configuration("parking requires `source.postgres.slot`"));
+        }
         refresh.await;
         let session =
             connection::to_state(config, &Settings::of(config)?, "pgoutbox parked").await?;
-        Ok(Self::Postgres { session: session.into(), slot })
+        Ok(Self::Postgres { session: session.into(), slots })
     }
 
+    /// Returns about `limit` events; see [`end_page`].
     pub async fn find(
         &self,
         filter: &ParkedFilter,
@@ -47,8 +49,14 @@ impl ParkedTable {
         limit: usize,
     ) -> Result<Vec<ParkedLine>, Failure> {
         match self {
-            Self::Postgres { session, slot } => {
-                parked::find(session, slot, filter, fates, after, limit).await
+            Self::Postgres { session, slots } => {
+                let mut found = Vec::new();
+                for slot in slots {
+                    found.extend(parked::find(session, slot, filter, fates, after, limit).await?);
+                }
+                found.sort_by_key(ParkedLine::place);
+                end_page(&mut found, limit);
+                Ok(found)
             }
             #[cfg(feature = "cassandra")]
             Self::Cassandra(events) => Ok(events.find(filter, fates, after, limit)),
@@ -61,8 +69,11 @@ impl ParkedTable {
         fates: &[Fate],
     ) -> Result<(), Failure> {
         match self {
-            Self::Postgres { session, slot } => {
-                parked::check_unambiguous(session, slot, filter, fates).await
+            Self::Postgres { session, slots } => {
+                for slot in slots {
+                    parked::check_unambiguous(session, slot, filter, fates).await?;
+                }
+                Ok(())
             }
             // There is only one table.
             #[cfg(feature = "cassandra")]
@@ -73,13 +84,25 @@ impl ParkedTable {
     pub async fn show(&self, id: &str, table: Option<String>) -> Result<Vec<ParkedRow>, Failure> {
         let filter = ParkedFilter { ids: vec![id.to_owned()], table, ..ParkedFilter::default() };
         match self {
-            Self::Postgres { session, slot } => {
-                let mut rows = parked::show(session, slot, id).await?;
+            Self::Postgres { session, slots } => {
+                let mut rows = Vec::new();
+                for slot in slots {
+                    rows.extend(parked::show(session, slot, id).await?);
+                }
                 rows.retain(|row| filter.includes_table(&row.line.schema, &row.line.table));
                 Ok(rows)
             }
             #[cfg(feature = "cassandra")]
             Self::Cassandra(events) => events.show(&filter).await,
         }
+    }
+}
+
+/// Shortens sorted events to `limit`, plus any that share the last one's place: shards number their events independently,
+/// and the next page starts after that place.
+pub fn end_page(events: &mut Vec<ParkedLine>, limit: usize) {
+    let last = limit.checked_sub(1).and_then(|index| events.get(index)).map(ParkedLine::place);
+    if events.len() > limit {
+        events.retain(|event| Some(event.place()) <= last);
     }
 }

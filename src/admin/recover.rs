@@ -10,6 +10,7 @@ use crate::postgres::client::{Settings, SqlSession, functions};
 use crate::postgres::preflight::wrong_kind;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot;
+use crate::postgres::shards;
 use crate::postgres::store::state::{Repair, Selection, Source, State};
 use crate::postgres::store::{Edit, StateFormat, Unsent, View, tables_with_event};
 use crate::postgres::table::{Progress, Table};
@@ -75,7 +76,12 @@ pub async fn plan(config: &Config, options: RecoverOptions) -> Result<RecoverPla
     let admin = administrator(&settings, options.url.as_ref())?;
     let session = connection::to_primary(config, &admin, "pgoutbox recover").await?;
     StateFormat::require_current(&session, name).await?;
+    shards::verify(&session, source).await?;
     let mut view = View::require(&session, source).await?;
+    if view.state.is_pending() {
+        let message = "these shards wait for `reshard`, and have nothing to recover";
+        return Err(Failure::fixable(message).fix("use the configuration of the current shards"));
+    }
     if source.mode == SourceMode::Wal
         && let Some(slot) = slot::describe(&session, name).await?
     {

@@ -60,62 +60,84 @@ pub struct ResendPlan<R> {
     pub notes: Vec<String>,
 }
 
-/// Access to a relay's resend job in PostgreSQL.
-pub struct ResendJobs<'a> {
+/// Access to the resend jobs of a relay, or of its shards, in PostgreSQL.
+pub struct ResendJobs {
     session: SqlSession,
-    config: &'a Config,
-    slot: &'a str,
+    shards: Vec<(String, Config)>,
 }
 
-impl<'a> ResendJobs<'a> {
-    pub async fn open(config: &'a Config) -> Result<Self, Failure> {
-        let slot =
-            config.source.slot.as_deref().ok_or_else(|| {
-                Failure::configuration("`resend` requires `source.postgres.slot`")
-            })?;
+impl ResendJobs {
+    pub async fn open(config: &Config) -> Result<Self, Failure> {
+        let named = |shard: Config| Some((shard.source.slot.clone()?, shard));
+        let shards: Option<_> = config.selected_shards().into_iter().map(named).collect();
+        let shards = shards
+            .ok_or_else(|| Failure::configuration("`resend` requires `source.postgres.slot`"))?;
         let session =
             connection::to_state(config, &Settings::of(config)?, "pgoutbox resend").await?;
-        Ok(Self { session, config, slot })
+        Ok(Self { session, shards })
     }
 }
 
-impl ResendStore for ResendJobs<'_> {
-    type Request = ResendJob;
+impl ResendStore for ResendJobs {
+    /// A job for each shard that has matching events.
+    type Request = Vec<(String, ResendJob)>;
 
     async fn plan(
         &self,
         options: &ResendOptions,
-    ) -> Result<Option<ResendPlan<ResendJob>>, Failure> {
-        let planned = |job: ResendJob| ResendPlan {
-            events: job.events,
-            keys: job.keys,
-            request: job,
-            notes: Vec::new(),
-        };
-        Ok(plan(self, options).await?.map(planned))
-    }
-
-    async fn apply(&self, job: &ResendJob) -> Result<(), Failure> {
-        if resend::ask(&self.session, self.slot, job).await? {
-            return Ok(());
+    ) -> Result<Option<ResendPlan<Self::Request>>, Failure> {
+        let (mut request, mut no_events, asked_at) = (Vec::new(), None, Timestamp::now());
+        for (slot, config) in &self.shards {
+            match plan(&self.session, config, options).await? {
+                None => return Ok(None),
+                Some(Ok(job)) => request.push((slot.clone(), ResendJob { asked_at, ..job })),
+                Some(Err(failure)) => no_events = Some(failure),
+            }
         }
-        Err(refused(&self.session, self.slot).await?)
+        if let Some(failure) = no_events.filter(|_| request.is_empty()) {
+            return Err(failure);
+        }
+        let (count, mut events, mut keys) = (request.len(), 0, 0);
+        for (_, job) in &mut request {
+            job.rate = job.rate.map(|rate| (rate / count).max(1));
+            (events, keys) = (events + job.events, keys + job.keys);
+        }
+        Ok(Some(ResendPlan { request, events, keys, notes: Vec::new() }))
     }
 
+    async fn apply(&self, jobs: &Self::Request) -> Result<(), Failure> {
+        match resend::ask_all(&self.session, jobs).await? {
+            Some(slot) => Err(refused(&self.session, slot).await?),
+            None => Ok(()),
+        }
+    }
+
+    /// The sum of the open jobs and those of the latest request.
     async fn latest(&self) -> Result<ResendJob, Failure> {
-        resend::read(&self.session, self.slot).await?.ok_or_else(nothing)
+        let mut jobs = Vec::new();
+        for (slot, _) in &self.shards {
+            jobs.extend(resend::read(&self.session, slot).await?);
+        }
+        let latest = jobs.iter().map(|job| job.asked_at).max();
+        jobs.retain(|job| job.is_open() || Some(job.asked_at) == latest);
+        jobs.into_iter().reduce(ResendJob::merge).ok_or_else(nothing)
     }
 
     async fn cancel(&self) -> Result<(), Failure> {
-        resend::cancel(&self.session, self.slot).await?.then_some(()).ok_or_else(nothing)
+        let mut was_open = false;
+        for (slot, _) in &self.shards {
+            was_open |= resend::cancel(&self.session, slot).await?;
+        }
+        was_open.then_some(()).ok_or_else(nothing)
     }
 }
 
+/// One relay's job, or why it has no events to resend. `None` if the options contain no selection.
 async fn plan(
-    jobs: &ResendJobs<'_>,
+    session: &SqlSession,
+    config: &Config,
     options: &ResendOptions,
-) -> Result<Option<ResendJob>, Failure> {
-    let ResendJobs { session, config, .. } = jobs;
+) -> Result<Option<Result<ResendJob, Failure>>, Failure> {
     let filter = ResendFilter {
         ids: options.ids.clone(),
         key: options.key.clone(),
@@ -140,12 +162,12 @@ async fn plan(
     }
     let ResendTotals { events, keys } = totals;
     if events == 0 {
-        return Err(none(&filter, &tables));
+        return Ok(Some(Err(none(&filter, &tables))));
     }
     if options.only {
         refuse_compacted(config, session, &mut router, &tables, to.as_ref()).await?;
     }
-    Ok(Some(ResendJob {
+    Ok(Some(Ok(ResendJob {
         filter,
         only: options.only,
         to,
@@ -156,7 +178,7 @@ async fn plan(
         keys,
         is_canceled: false,
         progress: ResendProgress::default(),
-    }))
+    })))
 }
 
 impl ResendOptions {

@@ -28,6 +28,7 @@ pub async fn start(
     let mut config = config.clone();
     // What is polled is also in the WAL, where the server allows for that.
     (config.source.slot, config.source.mode) = (None, SourceMode::Wal);
+    config.source.sharding.set = None;
     let settings = Settings::of(&config)?;
     let (report, _) = preflight(&config, &settings, Reading::Old).await?;
     if let Some(failure) = report.first_error() {

@@ -87,7 +87,7 @@ pub async fn verify(
     VerifyPlan { session, wish }: &VerifyPlan,
     tell: &mut dyn FnMut(&str, f64),
 ) -> Result<VerifyReport, Failure> {
-    let slot = config.source.slot.as_deref().ok_or_else(|| {
+    config.source.slot.as_deref().ok_or_else(|| {
         Failure::configuration(
             "`verify` requires `source.postgres.slot` to determine which events are published",
         )
@@ -103,7 +103,7 @@ pub async fn verify(
         ));
     }
     let (began, router) = (Timestamp::now(), Router::new(config));
-    let notes = RelayNotes::read(session, config, slot).await?;
+    let notes = RelayNotes::read(session, config).await?;
     let span = (wish.since, wish.until);
     let tables = ComparedTable::all(session, config, &router, &notes, span).await?;
     if let Some(table) = tables.iter().find(|it| !it.has_time && span != (None, None)) {

@@ -41,7 +41,7 @@ pub(super) struct DropArgs {
 }
 
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
-    let config = arguments.config.load()?;
+    let config = arguments.config.load_set("drop")?;
     let done = runtime()?.block_on(arguments.drop(&config));
     done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
 }

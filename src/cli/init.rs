@@ -151,7 +151,7 @@ fn script(config: &Config, options: &InitOptions) -> Result<String, Failure> {
     if let Some(cassandra) = &config.source.cassandra {
         return crate::admin::cassandra::script(cassandra, options);
     }
-    Ok(init::plan(config, options)?.script())
+    init::plan(config, options)?.script()
 }
 
 /// Plans and applies the setup, with one line on `out` for each step.
@@ -170,7 +170,7 @@ pub(super) async fn init(
     init::apply(&plan, &mut Console(out)).await.map_err(|failure| with_file(failure, config))
 }
 
-struct Console<'a>(&'a mut dyn Write);
+pub(super) struct Console<'a>(pub(super) &'a mut dyn Write);
 
 impl InitObserver for Console<'_> {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {

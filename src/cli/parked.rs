@@ -20,7 +20,7 @@ use self::summary::BlockedKeys;
 use self::wanted::{Chosen, ParkedWanted};
 use super::screen::{Screen, StatusLine, note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::parked::ParkedTable;
+use crate::admin::parked::{ParkedTable, end_page};
 use crate::config::Config;
 use crate::outbox::Place;
 use crate::postgres::store::parked::ParkedLine;
@@ -104,9 +104,9 @@ enum ParkedCommand {
 struct RelayArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// URL of the relay's HTTP endpoint; overrides `http.listen`.
-    #[arg(long, value_name = "URL")]
-    url: Option<String>,
+    /// URL of the relay's HTTP endpoint; overrides `http.listen`. Repeat it for several shards.
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
+    url: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -183,7 +183,7 @@ pub(super) fn run(ParkedArgs { what }: ParkedArgs) -> Result<ExitCode, Failure> 
         | ParkedCommand::Skip(SkipArgs { relay, .. }) => relay,
     };
     let config = relay.config.load()?;
-    let line = RelayLine::new(&config, relay.url.as_deref());
+    let line = RelayLine::new(&config, &relay.url);
     let outcome = runtime()?.block_on(async {
         match what {
             ParkedCommand::List(arguments) => list(&config, line, arguments).await,
@@ -221,7 +221,7 @@ async fn list(
         return print(nothing).map_err(unwritable);
     }
     let is_whole = found.len() <= count;
-    found.truncate(count);
+    end_page(&mut found, count);
     print_events(&found, json)?;
     if let Some(last) = found.last().filter(|_| !is_whole) {
         note(&format!("more events follow; continue with --after {}", last.place()));
@@ -309,7 +309,7 @@ async fn blocked_keys(
     filter.all = true;
     loop {
         let found = table.find(&filter, &OPEN, after, PAGE).await?;
-        after = found.last().filter(|_| found.len() == PAGE).map(ParkedLine::place);
+        after = found.last().filter(|_| found.len() >= PAGE).map(ParkedLine::place);
         found.into_iter().for_each(|event| keys.add(event));
         if after.is_none() {
             return Ok(keys);

@@ -24,7 +24,7 @@ Examples:
   pgoutbox recover -c orders.yaml
   pgoutbox recover -c orders.yaml --skip       # skip unpublished rows and send only new events";
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct RecoverArgs {
     #[command(flatten)]
@@ -51,7 +51,17 @@ pub(super) struct RecoverArgs {
 
 pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("recover")?;
-    let done = runtime()?.block_on(arguments.recover(&config));
+    let shards = config.selected_shards();
+    if shards.len() > 1
+        && (arguments.skip || arguments.from.is_some() || !arguments.without.is_empty())
+    {
+        let message = "`--skip`, `--from` and `--without` apply to one shard at a time";
+        return Err(Failure::configuration(message)
+            .fix("add `--shard` with the index of the affected shard"));
+    }
+    let runtime = runtime()?;
+    let done =
+        shards.iter().try_for_each(|shard| runtime.block_on(arguments.clone().recover(shard)));
     done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
 }
 
@@ -61,7 +71,9 @@ impl RecoverArgs {
         let options = RecoverOptions { url, from, skip, accept, without };
         let plan = recover::plan(config, options).await?;
         let (name, unsent) = (plan.slot, &plan.unsent);
-        let mut lines = vec![("send", unsent.to_string())];
+        let mut lines =
+            Vec::from_iter(config.source.sharding.own.label().map(|index| ("shard", index)));
+        lines.push(("send", unsent.to_string()));
         for table in plan.unordered.iter().filter(|_| !unsent.is_none()) {
             lines.push((
                 "warning",

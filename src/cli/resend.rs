@@ -83,9 +83,9 @@ pub(super) struct ResendArgs {
     /// Cancel the resend in progress after it completes the current key
     #[arg(long, conflicts_with = "wanted")]
     cancel: bool,
-    /// URL of the relay's HTTP endpoint [default: from `http.listen`]
-    #[arg(long, value_name = "URL")]
-    url: Option<String>,
+    /// URL of the relay's HTTP endpoint; repeat it for several shards [default: from `http.listen`]
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
+    url: Vec<String>,
 }
 
 pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
@@ -147,9 +147,7 @@ impl ResendArgs {
 
     /// Has the running relay look at once. Where there is none, what is asked for waits for the next one.
     async fn wake(&self, config: &Config) -> Result<(), Failure> {
-        let asked = async {
-            RelayLine::new(config, self.url.as_deref())?.ask(&ParkedRequest::Resend).await
-        };
+        let asked = async { RelayLine::new(config, &self.url)?.ask(&ParkedRequest::Resend).await };
         let waits = "the request stays pending until a relay is started or reloaded";
         asked.await.map(drop).map_err(|failure| failure.while_doing(waits))
     }

@@ -72,6 +72,7 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
     let options = Options { skip, ..Options::default() };
     let Some(url) = url else {
         let config = config.load()?;
+        config.require_shard_index()?;
         let setup = InitOptions { create_table, timeout: INIT_TIMEOUT, ..InitOptions::default() };
         return start(config, options, init.then_some(setup), None);
     };

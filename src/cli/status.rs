@@ -1,5 +1,7 @@
 //! `pgoutbox status`: how a running relay is doing, as it reports itself.
 
+mod set;
+
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -25,6 +27,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Queries the relay's /status endpoint twice, 1 s apart, to calculate rates (once with --json).
+
+For several shards, shows one line per shard, from the database and from the relays that answer on this host.
 
 Exit codes: 0 if the relay is ready (streaming, or on standby for a relay with the same name), 1 if it is
 not ready or not running, 2 if the configuration is invalid. With --watch, Ctrl-C exits with 0.
@@ -60,6 +64,9 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
         None if arguments.config.is_absent() => (USUAL.to_owned(), None),
         None => {
             let config = arguments.config.load()?;
+            if config.selected_shards().len() > 1 {
+                return runtime()?.block_on(set::run(&config, arguments.watch, arguments.json));
+            }
             (configured(&config)?, config.file)
         }
     };

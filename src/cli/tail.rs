@@ -56,6 +56,7 @@ pub(super) struct TailArgs {
 
 pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("tail")?;
+    config.require_shard_index()?;
     let (runtime, time, file) = (runtime()?, arguments.time, config.clone());
     let ended = runtime.block_on(async {
         // On another thread, so that a reader of standard output who sleeps does not keep the slot.

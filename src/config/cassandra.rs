@@ -6,7 +6,7 @@ use super::buckets::{Buckets, buckets};
 use super::field::{Field, Fields};
 use super::password::password;
 use super::tls::tls;
-use super::{ColumnConfig, ConfigError, PasswordSource, TableConfig, TlsFiles};
+use super::{ColumnConfig, ConfigError, PasswordSource, Shard, TableConfig, TlsFiles};
 
 pub(super) const KEYS: [&str; 26] = [
     "contact_points",
@@ -87,25 +87,12 @@ pub struct OutboxColumns {
     pub headers: Option<String>,
 }
 
-/// The partitions whose number modulo `of` is `index`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shard {
-    pub index: u32,
-    pub of: u32,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadConsistency {
     EachQuorum,
     Quorum,
     LocalQuorum,
     All,
-}
-
-impl Shard {
-    pub fn has(self, partition: u32) -> bool {
-        partition % self.of == self.index
-    }
 }
 
 impl CassandraConfig {
@@ -160,7 +147,7 @@ pub(super) fn cassandra(fields: &Fields<'_>) -> Result<CassandraConfig, ConfigEr
             topics
         })?,
         partitions,
-        shard: fields.read_or("shard", "{index: 0, of: 1}", |field| shard(field, partitions))?,
+        shard: super::shard::of_cassandra(fields, partitions)?.own,
         buckets: fields.read_or("buckets", "{}", buckets)?,
         delay: fields.read_or("delay", "10s", |field| duration(field, Duration::ZERO))?,
         sweeps: fields.read_or("sweeps", "[1m, 10m, 1h]", sweeps)?,
@@ -245,14 +232,6 @@ fn bounded(field: &Field<'_>, most: u32) -> Result<u32, ConfigError> {
 fn duration(field: &Field<'_>, least: Duration) -> Result<Duration, ConfigError> {
     let duration = field.duration(least)?;
     (duration <= LONGEST).then_some(duration).ok_or_else(|| field.invalid("must be at most 3650d"))
-}
-
-fn shard(field: &Field<'_>, partitions: u32) -> Result<Shard, ConfigError> {
-    let fields = field.fields(&["index", "of"])?;
-    let of = bounded(fields.need("of")?, partitions)?;
-    let must = format!("must be an integer from 0 to {}", of - 1);
-    let index = |text: &str| text.parse().ok().filter(|index| *index < of);
-    Ok(Shard { index: fields.need("index")?.parsed(&must, index)?, of })
 }
 
 fn sweeps(field: &Field<'_>) -> Result<Vec<Duration>, ConfigError> {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::field::{Field, Fields};
 use super::password::password;
 use super::{
-    CassandraConfig, ConfigError, LogicalConfig, PasswordSource, Secret, TableConfig, TablePattern,
-    cassandra, logical, table,
+    CassandraConfig, ConfigError, LogicalConfig, PasswordSource, Secret, Sharding, TableConfig,
+    TablePattern, cassandra, logical, shard, table,
 };
 
 /// While events gather nothing else of the slot is looked after.
@@ -15,7 +15,7 @@ const LONGEST_GATHER: Duration = Duration::from_millis(100);
 /// With a shorter one, polling would keep a processor busy.
 const LEAST_POLL: Duration = Duration::from_millis(10);
 
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 15] = [
     "url",
     "password",
     "password_command",
@@ -23,6 +23,7 @@ const KEYS: [&str; 14] = [
     "poll_interval",
     "slot",
     "publication",
+    "shard",
     "origin",
     "tables",
     "messages",
@@ -47,6 +48,8 @@ pub struct SourceConfig {
     /// relay in `pgoutbox.relay`.
     pub slot: Option<String>,
     pub publication: String,
+    /// `slot` and `publication` are already those of this shard.
+    pub sharding: Sharding,
     pub origin: Origin,
     /// The outbox tables that are named.
     pub tables: Vec<TableConfig>,
@@ -98,6 +101,7 @@ fn of_cassandra(fields: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
     let (window_bytes, window_events) = fields.read_or("window", "{}", window)?;
     Ok(SourceConfig {
         tables: vec![cassandra.table_config()],
+        sharding: shard::of_cassandra(fields, cassandra.partitions)?,
         cassandra: Some(cassandra),
         poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
         window_bytes,
@@ -141,14 +145,17 @@ fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
         let message = "`retention` requires `slot` to determine which rows are published";
         return Err(ConfigError::invalid(location, message));
     }
-    Ok(SourceConfig {
+    let publication = fields.read_or("publication", "pgoutbox", publication)?;
+    let sharding = shard::of_postgres(&fields)?;
+    let source = SourceConfig {
+        sharding: Sharding { set: slot.clone(), publication: publication.clone(), ..sharding },
         cassandra: None,
         url: fields.need("url")?.filled_text().map(Secret::new)?,
         password: password(&fields)?,
         mode,
         poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
         slot,
-        publication: fields.read_or("publication", "pgoutbox", publication)?,
+        publication,
         origin: fields.read_or("origin", "any", |field| {
             field.choice(&[("any", Origin::Any), ("none", Origin::None)])
         })?,
@@ -160,7 +167,12 @@ fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
         max_event_size: max_event_size(&fields)?,
         gather: fields.read_or("gather", "5ms", gather)?,
         wal_sender_timeout: fields.read("wal_sender_timeout", |f| f.duration(least_timeout))?,
-    })
+    };
+    if let Some(obstacle) = source.obstacle_to_shards().filter(|_| source.sharding.is_split()) {
+        let location = fields.get("shard").unwrap_or(field).key_location;
+        return Err(ConfigError::invalid(location, obstacle));
+    }
+    Ok(source.for_shard(source.sharding.own))
 }
 
 /// What polling cannot do without, and what it cannot do.

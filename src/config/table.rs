@@ -81,6 +81,14 @@ pub enum OnOperation {
 }
 
 impl TableConfig {
+    /// The columns or roles of the ordering key.
+    pub fn ordering_key(&self) -> Vec<&str> {
+        match self.order_by.as_slice() {
+            [] => vec!["aggregate_type", "aggregate_id"],
+            columns => columns.iter().map(String::as_str).collect(),
+        }
+    }
+
     pub fn on(&self, operation: Operation) -> OnOperation {
         let [update, delete, truncate] = self.on;
         match operation {

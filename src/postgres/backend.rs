@@ -126,7 +126,9 @@ impl Postgres {
             let report = checked(context.config, &self.settings).await?;
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
             let needs_slot = !matches!(report.decision, Some(Decision::RunFromTables));
-            if report.lease_holder.is_some() {
+            if report.is_pending(&context.config.source) {
+                standby::wait_for_handover(context, &self.settings).await?;
+            } else if report.lease_holder.is_some() {
                 standby::wait_for_lease(context, &self.settings, slot).await?;
             } else if needs_slot && report.slot.as_ref().is_some_and(|slot| slot.holder.is_some()) {
                 self.standby.wait_for_slot(context, &self.settings, slot).await?;

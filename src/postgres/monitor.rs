@@ -26,8 +26,9 @@ use tracing::{debug, error, warn};
 
 pub use report::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
 
-use super::client::{Settings, connect, renew_after};
+use super::client::{Settings, SqlSession, connect, renew_after};
 use super::danger::Danger;
+use super::store::members::{Members, SetStatus};
 use crate::config::{Config, SourceMode, WalVolume};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
@@ -217,6 +218,7 @@ impl Monitor {
                 unsent_events: backlog.map(|it| it.rows),
                 lag_seconds: backlog.and_then(|it| it.oldest_seconds),
                 gaps,
+                shards: set_status(&session, config).await?,
                 inbox_duplicates: inbox_duplicates(&session).await?,
                 ..SlotReport::default()
             });
@@ -245,6 +247,10 @@ impl Monitor {
                 report.missing.push(format!("table gaps: {failure}"));
             }
         }
+        report.shards = match set_status(&looker.session, &job.config).await {
+            Ok(status) => status,
+            Err(_) => self.reports.borrow().shards.clone(),
+        };
         Ok(report)
     }
 
@@ -265,6 +271,11 @@ impl Monitor {
             warn!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
         }
     }
+}
+
+async fn set_status(session: &SqlSession, config: &Config) -> Result<Option<SetStatus>, Failure> {
+    let Some(set) = &config.source.sharding.set else { return Ok(None) };
+    Ok(Members::read(session, set).await?.status())
 }
 
 /// The danger that is there now, if it must be logged: it was not there before, or it was another one. That is

@@ -14,8 +14,10 @@ pub use table::{Reading, coverage, endangered};
 
 use std::collections::HashMap;
 
+use super::shards;
+use super::store::members::{Member, Members};
 use super::store::{Decision, StateFormat, View, lease};
-use crate::config::{Config, SourceMode};
+use crate::config::{Config, SourceConfig, SourceMode};
 use crate::postgres::client::{self, Managed, Settings, SqlSession};
 use crate::postgres::replication::publication::Coverage;
 use crate::postgres::replication::quote::TableName;
@@ -45,6 +47,7 @@ pub struct Preflight {
     /// The slot, where it is configured and exists.
     pub slot: Option<SlotInfo>,
     pub view: Option<View>,
+    pub members: Members,
     /// The other process that reads the tables.
     pub lease_holder: Option<String>,
     /// What slot and marker mean together; `None` without a configured slot, or where they could
@@ -56,6 +59,11 @@ impl Preflight {
     /// The first error, which keeps `run` from starting.
     pub fn first_error(&self) -> Option<Failure> {
         self.findings.iter().find(|it| it.severity == Level::Error).map(Finding::failure)
+    }
+
+    /// Whether the relay belongs to a set that `reshard` has not started yet.
+    pub fn is_pending(&self, source: &SourceConfig) -> bool {
+        self.members.get(source.sharding.own).is_some_and(Member::is_pending)
     }
 
     /// What `run` starts with all the same.
@@ -75,6 +83,26 @@ impl Preflight {
         self.findings.push(server);
         // Nothing below makes sense on a server that cannot serve a relay at all.
         if !is_suitable {
+            return Ok(());
+        }
+        let source = &context.config.source;
+        let members = shards::verify(context.session, source).await;
+        let members = members.and_then(|members| match members.get(source.sharding.own) {
+            None if source.sharding.is_split() && source.slot.is_some() => {
+                Err(shards::no_state(source))
+            }
+            _ => Ok(members),
+        });
+        match members {
+            Ok(members) => self.members = members,
+            Err(failure) => {
+                self.findings.push(Finding::from_failure("shards", &failure));
+                return Ok(());
+            }
+        }
+        if self.is_pending(source) {
+            let message = "waits for `reshard` to hand the outbox over";
+            self.findings.push(Finding::ok("shards", message));
             return Ok(());
         }
         if mode == SourceMode::Table {

@@ -8,6 +8,6 @@ mod delivered;
 pub mod worker;
 
 pub use super::store::resend_job::{
-    ResendCursor, ResendFilter, ResendJob, ResendProgress, ask, cancel, note, read,
+    ResendCursor, ResendFilter, ResendJob, ResendProgress, ask_all, cancel, note, read,
 };
 pub use rows::{KEYS, ResendKey, ResendRow, ResendTable, ResendTotals};

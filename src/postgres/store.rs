@@ -15,6 +15,7 @@ mod gaps;
 mod decision;
 mod inactive;
 pub mod relays;
+pub mod members;
 pub mod resend_job;
 pub mod worker;
 

@@ -6,6 +6,7 @@ mod statements;
 mod column;
 mod mark;
 mod progress;
+mod shard_key;
 mod catalog;
 pub mod page;
 mod chosen;
@@ -22,6 +23,7 @@ pub use self::digest::{Digests, digest, digest_columns};
 pub use self::incarnation::{Incarnation, RESTARTED};
 pub use self::mark::Mark;
 pub use self::progress::Progress;
+pub use self::shard_key::ShardKey;
 pub use self::snapshot::PgSnapshot;
 pub use self::statements::{create_index_sql, mark_grant_sql};
 use super::replication::quote::{TableName, literal};
@@ -53,8 +55,10 @@ pub struct Table {
     is_granted: bool,
     /// Row-level security applies to that role.
     pub hides_rows: bool,
-    /// The publication's row filter, in SQL.
+    /// The shard's predicate, or else the publication's row filter, in SQL.
     pub filter: Option<String>,
+    /// `None` unless the relay is one of several shards.
+    pub shard_key: Option<Result<ShardKey, Failure>>,
     /// Changes whenever the publication may have omitted rows. `None` while it does not cover the table.
     pub fingerprint: Option<String>,
     /// The transactions that wrote the catalog rows behind the fingerprint.
@@ -64,7 +68,12 @@ pub struct Table {
 impl Table {
     /// Fails if events cannot be built from the table's columns.
     pub fn check_shape(&self) -> Result<(), Failure> {
-        Shape::resolve(&self.config, self.shape.columns.clone()).map(drop)
+        Shape::resolve(&self.config, self.shape.columns.clone())?;
+        self.shard_key.clone().transpose().map(drop)
+    }
+
+    pub fn valid_shard_key(&self) -> Option<&ShardKey> {
+        self.shard_key.as_ref()?.as_ref().ok()
     }
 
     /// The status column by which the table is polled, or `None` if it is polled by transaction.
@@ -140,7 +149,9 @@ impl Table {
             let (xid, order) = self.transaction_columns()?;
             return Some((self.xid.clone()?, format!("{table} ({xid}, {order})")));
         };
-        let filter = self.filter.as_ref().map(|it| format!(" AND {it}")).unwrap_or_default();
+        // All shards use one index.
+        let filter = self.filter.as_ref().filter(|_| self.shard_key.is_none());
+        let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
         let (order, is_unsent) = (self.mark_index_order(), mark.is_unsent());
         Some((mark.column.clone(), format!("{table} ({order}) WHERE {is_unsent}{filter}")))
     }

@@ -147,7 +147,7 @@ impl fmt::Display for Failure {
 impl Error for Failure {}
 
 /// Those that a fix may name.
-const COMMANDS: [&str; 12] = [
+const COMMANDS: [&str; 13] = [
     "init",
     "recover",
     "drop",
@@ -160,6 +160,7 @@ const COMMANDS: [&str; 12] = [
     "parked skip",
     "resend",
     "clean",
+    "reshard",
 ];
 
 /// `fix` with the configuration's `file` in each of its `pgoutbox` commands, so that they work as

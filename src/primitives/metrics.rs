@@ -34,7 +34,7 @@ const DELIVERY_SECONDS: [f64; 17] = [
 /// The metrics of one relay; what each means stands beside its name in [`Metrics::new`].
 #[derive(Debug)]
 pub struct Metrics {
-    relay: String,
+    labels: HashMap<String, String>,
     registry: Registry,
     pub events_received: IntCounter,
     /// By `operation`.
@@ -110,7 +110,18 @@ impl Metrics {
         relay: &str,
         sinks: impl IntoIterator<Item = &'a str>,
     ) -> Result<Self, prometheus::Error> {
-        let r = &registry(relay)?;
+        Self::of_shard(relay, None, sinks)
+    }
+
+    /// The same with the label `shard`, if there is one.
+    pub fn of_shard<'a>(
+        relay: &str,
+        shard: Option<String>,
+        sinks: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Self, prometheus::Error> {
+        let mut labels = HashMap::from([("relay".to_owned(), relay.to_owned())]);
+        labels.extend(shard.map(|index| ("shard".to_owned(), index)));
+        let r = &registry(&labels)?;
         let counter = |name: &str, help: &str| register(r, IntCounter::new(name, help)?);
         let counters = |name: &str, help: &str, labels: &[&str]| {
             register(r, IntCounterVec::new(Opts::new(name, help), labels)?)
@@ -144,7 +155,7 @@ impl Metrics {
             name: name.to_owned(),
         };
         Ok(Self {
-            relay: relay.to_owned(),
+            labels,
             sinks: sinks.into_iter().map(|name| (name.to_owned(), of_sink(name))).collect(),
             events_received: counter("events_received_total", "Outbox events read")?,
             changes_ignored: counters(
@@ -215,7 +226,7 @@ impl Metrics {
     ///
     /// Where two have one name.
     pub fn render(&self, gauges: Vec<GaugeVec>) -> Result<String, prometheus::Error> {
-        let of_now = registry(&self.relay)?;
+        let of_now = registry(&self.labels)?;
         for gauge in gauges {
             register(&of_now, gauge)?;
         }
@@ -224,9 +235,8 @@ impl Metrics {
     }
 }
 
-fn registry(relay: &str) -> Result<Registry, prometheus::Error> {
-    let labels = HashMap::from([("relay".to_owned(), relay.to_owned())]);
-    Registry::new_custom(Some(PREFIX.to_owned()), Some(labels))
+fn registry(labels: &HashMap<String, String>) -> Result<Registry, prometheus::Error> {
+    Registry::new_custom(Some(PREFIX.to_owned()), Some(labels.clone()))
 }
 
 fn register<C: Collector + Clone + 'static>(r: &Registry, c: C) -> Result<C, prometheus::Error> {

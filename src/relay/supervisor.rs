@@ -69,9 +69,10 @@ impl<B: Backend> Relay<B> {
     /// Connects to nothing.
     pub fn new(config: Config, backend: B, options: Options) -> Result<Self, Failure> {
         let names = config.sinks.iter().map(|(name, _)| name.as_str());
-        let metrics = Metrics::new(&config.name, names).map_err(|error| {
-            Failure::configuration("cannot register the sinks' metrics").cause(error)
-        })?;
+        let metrics = Metrics::of_shard(&config.name, config.source.sharding.own.label(), names)
+            .map_err(|error| {
+                Failure::configuration("cannot register the sinks' metrics").cause(error)
+            })?;
         let (desk, requests) = Desk::new();
         Ok(Self {
             publisher: Publisher::new(

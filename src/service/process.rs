@@ -195,7 +195,8 @@ async fn prepare(
 ) -> Result<Next, Failure> {
     let (name, file) = (&running.name, running.file.clone().unwrap_or_default());
     info!(file = %file.display(), "reloading the configuration");
-    let config = Config::load(&file)?;
+    let config = Config::load(&file, running.shard_flag)?;
+    config.require_shard_index()?;
     if config.name != *name {
         let message = format!("a reload cannot change `name` from `{name}` to `{}`", config.name);
         let fix = "restart the relay; its name is used in metrics and database connections";

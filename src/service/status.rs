@@ -30,7 +30,7 @@ pub use alert_status::AlertStatus;
 pub use gaps::{GapSummary, RankedGaps};
 pub use headline::{Headline, WalRoom};
 pub use line::StatusLine;
-pub use lines::lines;
+pub use lines::{lines, set_lines};
 
 /// A consumer group's status omits these fields, and its `monitor` has only those.
 const POSTGRES_FIELDS: [&str; 5] =

@@ -5,12 +5,16 @@ mod polling;
 mod existing;
 mod register;
 mod partitions;
+mod set;
+
+use std::cell::Cell;
 
 use postgres_protocol::escape::escape_identifier;
 
+pub(super) use self::set::prepare_pending;
 use super::{InitObserver, InitOptions, InitPlan};
 use crate::admin::check;
-use crate::config::SourceMode;
+use crate::config::{Config, SourceMode};
 use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight;
 use crate::postgres::preflight::{Context, Finding, Level};
@@ -18,6 +22,8 @@ use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::live::{self, RelayRole};
 use crate::postgres::setup::statements::grants;
+use crate::postgres::shards;
+use crate::postgres::store::members::Member;
 use crate::postgres::store::{StateFormat, relays};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
@@ -44,8 +50,16 @@ pub(super) async fn prepare(
         StateFormat::read(session, slot).await?;
     }
     let context = Context { config, settings, session };
-    let mut init = Init { context, admin, options, observer };
+    let mut init = Init { context, admin, options, observer, answer: &Cell::default() };
+    let members = shards::verify(session, &config.source).await?;
+    if members.get(config.source.sharding.own).is_some_and(Member::is_pending) {
+        return init
+            .say("deferred", "these shards wait for `reshard`, which creates what they need");
+    }
     init.tables().await?;
+    if options.create_table {
+        shards::verify(session, &config.source).await?;
+    }
     if config.source.mode == SourceMode::Table {
         init.own_tables().await?;
         if !is_current {
@@ -54,10 +68,13 @@ pub(super) async fn prepare(
         init.partitions().await?;
         return init.polling().await;
     }
-    if let Some(name) = &config.source.slot {
-        init.register_added(name).await?;
+    for shard in &config.all_shards() {
+        let mut init = init.for_shard(shard);
+        if let Some(name) = &shard.source.slot {
+            init.register_added(name).await?;
+        }
+        init.publication().await?;
     }
-    init.publication().await?;
     if config.source.slot.is_some() {
         init.own_tables().await?;
     }
@@ -69,6 +86,7 @@ pub(super) async fn prepare(
         init.partitions().await?;
     }
     match &config.source.slot {
+        Some(_) if config.source.sharding.is_split() => init.set().await?,
         Some(name) => init.slot(name).await?,
         None => {
             init.say("deferred", "slot: `run` creates a temporary slot that is dropped on exit")?;
@@ -92,9 +110,22 @@ struct Init<'a> {
     admin: &'a Settings,
     options: &'a InitOptions,
     observer: &'a mut dyn InitObserver,
+    /// The operator's choice for existing rows, which holds for all shards.
+    answer: &'a Cell<Option<bool>>,
 }
 
 impl Init<'_> {
+    fn for_shard<'b>(&'b mut self, config: &'b Config) -> Init<'b> {
+        let Self { context, admin, options, answer, .. } = *self;
+        Init {
+            context: Context { config, ..context },
+            admin,
+            options,
+            answer,
+            observer: self.observer,
+        }
+    }
+
     /// One line of progress: what was done to what.
     fn say(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
         if self.options.is_brief && ["exists", "deferred"].contains(&verb) {
@@ -139,7 +170,8 @@ impl Init<'_> {
             self.say("exists", &format!("publication {name}"))?;
         } else {
             let tables = publication::tables(session, source).await?;
-            let sql = publication::create_sql(source, &tables);
+            let filters = Catalog::shard_filters(session, source).await?;
+            let sql = publication::create_sql(source, &tables, &filters);
             let created =
                 live::publish(session, config, &format!("creating publication `{name}`"), &sql)
                     .await;
@@ -157,12 +189,21 @@ impl Init<'_> {
         }
         // A publication that lacks a whole table gets it, as it gets what a table's policy waits for; anything else
         // about it is on purpose.
-        for table in preflight::coverage(session, config).await?.unlisted {
+        if preflight::coverage(session, config).await?.has_wrong_filter {
+            let sql =
+                publication::set_tables_sql(name, &Catalog::shard_filters(session, source).await?);
+            session.batch(&format!("changing publication `{name}`"), &sql).await?;
+            self.say(
+                "changed",
+                &format!("publication {name}: it has this shard's row filter again"),
+            )?;
+        }
+        for (table, filter) in preflight::coverage(session, config).await?.unlisted {
             // Its inheritance children are listed separately, if they are missing too.
             let sql = format!(
                 "ALTER PUBLICATION {} ADD TABLE ONLY {}",
                 escape_identifier(name),
-                table.sql()
+                publication::listed(&table, filter.as_ref())
             );
             session.batch(&format!("adding to publication `{name}`"), &sql).await?;
             self.say("added", &format!("table {table} to publication {name}"))?;

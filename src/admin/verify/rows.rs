@@ -33,7 +33,8 @@ const STATEMENT: Duration = Duration::from_millis(200);
 /// What `pgoutbox.relay` and `pgoutbox.parked` say.
 #[derive(Debug)]
 pub(super) struct RelayNotes {
-    view: View,
+    /// One per shard.
+    views: Vec<View>,
     /// By schema, table and id.
     kept: HashMap<(String, String, String), Doing>,
 }
@@ -65,24 +66,48 @@ pub(super) struct ComparedRow {
 }
 
 impl RelayNotes {
-    pub(super) async fn read(
-        session: &SqlSession,
-        config: &Config,
-        slot: &str,
-    ) -> Result<Self, Failure> {
-        let view = View::read(session, &config.source).await?.ok_or_else(|| {
-            let message = format!(
-                "`pgoutbox.relay` has no published position for the relay with slot `{slot}`"
+    pub(super) async fn read(session: &SqlSession, config: &Config) -> Result<Self, Failure> {
+        let mut notes = Self { views: Vec::new(), kept: HashMap::new() };
+        for shard in config.selected_shards() {
+            let slot = shard.source.slot.as_deref().unwrap_or_default();
+            notes.views.push(View::read(session, &shard.source).await?.ok_or_else(|| {
+                let message = format!(
+                    "`pgoutbox.relay` has no published position for the relay with slot `{slot}`"
+                );
+                Failure::fixable(message).fix(
+                    "start the relay with `pgoutbox run`; it records the position as it delivers \
+                     events",
+                )
+            })?);
+            let doing = |is_given_up| if is_given_up { Doing::GivenUp } else { Doing::Parked };
+            let kept = parked::kept(session, slot).await?.into_iter();
+            notes.kept.extend(
+                kept.map(|it| ((it.table_schema, it.table_name, it.id), doing(it.is_given_up))),
             );
-            Failure::fixable(message).fix(
-                "start the relay with `pgoutbox run`; it records the position as it delivers \
-                 events",
-            )
-        })?;
-        let doing = |is_given_up| if is_given_up { Doing::GivenUp } else { Doing::Parked };
-        let kept = parked::kept(session, slot).await?.into_iter();
-        let kept = kept.map(|it| ((it.table_schema, it.table_name, it.id), doing(it.is_given_up)));
-        Ok(Self { view, kept: kept.collect() })
+        }
+        Ok(notes)
+    }
+
+    /// SQL for the rows of `table` that are events, and for what has become of each.
+    fn events_and_fate(&self, table: &Table) -> (String, String) {
+        let of_shard = |View { stored, state, .. }: &View| {
+            let origin = stored.row.published_from.as_ref().filter(|_| stored.is_trusted);
+            let origin = origin.map(|it| Progress {
+                snapshot: it.clone(),
+                horizon: if table.xid.is_some() { it.xmin() } else { it.xmax },
+            });
+            let earlier =
+                origin.map_or("false".to_owned(), |it| format!("NOT {}", it.unpublished(table)));
+            let (waits, events) = (state.unsent(table), state.events(table));
+            let doing = match state.mark(table) {
+                Some(_) => format!("CASE WHEN {waits} THEN 'w' WHEN {earlier} THEN 'e' END"),
+                None => format!("CASE WHEN {earlier} THEN 'e' WHEN {waits} THEN 'w' END"),
+            };
+            let case = format!("WHEN {events} THEN {doing}");
+            (events, case)
+        };
+        let (events, cases): (Vec<_>, Vec<_>) = self.views.iter().map(of_shard).unzip();
+        (format!("({})", events.join(" OR ")), format!("CASE {} END", cases.join(" ")))
     }
 }
 
@@ -96,21 +121,9 @@ impl ComparedTable {
         (since, until): (Option<Timestamp>, Option<Timestamp>),
     ) -> Result<Vec<Self>, Failure> {
         let mut tables = Vec::new();
-        let View { stored, state, catalog, .. } = &notes.view;
+        let Some(View { catalog, .. }) = notes.views.first() else { return Ok(tables) };
         for table in catalog.readable(&config.source)? {
-            let origin = stored.row.published_from.as_ref().filter(|_| stored.is_trusted);
-            let origin = origin.map(|it| Progress {
-                snapshot: it.clone(),
-                horizon: if table.xid.is_some() { it.xmin() } else { it.xmax },
-            });
-            let earlier =
-                origin.map_or("false".to_owned(), |it| format!("NOT {}", it.unpublished(&table)));
-            let waits = state.unsent(&table);
-            let doing = match state.mark(&table) {
-                Some(_) => format!("CASE WHEN {waits} THEN 'w' WHEN {earlier} THEN 'e' END"),
-                None => format!("CASE WHEN {earlier} THEN 'e' WHEN {waits} THEN 'w' END"),
-            };
-            let are_events = state.events(&table);
+            let (are_events, doing) = notes.events_and_fate(&table);
             let wanted = id_column(&table).map(|(id, _)| (id, String::new()));
             let has_id_index =
                 wanted.is_some() && missing_index(session, &table, wanted).await?.is_none();

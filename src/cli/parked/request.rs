@@ -4,27 +4,53 @@ use crate::cli::status::{checked, configured, unanswered};
 use crate::config::{Config, Credentials, TlsFiles};
 use crate::net::http_client::Peer;
 use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
 use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 
-/// Where the relay answers, and what lets us in.
+/// Where the relay or its shards answer, and what lets us in.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct RelayLine {
-    url: String,
+    urls: Vec<String>,
     credentials: Option<Credentials>,
 }
 
 impl RelayLine {
-    /// `url` is `--url`.
-    pub(in crate::cli) fn new(config: &Config, url: Option<&str>) -> Result<Self, Failure> {
-        let url = url.map_or_else(|| configured(config), checked)?;
-        Ok(Self { url, credentials: config.http_token.clone().map(Credentials::Token) })
+    /// `given` is `--url`.
+    pub(in crate::cli) fn new(config: &Config, given: &[String]) -> Result<Self, Failure> {
+        let urls: Result<_, _> = match given {
+            [] => config.selected_shards().iter().map(configured).collect(),
+            given => given.iter().map(|url| checked(url)).collect(),
+        };
+        Ok(Self { urls: urls?, credentials: config.http_token.clone().map(Credentials::Token) })
     }
 
+    /// Asks every shard, also after one has failed, and sums the answers.
     pub(in crate::cli) async fn ask(
         &self,
         request: &ParkedRequest,
     ) -> Result<ParkedAnswer, Failure> {
-        let Self { url, credentials } = self;
+        let (mut sum, mut failures) = (ParkedAnswer::default(), Vec::new());
+        for url in &self.urls {
+            match self.ask_one(url, request).await {
+                Ok(it) => {
+                    sum = ParkedAnswer { events: sum.events + it.events, keys: sum.keys + it.keys }
+                }
+                Err(failure) => failures.push(failure),
+            }
+        }
+        let (failed, all) = (failures.len(), self.urls.len());
+        match failures.into_iter().next() {
+            None => Ok(sum),
+            Some(failure) if failed == all => Err(failure),
+            Some(failure) => Err(failure.while_doing(&format!(
+                "{failed} of {all} shards failed; the others applied the request to {}",
+                counted(sum.events, "event")
+            ))),
+        }
+    }
+
+    async fn ask_one(&self, url: &str, request: &ParkedRequest) -> Result<ParkedAnswer, Failure> {
+        let credentials = &self.credentials;
         let tls = TlsFiles::default();
         let peer = Peer { url, name: url, credentials: credentials.as_ref(), tls: &tls };
         let unreadable = |error| {

@@ -67,6 +67,10 @@ pub enum AlertMetric {
     HoldingTransactionSeconds,
     /// 1 while the slot monitor can query the server.
     MonitorUp,
+    /// Shards of the set without a running relay.
+    InactiveShards,
+    /// 1 while a reshard is unfinished.
+    Resharding,
 }
 
 /// How a metric's threshold is written.
@@ -89,7 +93,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 37] = {
+const METRICS: [(AlertMetric, &str, Unit); 39] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -129,6 +133,8 @@ const METRICS: [(AlertMetric, &str, Unit); 37] = {
         (M::ManualTableGaps, "manual_table_gaps", Unit::Count),
         (M::HoldingTransactionSeconds, "holding_transaction_seconds", Unit::Seconds),
         (M::MonitorUp, "monitor_up", Unit::Flag),
+        (M::InactiveShards, "inactive_shards", Unit::Count),
+        (M::Resharding, "resharding", Unit::Flag),
     ]
 };
 
@@ -157,6 +163,8 @@ impl AlertMetric {
                     | Self::WalsenderSynchronous
                     | Self::PublicationGap
                     | Self::TableGaps
+                    | Self::InactiveShards
+                    | Self::Resharding
                     | Self::ManualTableGaps
                     | Self::HoldingTransactionSeconds
             );

@@ -13,6 +13,7 @@ use crate::postgres::client;
 use crate::postgres::client::{Settings, renew_after};
 use crate::postgres::replication::slot::{self, Holder};
 use crate::postgres::store::lease;
+use crate::postgres::store::members::{Member, Members};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
@@ -123,6 +124,28 @@ pub async fn wait_for_lease(
     while Instant::now() < renew_at
         && let Some(holder) = lease::other_holder(&session, slot).await?
     {
+        context.waiting.send_replace(State::Standby { holder });
+        sleep(LOOK).await;
+    }
+    Ok(())
+}
+
+/// Returns once this shard is no longer pending, or when everything should be checked again.
+pub async fn wait_for_handover(
+    context: OpenContext<'_>,
+    settings: &Settings,
+) -> Result<(), Failure> {
+    let (name, source) = (&context.config.name, &context.config.source);
+    let session = client::connect(settings, &format!("pgoutbox:{name} standby")).await?;
+    let set = source.sharding.set.as_deref().unwrap_or_default();
+    let renew_at = Instant::now() + renew_after(source.wal_sender_timeout);
+    while Instant::now() < renew_at
+        && Members::read(&session, set)
+            .await?
+            .get(source.sharding.own)
+            .is_some_and(Member::is_pending)
+    {
+        let holder = "the previous shards, until `reshard` hands over".to_owned();
         context.waiting.send_replace(State::Standby { holder });
         sleep(LOOK).await;
     }

@@ -53,12 +53,15 @@ impl Postgres {
         let source = &context.config.source;
         let name = source.slot.as_deref().unwrap_or_default();
         let edit = Edit::begin(session, name).await?;
-        let mut view = View::require(session, source).await?;
+        // Without state, the next attempt reports the cause, such as a reshard.
+        let changed = || Failure::transient("the relay state changed while the session started");
+        let view = View::read(session, source).await?.filter(|it| !it.state.is_pending());
+        let mut view = view.ok_or_else(changed)?;
         view.doubt_imported_slot();
         let is_free = (action == Action::Poll || has_slot(session, &view, walsender).await?)
             && lease::other_holder(session, name).await?.is_none();
         if !(is_free && view.stored.is_trusted && plan(source, &mut view) == action) {
-            return Err(Failure::transient("the relay state changed while the session started"));
+            return Err(changed());
         }
         let checkpoint = &mut view.state.checkpoint;
         let has_overlap = checkpoint.position < checkpoint.overlap_until;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::postgres::client::Managed;
 use crate::postgres::danger::Danger;
 use crate::postgres::gap::TableGap;
+use crate::postgres::store::members::SetStatus;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 
@@ -48,6 +49,9 @@ pub struct SlotReport {
     pub unsent_events: Option<u64>,
     /// Tables with rows that the source will not deliver without a backfill.
     pub gaps: Vec<TableGap>,
+    /// `None` for an ordinary relay without a reshard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shards: Option<SetStatus>,
     /// Copies that the consumers' inbox in this database has known; `None` if there is no inbox.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inbox_duplicates: Option<u64>,

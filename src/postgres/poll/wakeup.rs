@@ -38,7 +38,7 @@ ORDER BY 1, 2";
 pub struct WakeupTrigger(String);
 
 impl WakeupTrigger {
-    /// That of the relay `name`.
+    /// That of the relay `name`, or of all shards of the set `name`.
     pub fn of(name: &str) -> Self {
         let mut trigger = format!("pgoutbox_{name}");
         // PostgreSQL would do the same, but for the channel's name.
@@ -92,7 +92,7 @@ impl Wakeup {
         session: &SqlSession,
         polling: &Polling,
     ) -> Result<(), Failure> {
-        let trigger = WakeupTrigger::of(polling.source.slot.as_deref().unwrap_or_default());
+        let trigger = WakeupTrigger::of(polling.source.sharding.set.as_deref().unwrap_or_default());
         let is_there = !trigger.tables(session).await?.is_empty();
         if !is_there {
             *self = Self {

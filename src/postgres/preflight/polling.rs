@@ -61,7 +61,9 @@ pub async fn ask(
         preflight
             .findings
             .extend(of_table(context, router, table, filter, &relays).await?.into_iter().map(mild));
-        let restricted = filter.map(|filter| row_filter(table, filter, &source.publication));
+        let restricted = filter
+            .filter(|_| table.shard_key.is_none())
+            .map(|filter| row_filter(table, filter, &source.publication));
         preflight.findings.extend(restricted.clone());
         preflight.restricted.extend(restricted.filter(|it| it.severity == Level::Ok));
     }
@@ -216,7 +218,8 @@ async fn without_index(
 
 /// Whether the relay hears of new rows, if a trigger tells of them.
 pub async fn wakeup(context: &Context<'_>) -> Option<Finding> {
-    let trigger = WakeupTrigger::of(context.config.source.slot.as_deref().unwrap_or_default());
+    let trigger =
+        WakeupTrigger::of(context.config.source.sharding.set.as_deref().unwrap_or_default());
     let subject = format!("trigger {}", trigger.name());
     let found = hears(context, &trigger, &subject).await;
     found.unwrap_or_else(|failure| Some(Finding::from_failure(subject, &failure)))

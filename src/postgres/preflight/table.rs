@@ -10,6 +10,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, qualified};
 use crate::postgres::store::relays;
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::routing::Router;
 
@@ -67,7 +68,9 @@ pub async fn ask(
         }
     }
     if columns_needed.len() == tables.len() {
-        let mut coverage = publication::coverage(session, source, &tables, &columns_needed).await?;
+        let filters = Catalog::shard_filters(session, source).await?;
+        let mut coverage =
+            publication::coverage(session, source, &tables, &columns_needed, &filters).await?;
         relays::explain_missing(session, &mut coverage).await?;
         findings.extend(lines(source, &tables, &coverage));
         preflight.restricted = coverage.restricted.iter().map(restricted).collect();
@@ -87,7 +90,8 @@ pub async fn coverage(session: &SqlSession, config: &Config) -> Result<Coverage,
         let columns = columns(session, table).await?;
         published.push(needed(&router, table, columns, Reading::New)?);
     }
-    publication::coverage(session, &config.source, &tables, &published).await
+    let filters = Catalog::shard_filters(session, &config.source).await?;
+    publication::coverage(session, &config.source, &tables, &published, &filters).await
 }
 
 /// The table's columns; none where it does not exist.

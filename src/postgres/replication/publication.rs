@@ -10,9 +10,11 @@ mod fitting;
 pub use coverage::{Coverage, coverage, no_table};
 pub use fitting::{children, matching, tables};
 
+use std::collections::HashMap;
+
 use postgres_protocol::escape::escape_identifier;
 
-use super::quote::{TableName, literal, qualified};
+use super::quote::{TableName, literal};
 use crate::config::{OnOperation, Operation, SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
@@ -48,10 +50,33 @@ SELECT EXISTS (SELECT FROM pg_publication_tables
                WHERE pubname = $1::text::name AND schemaname = $2::text::name
                  AND tablename = $3::text::name)";
 
+/// The row filter that each table of a shard must have.
+pub type RowFilters = HashMap<TableName, String>;
+
+/// Compares a generated row filter with the text that the server prints, which has more casts and fewer quotes.
+pub fn is_same_filter(one: &str, other: &str) -> bool {
+    let bare = |filter: &str| {
+        filter.replace("::bigint", "").replace("::text", "").replace(['(', ')', '"', ' '], "")
+    };
+    bare(one) == bare(other)
+}
+
+/// A table as a publication lists it.
+pub fn listed(table: &TableName, filter: Option<&String>) -> String {
+    table.sql() + &filter.map(|filter| format!(" WHERE ({filter})")).unwrap_or_default()
+}
+
+/// The statement that replaces the tables of a shard's publication.
+pub fn set_tables_sql(publication: &str, filters: &RowFilters) -> String {
+    let tables: Vec<_> = filters.iter().map(|(name, filter)| listed(name, Some(filter))).collect();
+    format!("ALTER PUBLICATION {} SET TABLE {}", escape_identifier(publication), tables.join(", "))
+}
+
 /// The statement that makes the publication, for `tables`.
-pub fn create_sql(source: &SourceConfig, tables: &[TableConfig]) -> String {
+pub fn create_sql(source: &SourceConfig, tables: &[TableConfig], filters: &RowFilters) -> String {
     let publication = &source.publication;
-    let names: Vec<String> = tables.iter().map(qualified).collect();
+    let names = tables.iter().map(TableName::from);
+    let names: Vec<String> = names.map(|name| listed(&name, filters.get(&name))).collect();
     // Logical messages need a publication too, though it lists nothing.
     let template = match names.is_empty() {
         true => TEMPLATE.replace(" FOR TABLE public.outbox", ""),

@@ -7,9 +7,10 @@ use serde::Serialize;
 use crate::config::SourceConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
+use crate::postgres::shards;
 use crate::postgres::store::state::{Source, State};
 use crate::postgres::store::{Stored, no_relay};
-use crate::postgres::table::{Catalog, Table};
+use crate::postgres::table::{Catalog, PgSnapshot, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
@@ -28,6 +29,10 @@ pub(super) struct TableReader {
     is_here: bool,
     /// It polls, or its slot exists.
     is_there: bool,
+    /// The set, if it is one of several shards or pending.
+    set: Option<String>,
+    /// It stands for the rows that no stored shard of that set has.
+    is_missing: bool,
     /// It has stopped following the table.
     is_pinned: bool,
     /// An SQL condition for the rows that it no longer needs.
@@ -58,7 +63,7 @@ impl TableReader {
     ) -> Result<Vec<Self>, Failure> {
         let (slot, relays) =
             (source.slot.as_deref().unwrap_or_default(), Stored::all(session).await?);
-        if relays.iter().all(|relay| relay.row.slot != slot) {
+        if relays.iter().all(|relay| Some(relay.set()) != source.sharding.set.as_deref()) {
             return Err(no_relay(slot));
         }
         let family = Catalog::of(
@@ -87,6 +92,11 @@ impl TableReader {
             Some(Self {
                 slot: relay.row.slot.clone(),
                 is_own,
+                set: relay
+                    .membership()
+                    .filter(|it| it.of > 1 || it.is_pending)
+                    .map(|it| it.set.clone()),
+                is_missing: false,
                 is_here: relay.is_trusted,
                 is_there: relay.source() == Source::Tables || relay.row.has_slot(),
                 is_pinned: state.pin_of(table.oid).is_some(),
@@ -100,13 +110,34 @@ impl TableReader {
                 ),
             })
         };
-        Ok(relays.iter().filter_map(reader).collect())
+        let (stored, mut readers): (Vec<_>, Vec<_>) =
+            relays.iter().filter_map(|relay| Some((relay, reader(relay)?))).unzip();
+        if let Some((set, other)) =
+            shards::incomplete_set(&stored, &relays, table).zip(readers.first())
+        {
+            readers.push(Self {
+                set: Some(set.to_owned()),
+                is_missing: true,
+                published: "false".to_owned(),
+                snapshot: literal(&PgSnapshot::default().to_string()),
+                ..other.clone()
+            });
+        }
+        Ok(readers)
     }
 
     pub(super) fn holds_back(&self, rows: u64) -> HeldBack {
         let slot = &self.slot;
+        if let Self { set: Some(set), is_missing: true, .. } = self {
+            let by = format!("the shards of `{set}`, one of which has no state for this table");
+            return HeldBack { by, rows, fix: "`pgoutbox init`".to_owned(), is_relay: true };
+        }
         let drop = shell::command(["pgoutbox", "drop", "--slot", slot]);
         let (why, fix) = match self {
+            Self { set: Some(set), .. } => (
+                "which has not published them",
+                format!("`pgoutbox status` with the configuration of `{set}` shows the cause"),
+            ),
             Self { is_here: false, is_own: true, .. } => {
                 ("whose relay state belongs to another server", "`pgoutbox recover`".to_owned())
             }

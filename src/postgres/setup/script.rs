@@ -55,7 +55,7 @@ pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> 
         "DO $pgoutbox$\nBEGIN\nIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = {}) THEN\n\
          {}END IF;\nEND\n$pgoutbox$;\n",
         literal(&source.publication),
-        publication::create_sql(source, &source.tables)
+        publication::create_sql(source, &source.tables, &publication::RowFilters::new())
     ));
     for pattern in &source.patterns {
         script.push_str(&format!(

@@ -3,12 +3,13 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::Stored;
-use super::state::{Entry, Source};
+use super::state::{Entry, Membership, Source};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::{self, Coverage};
-use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::postgres::table::{Mark, Table};
 use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::shell;
 
@@ -41,20 +42,17 @@ pub fn mark_conflict(
     mark: &Mark,
 ) -> Option<Failure> {
     let competes = |entry: &Entry| {
-        let is_disjoint =
-            entry.filter.as_ref().zip(filter).is_some_and(|(theirs, ours)| theirs != ours);
+        let is_disjoint = entry.key.is_none()
+            && table.shard_key.is_none()
+            && entry.filter.as_ref().zip(filter).is_some_and(|(theirs, ours)| theirs != ours);
         entry.mark.as_ref().is_some_and(|it| it.column == mark.column) && !is_disjoint
     };
-    let polls = |relay: &&Stored| {
-        let mut entries = relay.documents.iter().flat_map(|state| &state.registry.tables);
-        entries.any(|(oid, entry)| {
-            (if relay.is_trusted { *oid == table.oid } else { entry.name == table.name })
-                && competes(entry)
-        })
-    };
-    let other = relays.iter().filter(|relay| relay.row.slot != slot).find(polls);
-    let other = &other.filter(|_| !sabotage::active(Fault::ShareMark))?.row.slot;
-    let own = format!("{slot}_sent_at");
+    let polls = |relay: &&Stored| relay.entry(table).is_some_and(competes);
+    // The shards of a set divide the rows, and `reshard` runs only one set at a time.
+    let set = relays.iter().find(|it| it.row.slot == slot).map_or(slot, Stored::set);
+    let other = relays.iter().filter(|relay| relay.set() != set).find(polls);
+    let other = other.filter(|_| !sabotage::active(Fault::ShareMark))?.set();
+    let own = format!("{set}_sent_at");
     let failure = Failure::fixable(format!(
         "relay `{other}` polls table `{}` by status column `{}`, so each relay would miss the rows that the other marks",
         table.name, mark.column
@@ -103,15 +101,17 @@ pub async fn tables_of(session: &SqlSession, relay: &Stored) -> Result<Vec<Table
     Ok(tables)
 }
 
-/// How many rows of a table in `pgoutbox` belong to the relay `slot` and to others, and the statement that deletes the former.
+/// How many rows of a table in `pgoutbox` belong to the relay `slot` and to relays that are not `leaving`, and the statement that deletes the former.
 pub async fn removal(
     session: &SqlSession,
     table: &str,
     slot: &str,
+    leaving: &[&str],
 ) -> Result<(u64, u64, String), Failure> {
     let is_own = format!("slot IN ({0}, {0} || '/state')", literal(slot));
     let sql = format!(
-        "SELECT count(*) FILTER (WHERE {is_own}), count(*) FILTER (WHERE NOT {is_own} AND slot NOT LIKE '%/state') FROM pgoutbox.{table}"
+        "SELECT count(*) FILTER (WHERE {is_own}), count(*) FILTER (WHERE slot <> ALL ({}) AND slot NOT LIKE '%/state') FROM pgoutbox.{table}",
+        text_array(leaving)
     );
     let row =
         session.query_one(&format!("counting the rows of `pgoutbox.{table}`"), &sql, &[]).await?;
@@ -127,6 +127,17 @@ pub async fn undelivered_events(session: &SqlSession, slot: &str) -> Result<u64,
         .await?
         .get::<_, i64>(0)
         .unsigned_abs())
+}
+
+/// The position of the last skipped event of the relay `slot`; zero if it has none.
+pub async fn last_skipped(session: &SqlSession, slot: &str) -> Result<Lsn, Failure> {
+    let sql = "SELECT commit_lsn FROM pgoutbox.parked WHERE slot = $1 AND fate = 'skipped' ORDER BY commit_lsn DESC LIMIT 1";
+    #[derive(serde::Deserialize)]
+    struct Row {
+        commit_lsn: Lsn,
+    }
+    let last: Option<Row> = session.read("reading `pgoutbox.parked`", sql, &[&slot]).await?.pop();
+    Ok(last.map_or(Lsn::ZERO, |row| row.commit_lsn))
 }
 
 /// When the streaming relay `slot` last published an event, if that was within the last hour.
@@ -146,6 +157,24 @@ async fn names(session: &SqlSession, oids: &[u32]) -> Result<Vec<TableName>, Fai
 }
 
 impl Stored {
+    pub fn membership(&self) -> Option<&Membership> {
+        self.documents.as_ref()?.registry.shard.as_ref()
+    }
+
+    /// The `slot` of its configuration, which all shards of a set have in common.
+    pub fn set(&self) -> &str {
+        self.membership().map_or(&self.row.slot, |it| &it.set)
+    }
+
+    /// Its entry for `table`. A copy of the database keeps only the names.
+    pub fn entry(&self, table: &Table) -> Option<&Entry> {
+        let tables = &self.documents.as_ref()?.registry.tables;
+        match self.is_trusted {
+            true => tables.get(&table.oid),
+            false => tables.values().find(|entry| entry.name == table.name),
+        }
+    }
+
     /// The OID and the stored name of each table that the relay is known to read.
     pub fn tables(&self) -> Vec<(u32, TableName)> {
         if let Some(state) = self.current() {

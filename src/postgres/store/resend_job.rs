@@ -75,6 +75,23 @@ impl ResendJob {
     pub fn is_open(&self) -> bool {
         self.progress.ended_at.is_none()
     }
+
+    /// The totals of two shards' jobs, which end with the later one.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        let (ours, theirs) = (self.progress, other.progress);
+        let progress = ResendProgress {
+            sent: ours.sent + theirs.sent,
+            not_sent: ours.not_sent + theirs.not_sent,
+            refused: [ours.refused, theirs.refused].concat(),
+            left_out: ours.left_out + theirs.left_out,
+            cursor: None,
+            waits: ours.waits.or(theirs.waits),
+            ended_at: ours.ended_at.zip(theirs.ended_at).map(|(one, other)| one.max(other)),
+        };
+        let (events, keys) = (self.events + other.events, self.keys + other.keys);
+        Self { events, keys, is_canceled: self.is_canceled || other.is_canceled, progress, ..self }
+    }
 }
 
 /// What was asked for last.
@@ -95,8 +112,22 @@ fn json(value: &impl Serialize) -> Result<String, Failure> {
     serde_json::to_string(value).map_err(|error| Failure::definite(DOING).cause(error))
 }
 
+/// Stores all jobs, or none and returns the slot of a relay that does not take its job.
+pub async fn ask_all<'a>(
+    session: &SqlSession,
+    jobs: &'a [(String, ResendJob)],
+) -> Result<Option<&'a str>, Failure> {
+    session.batch(DOING, "BEGIN").await?;
+    for (slot, job) in jobs {
+        if !ask(session, slot, job).await? {
+            return session.batch(DOING, "ROLLBACK").await.map(|()| Some(&**slot));
+        }
+    }
+    session.batch(DOING, "COMMIT").await.map(|()| None)
+}
+
 /// Leaves a request for the relay; `false` if an earlier one is not done yet.
-pub async fn ask(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<bool, Failure> {
+async fn ask(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<bool, Failure> {
     let sql = "UPDATE pgoutbox.relay SET resend = $2::text::jsonb
                WHERE slot = $1 AND (resend IS NULL OR resend ->> 'ended_at' IS NOT NULL)
                RETURNING slot";

@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 pub use self::action::Action;
 pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Source};
-pub use self::registry::{Entry, Pin, Registry, Repair, Selection, Target};
+pub use self::registry::{
+    Entry, Membership, Pin, Registry, Repair, ReplacedSet, Selection, Target,
+};
 use crate::postgres::table::Progress;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -33,6 +35,11 @@ impl State {
 
     pub fn pin_of(&self, oid: u32) -> Option<&Pin> {
         self.entry(oid)?.pin.as_ref()
+    }
+
+    /// Whether the relay must wait for `reshard` to hand the outbox over.
+    pub fn is_pending(&self) -> bool {
+        self.registry.shard.as_ref().is_some_and(|it| it.is_pending)
     }
 
     pub fn oids(&self) -> Vec<u32> {

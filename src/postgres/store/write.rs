@@ -22,6 +22,8 @@ const BEGIN: &str = "\
 BEGIN ISOLATION LEVEL READ COMMITTED;
 SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL lock_timeout = '15s'; SET LOCAL synchronous_commit = local";
 
+const LOCK: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
+
 // Only columns of format 0. The timeline is informational; the first stream corrects it.
 const CREATE_RELAY: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at)
@@ -113,14 +115,18 @@ impl<'a> Edit<'a> {
     pub async fn begin(session: &'a SqlSession, slot: &'a str) -> Result<Self, Failure> {
         let incarnation = Incarnation::read(session).await?;
         session.batch(WRITING, BEGIN).await?;
-        session
-            .query(
-                WRITING,
-                "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE",
-                &[&slot],
-            )
-            .await?;
+        session.query(WRITING, LOCK, &[&slot]).await?;
         Ok(Self { session, slot, incarnation, holder: None })
+    }
+
+    /// Locks another relay's row in the same transaction.
+    pub async fn also<'b>(&self, slot: &'b str) -> Result<Edit<'b>, Failure>
+    where
+        'a: 'b,
+    {
+        let (session, incarnation) = (self.session, self.incarnation.clone());
+        session.query(WRITING, LOCK, &[&slot]).await?;
+        Ok(Edit { session, slot, incarnation, holder: None })
     }
 
     /// Raises the epoch, which fences any running session, binds the state to this server, and applies table renames.
@@ -166,6 +172,22 @@ impl<'a> Edit<'a> {
         state: &State,
         lease: Duration,
     ) -> Result<i64, Failure> {
+        let writer = self.write(state, lease).await?;
+        self.end().await.map(|()| writer)
+    }
+
+    /// Writes the state without committing.
+    pub async fn save(&self, state: &State) -> Result<(), Failure> {
+        self.write(state, Duration::ZERO).await.map(drop)
+    }
+
+    /// Deletes the relay's rows without committing.
+    pub async fn delete(&self) -> Result<(), Failure> {
+        let sql = "DELETE FROM pgoutbox.relay WHERE slot IN ($1, $1 || '/state')";
+        self.session.query(WRITING, sql, &[&self.slot]).await.map(drop)
+    }
+
+    async fn write(&self, state: &State, lease: Duration) -> Result<i64, Failure> {
         let Self { session, slot, incarnation, holder } = self;
         session.query(WRITING, CREATE_STATE, &[&slot]).await?;
         let epoch = session
@@ -175,14 +197,13 @@ impl<'a> Edit<'a> {
         let save = Save {
             slot,
             epoch,
-            incarnation: &incarnation,
+            incarnation,
             writer: None,
             has_new_registry: true,
-            lease: holder.map(|_| lease),
+            lease: holder.as_ref().map(|_| lease),
         };
         let writer = save.run(session, state).await?;
         Incarnation::check(writer.is_some())?;
-        session.batch(WRITING, "COMMIT").await?;
         Ok(writer.unwrap_or_default())
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::Table;
 use super::column::TableColumn;
+use super::{ShardKey, Table};
 use crate::config::{ColumnConfig, SourceConfig, TableConfig};
 use crate::outbox::{Column, Role, Shape};
 use crate::postgres::client::SqlSession;
@@ -113,6 +113,18 @@ impl Catalog {
         Ok(self.read_at.elapsed() >= MAX_AGE || signature(session, source).await? != self.signature)
     }
 
+    /// The predicate of each table for this shard; empty for an ordinary relay.
+    pub async fn shard_filters(
+        session: &SqlSession,
+        source: &SourceConfig,
+    ) -> Result<publication::RowFilters, Failure> {
+        if !source.sharding.is_split() {
+            return Ok(publication::RowFilters::new());
+        }
+        let tables = Self::read(session, source, Vec::new()).await?.tables.into_values();
+        Ok(tables.filter_map(|table| Some((table.name.clone(), table.filter.clone()?))).collect())
+    }
+
     pub fn get(&self, oid: u32) -> Option<&Arc<Table>> {
         self.tables.get(&oid).or(self.others.get(&oid))
     }
@@ -153,8 +165,8 @@ impl Described {
             hides_rows,
             columns,
             key,
-            filter,
-            fingerprint,
+            mut filter,
+            mut fingerprint,
             covered_by,
             ..
         } = self;
@@ -163,12 +175,24 @@ impl Described {
         let first = |is_it: fn(&TableColumn) -> bool| {
             columns.iter().find(|it| is_it(it)).map(|it| it.name.clone())
         };
+        let shape = Arc::new(Shape::of(&config, columns.iter().map(column).collect()));
+        let sharding = &source.sharding;
+        let shard_key =
+            sharding.is_split().then(|| ShardKey::of(sharding, &config, &shape, &columns));
+        if let Some(key) = &shard_key {
+            let predicate = key.as_ref().ok().map(|key| key.predicate(sharding.own));
+            let published = std::mem::replace(&mut filter, predicate);
+            let pair = published.as_ref().zip(filter.as_ref());
+            fingerprint = fingerprint
+                .filter(|_| pair.is_some_and(|(a, b)| publication::is_same_filter(a, b)));
+        }
         Table {
+            shard_key,
             is_named: source
                 .tables
                 .iter()
                 .any(|it| it.schema == name.schema && it.table == name.table),
-            shape: Arc::new(Shape::of(&config, columns.iter().map(column).collect())),
+            shape,
             id: match config.columns.get(Role::Id.name()) {
                 Some(ColumnConfig::Name(column)) => column.clone(),
                 _ => Role::Id.name().to_owned(),

@@ -30,6 +30,8 @@ pub(super) struct TableColumn {
     pub(super) is_short: bool,
     pub(super) type_oid: u32,
     pub(super) is_nullable: bool,
+    /// It has a domain or a user-defined collation.
+    pub(super) is_custom: bool,
     /// The default expression.
     default: Option<String>,
     /// `pg_type.typcategory`.

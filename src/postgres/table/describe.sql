@@ -25,7 +25,7 @@ SELECT class.oid::bigint, wanted.is_configured,
        ARRAY(
            SELECT json_build_object(
                'name', attname, 'number', attnum, 'own_type', atttypid::text, 'is_short', attlen > 0, 'is_nullable', NOT attnotnull,
-               'category', type.typcategory,
+               'category', type.typcategory, 'is_custom', type.typtype = 'd' OR attcollation >= 16384,
                -- pgoutput reports the base type of a domain.
                'type_oid', CASE WHEN type.typtype <> 'd' THEN type.oid::bigint ELSE (
                    WITH RECURSIVE base AS (

@@ -48,6 +48,12 @@ impl Progress {
         Self { snapshot: later.snapshot.clone(), horizon: self.horizon.max(other.horizon) }
     }
 
+    /// What both cover.
+    pub fn min(&self, other: &Self) -> Self {
+        let snapshot = self.snapshot.intersection(&other.snapshot);
+        Self { snapshot, horizon: self.horizon.min(other.horizon) }
+    }
+
     /// An SQL condition for the rows that are not covered. It is never NULL, and can use an index on the `xid` column.
     pub fn unpublished(&self, table: &Table) -> String {
         let Some(xid) = table.xid.as_deref().filter(|_| !self.snapshot.is_empty()) else {

@@ -1,5 +1,6 @@
 //! Which transactions a snapshot of the server's sees (PostgreSQL manual, "pg_snapshot Components"). Pure.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -50,6 +51,13 @@ impl PgSnapshot {
     /// Whether it sees everything that `other` does.
     pub fn covers(&self, other: &Self) -> bool {
         self.ended_until(other).next().is_none()
+    }
+
+    /// Sees what both see.
+    pub fn intersection(&self, other: &Self) -> Self {
+        let xmax = self.xmax.min(other.xmax);
+        let running = self.running.iter().chain(&other.running).copied().filter(|xid| *xid < xmax);
+        Self { xmax, running: running.collect::<BTreeSet<_>>().into_iter().collect() }
     }
 
     /// Conditions in SQL for rows that it does not see, by their column `xid`. No row meets two of them, and each can use an
@@ -134,6 +142,11 @@ mod tests {
         assert!(!snapshot("7:9:7").covers(&slot));
         assert!(snapshot("7:10:7").covers(&slot));
         assert!(snapshot("7:12:7,10").covers(&slot));
+    }
+
+    #[test]
+    fn an_intersection_sees_only_what_both_see() {
+        assert_eq!(snapshot("7:10:7").intersection(&snapshot("8:12:8,11")), snapshot("7:10:7,8"));
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! The relay that goes, as its database shows it.
 
-use crate::config::{Origin, SourceConfig, TableConfig};
+use crate::config::{Origin, Shard, SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
+use crate::postgres::store::state::Membership;
 use crate::postgres::store::{self, Stored, TableState, relays};
 use crate::primitives::failure::Failure;
 
@@ -81,6 +82,15 @@ impl Leaving {
         leaving.drops_slot = is_readable && (is_made || named.is_some());
         Ok(leaving)
     }
+
+    /// Its place in a set, if it has stored one.
+    pub fn membership(&self) -> Option<&Membership> {
+        self.relays.iter().find(|it| Some(&it.row.slot) == self.name.as_ref())?.membership()
+    }
+
+    pub fn is_shard(&self) -> bool {
+        self.membership().is_some_and(|it| it.of > 1)
+    }
 }
 
 /// What another relay reads, according to its state.
@@ -101,6 +111,6 @@ async fn read_by(
         tables: read.into_iter().map(table).collect(),
         patterns: Vec::new(),
         messages: Vec::new(),
-        ..configured.clone()
+        ..configured.for_shard(Shard::WHOLE)
     }))
 }

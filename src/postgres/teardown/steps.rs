@@ -63,18 +63,41 @@ pub async fn execute(session: &SqlSession, steps: &[DropStep]) -> Result<(), Fai
     session.batch("dropping the relay's database objects", &format!("BEGIN; {sql}COMMIT")).await
 }
 
-impl Leaving {
-    /// In the order in which they are done.
-    pub async fn steps(&self, session: &SqlSession) -> Result<Vec<DropStep>, Failure> {
-        let mut steps = Vec::new();
-        steps.extend(self.publication(session).await?);
-        steps.extend(self.triggers(session).await?);
-        steps.extend(self.rows(session).await?);
-        steps.extend(self.reader_and_slot());
-        Ok(steps)
+/// The steps that remove a relay, or all shards of the set `set`, in the order in which they are done.
+pub async fn steps(
+    session: &SqlSession,
+    set: Option<&str>,
+    all: &[Leaving],
+) -> Result<Vec<DropStep>, Failure> {
+    let (mut steps, mut others) = (Vec::new(), 0);
+    let names: Vec<&str> = all.iter().filter_map(|it| it.name.as_deref()).collect();
+    for leaving in all {
+        steps.extend(leaving.publication(session).await?);
     }
+    if let Some(set) = set {
+        steps.extend(triggers(session, &WakeupTrigger::of(set)).await?);
+    }
+    for leaving in all {
+        others += leaving.rows(session, &names, &mut steps).await?;
+    }
+    if let Some(first) = all.first().filter(|it| others == 0 && !it.tables.is_empty()) {
+        steps.push(first.schema(session).await?);
+    }
+    steps.extend(all.iter().flat_map(Leaving::reader_and_slot));
+    Ok(steps)
+}
 
-    async fn publication(&self, session: &SqlSession) -> Result<Option<DropStep>, Failure> {
+async fn triggers(session: &SqlSession, trigger: &WakeupTrigger) -> Result<Vec<DropStep>, Failure> {
+    let step = |table: &TableName| {
+        let what = format!("trigger {} on table {table}", trigger.name());
+        DropStep::Drop(what, trigger.drop_sql(table))
+    };
+    Ok(trigger.tables(session).await?.iter().map(step).collect())
+}
+
+impl Leaving {
+    /// What becomes of the publication, if it exists.
+    pub async fn publication(&self, session: &SqlSession) -> Result<Option<DropStep>, Failure> {
         let Some(source) = &self.source else { return Ok(None) };
         let name = &source.publication;
         let doing = format!("inspecting publication `{name}`");
@@ -82,7 +105,9 @@ impl Leaving {
             return Ok(None);
         };
         let what = format!("publication {name}");
-        let reader = self.other_reader(session, name).await?;
+        // No other client has a use for one shard's rows.
+        let is_of_shard = source.sharding.is_split() || self.is_shard();
+        let reader = if is_of_shard { None } else { self.other_reader(session, name).await? };
         let drop = format!("DROP PUBLICATION {}", escape_identifier(name));
         Ok(Some(match reader {
             Some(slot) => DropStep::Keep(what, format!("slot {slot} may use it")),
@@ -119,23 +144,17 @@ impl Leaving {
         Ok(None)
     }
 
-    async fn triggers(&self, session: &SqlSession) -> Result<Vec<DropStep>, Failure> {
-        let Some(trigger) = self.name.as_deref().map(WakeupTrigger::of) else {
-            return Ok(Vec::new());
-        };
-        let step = |table: &TableName| {
-            let what = format!("trigger {} on table {table}", trigger.name());
-            DropStep::Drop(what, trigger.drop_sql(table))
-        };
-        Ok(trigger.tables(session).await?.iter().map(step).collect())
-    }
-
-    /// The marker and the parked events; with those of the last relay the tables and the schema.
-    async fn rows(&self, session: &SqlSession) -> Result<Vec<DropStep>, Failure> {
-        let (mut steps, mut others) = (Vec::new(), 0);
+    /// Adds the steps for the state and the parked events. Returns how many rows belong to relays that stay.
+    async fn rows(
+        &self,
+        session: &SqlSession,
+        leaving: &[&str],
+        steps: &mut Vec<DropStep>,
+    ) -> Result<u64, Failure> {
+        let mut others = 0;
         for table in &self.tables {
             let name = self.name.as_deref().unwrap_or_default();
-            let (own, foreign, delete) = relays::removal(session, table, name).await?;
+            let (own, foreign, delete) = relays::removal(session, table, name, leaving).await?;
             others += foreign;
             let what = match *table {
                 "relay" => format!("relay state for slot {name}"),
@@ -143,13 +162,15 @@ impl Leaving {
             };
             steps.extend((own > 0).then_some(DropStep::Drop(what, delete)));
         }
-        if self.tables.is_empty() || others > 0 {
-            return Ok(steps);
-        }
+        Ok(others)
+    }
+
+    /// The tables and the schema go with the last relay.
+    async fn schema(&self, session: &SqlSession) -> Result<DropStep, Failure> {
         let what = "schema pgoutbox".to_owned();
         let stranger =
             session.query_opt("inspecting the schema", STRANGER, &[&self.tables]).await?;
-        steps.push(match stranger {
+        Ok(match stranger {
             Some(row) => {
                 let stranger: &str = row.get(0);
                 DropStep::Keep(what, format!("it also contains {stranger}"))
@@ -167,8 +188,7 @@ impl Leaving {
                 );
                 DropStep::Drop(format!("{what}: no relays remain"), drop)
             }
-        });
-        Ok(steps)
+        })
     }
 
     fn reader_and_slot(&self) -> Vec<DropStep> {

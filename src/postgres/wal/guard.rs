@@ -27,6 +27,7 @@ use crate::postgres::client::{SqlSession, functions, renew_after};
 use crate::postgres::replication::publication::{self, Coverage, coverage};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::{Owner, StateFormat, relays};
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -252,7 +253,8 @@ async fn covered_now(
     let tables = publication::tables(session, source).await?;
     let needed = tables.iter().map(|table| subscription.needed.get(&TableName::from(table)));
     let needed: Vec<_> = needed.map(|columns| columns.cloned().unwrap_or_default()).collect();
-    let mut found = coverage(session, source, &tables, &needed).await?;
+    let filters = Catalog::shard_filters(session, source).await?;
+    let mut found = coverage(session, source, &tables, &needed, &filters).await?;
     relays::explain_missing(session, &mut found).await?;
     Ok(found)
 }

@@ -96,6 +96,12 @@ impl Readings {
             M::HoldingTransactionSeconds => {
                 Some(monitor?.holding.first().map_or(0.0, |oldest| oldest.age_seconds))
             }
+            M::InactiveShards => {
+                Some(monitor?.shards.as_ref().map_or(0.0, |it| it.inactive.len() as f64))
+            }
+            M::Resharding => {
+                flag(monitor?.shards.as_ref().is_some_and(|it| it.resharding_to.is_some()))
+            }
             M::MonitorUp if report.failure.is_some() => Some(0.0),
             M::MonitorUp => report.looked_at.map(|_| 1.0),
         }
@@ -249,6 +255,14 @@ impl Readings {
                 let effect = "until this is fixed, events may be missed and the confirmed position does not \
                  advance while idle";
                 (reason.clone(), vec![(effect.to_owned(), None)], fix.clone())
+            }
+            M::InactiveShards => {
+                let (headline, fix) = report.shards.as_ref()?.inactivity()?;
+                (headline, Vec::new(), Some(fix))
+            }
+            M::Resharding => {
+                let (headline, fix) = report.shards.as_ref()?.unfinished_reshard()?;
+                (headline, Vec::new(), Some(fix))
             }
             M::TableGaps => words_of_gaps(&RankedGaps::all(&report.gaps))?,
             M::ManualTableGaps => words_of_gaps(&RankedGaps::manual(&report.gaps))?,

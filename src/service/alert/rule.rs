@@ -56,7 +56,8 @@ pub(super) fn labels(config: &Config, name: &str, severity: Severity) -> Labels 
     let own = [("alertname", name), ("severity", severity.name()), ("relay", &config.name)];
     let slot = config.source.slot.as_deref().map(|slot| ("slot", slot));
     let own = own.into_iter().chain(slot).map(|(name, value)| (name.to_owned(), value.to_owned()));
-    config.alerts.labels.clone().into_iter().chain(own).collect()
+    let shard = config.source.sharding.own.label().map(|index| ("shard".to_owned(), index));
+    config.alerts.labels.clone().into_iter().chain(own).chain(shard).collect()
 }
 
 /// Lets alerts that have been firing under another configuration continue. Those without the same

@@ -30,7 +30,13 @@ pub(super) fn gauges(
         one("lag_seconds", "How far a Cassandra group is behind, without its delay", group_lag);
     let mut gauges = vec![vec![up, group_lag], of_relay(relay, now)];
     if !has_group {
-        gauges.extend([vec![lag], of_slot(monitor), of_server(monitor), of_gaps(monitor)]);
+        gauges.extend([
+            vec![lag],
+            of_slot(monitor),
+            of_server(monitor),
+            of_gaps(monitor),
+            of_shards(monitor),
+        ]);
     }
     gauges.into_iter().flatten().collect()
 }
@@ -200,6 +206,20 @@ fn of_gaps(monitor: &SlotReport) -> Gauges {
         one("table_gaps", "Gaps that wait for a backfill or an operator", seen(Some(all.count()))),
         one("manual_table_gaps", "Gaps that need an operator", seen(Some(manual.count()))),
         one("table_gap_rows", "Lower bound of the unpublished rows in gaps", seen(all.rows())),
+    ]
+}
+
+fn of_shards(monitor: &SlotReport) -> Gauges {
+    let set = monitor.shards.clone().unwrap_or_default();
+    let (inactive, resharding) =
+        (set.inactive.len() as f64, f64::from(set.resharding_to.is_some()));
+    vec![
+        one(
+            "inactive_shards",
+            "Shards of the set without a running relay",
+            monitor.looked_at.map(|_| inactive),
+        ),
+        one("resharding", "1 while a reshard is unfinished", monitor.looked_at.map(|_| resharding)),
     ]
 }
 

@@ -4,6 +4,7 @@ mod parked;
 mod slot;
 
 use super::{AlertStatus, GapSummary, RankedGaps, StatusAnswer, StatusLine, Tone};
+use crate::postgres::store::members::SetStatus;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::{HoldsBack, RelayStatus, SinkStatus, State};
@@ -18,6 +19,7 @@ pub fn lines(status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<Status
     let ranked = RankedGaps::all(&status.monitor.gaps);
     lines.push(state(&status.relay.state, &ranked));
     lines.extend(reasons(&status.relay));
+    lines.extend(status.monitor.shards.iter().flat_map(set_lines));
     lines.extend(gaps(&ranked));
     lines.extend([events(status, before), unsettled(status), held_by(&status.relay)]);
     lines.extend(parked::lines(status));
@@ -70,6 +72,19 @@ fn reasons(relay: &RelayStatus) -> impl Iterator<Item = StatusLine> {
     lines
         .into_iter()
         .filter_map(move |(label, text)| Some(StatusLine::new(label, text?).tone(state.tone())))
+}
+
+/// What is wrong with a set of shards.
+pub fn set_lines(set: &SetStatus) -> Vec<StatusLine> {
+    let problems = [(set.inactivity(), Tone::Bad), (set.unfinished_reshard(), Tone::Warning)];
+    let lines = |(problem, tone): (Option<(String, String)>, Tone)| {
+        let (text, fix) = problem?;
+        Some([
+            StatusLine::new("shards", text).tone(tone),
+            StatusLine::new("", format!("  fix: {fix}")),
+        ])
+    };
+    problems.into_iter().filter_map(lines).flatten().collect()
 }
 
 fn gaps(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {

@@ -2,6 +2,7 @@
 
 use crate::config::SourceMode;
 use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::store::members::Members;
 use crate::postgres::store::{self, LeftBehind, TableState};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
@@ -16,7 +17,14 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     // A relay that polls needs none. It may have been killed on its way from or to the WAL.
     let is_read = config.source.mode == SourceMode::Wal;
     let own = config.source.slot.as_ref().filter(|_| is_read);
-    let found = LeftBehind::all_except(session, own).await?;
+    let mut found = LeftBehind::all_except(session, own).await?;
+    // The other shards have their own findings.
+    let members =
+        Members::read(session, config.source.sharding.set.as_deref().unwrap_or_default()).await?;
+    found.retain(|it| {
+        config.source.slot.as_ref() == Some(&it.slot)
+            || members.0.iter().all(|member| member.slot != it.slot)
+    });
     let file = config.file.as_deref();
     let finding = |it: &LeftBehind| {
         let is_own = config.source.slot.as_ref() == Some(&it.slot);

@@ -67,9 +67,16 @@ impl Existing {
 
 impl Init<'_> {
     pub(super) async fn all_existing(&mut self) -> Result<Existing, Failure> {
+        self.existing_in_all(self.options.backfill).await
+    }
+
+    pub(super) async fn existing_in_all(
+        &mut self,
+        backfill: Option<bool>,
+    ) -> Result<Existing, Failure> {
         let catalog =
             Catalog::read(self.context.session, &self.context.config.source, Vec::new()).await?;
-        self.existing(catalog.tables.into_values().collect(), self.options.backfill).await
+        self.existing(catalog.tables.into_values().collect(), backfill).await
     }
 
     /// Counts the rows, which also validates the condition, and asks about them unless `backfill` is set. Stores nothing.
@@ -128,10 +135,11 @@ impl Init<'_> {
             )
         };
         let rows = found.iter().map(rows).collect::<Vec<_>>().join(", ");
-        let sends = match backfill {
+        let sends = match backfill.or(self.answer.get()) {
             Some(backfill) => backfill,
             None => self.options.is_manual && self.observer.confirm_backfill(&rows)?,
         };
+        self.answer.set(Some(sends));
         let source = &self.context.config.source;
         let is_marked =
             source.mode == SourceMode::Wal && source.kinds().any(|table| table.mark.is_some());

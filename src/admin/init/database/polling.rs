@@ -24,9 +24,12 @@ impl Init<'_> {
                 )?,
             }
         }
-        let name = config.source.slot.as_deref().unwrap_or_default();
+        let name = config.source.sharding.set.as_deref().unwrap_or_default();
         if self.options.notify {
             self.triggers(name).await?;
+        }
+        if config.source.sharding.is_split() {
+            return self.set().await;
         }
         let is_new = Stored::read(session, name).await?.is_none();
         if is_new {

@@ -8,7 +8,7 @@ use crate::config::SourceMode;
 use crate::postgres::client::{self, functions};
 use crate::postgres::preflight::{self, Context};
 use crate::postgres::replication::slot;
-use crate::postgres::store::state::{Source, State};
+use crate::postgres::store::state::{Membership, Source, State};
 use crate::postgres::store::{self, Decision, Edit, StateFormat, Stored, View, relays};
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::failure::Failure;
@@ -87,7 +87,11 @@ impl Init<'_> {
                         entry.name
                     ),
                 )?,
-                Some(table) if table.filter.is_none() && entry.filter.take().is_some() => {
+                Some(table)
+                    if table.filter.is_none()
+                        && entry.key.is_none()
+                        && entry.filter.take().is_some() =>
+                {
                     self.say("removed", &format!("the stored row filter of table {}", entry.name))?;
                 }
                 Some(_) => {}
@@ -136,9 +140,18 @@ impl Init<'_> {
             return self.say("created", &format!("relay state for slot {name}"));
         }
         self.create_state(name, &existing, Start::Tables).await?;
+        self.first_slot(name, &existing).await
+    }
+
+    /// Creates the slot of a new relay whose state starts at its tables.
+    pub(super) async fn first_slot(
+        &mut self,
+        name: &str,
+        existing: &Existing,
+    ) -> Result<(), Failure> {
         // A slot would retain WAL during the backfill. But only a slot retains logical messages, and rows of an outbox
         // that is empty because they are deleted at once.
-        if self.context.config.source.messages.is_empty() && existing.has_rows {
+        if self.context.config.source.messages.is_empty() && existing.has_rows && existing.sends {
             return self
                 .say("deferred", &format!("slot {name}: `run` creates it after the backfill"));
         }
@@ -152,7 +165,7 @@ impl Init<'_> {
         edit.commit(&state).await
     }
 
-    async fn create_slot(&mut self, name: &str) -> Result<Lsn, Failure> {
+    pub(super) async fn create_slot(&mut self, name: &str) -> Result<Lsn, Failure> {
         let creator = client::connect(self.admin, APPLICATION_NAME).await?;
         let created =
             slot::create(creator, self.context.session, name, self.options.timeout).await?;
@@ -168,8 +181,22 @@ impl Init<'_> {
         existing: &Existing,
         start: Start,
     ) -> Result<(), Failure> {
+        let mut edit = Edit::begin(self.context.session, name).await?;
+        self.write_state(&mut edit, name, existing, start).await?;
+        edit.end().await
+    }
+
+    /// The same within the caller's transaction.
+    pub(super) async fn write_state(
+        &self,
+        edit: &mut Edit<'_>,
+        name: &str,
+        existing: &Existing,
+        start: Start,
+    ) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let (source, mut state) = (&config.source, State::default());
+        state.registry_mut().shard = Membership::of(source, false).filter(|it| it.of > 1);
         let origin = if existing.sends { Progress::default() } else { existing.now.clone() };
         match start {
             Start::Tables => state.checkpoint.source = Source::Tables,
@@ -182,7 +209,6 @@ impl Init<'_> {
         let catalog = Catalog::read(session, source, state.oids()).await?;
         state.observe(source, &catalog);
         let has_columns = StateFormat::of_table(session).await? == StateFormat::Current;
-        let mut edit = Edit::begin(session, name).await?;
         // A concurrent `init` may have been faster.
         if !store::create_relay(
             session,
@@ -192,24 +218,30 @@ impl Init<'_> {
         )
         .await?
         {
-            return edit.end().await;
+            return Ok(());
         }
         match source.mode {
             SourceMode::Wal => {
                 store::set_timeline(session, name, functions::timeline(session).await?).await?;
             }
             SourceMode::Table => {
-                let others = Stored::all(session).await?;
+                let (others, set) = (Stored::all(session).await?, source.sharding.set.as_deref());
                 for table in catalog.tables.values() {
                     let Ok(Some(mark)) = table.polling_mark() else { continue };
-                    relays::mark_conflict(&others, name, table, table.filter.as_ref(), &mark)
-                        .map_or(Ok(()), Err)?;
+                    relays::mark_conflict(
+                        &others,
+                        set.unwrap_or(name),
+                        table,
+                        table.filter.as_ref(),
+                        &mark,
+                    )
+                    .map_or(Ok(()), Err)?;
                     state.edit(table.oid, |entry| (entry.mark, entry.pin) = (Some(mark), None));
                 }
             }
         }
         if !has_columns {
-            return edit.end().await;
+            return Ok(());
         }
         edit.set_origin(Some(&origin.snapshot).filter(|it| !it.is_empty())).await?;
         // Events of a deleted predecessor may come from another server.
@@ -217,6 +249,6 @@ impl Init<'_> {
         if !matches!(start, Start::AdoptedSlot(_)) {
             holder.renumber(session).await?;
         }
-        edit.commit(&state).await
+        edit.save(&state).await
     }
 }

@@ -7,11 +7,13 @@ use std::collections::HashMap;
 use postgres_protocol::escape::escape_identifier;
 
 use self::found::Found;
-use super::{children, operations, waiting};
+use super::{RowFilters, children, operations, waiting};
 use crate::config::{SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
+
+const INIT: &str = "`pgoutbox init`";
 
 const PUBLICATION: &str = "\
 SELECT array_remove(ARRAY[CASE WHEN pubinsert THEN 'insert' END, CASE WHEN pubupdate THEN 'update' END,
@@ -27,8 +29,10 @@ pub struct Coverage {
     /// the table or publication that has to change. A publication that is gone does not come back by itself; all
     /// else may be fixed while the relay waits.
     pub gaps: Vec<Failure>,
-    /// Tables that are only not listed in the publication; each is among the gaps.
-    pub unlisted: Vec<TableName>,
+    /// Tables that are only not listed in the publication, each with the row filter that it needs; each is among the gaps.
+    pub unlisted: Vec<(TableName, Option<String>)>,
+    /// Some table of a shard is published with other rows than the shard's; also a gap.
+    pub has_wrong_filter: bool,
     /// Every partition and inheritance child, at any depth, of a configured table, and that table: WAL from before
     /// `publish_via_partition_root` was set still comes under these names.
     pub partitions: HashMap<TableName, TableName>,
@@ -49,6 +53,7 @@ pub async fn coverage(
     source: &SourceConfig,
     tables: &[TableConfig],
     needed: &[Vec<String>],
+    filters: &RowFilters,
 ) -> Result<Coverage, Failure> {
     let publication = &source.publication;
     let doing = format!("reading publication `{publication}`");
@@ -59,7 +64,7 @@ pub async fn coverage(
     let publishes = |operation: &str| published.iter().any(|published| published == operation);
     if !exists {
         let message = format!("publication `{publication}` does not exist");
-        coverage.gaps.push(Failure::definite(message).fix("`pgoutbox init`"));
+        coverage.gaps.push(Failure::definite(message).fix(INIT));
     } else if !publishes("insert") {
         let message = format!("publication `{publication}` does not publish inserts");
         let set = format!("SET (publish = '{}')", operations(source).join(", "));
@@ -72,10 +77,17 @@ pub async fn coverage(
             "publication `{publication}` does not publish the operation required by \
              `on_{operation}` of table `{table}`"
         );
-        coverage.gaps.push(Failure::fixable(message).fix("`pgoutbox init`"));
+        coverage.gaps.push(Failure::fixable(message).fix(INIT));
         let more = operations(source).into_iter().filter(|it| !publishes(it));
         let all: Vec<&str> = published.iter().map(String::as_str).chain(more).collect();
         coverage.publish = Some(all.join(", "));
+    } else if source.sharding.is_split() && (publishes("update") || publishes("delete")) {
+        let message = format!(
+            "publication `{publication}` of a shard publishes updates or deletes, which its row \
+             filter makes fail for the application"
+        );
+        coverage.gaps.push(Failure::fixable(message).fix(INIT));
+        coverage.publish = Some(operations(source).join(", "));
     }
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
     let mut known: HashMap<usize, Found> =
@@ -91,13 +103,12 @@ pub async fn coverage(
             coverage.gaps.push(no_table(&name, None));
             continue;
         };
-        if exists && let Some((what, fix)) = found.gap(&name, publication, columns) {
+        let filter = filters.get(&name);
+        if exists && let Some((what, fix)) = coverage.gap(&found, &name, source, columns, filter) {
             coverage.gaps.push(Failure::fixable(format!("table `{name}` {what}")).fix(fix));
-            if found.is_unlisted() {
-                coverage.unlisted.push(name.clone());
-            }
         }
-        coverage.restricted.extend(found.restriction().map(|what| (name.clone(), what)));
+        let restriction = found.restriction().filter(|_| filter.is_none());
+        coverage.restricted.extend(restriction.map(|what| (name.clone(), what)));
         let is_identified = publishes("update") || publishes("delete");
         if is_identified && found.is_published && !found.keyless.is_empty() {
             coverage.endangered.push((name.clone(), found.keyless));
@@ -106,12 +117,39 @@ pub async fn coverage(
         coverage.partitions.extend(partitions);
     }
     if exists {
-        coverage.add_children(session, source, tables, needed).await?;
+        coverage.add_children(session, source, tables, needed, filters).await?;
     }
     Ok(coverage)
 }
 
 impl Coverage {
+    /// What the publication leaves out of one table, with the fix. Records what `init` can repair.
+    fn gap(
+        &mut self,
+        found: &Found,
+        name: &TableName,
+        source: &SourceConfig,
+        columns: &[String],
+        filter: Option<&String>,
+    ) -> Option<(String, String)> {
+        let (publication, gap) =
+            (&source.publication, found.gap(name, &source.publication, columns));
+        let is_shard = source.sharding.is_split();
+        if is_shard && filter.is_none() {
+            let what = "has no usable shard column".to_owned();
+            return Some((what, "`pgoutbox check` names the cause".to_owned()));
+        }
+        if found.is_unlisted() {
+            self.unlisted.push((name.clone(), filter.cloned()));
+            return gap.map(|(what, fix)| (what, if is_shard { INIT.to_owned() } else { fix }));
+        }
+        if gap.is_some() || filter.is_none_or(|filter| found.has_filter(filter)) {
+            return gap;
+        }
+        self.has_wrong_filter = true;
+        Some((format!("lacks this shard's row filter in publication `{publication}`"), INIT.into()))
+    }
+
     /// An inheritance child is part of its table, so one that the publication leaves out is a gap.
     async fn add_children(
         &mut self,
@@ -119,6 +157,7 @@ impl Coverage {
         source: &SourceConfig,
         tables: &[TableConfig],
         needed: &[Vec<String>],
+        filters: &RowFilters,
     ) -> Result<(), Failure> {
         let (publication, children) =
             (&source.publication, children(session, source, tables).await?);
@@ -132,9 +171,8 @@ impl Coverage {
                 continue;
             };
             let (name, root) = (&child.name, TableName::from(root));
-            if let Some((what, fix)) = found.gap(name, publication, columns) {
+            if let Some((what, fix)) = self.gap(&found, name, source, columns, filters.get(&root)) {
                 let message = format!("table `{name}` inherits from `{root}` but {what}");
-                self.unlisted.extend(found.is_unlisted().then(|| name.clone()));
                 self.gaps.push(Failure::fixable(message).fix(fix));
             }
             self.partitions.insert(name.clone(), root);

@@ -26,6 +26,12 @@ const DOING: &str = "comparing `pgoutbox.parked` with the outbox tables";
 const RENUMBERED: Lsn = Lsn::ZERO;
 
 impl ParkingHolder {
+    /// For reading the stored events of another relay.
+    #[must_use]
+    pub fn of_relay(&self, slot: &str) -> Self {
+        Self { slot: slot.to_owned(), ..self.clone() }
+    }
+
     /// The tables that have stored events.
     pub async fn tables(&self, session: &SqlSession) -> Result<HashSet<TableName>, Failure> {
         let sql = "SELECT DISTINCT table_schema, table_name FROM pgoutbox.parked WHERE slot = $1";
@@ -120,6 +126,30 @@ impl ParkingHolder {
              WHERE kept.ctid = ranked.location"
         );
         self.change(session, "renumbering parked events", &sql, &[]).await.map(drop)
+    }
+
+    /// Takes over the skipped events of the relay `from`: those whose rows meet the condition, or else all. They are
+    /// [renumbered](RENUMBERED), because their positions belong to another stream.
+    pub async fn adopt_skipped(
+        &self,
+        session: &SqlSession,
+        from: &str,
+        rows: Option<(&Table, &str)>,
+    ) -> Result<(), Failure> {
+        let previous = self.of_relay(from);
+        let chosen = rows.map_or("true".to_owned(), |(table, condition)| {
+            let matched = previous.matched(table, &table.name, condition);
+            format!("ctid = ANY (ARRAY({matched} SELECT location FROM matched WHERE is_copy))")
+        });
+        let (own, from) = (literal(&self.slot), literal(from));
+        let sql = format!(
+            "{LONG_READ}UPDATE pgoutbox.parked AS kept SET slot = {own}, commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
+             FROM (SELECT ctid AS location, row_number() OVER (ORDER BY commit_lsn, ordinal) + (
+                              SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = {own} AND commit_lsn = '{RENUMBERED}') AS ordinal
+                   FROM pgoutbox.parked WHERE slot = {from} AND fate = 'skipped' AND {chosen}) AS ranked
+             WHERE kept.ctid = ranked.location"
+        );
+        session.batch("moving skipped events", &sql).await
     }
 
     /// Moves the stored events of each unknown table to the one table that has their rows. A dump keeps no OID, so only

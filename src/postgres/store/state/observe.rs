@@ -1,6 +1,6 @@
 //! Pins every table for which the configuration, the catalog or the slot leaves a doubt.
 
-use super::{Checkpoint, Entry, Pin, Repair, Source, State};
+use super::{Checkpoint, Entry, Membership, Pin, Repair, Source, State};
 use crate::config::{SourceConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::{self, SlotInfo};
@@ -11,6 +11,17 @@ use crate::primitives::timestamp::Timestamp;
 const NOT_CONFIGURED: &str = "the relay ran without it in its configuration";
 
 impl State {
+    /// A shard that waits for `reshard`, and has published nothing.
+    pub fn of_pending_shard(source: &SourceConfig, catalog: &Catalog) -> Self {
+        let mut state = Self::default();
+        let entry = |table: &Table| (table.oid, Entry::new(table, Progress::default(), None));
+        state.checkpoint.source = Source::Tables;
+        state.registry_mut().tables = catalog.tables.values().map(|it| entry(it)).collect();
+        state.registry_mut().shard = Membership::of(source, true);
+        state.observe(source, catalog);
+        state
+    }
+
     /// Registers new tables, and pins those that a process with this configuration cannot prove anything about.
     pub fn observe(&mut self, source: &SourceConfig, catalog: &Catalog) {
         self.remember(source);
@@ -53,8 +64,12 @@ impl State {
         self.edit(table.oid, |entry| {
             entry.order = table.order_number();
             entry.fingerprint.clone_from(&table.fingerprint);
-            if table.fingerprint.is_some() || table.filter.is_some() {
+            let key = table.valid_shard_key();
+            let agrees =
+                entry.key.as_ref().is_none_or(|it| key.is_some_and(|key| key.agrees_with(it)));
+            if agrees && (table.fingerprint.is_some() || table.filter.is_some()) {
                 entry.filter.clone_from(&table.filter);
+                entry.key = key.cloned();
             }
         });
     }

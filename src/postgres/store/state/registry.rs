@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-use crate::config::SourceConfig;
+use crate::config::{Shard, SourceConfig};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Mark, Progress, Table};
+use crate::postgres::table::{Mark, Progress, ShardKey, Table};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Registry {
@@ -20,6 +20,28 @@ pub struct Registry {
     pub prefixes: Vec<String>,
     /// By OID.
     pub tables: BTreeMap<u32, Entry>,
+    /// `None` for a relay that has never been sharded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shard: Option<Membership>,
+}
+
+/// A relay's place in a set of shards.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Membership {
+    /// The configured `slot`.
+    pub set: String,
+    pub index: u32,
+    pub of: u32,
+    /// `reshard` has created the relay, but has not handed the outbox over to it.
+    pub is_pending: bool,
+    /// The previous set, until its slots and publications are dropped.
+    pub replaces: Option<ReplacedSet>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ReplacedSet {
+    pub of: u32,
+    pub has_slots: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -37,6 +59,9 @@ pub struct Entry {
     /// The row filter in SQL. It outlives the publication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
+    /// What `filter` hashes, if it is a shard's predicate. It is never replaced by a key that assigns rows differently.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<ShardKey>,
     /// The status column that defines what is published, in place of `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<Mark>,
@@ -106,6 +131,14 @@ impl Registry {
     }
 }
 
+impl Membership {
+    /// `None` without a slot.
+    pub fn of(source: &SourceConfig, is_pending: bool) -> Option<Self> {
+        let (set, Shard { index, of }) = (source.sharding.set.clone()?, source.sharding.own);
+        Some(Self { set, index, of, is_pending, replaces: None })
+    }
+}
+
 impl Entry {
     pub fn new(table: &Table, progress: Progress, pin: Option<Pin>) -> Self {
         let (fingerprint, filter) = (table.fingerprint.clone(), table.filter.clone());
@@ -116,6 +149,7 @@ impl Entry {
             fingerprint,
             order: table.order_number(),
             filter,
+            key: table.valid_shard_key().cloned(),
             mark: None,
         }
     }

@@ -205,6 +205,10 @@ impl Found {
         (!all.is_empty()).then(|| all.join(", "))
     }
 
+    pub(super) fn has_filter(&self, wanted: &str) -> bool {
+        self.row_filter.as_ref().is_some_and(|filter| super::super::is_same_filter(filter, wanted))
+    }
+
     /// Whether the publication would have the table if it were added.
     pub(super) fn is_unlisted(&self) -> bool {
         let is_left_out = !self.is_published && !self.publishes_partitions;

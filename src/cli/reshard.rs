@@ -1,0 +1,94 @@
+//! `pgoutbox reshard`: arguments and output.
+
+use std::io;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::init::Console;
+use super::{ConfigArgs, duration, runtime, with_file};
+use crate::admin::init::InitObserver;
+use crate::admin::reshard::{self, ReshardOptions};
+use crate::config::{Config, MAX_SHARDS, Secret};
+use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::primitives::unit::counted;
+
+const EXAMPLES: &str = "\
+Creates the new shards, waits until the current ones have no parked events and have caught up, hands the outbox over in
+one transaction, and drops the old slots. Keep the current relays running until then. Afterwards, run the relays with the
+new count; if they were started earlier, they leave standby by themselves. Some events may be delivered twice.
+
+After an interruption, run the command again. To cancel an unfinished reshard, run it with the current count.
+
+Examples:
+  pgoutbox reshard -c orders.yaml --url postgres://postgres@db/shop --to 4 --dry-run
+  pgoutbox reshard -c orders.yaml --url postgres://postgres@db/shop --to 4
+  pgoutbox reshard -c orders.yaml --url postgres://postgres@db/shop --to 1    # return to one relay";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct ReshardArgs {
+    #[command(flatten)]
+    config: ConfigArgs,
+    /// The new number of shards
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SHARDS)))]
+    to: u32,
+    /// Connect with this administrator URL; the relay's role may lack the required privileges
+    #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
+    url: Option<Secret>,
+    /// Maximum time that slot creation waits for open transactions
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    timeout: Duration,
+    /// Show what would be done, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) fn run(arguments: ReshardArgs) -> Result<ExitCode, Failure> {
+    let config = arguments.config.load_postgres("reshard")?;
+    let done = runtime()?.block_on(Box::pin(arguments.reshard(&config)));
+    done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+}
+
+impl ReshardArgs {
+    async fn reshard(self, config: &Config) -> Result<(), Failure> {
+        let Self { to, url, timeout, dry_run, .. } = self;
+        let (options, mut out) = (ReshardOptions { url, to, timeout }, io::stdout());
+        let mut console = Progress { console: Console(&mut out), config };
+        let plan = reshard::plan(config, &options).await?;
+        let steps = plan.steps();
+        if steps.is_empty() {
+            let shards = counted(to.into(), "shard");
+            return console.report("exists", &format!("{shards}; nothing to do"));
+        }
+        if dry_run {
+            return steps.iter().try_for_each(|(verb, what)| console.report(verb, what));
+        }
+        reshard::apply(plan, &mut console).await?;
+        let next = match to {
+            1 => "run one relay without `shard`, and stop the others".to_owned(),
+            _ => format!(
+                "run the relays with `shard: {{of: {to}}}` and `--shard 0` to `--shard {}`, and stop any others",
+                to - 1
+            ),
+        };
+        console.report("next", &next)
+    }
+}
+
+/// Adds the configuration file to the commands that a line names.
+struct Progress<'a> {
+    console: Console<'a>,
+    config: &'a Config,
+}
+
+impl InitObserver for Progress<'_> {
+    fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
+        self.console.report(verb, &fix_with_file(what, self.config.file.as_deref()))
+    }
+
+    fn confirm_backfill(&mut self, _: &str) -> Result<bool, Failure> {
+        Ok(true)
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps a set of shards whole: every row has exactly one shard, and only one count is in force (docs/scaling.md).
+
+mod handover;
+
+pub use self::handover::{
+    Handover, cancel, drop_pending_slot, drop_replaced_slots, forget_replaced, is_prepared,
+    restart_pending,
+};
+use crate::config::{Shard, SourceConfig};
+use crate::postgres::client::SqlSession;
+use crate::postgres::store::Stored;
+use crate::postgres::store::members::Members;
+use crate::postgres::table::{Catalog, Table};
+use crate::primitives::failure::Failure;
+
+/// SQLSTATE insufficient_privilege.
+const DENIED: &str = "42501";
+
+/// Fails if the configuration would divide the rows differently than the stored set, or cannot divide them.
+pub async fn verify(session: &SqlSession, source: &SourceConfig) -> Result<Members, Failure> {
+    let members = verify_count(session, source).await?;
+    if source.sharding.is_split() {
+        let catalog = Catalog::read(session, source, Vec::new()).await?;
+        let relays = if members.0.is_empty() { Vec::new() } else { Stored::all(session).await? };
+        for table in catalog.tables.values() {
+            // An unusable tenant keeps no relay from starting, but without a key it cannot be published either.
+            if table.is_named || members.get(source.sharding.own).is_none() {
+                table.shard_key.clone().transpose()?;
+            }
+            verify_key(source, table, &relays)?;
+        }
+    }
+    Ok(members)
+}
+
+/// Fails unless the configured count is the stored one, or that of a pending reshard.
+pub async fn verify_count(session: &SqlSession, source: &SourceConfig) -> Result<Members, Failure> {
+    let Some(set) = &source.sharding.set else { return Ok(Members::default()) };
+    let members = match Members::read(session, set).await {
+        // The caller cannot use the state either, and reports the missing privilege with its fix.
+        Err(failure) if failure.peer_code() == Some(DENIED) => Members::default(),
+        members => members?,
+    };
+    let wanted = source.sharding.own.of;
+    match members.count() {
+        Some(stored) if stored != wanted && members.pending_count() != Some(wanted) => {
+            let by = if stored == 1 { "1 shard".to_owned() } else { format!("{stored} shards") };
+            Err(Failure::fixable(format!(
+                "`{set}` is relayed by {by}, but this configuration has {wanted}"
+            ))
+            .fix(format!(
+                "set `source.postgres.shard: {{of: {stored}}}` and restart or reload the relay; or change the count: \
+                 `pgoutbox reshard --url ADMIN --to {wanted}`"
+            )))
+        }
+        _ => Ok(members),
+    }
+}
+
+fn verify_key(source: &SourceConfig, table: &Table, relays: &[Stored]) -> Result<(), Failure> {
+    let Some(wanted) = table.valid_shard_key() else { return Ok(()) };
+    let is_peer = |relay: &&Stored| {
+        Some(relay.set()) == source.sharding.set.as_deref()
+            && relay.membership().is_some_and(|it| it.of == source.sharding.own.of)
+    };
+    let mut keys = relays.iter().filter(is_peer).filter_map(|it| it.entry(table)?.key.as_ref());
+    let Some(stored) = keys.find(|stored| !stored.agrees_with(wanted)) else { return Ok(()) };
+    let (name, column) = (&table.name, &stored.column);
+    let (change, undo) = match stored.function != wanted.function && *column == wanted.column {
+        true => ("its type has changed".to_owned(), "restore the column's type".to_owned()),
+        false => (
+            format!("this configuration uses `{}`", wanted.column),
+            format!("restore `shard.column` and `order_by` so that they select `{column}`"),
+        ),
+    };
+    Err(Failure::fixable(format!("table `{name}` is sharded by column `{column}`, but {change}"))
+        .fix(format!(
+            "{undo}; to change it, first merge the shards: `pgoutbox reshard --url ADMIN --to 1`"
+        )))
+}
+
+/// The failure for a shard whose state does not exist. Unlike an ordinary relay, it never adopts a slot.
+pub fn no_state(source: &SourceConfig) -> Failure {
+    let (Shard { index, of }, set) = (source.sharding.own, source.sharding.set.as_deref());
+    Failure::fixable(format!(
+        "shard {index} of {of} of `{}` has no relay state",
+        set.unwrap_or_default()
+    ))
+    .fix("`pgoutbox init`")
+}
+
+/// A set among `readers` in which some rows of `table` may belong to no stored shard.
+pub fn incomplete_set<'a>(
+    readers: &[&'a Stored],
+    all: &[Stored],
+    table: &Table,
+) -> Option<&'a str> {
+    let is_whole = |reader: &Stored| {
+        let Some(own) = reader.membership().filter(|it| it.of > 1) else { return true };
+        let key = |relay| Stored::entry(relay, table).and_then(|entry| entry.key.as_ref());
+        Shard::all(own.of).all(|shard| {
+            let peer = all.iter().find(|it| it.row.slot == shard.name_in(&own.set));
+            peer.is_some_and(|peer| {
+                readers.iter().any(|it| it.row.slot == peer.row.slot)
+                    && key(peer).zip(key(reader)).is_none_or(|(a, b)| a.agrees_with(b))
+            })
+        })
+    };
+    readers.iter().find(|reader| !is_whole(reader)).map(|reader| reader.set())
+}

@@ -1,0 +1,349 @@
+//! Moves an outbox from one set of shards to another.
+//!
+//! The new shards are *pending*: they have state and slots, but do not run. One transaction then gives them what every
+//! old shard has published, and deletes the old state. The new shards repeat what the faster old ones sent beyond that,
+//! so each key is still complete and in order.
+
+use crate::config::{Shard, SourceConfig, SourceMode};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::slot;
+use crate::postgres::store::state::{ReplacedSet, Source, State};
+use crate::postgres::store::{Edit, Stored, View, record_slot, relays, resend_job};
+use crate::postgres::table::{Catalog, Progress};
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::unit::counted;
+
+const DOING: &str = "handing the outbox over";
+
+/// Both sets as they are stored now.
+pub struct Handover<'a> {
+    old: Vec<(&'a SourceConfig, View)>,
+    new: Vec<(&'a SourceConfig, View)>,
+}
+
+impl<'a> Handover<'a> {
+    /// `new` is empty before those shards exist.
+    pub async fn read(
+        session: &SqlSession,
+        old: &'a [SourceConfig],
+        new: &'a [SourceConfig],
+    ) -> Result<Self, Failure> {
+        let mut views = Vec::new();
+        for source in old.iter().chain(new) {
+            views.push((source, View::require(session, source).await?));
+        }
+        let new = views.split_off(old.len());
+        Ok(Self { old: views, new })
+    }
+
+    /// Fails on what waiting does not resolve.
+    pub fn check(&self) -> Result<(), Failure> {
+        for (source, View { stored, state, catalog, .. }) in &self.old {
+            let slot = &stored.row.slot;
+            if !stored.is_trusted {
+                let message = format!("the state of `{slot}` comes from a copy of the database");
+                return Err(Failure::fixable(message).fix("`pgoutbox recover`"));
+            }
+            if state.is_pending() {
+                return Err(changed());
+            }
+            let is_polled = source.mode == SourceMode::Table;
+            if is_polled != (state.checkpoint.source == Source::Tables)
+                || is_polled && state.checkpoint.owns_slot
+            {
+                let message = format!(
+                    "`{slot}` is backfilling, or does not run in the configured `mode` yet"
+                );
+                return Err(Failure::fixable(message)
+                    .fix("run the relay until it streams in that mode, then retry"));
+            }
+            for (oid, entry) in &state.registry.tables {
+                let name = &entry.name;
+                if !catalog.tables.contains_key(oid) {
+                    let message = format!(
+                        "`{slot}` also reads table `{name}`, which this configuration lacks"
+                    );
+                    return Err(Failure::fixable(message)
+                        .fix("add it, or give up its unpublished rows: `pgoutbox init --prune`"));
+                }
+            }
+        }
+        let entries =
+            self.old.iter().chain(&self.new).flat_map(|(_, it)| it.state.registry.tables.values());
+        for entry in entries.filter(|it| it.key.is_none()) {
+            let Some(filter) = &entry.filter else { continue };
+            let message = format!(
+                "table `{}` has the row filter `{filter}`, which cannot be combined with shards",
+                entry.name
+            );
+            return Err(Failure::fixable(message)
+                .fix("remove the filter, or scale with one filtered relay per part"));
+        }
+        Ok(())
+    }
+
+    /// Why the handover cannot happen yet.
+    pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
+        // The new slots must have everything that some old shard has not settled, and no event that was skipped.
+        let starts = self.new.iter().map(|(_, view)| view.state.checkpoint.position);
+        let mut needed = starts.max().unwrap_or_default();
+        for (_, view) in &self.old {
+            needed =
+                needed.max(relays::last_skipped(session, &view.stored.row.slot).await?.plus(1));
+        }
+        for (_, view) in &self.old {
+            let View { stored, state, catalog, .. } = view;
+            let (slot, streams) = (&stored.row.slot, state.checkpoint.source == Source::Slot);
+            let parked = relays::undelivered_events(session, slot).await?;
+            let gap =
+                state.registry.tables.values().find_map(|it| Some((&it.name, it.pin.as_ref()?)));
+            let is_running = view.slot.as_ref().is_some_and(|it| it.holder.is_some());
+            let obstacle = if stored.current().is_none() || !state.renames(catalog).is_empty() {
+                "must be started once with this version and configuration".to_owned()
+            } else if streams && !view.has_usable_slot() {
+                "has lost its slot: `pgoutbox recover`".to_owned()
+            } else if parked > 0 {
+                format!(
+                    "has {}: `pgoutbox parked list`",
+                    counted(parked, "parked or dead-lettered event")
+                )
+            } else if resend_job::read(session, slot).await?.is_some_and(|job| job.is_open()) {
+                "has an unfinished resend: `pgoutbox resend`".to_owned()
+            } else if let Some((table, pin)) = gap {
+                format!("has a gap in table `{table}` ({}): `pgoutbox check`", pin.reason)
+            } else if streams && state.checkpoint.position < needed {
+                let advice = if is_running { "" } else { "; start its relay" };
+                format!("has not delivered up to {needed}{advice}")
+            } else {
+                continue;
+            };
+            return Ok(Some(format!("`{slot}` {obstacle}")));
+        }
+        Ok(None)
+    }
+
+    /// Hands over in one transaction, or returns the obstacle. After a failure, drop the session.
+    pub async fn commit(
+        session: &SqlSession,
+        old: &'a [SourceConfig],
+        new: &'a [SourceConfig],
+    ) -> Result<Option<String>, Failure> {
+        let all: Vec<_> = old.iter().chain(new).collect();
+        let mut edits = lock(session, &all).await?;
+        let handover = Self::read(session, old, new).await?;
+        handover.check()?;
+        if handover.new.iter().any(|(source, view)| !is_prepared(source, view)) {
+            return Err(changed());
+        }
+        if let Some(obstacle) = handover.obstacle(session).await? {
+            return session.batch(DOING, "ROLLBACK").await.map(|()| Some(obstacle));
+        }
+        let (old_edits, new_edits) = edits.split_at_mut(old.len());
+        for (edit, (_, view)) in new_edits.iter_mut().zip(&handover.new) {
+            handover.hand_to(session, edit, view).await?;
+        }
+        for (edit, (_, view)) in old_edits.iter().zip(&handover.old) {
+            if view.state.checkpoint.source == Source::Slot {
+                end_reader(session, &view.stored.row.slot).await?;
+            }
+            edit.delete().await?;
+        }
+        session.batch(DOING, "COMMIT").await.map(|()| None)
+    }
+
+    async fn hand_to(
+        &self,
+        session: &SqlSession,
+        edit: &mut Edit<'_>,
+        view: &View,
+    ) -> Result<(), Failure> {
+        let View { stored, catalog, .. } = view;
+        let state = &mut self.inherit(view.state.clone());
+        if state.checkpoint.source == Source::Slot {
+            let sql = "SELECT FROM pg_replication_slot_advance($1::text::name, least($2::text::pg_lsn, pg_current_wal_flush_lsn()))";
+            // One byte short, so that the slot is still recognized if this transaction does not commit.
+            let position = slot::tagged(state.checkpoint.position);
+            if view.slot.as_ref().and_then(|it| it.confirmed_flush_lsn) < Some(position) {
+                session.query(DOING, sql, &[&stored.row.slot, &position.to_string()]).await?;
+            }
+        }
+        let holder = edit.take(state, catalog).await?;
+        // The last shard also takes the skipped events whose rows are gone.
+        let is_last = state.registry.shard.as_ref().is_some_and(|it| it.index + 1 == it.of);
+        for (_, old) in &self.old {
+            let from = &old.stored.row.slot;
+            let with_events = holder.of_relay(from).tables(session).await?;
+            let tables = catalog.tables.values().filter(|it| with_events.contains(&it.name));
+            for table in tables.filter(|it| !is_last && it.may_select()) {
+                holder.adopt_skipped(session, from, Some((table, &state.events(table)))).await?;
+            }
+            if is_last {
+                holder.adopt_skipped(session, from, None).await?;
+            }
+        }
+        let origins = self.old.iter().map(|(_, it)| it.stored.row.published_from.clone());
+        let origin = origins.reduce(|all, next| Some(all?.intersection(&next?))).flatten();
+        edit.set_origin(origin.as_ref()).await?;
+        edit.save(state).await
+    }
+
+    /// The state of a pending shard with what all old shards have published.
+    fn inherit(&self, mut state: State) -> State {
+        let old = || self.old.iter().map(|(_, view)| &view.state);
+        let common = |of: &dyn Fn(&State) -> Progress| {
+            old().map(of).reduce(|all, next| all.min(&next)).unwrap_or_default()
+        };
+        let has_slots = state.checkpoint.source == Source::Slot;
+        if has_slots {
+            state.checkpoint.position =
+                old().map(|it| it.checkpoint.position).min().unwrap_or_default();
+        }
+        let polls_by_mark = |oid| old().find_map(|it| it.entry(oid)?.mark.clone());
+        let mut shared = common(&|it| it.checkpoint.progress.clone());
+        for oid in state.oids() {
+            let (progress, mark) = (common(&|it| it.progress(oid)), polls_by_mark(oid));
+            // An old shard without the mark yet would leave published rows unmarked, which only repeats them.
+            shared = if mark.is_some() { shared } else { shared.min(&progress) };
+            state.edit(oid, |entry| (entry.progress, entry.mark) = (progress, mark));
+        }
+        state.checkpoint.progress = shared;
+        state.checkpoint.at = old().filter_map(|it| it.checkpoint.at.clone()).min();
+        let (registry, of) =
+            (state.registry_mut(), u32::try_from(self.old.len()).unwrap_or(u32::MAX));
+        if let Some(shard) = &mut registry.shard {
+            (shard.is_pending, shard.replaces) = (false, Some(ReplacedSet { of, has_slots }));
+        }
+        state
+    }
+}
+
+/// Starts a pending shard over from its new slot at `position`, or from its tables. `catalog` is older than the slot.
+pub async fn restart_pending(
+    session: &SqlSession,
+    source: &SourceConfig,
+    catalog: &Catalog,
+    position: Option<Lsn>,
+) -> Result<(), Failure> {
+    let name = source.slot.as_deref().unwrap_or_default();
+    let mut edit = Edit::begin(session, name).await?;
+    if !View::require(session, source).await?.state.is_pending() {
+        return Err(changed());
+    }
+    let mut state = State::of_pending_shard(source, catalog);
+    if let Some(position) = position {
+        (state.checkpoint.source, state.checkpoint.position) = (Source::Slot, position);
+        record_slot(session, name, position).await?;
+    }
+    edit.take(&mut state, catalog).await?;
+    edit.commit(&state).await
+}
+
+/// Whether a pending shard can take over: nothing has happened to its tables or its slot since it was prepared.
+pub fn is_prepared(source: &SourceConfig, view: &View) -> bool {
+    let state = &view.state;
+    let has_source = match state.checkpoint.source {
+        Source::Slot => source.mode == SourceMode::Wal && view.has_usable_slot(),
+        Source::Tables => source.mode == SourceMode::Table,
+    };
+    let has_same_tables = state.oids().iter().eq(view.catalog.tables.keys());
+    state.is_pending()
+        && view.stored.is_trusted
+        && has_source
+        && has_same_tables
+        && state.registry.tables.values().all(|it| it.pin.is_none())
+}
+
+/// Removes pending shards. Their slots go first, so that an interruption leaves none without state.
+pub async fn cancel(session: &SqlSession, pending: &[SourceConfig]) -> Result<(), Failure> {
+    let edits = lock(session, &Vec::from_iter(pending)).await?;
+    for (edit, source) in edits.iter().zip(pending) {
+        let name = source.slot.as_deref().unwrap_or_default();
+        let Some(stored) = Stored::read(session, name).await? else { continue };
+        if stored.membership().is_none_or(|it| !it.is_pending) {
+            return Err(changed());
+        }
+        drop_slot(session, name).await?;
+        edit.delete().await?;
+    }
+    session.batch(DOING, "COMMIT").await
+}
+
+/// Drops the slots of the previous set, and returns their names.
+pub async fn drop_replaced_slots(
+    session: &SqlSession,
+    set: &str,
+    replaced: ReplacedSet,
+) -> Result<Vec<String>, Failure> {
+    let mut dropped = Vec::new();
+    for name in Shard::all(replaced.of).map(|it| it.name_in(set)).filter(|_| replaced.has_slots) {
+        if Stored::read(session, &name).await?.is_none() && drop_slot(session, &name).await? {
+            dropped.push(name);
+        }
+    }
+    Ok(dropped)
+}
+
+/// Records that nothing of the previous set remains. A running relay merges this change.
+pub async fn forget_replaced(session: &SqlSession, source: &SourceConfig) -> Result<(), Failure> {
+    let name = source.slot.as_deref().unwrap_or_default();
+    let edit = Edit::begin(session, name).await?;
+    let stored = Stored::read(session, name).await?.filter(|it| it.is_trusted);
+    let Some(mut state) = stored.as_ref().and_then(Stored::current).cloned() else {
+        return edit.end().await;
+    };
+    if let Some(shard) = &mut state.registry_mut().shard {
+        shard.replaces = None;
+    }
+    edit.commit(&state).await
+}
+
+/// Drops the slot of a pending shard, unless a concurrent `reshard` has handed over to it.
+pub async fn drop_pending_slot(session: &SqlSession, view: &View) -> Result<(), Failure> {
+    let name = &view.stored.row.slot;
+    let edit = Edit::begin(session, name).await?;
+    let stored = Stored::read(session, name).await?;
+    if stored.as_ref().and_then(Stored::membership).is_none_or(|it| !it.is_pending) {
+        return Err(changed());
+    }
+    drop_slot(session, name).await?;
+    edit.end().await
+}
+
+/// Drops a slot of this database, also while it is read or created. Returns whether it existed.
+async fn drop_slot(session: &SqlSession, name: &str) -> Result<bool, Failure> {
+    if !slot::describe(session, name).await?.is_some_and(|it| it.is_local()) {
+        return Ok(false);
+    }
+    end_reader(session, name).await?;
+    // A slot that was still being created has ended with its creator.
+    let exists =
+        format!("EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {})", literal(name));
+    slot::drop_slot(session, name, &exists).await.map(|()| true)
+}
+
+async fn end_reader(session: &SqlSession, slot: &str) -> Result<(), Failure> {
+    let sql = "SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots
+               WHERE slot_name = $1::text::name AND active_pid IS NOT NULL";
+    session.query(DOING, sql, &[&slot]).await.map(drop)
+}
+
+/// Begins a transaction that keeps these relays from writing.
+async fn lock<'a>(
+    session: &'a SqlSession,
+    sources: &[&'a SourceConfig],
+) -> Result<Vec<Edit<'a>>, Failure> {
+    let mut edits: Vec<Edit<'a>> = Vec::new();
+    for name in sources.iter().filter_map(|it| it.slot.as_deref()) {
+        edits.push(match edits.first() {
+            Some(first) => first.also(name).await?,
+            None => Edit::begin(session, name).await?,
+        });
+    }
+    Ok(edits)
+}
+
+fn changed() -> Failure {
+    Failure::transient("the shards or their tables changed during the reshard")
+}
