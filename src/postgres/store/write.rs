@@ -181,6 +181,14 @@ impl<'a> Edit<'a> {
         self.write(state, Duration::ZERO).await.map(drop)
     }
 
+    /// Starts a new row's epoch above any that an earlier relay of this name had, so that a frozen process stays fenced.
+    /// Each increment takes a transaction, so no epoch exceeds the current transaction ID.
+    pub async fn skip_earlier_epochs(&self) -> Result<(), Failure> {
+        let sql =
+            "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint WHERE slot = $1";
+        self.session.query(WRITING, sql, &[&self.slot]).await.map(drop)
+    }
+
     /// Deletes the relay's rows without committing.
     pub async fn delete(&self) -> Result<(), Failure> {
         let sql = "DELETE FROM pgoutbox.relay WHERE slot IN ($1, $1 || '/state')";

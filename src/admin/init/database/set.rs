@@ -67,6 +67,7 @@ impl Init<'_> {
             if store::create_relay(session, name(shard), Lsn::ZERO, true).await? {
                 let catalog = Catalog::read(session, &shard.source, Vec::new()).await?;
                 let mut state = State::of_pending_shard(&shard.source, &catalog);
+                edit.skip_earlier_epochs().await?;
                 edit.take(&mut state, &catalog).await?;
                 edit.save(&state).await?;
                 created.push(name(shard));
