@@ -1,10 +1,11 @@
 //! Keeps a set of shards whole: every row has exactly one shard, and only one count is in force (docs/scaling.md).
 
+mod transition;
 mod handover;
 
-pub use self::handover::{
-    Handover, cancel, drop_pending_slot, drop_replaced_slots, forget_replaced, is_prepared,
-    restart_pending,
+pub use self::handover::Handover;
+pub use self::transition::{
+    cancel, drop_pending_slot, drop_replaced_slots, forget_replaced, is_prepared, restart_pending,
 };
 use crate::config::{Shard, SourceConfig};
 use crate::postgres::client::SqlSession;
