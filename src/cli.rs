@@ -140,14 +140,10 @@ impl ConfigArgs {
         }
     }
 
-    /// Fails if `--shard` is given to a command that always covers the whole PostgreSQL set.
-    pub(crate) fn load_set(&self, command: &str) -> Result<Config, Failure> {
-        let config = self.load()?;
-        if self.shard.is_some() && config.source.cassandra.is_none() {
-            let message = format!("`pgoutbox {command}` always covers all shards");
-            return Err(Failure::configuration(message).fix("omit `--shard`"));
-        }
-        Ok(config)
+    /// For a command that always covers the whole set of PostgreSQL shards.
+    pub(crate) fn refuse_shard(&self, command: &str) -> Result<(), Failure> {
+        let message = format!("`pgoutbox {command}` always covers all shards");
+        self.shard.map_or(Ok(()), |_| Err(Failure::configuration(message).fix("omit `--shard`")))
     }
 
     /// Nobody has named a file, and the usual one is not there.

@@ -9,9 +9,10 @@ pub mod inbox;
 
 use std::time::Duration;
 
+pub(super) use self::database::{PendingStep, pending};
 use super::connection::administrator;
 use crate::config::{Config, Secret, SourceMode};
-use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::client::Settings;
 use crate::postgres::setup::script::{ScriptOptions, script};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
@@ -90,15 +91,6 @@ pub fn plan<'a>(config: &'a Config, options: &'a InitOptions) -> Result<InitPlan
 pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
     let done = database::prepare(plan, observer).await;
     done.map_err(|failure| explained(failure, plan.config, plan.options))
-}
-
-/// Creates or repairs what the pending shards of the plan's configuration need (`reshard`).
-pub(super) async fn prepare_pending(
-    plan: &InitPlan<'_>,
-    session: &SqlSession,
-    observer: &mut dyn InitObserver,
-) -> Result<(), Failure> {
-    database::prepare_pending(plan, session, observer).await
 }
 
 /// A lack of privileges has one fix that always works.

@@ -2,19 +2,19 @@
 //!
 //! Each step is derived from the stored state, so the command resumes wherever it was interrupted.
 
+mod validate;
+
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::connection::{self, administrator};
-use super::init::{self, InitObserver, InitOptions};
+use super::init::{self, InitObserver, InitOptions, PendingStep};
 use crate::config::{Config, Secret, Shard, SourceConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::replication::slot;
 use crate::postgres::shards::{self, Handover};
 use crate::postgres::store::members::Members;
 use crate::postgres::store::{StateFormat, no_relay};
-use crate::postgres::table::Catalog;
 use crate::postgres::teardown::{self, DropStep, Leaving};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::unit::counted;
@@ -29,6 +29,8 @@ pub struct ReshardOptions {
     /// The administrator's URL; without it, the relay's role connects.
     pub url: Option<Secret>,
     pub to: u32,
+    /// One relay may return to a publication that another relay reads.
+    pub share_publication: bool,
     /// Maximum time that slot creation waits for open transactions.
     pub timeout: Duration,
 }
@@ -67,19 +69,28 @@ pub async fn plan<'a>(
 /// Carries the plan out, and reports each step.
 pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
     let (config, options, mut plan) = (plan.config, plan.options, plan);
-    for _ in 1..ATTEMPTS {
-        match plan.run(observer).await {
-            Err(failure) if failure.class() == Class::Transient => {
-                observer.report("retry", &failure.to_string())?
-            }
-            done => return done.map_err(explained),
-        }
+    let (mut attempt, mut has_begun) = (0, false);
+    loop {
+        let Err(failure) = plan.run(&mut has_begun, observer).await else { return Ok(()) };
         // Closing the session rolls its transaction back.
         drop(plan);
         sleep(PAUSE * 4).await;
-        plan = self::plan(config, options).await?;
+        plan = match self::plan(config, options).await {
+            Ok(plan) => plan,
+            Err(_) => return Err(explained(failure)),
+        };
+        if has_begun && plan.from != options.to && plan.members.pending_count() != Some(options.to)
+        {
+            // This command may have created a slot since.
+            plan.remove_pending(options.to, observer).await?;
+            return Err(Failure::definite("another command has canceled this reshard"));
+        }
+        attempt += 1;
+        if failure.class() != Class::Transient || attempt == ATTEMPTS {
+            return Err(explained(failure));
+        }
+        observer.report("retry", &failure.to_string())?;
     }
-    plan.run(observer).await.map_err(explained)
 }
 
 impl ReshardPlan<'_> {
@@ -103,51 +114,17 @@ impl ReshardPlan<'_> {
         steps
     }
 
-    async fn validate(&self) -> Result<Option<String>, Failure> {
-        let (session, old, new) =
-            (&self.session, self.sources(self.from), self.sources(self.options.to));
-        if let Some(obstacle) = self.config.source.obstacle_to_shards() {
-            return Err(Failure::configuration(obstacle));
-        }
-        for source in &old {
-            self.members.get(source.sharding.own).ok_or_else(|| shards::no_state(source))?;
-        }
-        for source in old.iter().take(1) {
-            shards::verify(session, source).await?;
-        }
-        for source in new.iter().take(1) {
-            let catalog = Catalog::read(session, source, Vec::new()).await?;
-            catalog.require_named(source)?;
-            catalog
-                .tables
-                .values()
-                .try_for_each(|table| table.shard_key.clone().transpose().map(drop))?;
-        }
-        let is_replaced =
-            self.members.replaced().is_some_and(|it| it.of == self.options.to && it.has_slots);
-        for source in
-            new.iter().filter(|it| !is_replaced && self.members.get(it.sharding.own).is_none())
-        {
-            let name = source.slot.as_deref().unwrap_or_default();
-            if slot::describe(session, name).await?.is_some() {
-                let message = format!("slot `{name}` exists, but does not belong to this relay");
-                return Err(Failure::fixable(message).fix(format!(
-                    "if it is not needed: `SELECT pg_drop_replication_slot('{name}')`"
-                )));
-            }
-        }
-        let handover = Handover::read(session, &old, &[]).await?;
-        handover.check()?;
-        handover.obstacle(session).await
-    }
-
-    async fn run(&self, observer: &mut dyn InitObserver) -> Result<(), Failure> {
+    /// `has_begun` is set once the pending states exist. They are never created twice, which would undo a cancellation.
+    async fn run(
+        &self,
+        has_begun: &mut bool,
+        observer: &mut dyn InitObserver,
+    ) -> Result<(), Failure> {
         let (session, to) = (&self.session, self.options.to);
         self.drop_replaced(observer).await?;
         if let Some(of) = self.abandoned() {
-            shards::cancel(session, &self.sources(of)).await?;
+            self.remove_pending(of, observer).await?;
             observer.report("canceled", &format!("the reshard to {of}"))?;
-            self.drop_publications(of, observer).await?;
         }
         if self.from == to {
             return Ok(());
@@ -155,23 +132,26 @@ impl ReshardPlan<'_> {
         let (old, new) = (self.sources(self.from), self.sources(to));
         let target = self.config.for_shard(Shard { index: 0, of: to });
         let ReshardOptions { url, timeout, .. } = self.options;
-        // An ordinary relay returns to its configured publication, whoever else reads it.
         let options = InitOptions {
             url: url.clone(),
             timeout: *timeout,
-            share_publication: to == 1,
             is_brief: true,
             ..InitOptions::default()
         };
         let (setup, mut reported) = (init::plan(&target, &options)?, None);
+        if !*has_begun {
+            init::pending(&setup, PendingStep::States, session, observer).await?;
+            *has_begun = true;
+        }
         loop {
-            init::prepare_pending(&setup, session, observer).await?;
+            init::pending(&setup, PendingStep::Sources, session, observer).await?;
             // Without locks first, so that waiting does not delay the relays.
-            let obstacle =
-                match Handover::read(session, &old, &new).await?.obstacle(session).await? {
-                    None => Handover::commit(session, &old, &new).await?,
-                    obstacle => obstacle,
-                };
+            let handover = Handover::read(session, &old, &new).await?;
+            handover.check()?;
+            let obstacle = match handover.obstacle(session).await? {
+                None => Handover::commit(session, &old, &new).await?,
+                obstacle => obstacle,
+            };
             let Some(obstacle) = obstacle else { break };
             if reported.replace(obstacle.clone()).as_ref() != Some(&obstacle) {
                 observer.report("waiting", &obstacle)?;
@@ -181,6 +161,15 @@ impl ReshardPlan<'_> {
         observer
             .report("switched", &format!("from {} to {to}", counted(self.from.into(), "shard")))?;
         self.drop_replaced(observer).await
+    }
+
+    async fn remove_pending(
+        &self,
+        of: u32,
+        observer: &mut dyn InitObserver,
+    ) -> Result<(), Failure> {
+        shards::cancel(&self.session, &self.sources(of)).await?;
+        self.drop_publications(of, observer).await
     }
 
     async fn drop_replaced(&self, observer: &mut dyn InitObserver) -> Result<(), Failure> {

@@ -41,7 +41,10 @@ pub(super) struct DropArgs {
 }
 
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
-    let config = arguments.config.load_set("drop")?;
+    let config = arguments.config.load()?;
+    if config.source.cassandra.is_none() {
+        arguments.config.refuse_shard("drop")?;
+    }
     let done = runtime()?.block_on(arguments.drop(&config));
     done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
 }

@@ -40,6 +40,9 @@ pub(super) struct ReshardArgs {
     /// Maximum time that slot creation waits for open transactions
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     timeout: Duration,
+    /// With `--to 1`, allow using a publication that another relay also reads
+    #[arg(long)]
+    share_publication: bool,
     /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -47,14 +50,16 @@ pub(super) struct ReshardArgs {
 
 pub(super) fn run(arguments: ReshardArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("reshard")?;
+    arguments.config.refuse_shard("reshard")?;
     let done = runtime()?.block_on(Box::pin(arguments.reshard(&config)));
     done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
 }
 
 impl ReshardArgs {
     async fn reshard(self, config: &Config) -> Result<(), Failure> {
-        let Self { to, url, timeout, dry_run, .. } = self;
-        let (options, mut out) = (ReshardOptions { url, to, timeout }, io::stdout());
+        let Self { to, url, timeout, share_publication, dry_run, .. } = self;
+        let (options, mut out) =
+            (ReshardOptions { url, to, share_publication, timeout }, io::stdout());
         let mut console = Progress { console: Console(&mut out), config };
         let plan = reshard::plan(config, &options).await?;
         let steps = plan.steps();

@@ -11,7 +11,8 @@ use crate::config::{Shard, SourceConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::Stored;
 use crate::postgres::store::members::Members;
-use crate::postgres::table::{Catalog, Table};
+use crate::postgres::store::state::State;
+use crate::postgres::table::{Catalog, ShardKey, Table};
 use crate::primitives::failure::Failure;
 
 /// SQLSTATE insufficient_privilege.
@@ -23,12 +24,22 @@ pub async fn verify(session: &SqlSession, source: &SourceConfig) -> Result<Membe
     if source.sharding.is_split() {
         let catalog = Catalog::read(session, source, Vec::new()).await?;
         let relays = if members.0.is_empty() { Vec::new() } else { Stored::all(session).await? };
+        let is_peer = |relay: &&Stored| {
+            Some(relay.set()) == source.sharding.set.as_deref()
+                && relay.membership().is_some_and(|it| it.of == source.sharding.own.of)
+        };
         for table in catalog.tables.values() {
             // An unusable tenant keeps no relay from starting, but without a key it cannot be published either.
             if table.is_named || members.get(source.sharding.own).is_none() {
                 table.shard_key.clone().transpose()?;
             }
-            verify_key(source, table, &relays)?;
+            for peer in relays.iter().filter(is_peer) {
+                let key = peer.entry(table).and_then(|entry| entry.key.clone());
+                verify_key(
+                    table,
+                    key.map(|key| if peer.is_trusted { key } else { key.in_copy(table) }),
+                )?;
+            }
         }
     }
     Ok(members)
@@ -58,26 +69,31 @@ pub async fn verify_count(session: &SqlSession, source: &SourceConfig) -> Result
     }
 }
 
-fn verify_key(source: &SourceConfig, table: &Table, relays: &[Stored]) -> Result<(), Failure> {
-    let Some(wanted) = table.valid_shard_key() else { return Ok(()) };
-    let is_peer = |relay: &&Stored| {
-        Some(relay.set()) == source.sharding.set.as_deref()
-            && relay.membership().is_some_and(|it| it.of == source.sharding.own.of)
+/// Fails if the shard column of a table was replaced or converted since `state` recorded it.
+pub fn verify_keys(state: &State, catalog: &Catalog) -> Result<(), Failure> {
+    let stored = |table: &Table| state.entry(table.oid)?.key.clone();
+    catalog.tables.values().try_for_each(|table| verify_key(table, stored(table)))
+}
+
+fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
+    let keys = table.valid_shard_key().zip(stored);
+    let Some((wanted, stored)) = keys.filter(|(wanted, stored)| !stored.agrees_with(wanted)) else {
+        return Ok(());
     };
-    let mut keys = relays.iter().filter(is_peer).filter_map(|it| it.entry(table)?.key.as_ref());
-    let Some(stored) = keys.find(|stored| !stored.agrees_with(wanted)) else { return Ok(()) };
     let (name, column) = (&table.name, &stored.column);
-    let (change, undo) = match stored.function != wanted.function && *column == wanted.column {
-        true => ("its type has changed".to_owned(), "restore the column's type".to_owned()),
+    let (change, undo) = match *column == wanted.column {
+        true => {
+            ("that column was replaced or converted".to_owned(), "undo that migration".to_owned())
+        }
         false => (
             format!("this configuration uses `{}`", wanted.column),
             format!("restore `shard.column` and `order_by` so that they select `{column}`"),
         ),
     };
-    Err(Failure::fixable(format!("table `{name}` is sharded by column `{column}`, but {change}"))
-        .fix(format!(
-            "{undo}; to change it, first merge the shards: `pgoutbox reshard --url ADMIN --to 1`"
-        )))
+    Err(Failure::fixable(format!("table `{name}` is sharded by column `{column}`, but {change}")).fix(format!(
+        "{undo}; the column can change only while there is one shard, and when polling you can also go there now: \
+         `pgoutbox reshard --url ADMIN --to 1`"
+    )))
 }
 
 /// The failure for a shard whose state does not exist. Unlike an ordinary relay, it never adopts a slot.

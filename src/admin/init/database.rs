@@ -11,7 +11,7 @@ use std::cell::Cell;
 
 use postgres_protocol::escape::escape_identifier;
 
-pub(super) use self::set::prepare_pending;
+pub(in crate::admin) use self::set::{PendingStep, pending};
 use super::{InitObserver, InitOptions, InitPlan};
 use crate::admin::check;
 use crate::config::{Config, SourceMode};

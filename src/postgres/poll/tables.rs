@@ -11,6 +11,7 @@ use super::poller::Poller;
 use super::{is_of_table, is_unsendable};
 use crate::config::SourceMode;
 use crate::postgres::client::SqlSession;
+use crate::postgres::shards;
 use crate::postgres::store::state::{Repair, Source};
 use crate::postgres::store::{Stored, relays};
 use crate::postgres::table::page::CHANGED;
@@ -35,6 +36,7 @@ impl Poller {
         let (source, ledger) = (self.polling.source.clone(), &mut self.feed.ledger);
         let catalog = Arc::new(Catalog::read(session, &source, ledger.state.oids()).await?);
         catalog.require_named(&source)?;
+        shards::verify_keys(&ledger.state, &catalog)?;
         if source.mode == SourceMode::Table {
             self.wakeup.look(session, &self.polling).await?;
         }

@@ -46,6 +46,14 @@ impl<'a> Handover<'a> {
             if state.is_pending() {
                 return Err(changed());
             }
+            if let Some(prefix) =
+                state.registry.prefixes.first().filter(|_| source.mode == SourceMode::Wal)
+            {
+                let message = format!(
+                    "`{slot}` also relays logical messages with prefix `{prefix}`, which shards cannot"
+                );
+                return Err(Failure::fixable(message).fix("start a separate relay for them; once it runs, restart this one without `messages`"));
+            }
             let is_polled = source.mode == SourceMode::Table;
             if is_polled != (state.checkpoint.source == Source::Tables)
                 || is_polled && state.checkpoint.owns_slot

@@ -53,8 +53,8 @@ pub async fn cancel(session: &SqlSession, pending: &[SourceConfig]) -> Result<()
     let edits = lock(session, &Vec::from_iter(pending)).await?;
     for (edit, source) in edits.iter().zip(pending) {
         let name = source.slot.as_deref().unwrap_or_default();
-        let Some(stored) = Stored::read(session, name).await? else { continue };
-        if stored.membership().is_none_or(|it| !it.is_pending) {
+        let stored = Stored::read(session, name).await?;
+        if stored.is_some_and(|it| it.membership().is_none_or(|it| !it.is_pending)) {
             return Err(changed());
         }
         drop_slot(session, name).await?;

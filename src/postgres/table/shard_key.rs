@@ -3,6 +3,7 @@
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
+use super::Table;
 use super::column::TableColumn;
 use crate::config::{Shard, Sharding, TableConfig};
 use crate::outbox::{Role, RoleSource, Shape, types};
@@ -68,10 +69,15 @@ impl ShardKey {
         format!("(COALESCE({function}({column}, 0), 0) & 2147483647) % {of} = {index}")
     }
 
-    /// Whether both assign every row alike. A rename keeps the number, and a restore the name.
+    /// Whether both assign every row alike. A rename keeps the number; a column that replaces it has other values.
     pub fn agrees_with(&self, other: &Self) -> bool {
-        self.function == other.function
-            && (self.number == other.number || self.column == other.column)
+        (&self.function, self.number) == (&other.function, other.number)
+    }
+
+    /// The same key in a logical copy of the database, which keeps names but not numbers.
+    #[must_use]
+    pub fn in_copy(&self, table: &Table) -> Self {
+        Self { number: table.column(&self.column).map_or(0, |it| it.number), ..self.clone() }
     }
 }
 

@@ -106,14 +106,24 @@ impl Init<'_> {
     }
 }
 
-pub(in crate::admin::init) async fn prepare_pending(
+/// What `reshard` sets up for the new shards.
+pub(in crate::admin) enum PendingStep {
+    States,
+    /// Creates or repairs the publications and slots.
+    Sources,
+}
+
+pub(in crate::admin) async fn pending(
     InitPlan { config, options, settings, admin }: &InitPlan<'_>,
+    step: PendingStep,
     session: &SqlSession,
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
     let (context, all) = (Context { config, settings, session }, config.all_shards());
     let mut init = Init { context, admin, options, observer, answer: &Cell::default() };
-    init.pending_states(&all).await?;
+    if let PendingStep::States = step {
+        return init.pending_states(&all).await;
+    }
     for shard in &all {
         init.for_shard(shard).pending_source().await?;
     }

@@ -115,7 +115,8 @@ impl State {
             let pin = Some(Pin::new(Repair::Requested, "the database was restored"));
             let entry =
                 known.cloned().unwrap_or_else(|| Entry::new(table, Progress::default(), None));
-            (table.oid, Entry { progress: Progress::default(), pin, ..entry })
+            let key = entry.key.as_ref().map(|key| key.in_copy(table));
+            (table.oid, Entry { progress: Progress::default(), pin, key, ..entry })
         };
         let mut copy = Self {
             checkpoint: Checkpoint { source: Source::Tables, ..Checkpoint::default() },
