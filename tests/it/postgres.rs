@@ -12,3 +12,4 @@ pub(crate) mod progress;
 pub(crate) mod resend;
 pub(crate) mod cleaning;
 pub(crate) mod recorded;
+pub(crate) mod shards;

@@ -12,11 +12,18 @@ const PORTS: Range<u16> = 10_000..20_000;
 /// A port that nobody listens on, and that was not given to anybody lately. Another process of tests
 /// begins elsewhere.
 pub(crate) fn free_port() -> u16 {
+    free_ports(1)
+}
+
+/// The first of `length` consecutive free ports.
+pub(crate) fn free_ports(length: u16) -> u16 {
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
     let count = PORTS.end - PORTS.start;
-    let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed) % count)
+    let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(length, Ordering::Relaxed) % count)
         .map(|index| PORTS.start + index)
         .take(count.into());
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    ports.find(is_free).expect("a free port from 10000 to 19999")
+    let is_free = |port| PORTS.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
+    ports
+        .find(|first| (*first..first + length).all(is_free))
+        .expect("free ports from 10000 to 19999")
 }

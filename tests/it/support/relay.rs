@@ -45,6 +45,21 @@ impl Relay {
         Self::spawn(command, settings.http_port(), Some(file))
     }
 
+    /// Starts one shard of a set, which listens on the configured port plus its index.
+    pub(crate) fn start_shard(settings: &Settings, index: u16) -> Self {
+        let mut relay = Self::start_with(settings, &["--shard", &index.to_string()], &[]);
+        relay.port += index;
+        relay
+    }
+
+    /// Starts another command and does not wait for its end.
+    pub(crate) fn start_command(settings: &Settings, command: &str, arguments: &[&str]) -> Self {
+        let file = ConfigFile::new(settings);
+        let mut command = file.command(command);
+        command.args(arguments).stdin(Stdio::null());
+        Self::spawn(command, 0, Some(file))
+    }
+
     /// Runs a command line as somebody types it, who has no configuration file.
     pub(crate) fn typed(line: &str) -> Self {
         let mut command = typed(line);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::port::free_port;
+use super::port::{free_port, free_ports};
 use super::{Database, EXCHANGE, Rabbit, Topics};
 
 /// One configuration, and the relay that is to run with it.
@@ -114,6 +114,13 @@ impl Settings {
     #[must_use]
     pub(crate) fn with_free_http_port(self) -> Self {
         self.with("http.listen", format!("127.0.0.1:{}", free_port()))
+    }
+
+    /// The same for a set of `count` shards, with a free port for each. One shard is an ordinary relay.
+    #[must_use]
+    pub(crate) fn with_shards(self, count: u16) -> Self {
+        let this = self.with("http.listen", format!("127.0.0.1:{}", free_ports(count)));
+        if count == 1 { this } else { this.with("source.postgres.shard.of", count) }
     }
 
     /// YAML as it was written, on a free port.

@@ -1,0 +1,104 @@
+//! Commands cover the whole set, unless `--shard` selects a member.
+
+use serde_json::Value;
+
+use super::{Scene, command};
+use crate::support::{Reader, Server, listed, skip, wait_until};
+
+on_postgres!(
+    status_succeeds_only_if_every_shard_runs,
+    check_finds_a_fault_in_any_shard,
+    parked_lists_and_skips_the_events_of_every_shard,
+    resend_reaches_every_shard,
+    verify_compares_the_events_of_every_shard,
+    drop_removes_the_whole_set_and_no_single_member,
+);
+
+async fn status_succeeds_only_if_every_shard_runs(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    let set = scene.init(2);
+    let mut first = set.start(0);
+    first.wait_state("streaming").await;
+    let said = command(&set.settings, "status", &["--json"]).unwrap_err();
+    let status: Value =
+        serde_json::Deserializer::from_str(&said).into_iter().next().unwrap().unwrap();
+    let shards = &status["shards"];
+    assert_eq!([&shards[0]["running"], &shards[1]["running"]], [true, false], "{status}");
+    assert_eq!(shards[0]["status"]["state"], "streaming");
+    assert_eq!(shards[1]["slot"], scene.slot(1, 2));
+    command(&set.settings, "status", &["--shard", "0"]).unwrap();
+
+    let mut second = set.start(1);
+    second.wait_state("streaming").await;
+    command(&set.settings, "status", &[]).unwrap();
+}
+
+async fn check_finds_a_fault_in_any_shard(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    scene.topics.create("order", 1, 1, &[]).await;
+    let set = scene.init(2);
+    command(&set.settings, "check", &[]).unwrap();
+    let publication = scene.slot(1, 2);
+    scene.database.sql().run(&format!("DROP PUBLICATION {publication}")).await;
+    let said = command(&set.settings, "check", &[]).unwrap_err();
+    assert!(said.contains(&publication), "{said}");
+    command(&set.settings, "check", &["--shard", "0"]).unwrap();
+}
+
+async fn parked_lists_and_skips_the_events_of_every_shard(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    let set = scene.init(2);
+    scene.insert_oversized(0, 2, 1).await;
+    scene.insert_oversized(1, 2, 2).await;
+    let _relays = set.streaming().await;
+    scene.database.wait_parked([1, 2]).await;
+    assert_eq!(listed(&set.settings, &[]).len(), 2);
+    assert_eq!(listed(&set.settings, &["--shard", "1"]).len(), 1);
+
+    skip(&set.settings, &[&scene.database.id(1).await, &scene.database.id(2).await]);
+    scene.database.wait_parked([]).await;
+    assert_eq!(scene.database.parked("skipped").await, [1, 2]);
+}
+
+async fn resend_reaches_every_shard(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    let set = scene.init(2);
+    scene.insert(0, 2, 1).await;
+    scene.insert(1, 2, 2).await;
+    let _relays = set.streaming().await;
+    let mut reader = Reader::new(&scene.topics);
+    reader.read_count(2);
+
+    command(&set.settings, "resend", &["--all"]).unwrap();
+    let resent = reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
+    let mut resent: Vec<_> = resent.map(|record| record.text()).collect();
+    resent.sort_unstable();
+    assert_eq!(resent, ["{\"n\": 1}", "{\"n\": 2}"]);
+}
+
+async fn verify_compares_the_events_of_every_shard(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    let set = scene.init(2);
+    scene.insert(0, 2, 1).await;
+    scene.insert(1, 2, 2).await;
+    let _relays = set.streaming().await;
+    Reader::new(&scene.topics).read_count(2);
+    let verify = |arguments: &[&str]| -> Value {
+        let said = command(&set.settings, "verify", &[arguments, &["--json"]].concat());
+        serde_json::from_str(&said.unwrap()).unwrap()
+    };
+    wait_until("both events to be compared", async || (verify(&[])["events"] == 2).then_some(()))
+        .await;
+    assert_eq!(verify(&[])["unknown"]["count"], 0);
+    assert_eq!(verify(&["--shard", "1"])["events"], 1);
+}
+
+async fn drop_removes_the_whole_set_and_no_single_member(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    let set = scene.init(2);
+    let before = scene.objects().await;
+    scene.admin(&set.settings, "drop", &["--slot", &scene.slot(1, 2)]).unwrap_err();
+    assert_eq!(scene.objects().await, before);
+    scene.admin(&set.settings, "drop", &[]).unwrap();
+    assert_eq!(scene.objects().await, [""; 0]);
+}

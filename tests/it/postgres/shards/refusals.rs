@@ -1,0 +1,87 @@
+//! Configurations that would lose or reorder events are refused before anything is created.
+
+use serde_json::json;
+
+use super::{MODES, Scene};
+use crate::support::{Server, Settings};
+
+on_postgres!(
+    another_count_than_the_stored_one_is_refused,
+    another_column_than_the_stored_one_is_refused,
+    a_column_outside_the_ordering_key_is_refused,
+    an_unsupported_key_type_is_refused,
+    logical_messages_are_refused,
+    reshard_refuses_a_hand_made_row_filter,
+);
+
+async fn another_count_than_the_stored_one_is_refused(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    scene.init(2);
+    for count in [1, 3] {
+        let set = scene.set(count);
+        assert_refused(&scene, &set.settings, "init", &[], &["2 shards", "reshard"]).await;
+        let mut relay = set.start(0);
+        assert_eq!(relay.wait_exit().await.code(), Some(1));
+        assert!(relay.whole_log().contains("2 shards"));
+    }
+}
+
+async fn another_column_than_the_stored_one_is_refused(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    let mut set = scene.init(2);
+    set.settings = set.settings.with("source.postgres.shard.column", "aggregate_type");
+    assert_refused(&scene, &set.settings, "init", &[], &["aggregate_id", "aggregate_type"]).await;
+    let mut relay = set.start(0);
+    assert_eq!(relay.wait_exit().await.code(), Some(1));
+    assert!(relay.whole_log().contains("aggregate_id"));
+}
+
+async fn a_column_outside_the_ordering_key_is_refused(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    let settings = scene.set(2).settings.with("source.postgres.shard.column", "seq");
+    assert_refused(&scene, &settings, "init", &[], &["seq", "ordering key"]).await;
+}
+
+async fn an_unsupported_key_type_is_refused(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    scene.database.sql().run("ALTER TABLE outbox ALTER aggregate_id TYPE numeric USING NULL").await;
+    assert_refused(&scene, &scene.set(2).settings, "init", &[], &["aggregate_id", "type"]).await;
+}
+
+async fn logical_messages_are_refused(server: Server) {
+    let mut scene = Scene::new(server, "wal").await;
+    scene.settings = scene
+        .settings
+        .with("source.postgres.messages", json!([{"prefix": "outbox"}]))
+        .with("routes", json!([{"sink": "events", "topic": "unused"}]));
+    assert_refused(&scene, &scene.set(2).settings, "init", &[], &["messages", "shard"]).await;
+    let set = scene.init(1);
+    assert_refused(&scene, &set.settings, "reshard", &["--to", "2"], &["messages"]).await;
+}
+
+async fn reshard_refuses_a_hand_made_row_filter(server: Server) {
+    for mode in MODES {
+        let scene = Scene::new(server, mode).await;
+        let create = format!(
+            "CREATE PUBLICATION {} FOR TABLE outbox WHERE (type <> 'audit') WITH (publish = 'insert')",
+            scene.database.name()
+        );
+        scene.database.sql().run(&create).await;
+        let set = scene.init(1);
+        assert_refused(&scene, &set.settings, "reshard", &["--to", "2"], &["row filter"]).await;
+    }
+}
+
+/// The command fails with all of `words`, and creates nothing.
+async fn assert_refused(
+    scene: &Scene,
+    settings: &Settings,
+    command: &str,
+    arguments: &[&str],
+    words: &[&str],
+) {
+    let before = scene.objects().await;
+    let error = scene.admin(settings, command, arguments).unwrap_err();
+    assert!(words.iter().all(|word| error.contains(word)), "{words:?} in {error}");
+    assert_eq!(scene.objects().await, before);
+}
