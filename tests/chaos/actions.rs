@@ -6,6 +6,7 @@ mod parking;
 mod processes;
 mod releases;
 mod servers;
+mod shards;
 mod tables;
 mod writes;
 
@@ -75,6 +76,7 @@ pub static ACTIONS: &[Action] = actions![
     deployment::reload 10,
     deployment::standby 10,
     deployment::second_relay 6,
+    shards::reshard 35,
     servers::drop_slot 10,
     servers::recreate_slot 14,
     servers::failover 5,

@@ -9,7 +9,7 @@ use crate::table::Mark;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// The configuration that new instances get, without the HTTP address.
+    /// The configuration that new instances get, without the HTTP address and the shard index.
     pub fn config(&self, index: usize, postgres_port: u16) -> Value {
         let relay = &self.relays[index];
         let mut source = json!({
@@ -19,6 +19,9 @@ impl Walk<'_> {
             "max_event_size": size_limit(self.generation),
             "tables": self.table_configs(index),
         });
+        if relay.shards > 1 {
+            source["shard"] = json!({"of": relay.shards});
+        }
         if relay.polls {
             source["mode"] = json!("table");
             source["poll_interval"] = json!("250ms");

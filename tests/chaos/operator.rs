@@ -81,7 +81,7 @@ impl Walk<'_> {
     }
 
     /// The problems and fixes that a relay reports in its status, or reported when it exited.
-    fn complaints(&self, relay: usize) -> String {
+    pub fn complaints(&self, relay: usize) -> String {
         let mut text = self.relays[relay].exit_message.clone();
         for status in self.relays[relay].instances.iter().filter_map(Instance::status) {
             for report in gaps(&status).into_iter().chain([&status]) {
@@ -128,30 +128,57 @@ impl Walk<'_> {
     }
 
     fn is_healthy(&self, relay: usize) -> Result<bool> {
-        let Some((_, status)) = self.relays[relay].streaming() else { return Ok(false) };
-        let slot = format!(
-            "SELECT 1 FROM pg_replication_slots \
-             WHERE slot_name = 'r{relay}' AND active AND confirmed_flush_lsn IS NOT NULL"
-        );
-        let has_source = self.relays[relay].polls || !self.sql.rows(&slot)?.is_empty();
-        Ok(has_source && !status["monitor"].is_null() && gaps(&status).is_empty())
+        for shard in self.relays[relay].set() {
+            let Some((_, status)) = self.relays[relay].streaming(shard) else { return Ok(false) };
+            let slot = format!(
+                "SELECT 1 FROM pg_replication_slots \
+                 WHERE slot_name = '{}' AND active AND confirmed_flush_lsn IS NOT NULL",
+                shard.name(relay)
+            );
+            let has_source = self.relays[relay].polls || !self.sql.rows(&slot)?.is_empty();
+            if !has_source || status["monitor"].is_null() || !gaps(&status).is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
-    /// Ends all faults, then requires every event to be delivered or skipped, and no gap to remain.
-    pub fn settle(&mut self) -> Result {
-        self.begin_step("settle");
+    /// Ends all faults, and deploys a configuration that can deliver every event.
+    pub fn clear_obstacles(&mut self) -> Result {
         self.end_all_faults()?;
         self.deploy_binary(false)?;
         if self.events.iter().any(|event| event.is_undeliverable(self.generation)) {
             self.generation += 1;
         }
         for relay in self.live_relays() {
-            let config = self.config(relay, self.proxy.port);
-            if self.relays[relay].instances.iter().any(|instance| instance.config != config) {
+            let (config, of) = (self.config(relay, self.proxy.port), self.relays[relay].shards);
+            let is_outdated = |it: &Instance| it.shard.of == of && it.config != config;
+            if self.relays[relay].instances.iter().any(is_outdated) {
                 self.stop(relay);
             }
             self.supervise(relay)?;
         }
+        Ok(())
+    }
+
+    /// Starts missing instances, applies fixes and retries parked events.
+    pub fn attend(&mut self, relay: usize, visit: u64) -> Result {
+        self.supervise(relay)?;
+        let findings = if visit.is_multiple_of(5) { self.findings(relay)? } else { String::new() };
+        self.apply_fixes(relay, &findings)?;
+        let has_parked = self.parked().unwrap_or_default().into_keys().any(|(by, number)| {
+            by == relay && !self.events[number].duties.get(&relay).is_some_and(|it| it.skipped)
+        });
+        if has_parked && self.relays[relay].is_streaming() {
+            self.cli(relay, &["parked", "retry", "--all"], UNINTERRUPTED)?;
+        }
+        Ok(())
+    }
+
+    /// Ends all faults, then requires every event to be delivered or skipped, and no gap to remain.
+    pub fn settle(&mut self) -> Result {
+        self.begin_step("settle");
+        self.clear_obstacles()?;
         for source in self.sources() {
             self.write_to(source, Kind::Plain, 1)?;
         }
@@ -188,14 +215,7 @@ impl Walk<'_> {
             }
             visits += 1;
             for relay in waiting {
-                self.supervise(relay)?;
-                let findings = if visits % 5 == 0 { self.findings(relay)? } else { String::new() };
-                self.apply_fixes(relay, &findings)?;
-                let parked = self.parked().unwrap_or_default();
-                let has_parked = pending.iter().any(|it| it.0 == relay && parked.contains_key(it));
-                if has_parked && self.relays[relay].streaming().is_some() {
-                    self.cli(relay, &["parked", "retry", "--all"], UNINTERRUPTED)?;
-                }
+                self.attend(relay, visits)?;
             }
             next_visit = Instant::now() + Duration::from_millis(500 + 500 * visits);
         }

@@ -67,7 +67,8 @@ impl Walk<'_> {
 
     /// Records skips, and returns for each parked event whether its payload is stored with it.
     pub fn parked(&mut self) -> Result<BTreeMap<Owed, bool>> {
-        let sql = "SELECT substr(slot, 2), event_type, fate, column_values FROM pgoutbox.parked";
+        let sql = "SELECT substring(slot, '[0-9]+'), event_type, fate, column_values \
+                   FROM pgoutbox.parked";
         let (mut parked, now) = (BTreeMap::new(), self.now());
         for row in self.sql.rows(sql)? {
             let (Ok(relay), Some(number)) = (row[0].parse(), Event::number_in(&row[1])) else {

@@ -16,8 +16,8 @@ use crate::options::variable;
 use crate::system::{Process, RUNTIME, command, free_port, pause, run, wait};
 
 const SETTINGS: &str = "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''\nfsync = off
-wal_level = logical\nshared_buffers = 16MB\nfull_page_writes = off\njit = off\nmax_wal_senders = 20
-log_line_prefix = '%m %p %a '\n";
+wal_level = logical\nshared_buffers = 16MB\nfull_page_writes = off\njit = off\nmax_wal_senders = 40
+max_replication_slots = 20\nmax_connections = 250\nlog_line_prefix = '%m %p %a '\n";
 const ROLE: &str =
     "CREATE ROLE relay LOGIN REPLICATION IN ROLE pg_read_all_data, pg_write_all_data, pg_monitor";
 

@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rand::Rng;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -16,10 +17,28 @@ use crate::ledger::{Exposure, Source};
 use crate::system::{Process, command, free_port, pause};
 use crate::walk::Walk;
 
-/// A slot name with its configuration. All instances but one are standbys.
+pub const MAX_SHARDS: u16 = 4;
+
+#[derive(Clone, Copy, PartialEq)]
+pub struct Shard {
+    pub index: u16,
+    pub of: u16,
+}
+
+impl Shard {
+    /// The name of the shard's slot and publication.
+    pub fn name(self, relay: usize) -> String {
+        let Self { index, of } = self;
+        if of == 1 { format!("r{relay}") } else { format!("r{relay}_{index}of{of}") }
+    }
+}
+
+/// A slot name with its configuration. All instances of a shard but one are standbys.
 #[derive(Default)]
 pub struct Relay {
     pub polls: bool,
+    /// 1 for an ordinary relay.
+    pub shards: u16,
     pub sink: usize,
     pub sink_renames: usize,
     pub keeps_unused_sink: bool,
@@ -39,10 +58,22 @@ impl Relay {
         self.polls.then_some(Exposure::Gap).max(self.exposed).max(table)
     }
 
-    /// The port and status of the instance that is streaming.
-    pub fn streaming(&self) -> Option<(u16, Value)> {
-        let mut statuses = self.instances.iter().filter_map(|it| Some((it.port, it.status()?)));
+    pub fn set(&self) -> Vec<Shard> {
+        (0..self.shards).map(|index| Shard { index, of: self.shards }).collect()
+    }
+
+    pub fn instances_of(&self, shard: Shard) -> impl Iterator<Item = &Instance> {
+        self.instances.iter().filter(move |instance| instance.shard == shard)
+    }
+
+    /// The configured port and the status of a shard's instance that is streaming.
+    pub fn streaming(&self, shard: Shard) -> Option<(u16, Value)> {
+        let mut statuses = self.instances_of(shard).filter_map(|it| Some((it.port, it.status()?)));
         statuses.find(|(_, status)| status["state"] == "streaming")
+    }
+
+    pub fn is_streaming(&self) -> bool {
+        self.set().into_iter().all(|shard| self.streaming(shard).is_some())
     }
 }
 
@@ -50,6 +81,8 @@ pub struct Instance {
     pub process: Process,
     pub config: Value,
     pub frozen: bool,
+    pub shard: Shard,
+    /// As configured. The instance listens on this port plus its shard index.
     port: u16,
     file: PathBuf,
 }
@@ -59,7 +92,7 @@ impl Instance {
         if self.frozen {
             return None;
         }
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).ok()?;
+        let mut stream = TcpStream::connect(("127.0.0.1", self.port + self.shard.index)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
         stream.write_all(b"GET /status HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").ok()?;
         let mut response = String::new();
@@ -72,7 +105,11 @@ impl Instance {
         Ok(self.status().is_some() && self.process.signal(Signal::HUP))
     }
 
-    fn terminate(mut self) {
+    pub fn log(&self) -> Result<String> {
+        Ok(fs::read_to_string(self.file.with_extension("log"))?)
+    }
+
+    pub fn terminate(mut self) {
         self.process.signal(Signal::TERM);
         self.process.signal(Signal::CONT);
         self.process.wait(2000);
@@ -100,28 +137,61 @@ impl Walk<'_> {
         let old = self.options.old_binary.as_ref().filter(|_| self.runs_old_binary);
         let mut command = command(old.unwrap_or(&self.options.binary));
         command.args(args).arg("-c").arg(&file);
-        if ["init", "drop"].contains(&args[0]) {
+        if ["init", "drop", "reshard"].contains(&args[0]) {
             command.args(["--url", &self.server.url()]);
         }
         self.note([&[name.as_str()], &args[1..]].concat().join(" "));
         let process = Process::start(&mut command, &file.with_extension("log"))?;
-        Ok(Instance { process, config, frozen: false, port, file })
+        let shard = Shard { index: 0, of: self.relays[relay].shards };
+        Ok(Instance { process, config, frozen: false, shard, port, file })
     }
 
     /// Runs a command, and kills it after `milliseconds`.
     pub fn cli(&mut self, relay: usize, args: &[&str], milliseconds: u64) -> Result<Output> {
-        let port = self.relays[relay].streaming().map_or_else(free_port, |(port, _)| Ok(port))?;
-        let mut child = self.spawn(relay, args, self.config(relay, self.server.port), port)?;
+        let child = self.start_command(relay, args)?;
+        self.end_command(child, args[0], milliseconds)
+    }
+
+    pub fn start_command(&mut self, relay: usize, args: &[&str]) -> Result<Instance> {
+        let (unused, set) = (free_port()?, self.relays[relay].set());
+        let port = |&shard: &Shard| self.relays[relay].streaming(shard).map_or(unused, |it| it.0);
+        let ports: Vec<_> = set.iter().map(port).collect();
+        let url = |(port, index)| format!("http://127.0.0.1:{}", port + index);
+        let urls = ports.iter().zip(0..MAX_SHARDS).map(url).collect::<Vec<_>>().join(",");
+        let mut args = args.to_vec();
+        // Shards that did not start together have different ports in their files.
+        if ["parked", "resend"].contains(&args[0]) && ports.iter().any(|&port| port != ports[0]) {
+            args.extend(["--url", &urls]);
+        }
+        self.spawn(relay, &args, self.config(relay, self.server.port), ports[0])
+    }
+
+    pub fn end_command(
+        &mut self,
+        mut child: Instance,
+        name: &str,
+        milliseconds: u64,
+    ) -> Result<Output> {
         let code = child.process.wait(milliseconds).and_then(|status| status.code());
-        let text = fs::read_to_string(child.file.with_extension("log"))?;
+        let text = child.log()?;
         self.note(code.map_or("interrupted".to_owned(), |code| format!("exit {code}")));
         let result =
             code.map_or("interrupted", |code| if code == 0 { "succeeded" } else { "failed" });
-        self.totals.add("commands", format!("{} {result}", args[0]), 1);
+        self.totals.add("commands", format!("{name} {result}"), 1);
         if text.contains("panicked at") {
             return Err(format!("panic: {text}").into());
         }
         Ok(Output { code, text })
+    }
+
+    /// The names of a relay's slots and publications.
+    pub fn slots(&self, relay: usize) -> Vec<String> {
+        self.relays[relay].set().into_iter().map(|shard| shard.name(relay)).collect()
+    }
+
+    pub fn pick_slot(&mut self, relay: usize) -> String {
+        let of = self.relays[relay].shards;
+        Shard { index: self.rng.random_range(0..of), of }.name(relay)
     }
 
     /// Starts missing instances, as a service manager would.
@@ -131,7 +201,7 @@ impl Walk<'_> {
                 self.relays[relay].instances.push(instance);
                 continue;
             }
-            let log = fs::read_to_string(instance.file.with_extension("log"))?;
+            let log = instance.log()?;
             if log.contains("panicked at") {
                 return Err(format!("panic: {log}").into());
             }
@@ -142,10 +212,20 @@ impl Walk<'_> {
         if self.has_fault(|fault| matches!(fault, Fault::Down { relay: down } if *down == relay)) {
             return Ok(());
         }
-        while self.relays[relay].instances.len() <= usize::from(self.relays[relay].has_standby) {
-            let config = self.config(relay, self.proxy.port);
-            let instance = self.spawn(relay, &["run"], config, free_port()?)?;
-            self.relays[relay].instances.push(instance);
+        for replica in 0..=usize::from(self.relays[relay].has_standby) {
+            let mut missing = self.relays[relay].set();
+            missing.retain(|&shard| self.relays[relay].instances_of(shard).count() <= replica);
+            if missing.is_empty() {
+                continue;
+            }
+            let (config, port) = (self.config(relay, self.proxy.port), free_port()?);
+            for shard in missing {
+                let index = shard.index.to_string();
+                let args: &[&str] =
+                    if shard.of == 1 { &["run"] } else { &["run", "--shard", &index] };
+                let instance = self.spawn(relay, args, config.clone(), port)?;
+                self.relays[relay].instances.push(Instance { shard, ..instance });
+            }
         }
         Ok(())
     }

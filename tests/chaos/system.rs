@@ -15,6 +15,7 @@ use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::relay::MAX_SHARDS;
 
 pub static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
 
@@ -31,10 +32,14 @@ pub fn wait<T, E: std::fmt::Debug>(
 }
 
 /// A port below the ranges of the integration tests, `dev/services` and outgoing connections.
+/// It is the first of a free block, because a shard adds its index to the port.
 pub fn free_port() -> Result<u16> {
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
-    let mut ports = (0..8000).map(|_| 2000 + NEXT.fetch_add(1, Ordering::Relaxed) % 8000);
-    Ok(ports.find(|&port| TcpListener::bind(("127.0.0.1", port)).is_ok()).ok_or("no free port")?)
+    const BLOCKS: u16 = 8000 / MAX_SHARDS;
+    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let mut ports =
+        (0..BLOCKS).map(|_| 2000 + NEXT.fetch_add(1, Ordering::Relaxed) % BLOCKS * MAX_SHARDS);
+    Ok(ports.find(|&port| (port..port + MAX_SHARDS).all(is_free)).ok_or("no free port")?)
 }
 
 /// A command that dies with the thread that starts it.

@@ -152,7 +152,8 @@ impl<'a> Walk<'a> {
         let relay = &self.relays[index];
         let mode = if relay.polls { "polling" } else { "WAL" };
         let broker = self.scenario.sinks[relay.sink];
-        let state = if relay.streaming().is_some() { "streaming" } else { "not streaming" };
+        let state = if relay.is_streaming() { "streaming" } else { "not streaming" };
+        let shards = relay.shards.to_string();
         let before = self.steps.len();
         self.step += 1;
         self.begin_step(&format!("{} r{index} ({mode})", action.name));
@@ -171,6 +172,7 @@ impl<'a> Walk<'a> {
         self.totals.add("actions", action.name, 1);
         self.totals.add("actions by mode and broker", format!("{mode}, {broker:?}"), 1);
         self.totals.add("actions by relay state", state, 1);
+        self.totals.add("actions by shard count", shards, 1);
         self.totals.add("walks", "actions", 1);
         Ok(true)
     }
@@ -198,7 +200,7 @@ impl<'a> Walk<'a> {
     fn await_streaming(&mut self) {
         let is_starting = |relay: &mut Relay| {
             relay.instances.iter_mut().any(|it| !it.frozen && it.process.is_running())
-                && relay.streaming().is_none()
+                && !relay.is_streaming()
         };
         for _ in 0..if self.faults.is_empty() { 15 } else { 5 } {
             if !self.relays.iter_mut().any(is_starting) {

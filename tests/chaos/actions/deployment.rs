@@ -4,7 +4,7 @@ use rand::Rng;
 
 use crate::Result;
 use crate::ledger::Exposure;
-use crate::relay::Relay;
+use crate::relay::{MAX_SHARDS, Relay};
 use crate::table::MAX_RELAYS;
 use crate::walk::Walk;
 
@@ -13,8 +13,10 @@ impl Walk<'_> {
         // Creating a slot waits for open transactions.
         self.end_all_faults()?;
         let relay = self.relays.len();
-        self.note(format!("add r{relay} (polls: {polls}, sink {sink})"));
-        self.relays.push(Relay { polls, sink, ..Relay::default() });
+        let is_sharded = self.may_shard() && self.rng.random();
+        let shards = if is_sharded { self.rng.random_range(2..=MAX_SHARDS) } else { 1 };
+        self.note(format!("add r{relay} (polls: {polls}, sink {sink}, shards: {shards})"));
+        self.relays.push(Relay { polls, shards, sink, ..Relay::default() });
         self.register(relay, &Vec::from_iter(0..self.tables.len()), send)?;
         self.write()?;
         self.supervise(relay)
@@ -81,15 +83,19 @@ pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(signalled)
 }
 
-/// Adds a standby instance, or kills the older of two.
+/// Adds a standby instance to each shard, or kills the older of two.
 pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     let relay = &mut walk.relays[relay];
     relay.has_standby ^= true;
-    if relay.instances.len() > 1 {
-        relay.instances.remove(0);
-        return Ok(true);
+    let before = relay.instances.len();
+    for shard in relay.set() {
+        if relay.instances_of(shard).count() > 1
+            && let Some(older) = relay.instances.iter().position(|it| it.shard == shard)
+        {
+            relay.instances.remove(older);
+        }
     }
-    Ok(relay.has_standby)
+    Ok(relay.has_standby || relay.instances.len() < before)
 }
 
 pub fn second_relay(walk: &mut Walk, _: usize) -> Result<bool> {

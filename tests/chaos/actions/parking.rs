@@ -29,7 +29,7 @@ pub fn unpark(walk: &mut Walk, _: usize) -> Result<bool> {
 pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
     let mut candidates = walk.pending();
     candidates.retain(|it| it.0 == relay && walk.events[it.1].is_undeliverable(walk.generation));
-    let (Some((_, number)), Some(_)) = (walk.pick(&candidates), walk.relays[relay].streaming())
+    let (Some((_, number)), true) = (walk.pick(&candidates), walk.relays[relay].is_streaming())
     else {
         return Ok(false);
     };

@@ -31,8 +31,10 @@ pub fn upgrade(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 /// Settles first, because the old binary cannot repair gaps or reroute parked events.
+/// It also rejects the state of a shard.
 pub fn downgrade(walk: &mut Walk, _: usize) -> Result<bool> {
-    if walk.options.old_binary.is_none() || walk.runs_old_binary {
+    let is_sharded = walk.relays.iter().any(|relay| !relay.dropped && relay.shards > 1);
+    if walk.options.old_binary.is_none() || walk.runs_old_binary || is_sharded {
         return Ok(false);
     }
     walk.settle()?;

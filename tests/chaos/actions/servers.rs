@@ -16,8 +16,8 @@ impl Walk<'_> {
     }
 
     /// Creates a slot as a failover manager would. The relay may have been faster.
-    fn create_slot(&mut self, relay: usize) -> bool {
-        let sql = format!("SELECT pg_create_logical_replication_slot('r{relay}', 'pgoutput')");
+    fn create_slot(&mut self, slot: &str) -> bool {
+        let sql = format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')");
         self.alter(&sql).unwrap_or(false)
     }
 
@@ -37,8 +37,10 @@ impl Walk<'_> {
             self.write()?;
         }
         for relay in self.live_relays() {
-            if self.rng.random_bool(0.4) && slots.contains(&format!("r{relay}")) {
-                self.create_slot(relay);
+            for slot in self.slots(relay) {
+                if self.rng.random_bool(0.4) && slots.contains(&slot) {
+                    self.create_slot(&slot);
+                }
             }
         }
         self.proxy.stall(false);
@@ -46,8 +48,8 @@ impl Walk<'_> {
     }
 }
 
-pub fn drop_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let slot = format!("FROM pg_replication_slots WHERE slot_name = 'r{relay}'");
+fn lose_slot(walk: &mut Walk, relay: usize, name: &str) -> Result<bool> {
+    let slot = format!("FROM pg_replication_slots WHERE slot_name = '{name}'");
     if walk.sql.rows(&format!("SELECT 1 {slot}"))?.is_empty() {
         return Ok(false);
     }
@@ -58,7 +60,7 @@ pub fn drop_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.sql.execute(&format!("SELECT pg_terminate_backend(active_pid, 1000) {slot}"))?;
     // Fails if the relay has reconnected already.
     let dropped =
-        walk.alter(&format!("SELECT pg_drop_replication_slot('r{relay}')")).unwrap_or(false);
+        walk.alter(&format!("SELECT pg_drop_replication_slot('{name}')")).unwrap_or(false);
     if dropped {
         walk.record_slot_loss(relay);
         walk.write()?;
@@ -66,10 +68,16 @@ pub fn drop_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(dropped)
 }
 
+pub fn drop_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let slot = walk.pick_slot(relay);
+    lose_slot(walk, relay, &slot)
+}
+
 pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     let would_wait =
         walk.has_fault(|it| matches!(it, Fault::Transaction { .. } | Fault::TableLock { .. }));
-    Ok(!would_wait && drop_slot(walk, relay)? && walk.create_slot(relay))
+    let slot = walk.pick_slot(relay);
+    Ok(!would_wait && lose_slot(walk, relay, &slot)? && walk.create_slot(&slot))
 }
 
 pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {

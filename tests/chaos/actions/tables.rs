@@ -82,6 +82,14 @@ impl Walk<'_> {
             self.write_to(Some(table), Kind::Plain, 3)?;
         }
         for relay in self.live_relays() {
+            // Only `init` knows a shard's row filter. The operator runs it when a relay asks.
+            if self.relays[relay].shards > 1 {
+                let is_early = !is_late && !self.relays[relay].polls;
+                if !is_early || self.cli(relay, &["init"], 3000)?.code != Some(0) {
+                    self.expose(relay, Some(table), gap);
+                }
+                continue;
+            }
             let repair = format!("ALTER PUBLICATION r{relay} ADD TABLE {name}");
             if !is_late && self.alter(&repair).unwrap_or(false) {
                 continue;
@@ -206,15 +214,25 @@ pub fn add_child(walk: &mut Walk, _: usize) -> Result<bool> {
 
 pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let publication = walk.pick_slot(relay);
     let name = &walk.tables[table].name;
+    let Ok(filter) = walk.sql.rows(&format!(
+        "SELECT ' WHERE (' || pg_get_expr(prqual, prrelid) || ')' \
+         FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
+         WHERE pubname = '{publication}' AND prrelid = '{name}'::regclass"
+    )) else {
+        return Ok(false);
+    };
     let (change, repair, scope, exposure) = match walk.rng.random_range(0..4) {
         0 => ("OWNER TO relay".into(), "OWNER TO postgres".into(), None, Exposure::TableRead),
         1 => ("SET (publish = '')".into(), "SET (publish = 'insert')".into(), None, Exposure::Gap),
         _ => {
-            (format!("DROP TABLE {name}"), format!("ADD TABLE {name}"), Some(table), Exposure::Gap)
+            let repair = format!("ADD TABLE {name}{}", filter.concat().concat());
+            (format!("DROP TABLE {name}"), repair, Some(table), Exposure::Gap)
         }
     };
-    let [change, repair] = [change, repair].map(|it| format!("ALTER PUBLICATION r{relay} {it}"));
+    let [change, repair] =
+        [change, repair].map(|it| format!("ALTER PUBLICATION {publication} {it}"));
     // The publication may not exist, or may lack the table already.
     if !walk.alter(&change).unwrap_or(false) {
         return Ok(false);
