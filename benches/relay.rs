@@ -77,6 +77,8 @@ mod cassandra;
 mod child;
 #[path = "relay/consumer.rs"]
 mod consumer;
+#[path = "relay/delay.rs"]
+mod delay;
 #[path = "relay/drain.rs"]
 mod drain;
 #[path = "relay/load.rs"]
@@ -103,6 +105,8 @@ mod routes;
 mod run;
 #[path = "relay/seen.rs"]
 mod seen;
+#[path = "relay/shards.rs"]
+mod shards;
 #[path = "relay/steady.rs"]
 mod steady;
 #[path = "relay/tenants.rs"]
@@ -149,6 +153,7 @@ fn main() {
         rabbitmq::all(&bench, &mut report).await;
         parking::all(&bench, &mut report).await;
         parked_key::all(&bench, &mut report).await;
+        shards::all(&bench, &mut report).await;
         report.finish();
     });
 }

@@ -1,0 +1,63 @@
+//! A TCP proxy on loopback that adds latency without limiting bandwidth.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+
+/// Accepts connections until it is dropped.
+pub(crate) struct Delay {
+    pub(crate) port: u16,
+    acceptor: JoinHandle<()>,
+}
+
+impl Delay {
+    /// Forwards to `127.0.0.1:target`, with half of `round_trip` in each direction.
+    pub(crate) async fn start(target: u16, round_trip: Duration) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let acceptor = tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let server = TcpStream::connect(("127.0.0.1", target)).await.unwrap();
+                let [(from_client, to_client), (from_server, to_server)] =
+                    [client, server].map(|stream| {
+                        stream.set_nodelay(true).unwrap();
+                        stream.into_split()
+                    });
+                tokio::spawn(forward(from_client, to_server, round_trip / 2));
+                tokio::spawn(forward(from_server, to_client, round_trip / 2));
+            }
+        });
+        Self { port, acceptor }
+    }
+}
+
+impl Drop for Delay {
+    fn drop(&mut self) {
+        self.acceptor.abort();
+    }
+}
+
+/// Keeps reading while earlier bytes wait, so that delays overlap.
+async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
+    let (sender, mut waiting) = mpsc::unbounded_channel();
+    let read = async move {
+        let mut buffer = vec![0; 64 * 1024];
+        while let Ok(length @ 1..) = from.read(&mut buffer).await
+            && sender.send((Instant::now() + delay, buffer[..length].to_vec())).is_ok()
+        {}
+    };
+    let write = async move {
+        while let Some((due, bytes)) = waiting.recv().await {
+            sleep_until(due).await;
+            if to.write_all(&bytes).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::join!(read, write);
+}
