@@ -203,7 +203,7 @@ impl ReshardPlan<'_> {
             match step {
                 DropStep::Keep(what, why) => observer.report("kept", &format!("{what}: {why}"))?,
                 DropStep::Drop(what, _) | DropStep::End(what, _) => {
-                    observer.report("dropped", &what)?
+                    observer.report("dropped", &what)?;
                 }
             }
         }

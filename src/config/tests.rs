@@ -206,7 +206,8 @@ fn http_can_be_off_in_two_ways() {
 #[test]
 fn a_usual_mistake_is_told_with_its_place_and_what_to_write() {
     let files = std::fs::read_dir("tests/wrong").unwrap().map(|entry| entry.unwrap().path());
-    let error = |path: PathBuf| Config::load(&path).expect_err(&path.to_string_lossy()).to_string();
+    let error =
+        |path: PathBuf| Config::load(&path, None).expect_err(&path.to_string_lossy()).to_string();
     let mut errors: Vec<String> = files.map(error).collect();
     errors.sort();
     insta::assert_snapshot!(errors.join("\n"), @r#"
@@ -447,7 +448,7 @@ fn no_error_shows_a_secret() {
 
 #[test]
 fn an_unreadable_file_is_named() {
-    let error = Config::load(Path::new("/nonexistent/pgoutbox.yaml")).unwrap_err();
+    let error = Config::load(Path::new("/nonexistent/pgoutbox.yaml"), None).unwrap_err();
     insta::assert_snapshot!(error, @"/nonexistent/pgoutbox.yaml: cannot be read: No such file or directory (os error 2)");
     assert_eq!(
         crate::primitives::failure::Failure::from(error).class(),
@@ -496,7 +497,10 @@ routes:
 #[test]
 fn every_key_of_a_rabbitmq_sink_is_read() {
     let file = Some(PathBuf::from("/etc/pgoutbox.yaml"));
-    let config = Config::parse(RABBITMQ, file, &|_| Some("s3cret".to_owned())).unwrap();
+    let config = Config::parse(RABBITMQ, file, &|name| {
+        (!name.starts_with("PGOUTBOX_")).then(|| "s3cret".to_owned())
+    })
+    .unwrap();
     let SinkConfig::RabbitMq(rabbitmq) = &config.sinks[1].1 else { panic!("rabbitmq") };
     let [one, two] = &*rabbitmq.servers else { panic!("two servers") };
     let of = |server: &AmqpUrl| (server.host.clone(), server.port, server.vhost.clone());

@@ -46,9 +46,9 @@ impl<'a> Handover<'a> {
             if state.is_pending() {
                 return Err(changed());
             }
-            if let Some(prefix) =
-                state.registry.prefixes.first().filter(|_| source.mode == SourceMode::Wal)
-            {
+            // `state` already has the prefixes of this configuration.
+            let prefix = stored.current().and_then(|it| it.registry.prefixes.first());
+            if let Some(prefix) = prefix.filter(|_| source.mode == SourceMode::Wal) {
                 let message = format!(
                     "`{slot}` also relays logical messages with prefix `{prefix}`, which shards cannot"
                 );

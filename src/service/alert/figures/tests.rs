@@ -422,6 +422,12 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
 #[test]
 fn whatever_is_wrong_has_words() {
     let mut slot = open_transaction();
+    let shards = crate::postgres::store::members::SetStatus {
+        of: 2,
+        inactive: vec![1],
+        resharding_to: Some(3),
+    };
+    slot.shards = Some(shards);
     slot.gaps.push(TableGap { fix: Some(CHECK.to_owned()), ..TableGap::default() });
     let figures = slot.slot.as_mut().unwrap();
     figures.wal_status = Some("extended".to_owned());

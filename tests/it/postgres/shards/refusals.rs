@@ -12,6 +12,8 @@ on_postgres!(
     an_unsupported_key_type_is_refused,
     logical_messages_are_refused,
     reshard_refuses_a_hand_made_row_filter,
+    reshard_refuses_a_relay_that_still_streams_messages,
+    a_replaced_shard_column_halts_a_poller,
 );
 
 async fn another_count_than_the_stored_one_is_refused(server: Server) {
@@ -70,6 +72,30 @@ async fn reshard_refuses_a_hand_made_row_filter(server: Server) {
         let set = scene.init(1);
         assert_refused(&scene, &set.settings, "reshard", &["--to", "2"], &["row filter"]).await;
     }
+}
+
+async fn reshard_refuses_a_relay_that_still_streams_messages(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    let plain =
+        scene.settings.clone().with("routes", json!([{"sink": "events", "topic": "unused"}]));
+    let with_messages =
+        plain.clone().with("source.postgres.messages", json!([{"prefix": "outbox"}]));
+    scene.admin(&with_messages, "init", &[]).unwrap();
+    assert_refused(&scene, &plain, "reshard", &["--to", "2", "--dry-run"], &["prefix `outbox`"])
+        .await;
+}
+
+async fn a_replaced_shard_column_halts_a_poller(server: Server) {
+    let scene = Scene::new(server, "table").await;
+    let mut relay = scene.init(2).start(0);
+    relay.wait_state("streaming").await;
+    let swap = "ALTER TABLE outbox RENAME aggregate_id TO old_id; ALTER TABLE outbox ADD aggregate_id text";
+    scene.database.sql().run(swap).await;
+    relay.wait_state("halted").await;
+    relay.wait_for_log(&["was replaced or converted"]).await;
+    let merged = scene.set(1);
+    scene.reshard(&merged).await;
+    scene.assert_only(&merged).await;
 }
 
 /// The command fails with all of `words`, and creates nothing.
