@@ -15,6 +15,7 @@ mod dial;
 pub mod pooler;
 pub mod tls;
 mod error;
+mod login;
 mod session;
 mod listener;
 mod manager;

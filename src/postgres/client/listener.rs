@@ -8,10 +8,11 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_postgres::AsyncMessage;
 
+use super::login::log_in;
 use super::password;
 use super::pooler::{self, MARK, NEED_MARK};
 use super::servers::Servers;
-use super::session::{SqlSession, late, log_in};
+use super::session::{SqlSession, late};
 use super::settings::Settings;
 use crate::primitives::failure::Failure;
 
