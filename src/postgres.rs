@@ -6,6 +6,7 @@ pub mod danger;
 pub mod gap;
 pub mod pgoutput;
 pub mod replication;
+pub mod standbys;
 pub mod table;
 pub mod store;
 pub mod shards;

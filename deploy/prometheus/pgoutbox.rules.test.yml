@@ -899,3 +899,27 @@ tests:
       - eval_time: 37m
         alertname: PgoutboxReshardUnfinished
         exp_alerts: []
+  - name: PgoutboxSlotNotSynchronized
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_slot_unsynchronized_standbys{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 1x28 0x20"
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: PgoutboxSlotNotSynchronized
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: PgoutboxSlotNotSynchronized
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: standbys without a valid copy of the slot: 1"
+              description: "Promoting such a standby loses the slot. Run pgoutbox check for the cause."
+              runbook_url: docs/runbooks/slot-not-synchronized.md
+      - eval_time: 9m
+        alertname: PgoutboxSlotNotSynchronized
+        exp_alerts: []

@@ -320,3 +320,12 @@ groups:
           summary: "{{ $labels.relay }}: a reshard is unfinished"
           description: "Its unused slots retain WAL. Run pgoutbox reshard again to finish or cancel it."
           runbook_url: docs/runbooks/reshard-unfinished.md
+      - alert: PgoutboxSlotNotSynchronized
+        expr: pgoutbox_slot_unsynchronized_standbys > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: standbys without a valid copy of the slot: {{ $value }}"
+          description: "Promoting such a standby loses the slot. Run pgoutbox check for the cause."
+          runbook_url: docs/runbooks/slot-not-synchronized.md

@@ -61,6 +61,7 @@ impl Backend for Postgres {
             .map_or(Action::Stream, |view| take::plan(&context.config.source, view))
         {
             action @ (Action::Poll | Action::Backfill) => {
+                self.tell_what_a_failover_lost(None, context.journal).await;
                 self.start_polling(context, action).await?
             }
             action => self.start_streaming(context, &report, action).await?,
@@ -131,6 +132,7 @@ impl Postgres {
             } else if report.lease_holder.is_some() {
                 standby::wait_for_lease(context, &self.settings, slot).await?;
             } else if needs_slot && report.slot.as_ref().is_some_and(|slot| slot.holder.is_some()) {
+                self.tell_what_a_failover_lost(None, context.journal).await;
                 self.standby.wait_for_slot(context, &self.settings, slot).await?;
             } else {
                 return Ok(report);

@@ -7,6 +7,7 @@
 mod conninfo;
 mod defaults;
 mod target;
+mod history;
 mod settings;
 mod passfile;
 mod servers;
@@ -16,7 +17,9 @@ pub mod pooler;
 pub mod tls;
 mod error;
 mod login;
+mod deadline;
 mod session;
+mod connect;
 mod listener;
 mod manager;
 mod remedy;
@@ -25,6 +28,7 @@ pub mod functions;
 #[cfg(feature = "internals")]
 pub mod fuzz;
 
+pub use connect::connect;
 pub use dial::dial;
 pub use error::{INTERNAL, failure, from_fields, is_lasting};
 pub use listener::listen;
@@ -32,6 +36,6 @@ pub use manager::{Managed, Manager};
 pub use remedy::Remedy;
 pub use renewal::renew_after;
 pub use servers::Servers;
-pub use session::{SqlSession, connect};
+pub use session::SqlSession;
 pub use settings::{Host, Settings, SslMode};
 pub use target::ROLE;

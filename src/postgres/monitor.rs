@@ -28,13 +28,14 @@ pub use report::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
 
 use super::client::{Settings, SqlSession, connect, renew_after};
 use super::danger::Danger;
+use super::standbys::{self, StandbySlot};
 use super::store::members::{Members, SetStatus};
 use crate::config::{Config, SourceMode, WalVolume};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::report::state::RelayStatus;
+use crate::relay::report::state::{RelayStatus, State};
 use look::{Looker, free_bytes, inbox_duplicates};
 use tables::TableMonitor;
 use watcher::{Disk, Watcher};
@@ -47,6 +48,9 @@ const PATIENCE: Duration = Duration::from_secs(15);
 
 /// A danger that comes and goes is logged no more often than this.
 const LOGGED_AGAIN: Duration = Duration::from_secs(600);
+
+/// The standbys are asked once in this many intervals.
+const STANDBY_INTERVALS: u32 = 3;
 
 /// Before the next connection.
 const RECONNECT: Pauses =
@@ -115,6 +119,7 @@ struct Monitor {
     tables: TableMonitor,
     /// The watcher's time counts from here.
     began: Instant,
+    standbys_asked: Option<Instant>,
     synchronous: LogLimit,
     wal_status: LogLimit,
 }
@@ -126,6 +131,7 @@ impl Monitor {
             watcher: Watcher::new(job.config.monitor.clone(), job.settings.user.clone()),
             tables: TableMonitor::default(),
             began: Instant::now(),
+            standbys_asked: None,
             synchronous: LogLimit::new(LOGGED_AGAIN),
             wal_status: LogLimit::new(LOGGED_AGAIN),
         }
@@ -179,6 +185,8 @@ impl Monitor {
         // Not the replication connection's name, by which a relay recognizes another one of its name.
         let name = format!("pgoutbox:{} monitor", job.config.name);
         let looker = Looker::connect(&job.settings, &name).await?;
+        // The primary may be another server now.
+        self.standbys_asked = None;
         let renew_at = Instant::now() + renew_after(job.config.source.wal_sender_timeout);
         let mut relay = job.relay.clone();
         let mut ticks = interval(job.config.monitor.interval);
@@ -247,11 +255,32 @@ impl Monitor {
                 report.missing.push(format!("table gaps: {failure}"));
             }
         }
+        report.standbys = self.standbys(job, &looker.session, &report).await;
         report.shards = match set_status(&looker.session, &job.config).await {
             Ok(status) => status,
             Err(_) => self.reports.borrow().shards.clone(),
         };
         Ok(report)
+    }
+
+    /// Each question takes a login, so it is asked less often than the others.
+    async fn standbys(
+        &mut self,
+        job: &Job,
+        session: &SqlSession,
+        report: &SlotReport,
+    ) -> Vec<StandbySlot> {
+        let Some(slot) = report.slot.as_ref().filter(|_| job.config.source.slot.is_some()) else {
+            return Vec::new();
+        };
+        let is_fresh = |at: Instant| at.elapsed() < job.config.monitor.interval * STANDBY_INTERVALS;
+        if self.standbys_asked.is_some_and(is_fresh) {
+            return self.reports.borrow().standbys.clone();
+        }
+        self.standbys_asked = Some(Instant::now());
+        // Only the relay that reads the slot knows that it is usable.
+        let repairs = slot.active && job.relay.borrow().state == State::Streaming;
+        standbys::ask(session, &job.settings, &slot.name, repairs).await.unwrap_or_default()
     }
 
     fn publish(&mut self, report: SlotReport) {

@@ -272,7 +272,9 @@ impl<B: Backend> Relay<B> {
         if failure.class() == Class::Transient {
             warn!(%failure, "cannot stream; retrying");
             if !stays_halted {
-                self.publisher.state(State::Starting { reason: failure.to_string() });
+                let fix =
+                    failure.known_fix().map(|fix| format!("; fix: {fix}")).unwrap_or_default();
+                self.publisher.state(State::Starting { reason: format!("{failure}{fix}") });
             }
             return Ok(RETRY);
         }

@@ -41,6 +41,8 @@ pub enum AlertMetric {
     SlotCatalogXminAge,
     SlotWalStatus,
     SlotActive,
+    /// Reachable standbys without a valid copy of the slot.
+    SlotUnsynchronizedStandbys,
     /// 1 while this relay streams, or another one of its name does.
     RelayActive,
     /// How long no event has been acknowledged although some are waiting; 0 while none is.
@@ -93,7 +95,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 39] = {
+const METRICS: [(AlertMetric, &str, Unit); 40] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -118,6 +120,7 @@ const METRICS: [(AlertMetric, &str, Unit); 39] = {
         (M::SlotCatalogXminAge, "slot_catalog_xmin_age", Unit::Count),
         (M::SlotWalStatus, "slot_wal_status", Unit::WalStatus),
         (M::SlotActive, "slot_active", Unit::Flag),
+        (M::SlotUnsynchronizedStandbys, "slot_unsynchronized_standbys", Unit::Count),
         (M::RelayActive, "relay_active", Unit::Flag),
         (M::SecondsSinceDelivery, "seconds_since_delivery", Unit::Seconds),
         (M::SecondsSinceConfirm, "seconds_since_confirm", Unit::Seconds),

@@ -10,6 +10,7 @@ use crate::postgres::replication::{Connection, Identity};
 use crate::postgres::store::View;
 use crate::postgres::wal::Remains;
 use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
 
 #[derive(Clone, Debug)]
 pub struct Lost {
@@ -42,18 +43,29 @@ impl Lost {
         Some((self.left.server.clone(), self.position))
     }
 
-    /// What the server `now` lacks after a failover to a standby that was behind: events of transactions that are
-    /// gone with the old primary may have been sent.
-    pub fn overtook(&self, settings: &Settings, now: &Identity) -> Result<Option<String>, Failure> {
+    /// What the primary lacks after a failover to a standby that was behind: events of transactions that are gone with
+    /// the old primary may have been sent. `now` is the primary, if it is known. Blocks.
+    pub fn overtook(
+        &self,
+        settings: &Settings,
+        now: Option<Identity>,
+    ) -> Result<Option<String>, Failure> {
         let Remains { server: old, eventful, .. } = &self.left;
-        if old.system_identifier != now.system_identifier || old.timeline == now.timeline {
+        let is_promoted = |now: &Identity| {
+            old.system_identifier == now.system_identifier && old.timeline != now.timeline
+        };
+        if *eventful == Lsn::ZERO || now.is_some_and(|now| !is_promoted(&now)) {
             return Ok(None);
         }
         let mut connection = Connection::connect(settings, "pgoutbox timeline", None)?;
+        let now = connection.identify()?;
+        if !is_promoted(&now) {
+            return Ok(None);
+        }
         let end = connection.end_of_timeline(old.timeline, now.timeline)?;
         Ok(end.filter(|end| eventful > end).map(|end| {
             format!(
-                "the failover lost transactions whose events may have been published: this \
+                "the failover has lost transactions whose events may have been published: this \
                  server has timeline {} up to {end}, but the relay had read events up to \
                  {eventful}",
                 old.timeline
@@ -73,7 +85,6 @@ impl Lost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::primitives::lsn::Lsn;
 
     #[test]
     fn a_row_that_cannot_be_sent_is_waited_for_until_the_slot_is_past_it() {

@@ -85,7 +85,7 @@ impl Postgres {
             }
             Err(failure) => return Err(failure),
         };
-        self.tell_what_a_failover_lost(wal.server(), context.journal).await;
+        self.tell_what_a_failover_lost(Some(wal.server().clone()), context.journal).await;
         let confirmed = slot::untagged(
             report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn).unwrap_or_default(),
         );
@@ -158,11 +158,17 @@ impl Postgres {
         Ok((owner, catalog, overlap))
     }
 
-    async fn tell_what_a_failover_lost(&self, now: &Identity, journal: &Journal) {
-        let Some(lost) = self.lost.clone() else { return };
-        let (settings, now) = (self.settings.clone(), now.clone());
-        match spawn_blocking(move || lost.overtook(&settings, &now)).await {
+    /// Reports it once. Only the previous reader knows it, whether or not it gets the slot again.
+    pub(super) async fn tell_what_a_failover_lost(
+        &mut self,
+        now: Option<Identity>,
+        journal: &Journal,
+    ) {
+        let Some(lost) = &mut self.lost else { return };
+        let (settings, known) = (self.settings.clone(), lost.clone());
+        match spawn_blocking(move || known.overtook(&settings, now)).await {
             Ok(Ok(Some(span))) => {
+                lost.left.eventful = Lsn::ZERO;
                 let fix = "`pgoutbox verify` lists published events that have no row; to prevent this, \
                  set `synchronized_standby_slots` (see `pgoutbox check`)";
                 warn!(fix, "{span}");

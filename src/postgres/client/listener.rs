@@ -8,11 +8,12 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_postgres::AsyncMessage;
 
+use super::connect::late;
 use super::login::log_in;
 use super::password;
 use super::pooler::{self, MARK, NEED_MARK};
 use super::servers::Servers;
-use super::session::{SqlSession, late};
+use super::session::SqlSession;
 use super::settings::Settings;
 use crate::primitives::failure::Failure;
 
@@ -29,7 +30,7 @@ pub async fn listen(
     loop {
         let server = servers.try_next()?;
         match listen_on(&server, application_name, channel, Arc::clone(&heard)).await {
-            Ok(session) => return Ok(session),
+            Ok(session) => return Ok(session.map(|it| it.following(settings, &server))),
             Err(failure) => servers.pass_over(&server, failure)?,
         }
     }

@@ -91,6 +91,12 @@ impl Managed {
                 "supabase postgres-config update --experimental --project-ref PROJECT",
                 &["--config", &assignment],
             ),
+            // It differs per member, and a member's own file overrides the cluster's configuration.
+            Manager::Patroni if name == "synchronized_standby_slots" => format!(
+                "set `{name}: '{value}'` under `postgresql.parameters` in the primary's own Patroni file, where each member \
+                 lists only its peers, then {}",
+                command("patronictl reload", &[cluster, "--force"])
+            ),
             Manager::Patroni => command("patronictl edit-config", &[cluster, "--pg", &assignment]),
             Manager::CloudNativePg => format!(
                 "set `{name}: '{value}'` under `spec.postgresql.parameters` of the `Cluster` \

@@ -80,6 +80,13 @@ mod tests {
     }
 
     #[test]
+    fn the_standby_list_of_patroni_is_in_the_members_own_file() {
+        let fix = Remedy::set("synchronized_standby_slots", "", "")
+            .render(Some(&managed(Manager::Patroni)));
+        assert!(fix.contains("own Patroni file") && !fix.contains("edit-config"), "{fix}");
+    }
+
+    #[test]
     fn a_list_value_is_one_shell_argument() {
         let remedy = Remedy::set("synchronized_standby_slots", "a, b", "");
         let fix = remedy.render(Some(&managed(Manager::Azure)));

@@ -1,14 +1,44 @@
 //! Several servers behind one connection string: which is tried next, and which will do.
 
+use super::history::LoginHistory;
 use super::passfile;
 use super::settings::{Host, Settings};
 use super::target::SessionTarget;
+use crate::config::PasswordSource;
 use crate::primitives::failure::{Class, Failure};
+
+/// SQLSTATE invalid_password.
+const WRONG_PASSWORD: &str = "28P01";
 
 impl Settings {
     /// Whether the server must first be asked for its role.
     pub fn is_choosy(&self) -> bool {
         self.target != SessionTarget::Any
+    }
+
+    /// Whether there are several servers, of which only the primary will do.
+    pub fn follows_primary(&self) -> bool {
+        !self.others.is_empty()
+            && matches!(self.target, SessionTarget::Primary | SessionTarget::ReadWrite)
+    }
+
+    /// Each server but the one that was last connected to, on its own and in any role.
+    pub fn other_servers(&self) -> Vec<Self> {
+        let last = self.history.last_server();
+        let others = self.servers().filter(|(host, port)| Some(((*host).clone(), *port)) != last);
+        let alone = |(host, port)| Self {
+            history: LoginHistory::default(),
+            ..self.only(host, port, SessionTarget::Any)
+        };
+        others.filter(|_| self.follows_primary()).map(alone).collect()
+    }
+
+    fn only(&self, host: &Host, port: u16, target: SessionTarget) -> Self {
+        let encryption = match host {
+            Host::Tcp(_) => self.encryption.clone(),
+            Host::Unix(_) => self.encryption.none(),
+        };
+        Self { host: host.clone(), port, others: Vec::new(), target, encryption, ..self.clone() }
     }
 
     /// Judges a server by its answer to `ROLE`. One that will not do now may do after a failover.
@@ -28,7 +58,7 @@ impl Settings {
     }
 }
 
-/// The servers of one attempt to connect, always from the front.
+/// The servers of one attempt to connect: the last known primary, and then the others in their order.
 #[derive(Debug)]
 pub struct Servers {
     /// Each alone, the next one last.
@@ -38,27 +68,27 @@ pub struct Servers {
 
 impl Servers {
     pub fn of(settings: &Settings) -> Self {
-        let each = |target| {
-            settings.servers().map(move |(host, port)| Settings {
-                host: host.clone(),
-                port,
-                others: Vec::new(),
-                target,
-                encryption: match host {
-                    Host::Tcp(_) => settings.encryption.clone(),
-                    Host::Unix(_) => settings.encryption.none(),
-                },
-                ..settings.clone()
-            })
-        };
+        let each =
+            |target| settings.servers().map(move |(host, port)| settings.only(host, port, target));
         let mut left: Vec<_> = match settings.target {
             SessionTarget::PreferStandby => {
                 each(SessionTarget::Standby).chain(each(SessionTarget::Any)).collect()
             }
             target => each(target).collect(),
         };
+        let last = settings.history.last_server().filter(|_| settings.follows_primary());
+        left.sort_by_key(|server| Some((server.host.clone(), server.port)) != last);
         left.reverse();
         Self { left, failures: Vec::new() }
+    }
+
+    pub fn has_next(&self) -> bool {
+        !self.left.is_empty()
+    }
+
+    /// Records the login on `server`.
+    pub fn accept(self, server: &Settings) {
+        server.history.logged_in((server.host.clone(), server.port));
     }
 
     /// The next server to try; if there is none, why none would do.
@@ -73,6 +103,16 @@ impl Servers {
     /// Notes why `server` will not do. As with libpq, what an operator must fix, such as a wrong password,
     /// ends the attempt: it is not hidden by the next server.
     pub fn pass_over(&mut self, server: &Settings, failure: Failure) -> Result<(), Failure> {
+        let can_change = server
+            .password_source
+            .as_ref()
+            .is_some_and(|it| !matches!(it, PasswordSource::Fixed(_)));
+        if failure.peer_code() == Some(WRONG_PASSWORD)
+            && can_change
+            && server.history.may_be_rotating()
+        {
+            return Err(Failure::transient("the password may be rotating").cause(failure));
+        }
         if failure.class() != Class::Transient {
             return Err(failure);
         }
@@ -118,6 +158,29 @@ mod tests {
         }
         let failure = servers.try_next().unwrap_err().to_string();
         assert_eq!(failure, "no suitable server in the host list: `a:1/d`: away; `b:2/d`: away");
+    }
+
+    #[test]
+    fn the_last_primary_is_tried_first() {
+        let settings = Settings::parse("postgres://u@a:1,b:2,c:3/d", None).unwrap();
+        settings.history.logged_in((Host::Tcp("b".into()), 2));
+        let mut servers = Servers::of(&settings.clone());
+        assert_eq!([(); 3].map(|()| servers.try_next().unwrap().port), [2, 1, 3]);
+        assert_eq!(Vec::from_iter(settings.other_servers().iter().map(|it| it.port)), [1, 3]);
+    }
+
+    #[test]
+    fn a_rejected_password_from_a_file_is_retried_once_it_has_worked() {
+        let settings = Settings::parse("postgres://u@a/d", None).unwrap();
+        let settings =
+            Settings { password_source: Some(PasswordSource::File("f".into())), ..settings };
+        let class = || {
+            let rejected = Failure::fixable("wrong").code(WRONG_PASSWORD);
+            Servers::of(&settings).pass_over(&settings, rejected).unwrap_err().class()
+        };
+        assert_eq!(class(), Class::Fixable);
+        Servers::of(&settings).accept(&settings);
+        assert_eq!(class(), Class::Transient);
     }
 
     #[test]

@@ -3,101 +3,44 @@
 //! No statement is prepared under a name: a pooler may run each transaction on another session, which does not know the
 //! name, or knows it for another client's statement. That also saves two of three round trips.
 
+use std::future::pending;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::BytesMut;
-use futures_util::StreamExt as _;
+use futures_util::TryStreamExt as _;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Error, Row, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::{
+    Client, Error, Row, SimpleQueryMessage, SimpleQueryRow, Statement, ToStatement,
+};
 use tracing::debug;
 
+use super::connect::probe;
+use super::deadline::Deadline;
 use super::error::{failure, is_lasting};
-use super::login::log_in;
-use super::password;
-use super::pooler::{MARK, NEED_MARK};
-use super::servers::Servers;
 use super::settings::Settings;
 use super::target::ROLE;
+use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 
-/// Pinned, because a role's or database's own settings would change what queries mean or how values
-/// read. `search_path` is empty: every name in our SQL is qualified.
-const PIN_SESSION: &str = "\
-SET search_path = '';
-SET datestyle = 'ISO, MDY';
-SET intervalstyle = 'postgres';
-SET bytea_output = 'hex';
-SET timezone = 'UTC';
-SET extra_float_digits = 1;
-SET client_min_messages = 'notice';
-SET default_transaction_isolation = 'read committed';
-SET default_transaction_read_only = off;
-SET idle_session_timeout = 0;
-SET synchronous_commit = 'on';
-SET statement_timeout = '30s';
-SET lock_timeout = '10s'";
-
-/// The same through a pooler, which would leave all others to other clients: these two it keeps apart, since the server
-/// reports each change of them.
-const PIN_POOLED: &str = "SET datestyle = 'ISO, MDY'; SET timezone = 'UTC'";
+/// While a query has no answer, the session looks for a new primary after each of these pauses.
+const PROBES: Pauses = Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(8) };
 
 /// One ordinary session; its socket closes when it is dropped.
 #[derive(Debug)]
 pub struct SqlSession {
     client: Client,
-    driver: JoinHandle<()>,
-    /// Why it ended.
-    closed: watch::Receiver<Option<Failure>>,
-}
-
-impl Drop for SqlSession {
-    fn drop(&mut self) {
-        self.driver.abort();
-    }
-}
-
-/// Connects to the first server that will do, logs in and pins the session's settings, for each server within
-/// `settings.connect_timeout`. A failure names the server, never the password.
-pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
-    let settings = &password::renewed(settings).await?;
-    let mut servers = Servers::of(settings);
-    loop {
-        let server = servers.try_next()?;
-        match connect_to(&server, application_name).await {
-            Ok(session) => return Ok(session),
-            Err(failure) => servers.pass_over(&server, failure)?,
-        }
-    }
-}
-
-async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
-    let doing = format!("connecting to `{settings}`");
-    let connected = async {
-        let explained = |failure| settings.explained(failure);
-        let options = if settings.may_be_pooled { "" } else { MARK };
-        let logged_in = log_in(settings, application_name, options, &doing).await;
-        let (client, connection) = logged_in.map_err(explained)?;
-        let session = SqlSession::start(client, connection);
-        session.check_role(&doing, settings).await?;
-        let pin = match settings.may_be_pooled {
-            true => PIN_POOLED.to_owned(),
-            false => format!("{NEED_MARK}; {PIN_SESSION}"),
-        };
-        session.batch(&doing, &pin).await.map_err(explained)?;
-        Ok(session)
-    };
-    let done = timeout(settings.connect_timeout, connected).await;
-    done.unwrap_or_else(|_| Err(late(settings, &doing)))
-}
-
-/// The failure if it takes longer than it may.
-pub(super) fn late(settings: &Settings, doing: &str) -> Failure {
-    let seconds = settings.connect_timeout.as_secs();
-    Failure::transient(format!("{doing}: no response within {seconds} s"))
+    /// The connection's driver, and the watch for a failover.
+    tasks: JoinSet<()>,
+    /// Why it ended. Setting this closes the socket.
+    closed: watch::Sender<Option<Failure>>,
+    deadline: Deadline,
+    /// Set if one of several servers is the primary.
+    cluster: Option<Box<Settings>>,
 }
 
 impl SqlSession {
@@ -105,16 +48,65 @@ impl SqlSession {
         client: Client,
         connection: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Self {
-        let (ended, closed) = watch::channel(None);
-        let driver = tokio::spawn(async move {
-            let why = match connection.await {
-                Ok(()) => Failure::transient("the SQL connection was closed"),
-                Err(error) => failure("the SQL connection was lost", &error),
+        let (closed, mut tasks) = (watch::Sender::new(None), JoinSet::new());
+        let ended = closed.clone();
+        tasks.spawn(async move {
+            let mut given_up = ended.subscribe();
+            let why = tokio::select! {
+                result = connection => match result {
+                    Ok(()) => Failure::transient("the SQL connection was closed"),
+                    Err(error) => failure("the SQL connection was lost", &error),
+                },
+                _ = given_up.changed() => return,
             };
-            debug!(%why, "session ended");
-            ended.send_replace(Some(why));
+            close(&ended, why);
         });
-        Self { client, driver, closed }
+        Self { client, tasks, closed, deadline: Deadline::default(), cluster: None }
+    }
+
+    /// Makes the session on `server` end once another server of `cluster` is found to be the primary.
+    pub(super) fn following(mut self, cluster: &Settings, server: &Settings) -> Self {
+        if cluster.follows_primary() {
+            let (history, closed) = (cluster.history.clone(), self.closed.clone());
+            let (address, name) = ((server.host.clone(), server.port), server.to_string());
+            self.tasks.spawn(async move {
+                history.moved_from(&address).await;
+                close(&closed, Failure::transient(format!("`{name}` is no longer the primary")));
+            });
+            self.cluster = Some(Box::new(cluster.clone()));
+        }
+        self
+    }
+
+    /// Waits for one answer. If none comes in time, the session ends.
+    async fn answer<T>(
+        &self,
+        doing: &str,
+        limit: Duration,
+        answer: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Failure> {
+        let look_for_primary = async {
+            let Some(cluster) = &self.cluster else { return pending::<()>().await };
+            for attempt in (0..u32::MAX).cycle() {
+                sleep(PROBES.after(attempt)).await;
+                probe(cluster).await;
+            }
+        };
+        let error = tokio::select! {
+            biased;
+            answer = answer => match answer {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            },
+            () = async { tokio::select! { () = sleep(limit) => {}, () = look_for_primary => {} } } => {
+                let silent = Failure::transient(format!("the server did not respond within {} s", limit.as_secs()));
+                close(&self.closed, silent.clone());
+                return Err(silent.while_doing(doing));
+            }
+        };
+        let why =
+            self.closed.borrow().clone().filter(|it| error.is_closed() && it.peer_code().is_none());
+        Err(why.map_or_else(|| failure(doing, &error), |why| why.while_doing(doing)))
     }
 
     /// Before anything is set, as that would change the answer.
@@ -127,15 +119,10 @@ impl SqlSession {
         settings.accept(field(0), field(1))
     }
 
-    /// The client itself, for what the methods below do not cover.
-    pub fn client(&self) -> &Client {
-        &self.client
-    }
-
     /// Waits until the connection ends and gives the reason: 57P01 and the like by their SQLSTATE, if
     /// the server sent one by itself. Safe to drop and call again.
     pub async fn closed(&self) -> Failure {
-        let mut closed = self.closed.clone();
+        let mut closed = self.closed.subscribe();
         match closed.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(why)) => why.clone(),
             _ => Failure::transient("the SQL connection was aborted"),
@@ -150,8 +137,8 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, Failure> {
-        let answer = self.client.query_typed(sql, &typed(parameters)).await;
-        answer.map_err(|error| failure(doing, &error))
+        self.answer(doing, self.deadline.of(sql), self.client.query_typed(sql, &typed(parameters)))
+            .await
     }
 
     pub async fn query_opt(
@@ -160,8 +147,12 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Option<Row>, Failure> {
-        let answer = self.client.query_typed_opt(sql, &typed(parameters)).await;
-        answer.map_err(|error| failure(doing, &error))
+        self.answer(
+            doing,
+            self.deadline.of(sql),
+            self.client.query_typed_opt(sql, &typed(parameters)),
+        )
+        .await
     }
 
     pub async fn query_one(
@@ -170,8 +161,12 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Row, Failure> {
-        let answer = self.client.query_typed_one(sql, &typed(parameters)).await;
-        answer.map_err(|error| failure(doing, &error))
+        self.answer(
+            doing,
+            self.deadline.of(sql),
+            self.client.query_typed_one(sql, &typed(parameters)),
+        )
+        .await
     }
 
     /// Each row of `sql` as a `T`, whose fields have the names of the columns.
@@ -182,13 +177,13 @@ impl SqlSession {
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<T>, Failure> {
         let sql = format!("SELECT to_json(found)::text FROM ({sql}) AS found");
-        let failed = |error| failure(doing, &error);
         // One by one: there may be many.
-        let rows = self.client.query_typed_raw(&sql, typed(parameters)).await;
-        let mut rows = pin!(rows.map_err(failed)?);
+        let (limit, rows) =
+            (self.deadline.of(&sql), self.client.query_typed_raw(&sql, typed(parameters)));
+        let mut rows = pin!(self.answer(doing, limit, rows).await?);
         let mut found = Vec::new();
-        while let Some(row) = rows.next().await {
-            found.push(serde_json::from_str(row.map_err(failed)?.get(0)).map_err(|error| {
+        while let Some(row) = self.answer(doing, limit, rows.try_next()).await? {
+            found.push(serde_json::from_str(row.get(0)).map_err(|error| {
                 Failure::definite(format!("{doing}: unexpected query result")).cause(error)
             })?);
         }
@@ -197,7 +192,8 @@ impl SqlSession {
 
     /// The rows of several statements, which are one transaction, with each value as its type's text.
     pub async fn texts(&self, doing: &str, sql: &str) -> Result<Vec<SimpleQueryRow>, Failure> {
-        let answer = self.client.simple_query(sql).await.map_err(|error| failure(doing, &error))?;
+        let answer =
+            self.answer(doing, self.deadline.of(sql), self.client.simple_query(sql)).await?;
         let row = |message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
@@ -212,10 +208,10 @@ impl SqlSession {
         sql: &str,
         mut take: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let failed = |error| failure(doing, &error);
-        let mut rows = pin!(self.client.simple_query_raw(sql).await.map_err(failed)?);
-        while let Some(message) = rows.next().await {
-            if let SimpleQueryMessage::Row(row) = message.map_err(failed)? {
+        let limit = self.deadline.of(sql);
+        let mut rows = pin!(self.answer(doing, limit, self.client.simple_query_raw(sql)).await?);
+        while let Some(message) = self.answer(doing, limit, rows.try_next()).await? {
+            if let SimpleQueryMessage::Row(row) = message {
                 take(&row)?;
             }
         }
@@ -225,26 +221,44 @@ impl SqlSession {
     /// How many rows of `sql` the server sends before one that it cannot send; `None` if it sends them
     /// all. If it stops for a reason that is not in the data, that is a failure.
     pub async fn sent_before_error(&self, doing: &str, sql: &str) -> Result<Option<u64>, Failure> {
-        let failed = |error| failure(doing, &error);
-        let mut rows = pin!(self.client.simple_query_raw(sql).await.map_err(failed)?);
+        let limit = self.deadline.of(sql);
+        let mut rows = pin!(self.answer(doing, limit, self.client.simple_query_raw(sql)).await?);
         let mut sent = 0;
         loop {
-            match rows.next().await {
-                None => return Ok(None),
-                Some(Ok(SimpleQueryMessage::Row(_))) => sent += 1,
-                Some(Ok(_)) => {}
-                Some(Err(error)) => {
-                    let failure = failed(error);
-                    return if is_lasting(&failure) { Ok(Some(sent)) } else { Err(failure) };
-                }
+            match self.answer(doing, limit, rows.try_next()).await {
+                Ok(None) => return Ok(None),
+                Ok(Some(SimpleQueryMessage::Row(_))) => sent += 1,
+                Ok(Some(_)) => {}
+                Err(failure) if is_lasting(&failure) => return Ok(Some(sent)),
+                Err(failure) => return Err(failure),
             }
         }
     }
 
     /// Runs several statements, as one transaction unless they say otherwise.
     pub async fn batch(&self, doing: &str, sql: &str) -> Result<(), Failure> {
-        self.client.batch_execute(sql).await.map_err(|error| failure(doing, &error))
+        self.answer(doing, self.deadline.of(sql), self.client.batch_execute(sql)).await
     }
+
+    /// Prepares a statement under a name, so never behind a pooler.
+    pub async fn prepare(&self, doing: &str, sql: &str) -> Result<Statement, Failure> {
+        self.answer(doing, self.deadline.of(sql), self.client.prepare(sql)).await
+    }
+
+    pub async fn query_prepared(
+        &self,
+        doing: &str,
+        statement: &(impl ToStatement + ?Sized),
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Row, Failure> {
+        self.answer(doing, self.deadline.of(""), self.client.query_one(statement, parameters)).await
+    }
+}
+
+/// Keeps the first reason.
+fn close(closed: &watch::Sender<Option<Failure>>, why: Failure) {
+    debug!(%why, "session ended");
+    closed.send_if_modified(|known| known.is_none() && known.replace(why).is_none());
 }
 
 /// The types of parameters in our SQL, the usual ones first.

@@ -85,6 +85,7 @@ pub struct Settings {
     pub keepalive: Keepalive,
     /// A pooler may be in between, which gives each transaction whichever of its own sessions is free.
     pub may_be_pooled: bool,
+    pub history: super::history::LoginHistory,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,6 +159,7 @@ impl Settings {
             encryption: Encryption::parse(value)?,
             keepalive: Keepalive::parse(value)?,
             may_be_pooled: false,
+            history: Default::default(),
         })
     }
 }

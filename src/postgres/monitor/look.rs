@@ -168,8 +168,7 @@ impl Looker {
         let session = client::connect(settings, name).await?;
         session.batch(DOING, PIN).await?;
         let look = LOOK.replace("$inbox_duplicates$", INBOX_DUPLICATES);
-        let look = session.client().prepare(&look).await;
-        let look = look.map_err(|error| client::failure(DOING, &error))?;
+        let look = session.prepare(DOING, &look).await?;
         let managed = Managed::find(&session).await?;
         Ok(Self { session, look, managed })
     }
@@ -193,8 +192,7 @@ impl Looker {
         statement: &(impl ToStatement + ?Sized),
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<T, Failure> {
-        let row = self.session.client().query_one(statement, parameters).await;
-        let row = row.map_err(|error| client::failure(doing, &error))?;
+        let row = self.session.query_prepared(doing, statement, parameters).await?;
         let text = row.try_get(0).map_err(|error| client::failure(doing, &error))?;
         serde_json::from_str(text).map_err(|error| Failure::transient(doing).cause(error))
     }

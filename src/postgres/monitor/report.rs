@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::postgres::client::Managed;
 use crate::postgres::danger::Danger;
 use crate::postgres::gap::TableGap;
+use crate::postgres::standbys::StandbySlot;
 use crate::postgres::store::members::SetStatus;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -31,6 +32,9 @@ pub struct SlotReport {
     pub slot: Option<SlotFigures>,
     /// The server's other replication slots, if `monitor.all_slots` asks for them.
     pub other_slots: Vec<SlotFigures>,
+    /// The slot's copies on the other hosts of the connection string.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<StandbySlot>,
     /// The walsender that serves the relay's slot.
     pub walsender: Option<Walsender>,
     /// Transactions that hold the slot back, the oldest first; a bounded number of them.
@@ -76,6 +80,12 @@ impl SlotReport {
     /// What endangers the slot or the server.
     pub(super) fn dangers(&self) -> impl Iterator<Item = Danger> {
         [self.synchronous(), self.of_wal_status(), self.unlimited()].into_iter().flatten()
+    }
+
+    /// For each standby that a promotion would leave without the slot: the problem and its fix.
+    pub fn unsynchronized(&self) -> Vec<(String, String)> {
+        let name = self.slot.as_ref().map_or("", |slot| &slot.name);
+        self.standbys.iter().filter_map(|standby| standby.problem(name)).collect()
     }
 
     /// Commits wait for the relay.

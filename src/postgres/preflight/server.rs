@@ -120,9 +120,12 @@ pub async fn settings(
     findings.extend(synchronous(row.get(6), &format!("pgoutbox:{}", config.name)));
     findings.extend(without_origins(config.source.origin, row.get(8)));
     if slot.is_some_and(|slot| slot.failover) {
-        for name in list(row.get(7)) {
-            let found = slot::describe(session, &name).await?;
-            findings.extend(standby_slot(&name, found.as_ref()));
+        let names = list(row.get(7));
+        for name in &names {
+            let found = slot::describe(session, name).await?;
+            let others: Vec<&str> =
+                names.iter().filter(|it| *it != name).map(String::as_str).collect();
+            findings.extend(standby_slot(name, found.as_ref(), &others.join(", ")));
         }
     }
     Ok(findings)
@@ -181,7 +184,7 @@ fn list(text: &str) -> Vec<String> {
 }
 
 /// The server holds a failover slot back until each of these standbys has what it would send.
-fn standby_slot(name: &str, found: Option<&SlotInfo>) -> Option<Finding> {
+fn standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Finding> {
     let (problem, class) = match found {
         None => ("does not exist", Class::Fixable),
         Some(slot) if slot.holder.is_none() => ("has no standby connected", Class::Transient),
@@ -192,7 +195,7 @@ fn standby_slot(name: &str, found: Option<&SlotInfo>) -> Option<Finding> {
         "{problem}; the server does not stream from a failover slot until that standby \
                  has caught up"
     );
-    Some(Finding::error(subject, message).remedy(release_standby("…")).class(class))
+    Some(Finding::error(subject, message).remedy(release_standby(others)).class(class))
 }
 
 #[cfg(test)]
@@ -257,8 +260,8 @@ mod tests {
         let idle = SlotInfo::default();
         let holder = slot::Holder { pid: 1, application_name: None, reported: None };
         let busy = SlotInfo { holder: Some(holder), ..SlotInfo::default() };
-        assert_eq!(standby_slot("s", None).unwrap().class, Class::Fixable);
-        assert_eq!(standby_slot("s", Some(&idle)).unwrap().class, Class::Transient);
-        assert!(standby_slot("s", Some(&busy)).is_none());
+        assert_eq!(standby_slot("s", None, "").unwrap().class, Class::Fixable);
+        assert_eq!(standby_slot("s", Some(&idle), "").unwrap().class, Class::Transient);
+        assert!(standby_slot("s", Some(&busy), "").is_none());
     }
 }

@@ -86,7 +86,10 @@ impl Connection {
         loop {
             let server = servers.try_next()?;
             match Self::connect_to(&server, application_name, wal_sender_timeout) {
-                Ok(connection) => return Ok(connection),
+                Ok(connection) => {
+                    servers.accept(&server);
+                    return Ok(connection);
+                }
                 Err(failure) => servers.pass_over(&server, failure)?,
             }
         }

@@ -102,6 +102,7 @@ impl Readings {
             M::Resharding => {
                 flag(monitor?.shards.as_ref().is_some_and(|it| it.resharding_to.is_some()))
             }
+            M::SlotUnsynchronizedStandbys => Some(monitor?.unsynchronized().len() as f64),
             M::MonitorUp if report.failure.is_some() => Some(0.0),
             M::MonitorUp => report.looked_at.map(|_| 1.0),
         }
@@ -263,6 +264,15 @@ impl Readings {
             M::Resharding => {
                 let (headline, fix) = report.shards.as_ref()?.unfinished_reshard()?;
                 (headline, Vec::new(), Some(fix))
+            }
+            M::SlotUnsynchronizedStandbys => {
+                let causes =
+                    report.unsynchronized().into_iter().map(|(problem, fix)| (problem, Some(fix)));
+                (
+                    format!("standbys whose promotion would lose {slot}: {shown}"),
+                    causes.collect(),
+                    None,
+                )
             }
             M::TableGaps => words_of_gaps(&RankedGaps::all(&report.gaps))?,
             M::ManualTableGaps => words_of_gaps(&RankedGaps::manual(&report.gaps))?,

@@ -147,6 +147,11 @@ fn of_slot(monitor: &SlotReport) -> Gauges {
             known(slot.failover),
         ),
         one("slot_synced", "1 if the slot was synchronized from a primary", known(slot.synced)),
+        one(
+            "slot_unsynchronized_standbys",
+            "Reachable standbys without a valid copy of the slot",
+            monitor.looked_at.map(|_| monitor.unsynchronized().len() as f64),
+        ),
         each("slot_wal_status", "1 for the slot's wal_status", "status", statuses),
         each("slot_decoding", "Counters of pg_stat_replication_slots", "counter", decoding),
     ]

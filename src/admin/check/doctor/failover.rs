@@ -6,6 +6,7 @@ use serde_json::json;
 use crate::postgres::client::{Managed, Manager, Remedy, Settings};
 use crate::postgres::preflight::{Context, Finding};
 use crate::postgres::replication::slot::SlotInfo;
+use crate::postgres::standbys::{self, SlotCopy, StandbySlot};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
@@ -41,10 +42,18 @@ pub(super) async fn ask(
     let (standbys, is_copied): (Vec<String>, bool) = (row.get(1), row.get(2));
     let managed = Managed::find(session).await?;
     let by = managed.as_ref().map(|it| it.by);
-    // A standby may also have the slots of others only, but nobody can tell from here.
+    let copies = standbys::ask(session, settings, name, false).await?;
+    let is_patroni = by == Some(Manager::Patroni);
+    // If no standby can be asked, the only sign is that one holds the catalog back, possibly for another slot.
+    let is_copied = match copies.iter().all(|it| it.copy == SlotCopy::Unknown) {
+        true => is_copied,
+        false => copies.iter().any(|it| !matches!(it.copy, SlotCopy::Missing | SlotCopy::Unknown)),
+    };
     let is_kept = is_copied && matches!(by, Some(Manager::Patroni | Manager::CloudNativePg));
-    let finding = match (slot.failover, row.get(0), managed) {
-        (failover, _, Some(managed)) if by == Some(Manager::Patroni) && !is_copied => {
+    let synchronized: Option<&str> = row.get(0);
+    let setup = match (slot.failover, synchronized, &managed) {
+        _ if standbys.is_empty() && is_patroni && !is_copied => Some(no_standby(name)),
+        (failover, _, Some(managed)) if is_patroni && !is_copied => {
             Some(unknown_to_patroni(name, &settings.dbname, &managed.cluster, failover))
         }
         _ if standbys.is_empty() => None,
@@ -52,11 +61,39 @@ pub(super) async fn ask(
             Some(not_copied(name, &managed.cluster, synchronized.is_some()))
         }
         (false, Some(_), _) if !is_kept => Some(left_behind(settings, name)),
-        (true, Some(""), _) => Some(ahead(standbys, by == Some(Manager::Patroni))),
-        // The server is older, or waits for its standbys.
         _ => None,
     };
-    Ok(finding.into_iter().collect())
+    // That finding already explains a missing copy.
+    let listed = copies.iter().filter(|it| setup.is_none() || it.copy != SlotCopy::Missing);
+    let mut findings: Vec<_> = listed.map(|copy| of_copy(name, copy)).collect();
+    let may_be_ahead = slot.failover && synchronized == Some("") && !standbys.is_empty();
+    findings.extend(setup.or_else(|| may_be_ahead.then(|| ahead(standbys))));
+    Ok(findings)
+}
+
+fn of_copy(name: &str, standby: &StandbySlot) -> Finding {
+    let (subject, server) = (format!("slot `{name}`"), &standby.server);
+    match (standby.problem(name), standby.copy) {
+        (Some((problem, fix)), _) => {
+            Finding::warning(subject, format!("is not synchronized: {problem}")).fix(fix)
+        }
+        (None, SlotCopy::Unknown) => {
+            let message = format!(
+                "may not be synchronized: `{server}` does not answer as a standby of this server"
+            );
+            Finding::warning(subject, message).fix("start that standby and allow the relay's role to connect, or remove it from the URL")
+        }
+        (None, _) => Finding::ok(subject, format!("is synchronized to standby `{server}`")),
+    }
+}
+
+/// Without a standby, nothing shows whether Patroni knows the slot.
+fn no_standby(slot: &str) -> Finding {
+    let message = "has no copy, because no standby of this Patroni cluster is connected";
+    Finding::warning(format!("slot `{slot}`"), message).fix(
+        "start a standby and check again; a single node must declare the slot under `slots` in Patroni's configuration, \
+         or Patroni drops it at a restart",
+    )
 }
 
 /// Patroni leaves failover slots to PostgreSQL, which then has to be told to copy them.
@@ -132,20 +169,12 @@ fn conninfo_value(value: &str) -> String {
 
 /// The relay may deliver what a standby does not have yet, and after a promotion never has.
 /// `standbys` are their slots, empty for one that has none.
-fn ahead(mut standbys: Vec<String>, is_patroni: bool) -> Finding {
+fn ahead(mut standbys: Vec<String>) -> Finding {
     standbys.retain(|slot| !slot.is_empty());
     let names = if standbys.is_empty() { "…".to_owned() } else { standbys.join(", ") };
     let message = "is empty: the relay may deliver events that have not reached a standby and \
                    would be missing from the database after a failover";
     let finding = Finding::warning("`synchronized_standby_slots`", message);
-    if is_patroni {
-        // The configuration of the whole cluster would make a new primary wait for itself.
-        return finding.fix(format!(
-            "set `synchronized_standby_slots: '{names}'` under `postgresql.parameters` in this \
-             member's local Patroni file, and on every other member list that member's peers \
-             (delivery pauses while any of them is unavailable)"
-        ));
-    }
-    let note = "the standbys' physical slots; delivery pauses while any of them is unavailable";
+    let note = "the standbys' physical slots; delivery pauses while any of them is down, also after a failover";
     finding.remedy(Remedy::set("synchronized_standby_slots", names, note))
 }

@@ -5,8 +5,8 @@ use pgoutbox::internals::postgres::{self, Settings as ConnectionSettings};
 use pgoutbox::internals::replication::Connection;
 
 use crate::support::{
-    Database, PrivatePostgres, Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers,
-    wait_until,
+    Database, PrivatePostgres, Proxy, Reader, Relay, Server, Settings, Topics, first_texts,
+    kafka_brokers, wait_until,
 };
 
 on_postgres!(
@@ -140,4 +140,94 @@ async fn a_planned_switchover_does_not_wait_for_the_relay(server: Server) {
     database.sql().run("CREATE TABLE busy (x int)").await;
     let stop = tokio::task::block_in_place(|| primary.stop("fast"));
     assert!(stop.done, "no end after {:?}", stop.took);
+}
+
+/// A primary and a standby that synchronizes slots, each behind the relay's URL; the primary through a proxy.
+struct FailoverPair {
+    primary: PrivatePostgres,
+    standby: PrivatePostgres,
+    database: Database,
+    proxy: Proxy,
+    settings: Settings,
+}
+
+impl FailoverPair {
+    async fn start() -> Self {
+        let primary = PrivatePostgres::start(Server::Newest, &[]).await;
+        let standby = primary.start_successor().await;
+        let database = Database::create_on(&primary.cluster(), "pair").await;
+        database.sql().set("synchronized_standby_slots", "").await;
+        database.create_outbox().await;
+        let proxy = Proxy::start(primary.cluster().port()).await;
+        let (name, old, new) = (database.name(), proxy.port(), standby.cluster().port());
+        let url = format!("postgres://{name}:relay@127.0.0.1:{old},127.0.0.1:{new}/{name}");
+        let settings = Settings::stdout(&database)
+            .with("source.postgres.url", url)
+            .with("monitor.interval", "1s");
+        Relay::init(&settings, &database.admin_url());
+        Self { primary, standby, database, proxy, settings }
+    }
+
+    /// A copy becomes permanent only while the primary writes.
+    async fn wait_copy(&self, relay: &Relay, copy: &str) {
+        wait_until(&format!("a {copy} copy"), async || {
+            self.database.sql().run("SELECT pg_current_xact_id(), pg_log_standby_snapshot()").await;
+            (relay.status().await?["monitor"]["standbys"][0]["copy"] == copy).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_relays_leave_a_frozen_primary() {
+    let pair = FailoverPair::start().await;
+    // Only the search for a new primary can end these sessions within the test's patience.
+    let settings = pair.settings.clone().with("source.postgres.wal_sender_timeout", "10m");
+    let mut first = Relay::streaming(&settings).await;
+    let mut second = Relay::start(&settings.with_free_http_port());
+    second.wait_state("standby").await;
+    pair.wait_copy(&first, "synchronized").await;
+
+    pair.proxy.freeze();
+    pair.standby.promote().await;
+    let insert =
+        "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('order', 'a', 'happened')";
+    pair.standby.cluster().connect(pair.database.name()).await.run(insert).await;
+    wait_until("the event", async || first.printed().pop().or(second.printed().pop())).await;
+    second.wait_for_log(&["is no longer the primary"]).await;
+    first.wait_for_log(&["cannot stream"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_former_primarys_slot_is_reported_and_dropped() {
+    let mut pair = FailoverPair::start().await;
+    let mut relay = Relay::streaming(&pair.settings).await;
+    pair.wait_copy(&relay, "synchronized").await;
+    assert!(tokio::task::block_in_place(|| pair.primary.stop("fast")).done);
+    pair.standby.promote().await;
+    let new = pair.standby.cluster();
+    new.connect("postgres")
+        .await
+        .run("SELECT pg_create_physical_replication_slot('old', true)")
+        .await;
+    std::fs::write(pair.primary.data_directory().join("standby.signal"), "").unwrap();
+    let conninfo = format!("--primary_conninfo={}", new.url("postgres"));
+    pair.primary
+        .start_again_with(&[&conninfo, "--primary_slot_name=old", "--hot_standby_feedback=on"])
+        .await;
+
+    // Without synchronization, nothing would replace the slot.
+    let is_stale = |status: &serde_json::Value| status["monitor"]["standbys"][0]["copy"] == "stale";
+    relay.wait_status("a stale slot", is_stale).await;
+    assert_eq!(relay.metric("pgoutbox_slot_unsynchronized_standbys", &[]).await, Some(1.0));
+    let checked = tokio::task::block_in_place(|| Relay::command(&pair.settings, "check", &[]));
+    assert!(
+        String::from_utf8_lossy(&checked.stdout)
+            .contains("on that standby: `SELECT pg_drop_replication_slot("),
+        "{checked:?}"
+    );
+
+    pair.primary.cluster().connect("postgres").await.set("sync_replication_slots", "on").await;
+    relay.wait_for_log(&["dropped the former primary's slot"]).await;
+    relay.wait_status("no stale slot", |status| !is_stale(status)).await;
 }
