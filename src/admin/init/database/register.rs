@@ -157,9 +157,14 @@ impl Init<'_> {
         }
         let (position, session) = (self.create_slot(name).await?, self.context.session);
         let mut edit = Edit::begin(session, name).await?;
-        let View { mut state, catalog, .. } =
+        let View { stored, mut state, catalog, .. } =
             View::require(session, &self.context.config.source).await?;
-        state.attach_slot(position);
+        // Unless a relay has begun to read, skipping the existing rows means starting at the slot.
+        if existing.sends || stored.row.epoch > 1 {
+            state.attach_slot(position);
+        } else {
+            (state.checkpoint.source, state.checkpoint.position) = (Source::Slot, position);
+        }
         store::record_slot(session, name, position).await?;
         edit.take(&mut state, &catalog).await?;
         edit.commit(&state).await

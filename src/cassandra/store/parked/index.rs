@@ -23,8 +23,15 @@ pub struct ParkedIndex {
 impl ParkedIndex {
     pub async fn read(rows: &StatePartition, source: &SourceConfig) -> Result<Self, Failure> {
         let records = rows.list(KIND).await?.into_iter();
-        let records =
-            records.filter_map(|(name, record)| Some((record::place(&name)?, record))).collect();
+        // Ignoring such a row would let a range delete remove it.
+        let invalid = |name: &str| {
+            Failure::definite(format!(
+                "parked event `{name}` has an invalid name in the state table"
+            ))
+        };
+        let records = records
+            .map(|(name, record)| Ok((record::place(&name).ok_or_else(|| invalid(&name))?, record)))
+            .collect::<Result<_, Failure>>()?;
         Ok(Self { records, rows: rows.clone(), source: source.clone() })
     }
 
