@@ -95,7 +95,7 @@ impl Managed {
             Manager::Patroni if name == "synchronized_standby_slots" => format!(
                 "set `{name}: '{value}'` under `postgresql.parameters` in the primary's own Patroni file, where each member \
                  lists only its peers, then {}",
-                command("patronictl reload", &[cluster, "--force"])
+                command("patronictl reload", &[cluster, "--role", "primary", "--force"])
             ),
             Manager::Patroni => command("patronictl edit-config", &[cluster, "--pg", &assignment]),
             Manager::CloudNativePg => format!(
