@@ -36,6 +36,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use crate::config::Config;
 use crate::postgres::preflight::command_by_line;
 use crate::primitives::failure::{Class, Failure, with_file as fix_with_file};
+use crate::primitives::terminal::escape_lines;
 use crate::primitives::unit::parse_duration;
 
 const EXAMPLES: &str = "\
@@ -203,7 +204,7 @@ fn with_file(failure: Failure, config: &Config) -> Failure {
 
 /// The last words: what is wrong, and the fix on lines of its own.
 fn report(failure: &Failure) {
-    let mut text = format!("error: {failure}\n");
+    let mut text = format!("error: {}\n", escape_lines(&failure.to_string()));
     if let Some(fix) = failure.known_fix() {
         text.push_str(&format!("  fix: {}\n", command_by_line(fix, 7)));
     }

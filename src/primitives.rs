@@ -3,6 +3,7 @@
 pub mod lsn;
 pub mod timestamp;
 pub mod unit;
+pub mod host;
 pub mod terminal;
 pub mod shell;
 pub mod failure;
@@ -11,3 +12,5 @@ pub mod log_limit;
 pub mod window;
 pub mod metrics;
 pub mod sabotage;
+#[cfg(test)]
+pub(crate) mod awkward;

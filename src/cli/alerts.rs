@@ -1,14 +1,16 @@
 //! `pgoutbox alerts`: lists the rules with their states, and sends a test alert.
 
-use std::io::{self, Write};
+use std::io;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
+use super::screen::print;
 use super::{ConfigArgs, reached, runtime, unwritable};
 use crate::config::{Config, TlsFiles};
 use crate::net::http_client::Peer;
 use crate::primitives::failure::Failure;
+use crate::primitives::terminal::escape;
 use crate::service::alert;
 use crate::service::status::{AlertStatus, AlertsAnswer};
 
@@ -48,7 +50,7 @@ pub(super) fn run(arguments: AlertsArgs) -> Result<ExitCode, Failure> {
     match arguments.what {
         What::List { config, json } => {
             let (rules, note) = runtime()?.block_on(rules(&config.load()?));
-            print_rules(&rules, note, json, &mut io::stdout()).map_err(unwritable)?;
+            print_rules(&rules, note, json).map_err(unwritable)?;
             Ok(ExitCode::SUCCESS)
         }
         What::Test { config } => test(&config.load()?),
@@ -71,29 +73,23 @@ async fn rules(config: &Config) -> (AlertsAnswer, Option<String>) {
     }
 }
 
-fn print_rules(
-    rules: &AlertsAnswer,
-    note: Option<String>,
-    json: bool,
-    out: &mut dyn Write,
-) -> io::Result<()> {
+fn print_rules(rules: &AlertsAnswer, note: Option<String>, json: bool) -> io::Result<()> {
     if json {
-        serde_json::to_writer_pretty(&mut *out, rules)?;
-        return writeln!(out);
+        return print(&(serde_json::to_string_pretty(rules)? + "\n"));
     }
     for alert in &rules.alerts {
         let AlertStatus { name, state, severity, metric, rule, value, .. } = alert;
         let value = value.as_deref().unwrap_or("-");
-        writeln!(out, "{state:<8} {severity:<8} {name:<34} {metric} {rule} (now {value})")?;
+        print(&format!("{state:<8} {severity:<8} {name:<34} {metric} {rule} (now {value})\n"))?;
         if let Some(description) = &alert.description {
-            writeln!(out, "         {description}")?;
+            print(&format!("         {}\n", escape(description)))?;
         }
         if let Some(fix) = &alert.fix {
-            writeln!(out, "         fix: {fix}")?;
+            print(&format!("         fix: {fix}\n"))?;
         }
     }
     match note {
-        Some(note) => writeln!(out, "current states unknown: {note}"),
+        Some(note) => print(&format!("current states unknown: {note}\n")),
         None => Ok(()),
     }
 }
@@ -104,16 +100,16 @@ fn test(config: &Config) -> Result<ExitCode, Failure> {
             .fix("configure an Alertmanager: `alerts: {alertmanager: http://…:9093}`"));
     }
     let results = runtime()?.block_on(alert::send_test(config));
-    let (mut out, mut code) = (io::stdout(), ExitCode::SUCCESS);
+    let mut code = ExitCode::SUCCESS;
     for (receiver, result) in results {
         let receiver = format!("{} at {}", receiver.kind.name(), receiver.address);
         match result {
             Ok(()) => {
-                writeln!(out, "ok     {receiver}: accepted the test alert, firing and resolved")
+                print(&format!("ok     {receiver}: accepted the test alert, firing and resolved\n"))
             }
             Err(failure) => {
                 code = ExitCode::FAILURE;
-                writeln!(out, "error  {receiver}: {failure}")
+                print(&format!("error  {receiver}: {failure}\n"))
             }
         }
         .map_err(unwritable)?;

@@ -1,10 +1,11 @@
 //! `pgoutbox check`: everything `run` needs, one line each.
 
-use std::io::{self, Write};
+use std::io;
 use std::process::ExitCode;
 
 use clap::Args;
 
+use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::check::everything;
 use crate::postgres::preflight::{Finding, Level};
@@ -30,19 +31,14 @@ pub(super) struct CheckArgs {
 pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
     let findings = runtime()?.block_on(everything(&config))?;
-    print(&findings, json, &mut io::stdout()).map_err(unwritable)?;
+    print_findings(&findings, json).map_err(unwritable)?;
     let has_error = findings.iter().any(|finding| finding.severity == Level::Error);
     Ok(if has_error { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn print(findings: &[Finding], json: bool, out: &mut dyn Write) -> io::Result<()> {
+fn print_findings(findings: &[Finding], json: bool) -> io::Result<()> {
     if json {
-        serde_json::to_writer_pretty(&mut *out, findings)?;
-        writeln!(out)?;
-    } else {
-        for finding in findings {
-            writeln!(out, "{finding}")?;
-        }
+        return print(&(serde_json::to_string_pretty(findings)? + "\n"));
     }
-    out.flush()
+    findings.iter().try_for_each(|finding| print(&format!("{finding}\n")))
 }

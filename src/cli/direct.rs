@@ -22,6 +22,7 @@ use crate::postgres::client::Settings;
 use crate::postgres::discovery::{FoundOutbox, FoundServer};
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
+use crate::primitives::terminal::escape_lines;
 use crate::primitives::unit::counted;
 use crate::relay::report::state::{RelayStatus, State};
 
@@ -272,7 +273,7 @@ pub(super) fn say(verb: &str, what: &str) {
 /// To standard error: the events have the other stream.
 pub(super) fn write(text: &str) {
     // Without a reader there is nobody to tell.
-    io::stderr().write_all(text.as_bytes()).ok();
+    io::stderr().write_all(escape_lines(text).as_bytes()).ok();
 }
 
 /// Tells what the relay does: `streams` once events flow, then how many have gone `to` a broker.

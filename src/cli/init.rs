@@ -12,6 +12,7 @@ use crate::admin::init::{self, InitObserver, InitOptions, inbox};
 use crate::config::{Config, Secret};
 use crate::postgres::client::Settings;
 use crate::primitives::failure::Failure;
+use crate::primitives::terminal::escape_lines;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -174,7 +175,7 @@ pub(super) struct Console<'a>(pub(super) &'a mut dyn Write);
 
 impl InitObserver for Console<'_> {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
-        write(self.0, &format!("{verb:8} {what}\n"))
+        write(self.0, &format!("{verb:8} {}\n", escape_lines(what)))
     }
 
     fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure> {

@@ -1,5 +1,6 @@
 //! Logs: text on a terminal, JSON lines otherwise; never payloads, never secrets.
 
+mod escaped;
 mod hint;
 
 use std::env::{self, VarError};
@@ -11,6 +12,7 @@ use tracing_subscriber::filter::{Directive, LevelFilter, filter_fn};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use self::escaped::{EscapedFields, EscapedJson};
 use self::hint::WithHint;
 use crate::primitives::failure::Failure;
 
@@ -53,10 +55,10 @@ pub(super) fn init(is_direct: bool) -> Result<(), Failure> {
         .log_internal_errors(false);
     // A second start changes nothing and is not worth an error.
     drop(if io::stderr().is_terminal() {
-        builder.finish().with(heard).try_init()
+        builder.fmt_fields(EscapedFields).finish().with(heard).try_init()
     } else {
         let json = builder.with_ansi(false).json().flatten_event(true);
-        json.map_event_format(WithHint).finish().with(heard).try_init()
+        json.map_event_format(|json| EscapedJson(WithHint(json))).finish().with(heard).try_init()
     });
     Ok(())
 }

@@ -4,7 +4,7 @@
 use std::env;
 use std::io::{self, IsTerminal, Write};
 
-use crate::primitives::terminal::{cut, terminal_size};
+use crate::primitives::terminal::{cut, escape, escape_lines, terminal_size};
 pub(super) use crate::service::status::{StatusLine, Tone};
 
 /// To the upper left corner.
@@ -26,8 +26,8 @@ impl StatusLine {
     pub(crate) fn show(&self, colour: bool, columns: usize) -> String {
         let label = self.label.map_or_else(String::new, |label| format!("{label:INDENT$}"));
         // What comes from elsewhere must not move the cursor.
-        let text = self.text.replace(|c: char| c.is_control(), " ");
-        let text = cut(&text, columns.saturating_sub(label.len()));
+        let text = self.text.replace(['\n', '\t'], " ");
+        let text = cut(&escape(&text), columns.saturating_sub(label.len()));
         let code = match self.tone {
             Tone::Good => 32,
             Tone::Warning => 33,
@@ -61,10 +61,10 @@ impl Screen {
         let size = if self.in_place { terminal_size() } else { (usize::MAX, usize::MAX) };
         let lines = lines.iter().map(|line| line.show(self.colour, size.0)).collect();
         if self.in_place {
-            return print(&in_place(&fit(lines, size), is_first));
+            return write(&in_place(&fit(lines, size), is_first));
         }
         let between = if is_first { "" } else { "\n" };
-        print(&format!("{between}{}\n", lines.join("\n")))
+        write(&format!("{between}{}\n", lines.join("\n")))
     }
 }
 
@@ -90,8 +90,12 @@ fn in_place(lines: &[String], is_first: bool) -> String {
     text + WRAP + CLEAR_BELOW
 }
 
-/// Writes `text` at once.
+/// Prints lines of text or JSON at once, with unprintable characters escaped.
 pub(super) fn print(text: &str) -> io::Result<()> {
+    write(&escape_lines(text))
+}
+
+fn write(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;
     out.flush()
@@ -100,7 +104,7 @@ pub(super) fn print(text: &str) -> io::Result<()> {
 /// What is not data goes to standard error.
 pub(super) fn note(text: &str) {
     // Where this is not read, nothing else can be said either.
-    io::stderr().write_all(format!("note: {text}\n").as_bytes()).ok();
+    io::stderr().write_all(format!("note: {}\n", escape_lines(text)).as_bytes()).ok();
 }
 
 #[cfg(test)]
@@ -131,8 +135,8 @@ mod tests {
     #[test]
     fn what_comes_from_elsewhere_cannot_move_the_cursor() {
         let line = StatusLine::new("reason", "a\x1b[2J\nb").tone(Tone::Bad);
-        assert_eq!(line.show(false, usize::MAX), "reason      a [2J b");
-        assert_eq!(line.show(true, usize::MAX), "reason      \x1b[31ma [2J b\x1b[0m");
+        assert_eq!(line.show(false, usize::MAX), "reason      a\\u001b[2J b");
+        assert_eq!(line.show(true, usize::MAX), "reason      \x1b[31ma\\u001b[2J b\x1b[0m");
     }
 
     #[test]

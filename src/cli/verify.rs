@@ -14,6 +14,7 @@ use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::verify::{self, VerifyReport, verify};
 use crate::config::Config;
 use crate::primitives::failure::Failure;
+use crate::primitives::terminal::escape;
 
 const EXAMPLES: &str = "\
 Kafka only. The command is read-only and safe to use while the relay runs. Tables are scanned in short queries,
@@ -97,7 +98,7 @@ impl SignsOfLife {
         self.last = Instant::now();
         let (start, end) = if self.is_terminal { ("\r\x1b[K", "") } else { ("", "\n") };
         // Where this is not read, nothing is lost.
-        write!(io::stderr(), "{start}{what}: {:.0} %{end}", done * 100.0).ok();
+        write!(io::stderr(), "{start}{}: {:.0} %{end}", escape(what), done * 100.0).ok();
     }
 
     fn clear(&self) {

@@ -181,7 +181,7 @@ pub fn with_file(fix: &str, file: Option<&Path>) -> String {
 }
 
 /// Splits `text` around its first backticked span, unless the span's boundaries are ambiguous.
-fn next_code_span(text: &str) -> Option<(&str, &str, &str)> {
+pub fn next_code_span(text: &str) -> Option<(&str, &str, &str)> {
     let (prose, rest) = text.split_once('`')?;
     let (code, after) = rest.split_once('`')?;
     // A single word is a name, in which a quote has no meaning.

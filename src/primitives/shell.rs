@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 
+use super::terminal::is_unprintable;
+
 /// Joins `words` into a POSIX shell command line in which each of them is exactly one argument.
 ///
 /// The result contains no backtick, so a message can delimit it with backticks.
@@ -18,14 +20,17 @@ fn quote(word: &str) -> Cow<'_, str> {
     if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
         return Cow::Borrowed(word);
     }
-    if !word.contains(|c: char| c == '`' || c.is_control()) {
-        return Cow::Owned(format!("'{}'", word.replace('\'', r"'\''")));
+    if !word.contains(|c: char| matches!(c, '`' | '\'') || is_unprintable(c)) {
+        return Cow::Owned(format!("'{word}'"));
     }
-    // A terminal interprets control characters even inside quotes, so `printf` produces them.
+    // A terminal interprets control characters even inside quotes, so `printf` produces them. It also produces single
+    // quotes: a log doubles the backslash of `'\''`, and a command copied from there would run the rest of the word.
     // Command substitution strips trailing newlines; those stay literal.
     let (body, newlines) = word.split_at(word.trim_end_matches('\n').len());
     let escape = |byte: u8| match byte {
-        _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
+        _ if byte.is_ascii_alphanumeric() || b" _.:/@=,+".contains(&byte) => {
+            char::from(byte).to_string()
+        }
         _ => format!("\\{byte:03o}"),
     };
     let format: String = body.bytes().map(escape).collect();
@@ -38,27 +43,34 @@ mod tests {
     use std::process::Command;
 
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
+    use crate::primitives::awkward;
 
     #[test]
     fn only_words_that_need_it_are_quoted() {
         assert_eq!(
             command(["ls", "--width=3", "a b", "", "it's"]),
-            r"ls --width=3 'a b' '' 'it'\''s'"
+            r#"ls --width=3 'a b' '' "$(printf 'it\047s')""#
         );
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(awkward::seeded(64))]
 
         #[test]
-        fn a_shell_receives_each_word_unchanged(
-            words in prop::collection::vec("[-q1ü '\"`$(){}\\\\%!*~#;=\n\t\u{1b}]{0,8}", 1..6),
-        ) {
+        fn a_command_copied_from_a_json_log_runs_nothing(start in awkward::text()) {
+            let line = command([&format!("{start}'$(echo ran >&2)'"), "; echo ran >&2 #"]);
+            let logged = serde_json::to_string(&line).unwrap();
+            let script = format!(": {}", &logged[1..logged.len() - 1]);
+            let output = Command::new("sh").args(["-c", &script]).output().unwrap();
+            prop_assert!(output.status.success() && output.stderr.is_empty(), "{script}");
+        }
+
+        #[test]
+        fn a_shell_receives_each_word_unchanged(words in prop::collection::vec(awkward::text(), 1..6)) {
             let line = command(&words);
-            prop_assert!(!line.contains(['`', '\u{1b}']), "{line}");
+            prop_assert!(!line.contains(|c| c == '`' || (c != '\n' && is_unprintable(c))), "{line}");
             let expected: String = words.iter().map(|word| format!("{word}\0")).collect();
             for shell in ["sh", "bash"] {
                 let script = format!(r"printf '%s\0' {line}");

@@ -1,6 +1,37 @@
-//! What fits into a line of the terminal at standard output.
+//! Text for a terminal: what it may contain, and what fits into a line.
 
+use std::borrow::Cow;
 use std::io;
+
+/// Whether a terminal or a parser may act on `c` instead of showing it: control characters, line separators,
+/// bidirectional overrides, the byte order mark and the noncharacters that YAML forbids.
+pub fn is_unprintable(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+}
+
+/// `text` on one line, with each unprintable character in JSON's notation: `\n`, `\u001b`.
+///
+/// Backslashes stay, so a quoted command is unchanged, and a JSON document keeps its meaning.
+pub fn escape(text: &str) -> Cow<'_, str> {
+    if !text.contains(is_unprintable) {
+        return Cow::Borrowed(text);
+    }
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\n' | '\r' | '\t' => escaped.extend(c.escape_default()),
+            _ if is_unprintable(c) => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
+            _ => escaped.push(c),
+        }
+    }
+    Cow::Owned(escaped)
+}
+
+/// [`escape`] for each line of `text`.
+pub fn escape_lines(text: &str) -> String {
+    text.split('\n').map(escape).collect::<Vec<_>>().join("\n")
+}
 
 /// Columns and rows; without bounds if the terminal does not say.
 pub fn terminal_size() -> (usize, usize) {
@@ -22,7 +53,10 @@ pub fn cut(text: &str, columns: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+    use crate::primitives::awkward;
 
     #[test]
     fn a_text_that_is_too_long_ends_with_an_ellipsis() {
@@ -32,5 +66,24 @@ mod tests {
         assert_eq!(cut("grün", 0), "");
         assert_eq!(cut("", 0), "");
         assert_eq!(cut("grün", usize::MAX), "grün");
+    }
+
+    #[test]
+    fn control_characters_become_visible() {
+        assert_eq!(escape("a\u{1b}[2J\r\n\u{9b}\u{202e}ü\\"), r"a\u001b[2J\r\n\u009b\u202eü\");
+        assert_eq!(escape_lines("a\u{1b}\nb\n"), "a\\u001b\nb\n");
+    }
+
+    proptest! {
+        #![proptest_config(awkward::seeded(512))]
+
+        #[test]
+        fn escaped_text_is_printable_and_can_be_read_back(text in awkward::text()) {
+            prop_assert!(!escape(&text).contains(is_unprintable));
+            let quoted = text.replace('\\', r"\\").replace('"', "\\\"");
+            for json in [format!("\"{quoted}\""), serde_json::to_string(&text).unwrap()] {
+                prop_assert_eq!(&serde_json::from_str::<String>(&escape(&json)).unwrap(), &text);
+            }
+        }
     }
 }

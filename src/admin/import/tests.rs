@@ -43,7 +43,8 @@ fn a_connector_becomes_a_short_file_that_says_what_is_different() {
 
 /// What every file is read with.
 fn env(name: &str) -> Option<String> {
-    Some(if name == "KAFKA_BROKERS" { "k:9092" } else { "x" }.to_owned())
+    let value = if name == "KAFKA_BROKERS" { "k:9092" } else { "x" };
+    (!name.starts_with("PGOUTBOX_")).then(|| value.to_owned())
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 use serde_json::json;
 
+use crate::primitives::terminal::{escape, is_unprintable};
+
 /// No line is longer, but for a single long value.
 const WIDTH: usize = 100;
 
@@ -90,7 +92,7 @@ pub fn comment(indent: usize, text: &str) -> String {
         let hang = if paragraph.starts_with("- ") { "  " } else { "" };
         let mut line = format!("{:indent$}#", "");
         // A carriage return would end the line, too.
-        let is_blank = |c: char| c == ' ' || c.is_control();
+        let is_blank = |c: char| c == ' ' || is_unprintable(c);
         for word in paragraph.split(is_blank).filter(|word| !word.is_empty()) {
             if line.chars().count() + 1 + word.chars().count() > WIDTH {
                 out.push_str(&line);
@@ -181,9 +183,9 @@ fn in_flow(value: &Node) -> Option<String> {
 fn scalar(text: &str, in_flow: bool) -> String {
     if is_plain(text, in_flow) {
         text.to_owned()
-    } else if text.chars().any(char::is_control) {
+    } else if text.contains(is_unprintable) {
         // JSON's escapes are YAML's, too.
-        json!(text).to_string()
+        escape(&json!(text).to_string()).into_owned()
     } else if text.contains(['"', '\\']) {
         format!("'{}'", text.replace('\'', "''"))
     } else {
@@ -196,13 +198,18 @@ fn is_plain(text: &str, in_flow: bool) -> bool {
     let means_more = text.contains(": ") || text.contains(" #") || text.ends_with([':', ' ']);
     let is_word = matches!(text, "null" | "Null" | "NULL" | "true" | "false");
     let ends_flow = in_flow && text.contains([',', '[', ']', '{', '}']);
-    let is_special = means_more || is_word || ends_flow || text.chars().any(char::is_control);
-    text.starts_with(begins) && !is_special
+    let is_special = means_more || is_word || ends_flow || text.contains(is_unprintable);
+    // Three dots end a document.
+    text.starts_with(begins) && !text.starts_with("...") && !is_special
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+    use crate::config::scalars;
+    use crate::primitives::awkward;
 
     #[test]
     fn quotes_stand_only_where_they_are_needed() {
@@ -235,5 +242,23 @@ mod tests {
         let mut file = Mapping::default();
         file.set("routes", vec![route.into()]);
         assert_eq!(render(&file), "routes:\n  # why\n  - topic: a\n    key: b\n");
+    }
+
+    proptest! {
+        #![proptest_config(awkward::seeded(2048))]
+
+        #[test]
+        fn keys_and_values_are_read_back_unchanged(text in awkward::text(), note in awkward::text()) {
+            let mut file = Mapping::default();
+            file.noted(vec![note], &text, &*text);
+            file.set("list", vec![Node::from(&*text)]);
+            file.set("map", Mapping::of(&text, &*text));
+            let yaml = render(&file);
+            prop_assert!(!yaml.contains(|c| c != '\n' && is_unprintable(c)), "{yaml:?}");
+            let read = scalars(&yaml).map_err(|error| TestCaseError::fail(format!("{error}: {yaml}")))?;
+            let read: Vec<_> = read.into_iter().map(|it| (it.path, it.text)).collect();
+            let paths = [text.clone(), "list[0]".to_owned(), format!("map.{text}")];
+            prop_assert_eq!(read, paths.map(|path| (path, text.clone())), "{}", yaml);
+        }
     }
 }

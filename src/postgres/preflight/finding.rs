@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::postgres::client::Remedy;
 use crate::postgres::danger::Danger;
-use crate::primitives::failure::{Class, Failure, ends_in_quotes};
+use crate::primitives::failure::{Class, Failure, ends_in_quotes, next_code_span};
+use crate::primitives::terminal::{escape, escape_lines};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -105,17 +106,30 @@ impl Finding {
 /// `fix` for a terminal: each command and each SQL statement has a line of its own, indented by `indent`
 /// columns.
 pub fn command_by_line(fix: &str, indent: usize) -> String {
-    let (line, mut text) = (format!("\n{:indent$}", ""), String::new());
-    for statement in fix.split_inclusive("; ") {
-        text.push_str(statement);
-        let is_sql = text.matches('`').count() % 2 == 1;
-        let sql = text.rsplit('`').next().unwrap_or_default();
-        if sql.ends_with("; ") && is_sql && !ends_in_quotes(sql) {
-            text.pop();
-            text.push_str(&line);
+    let (line, fix) = (format!("\n{:indent$}", ""), escape_lines(fix));
+    let (mut text, mut rest) = (String::new(), &*fix);
+    while let Some((prose, code, after)) = next_code_span(rest) {
+        text.extend([prose, "`", &statement_by_line(code, &line), "`"]);
+        rest = after;
+        if let Some(next) = after.strip_prefix(", ") {
+            text.extend([",", &line]);
+            rest = next;
         }
     }
-    text.replace("`, ", &format!("`,{line}"))
+    text + rest
+}
+
+/// `code` with `line` after each semicolon that is not quoted.
+fn statement_by_line(code: &str, line: &str) -> String {
+    let mut text = String::new();
+    for statement in code.split_inclusive("; ") {
+        text.push_str(statement);
+        if text.ends_with("; ") && !ends_in_quotes(&text) {
+            text.pop();
+            text.push_str(line);
+        }
+    }
+    text
 }
 
 impl fmt::Display for Level {
@@ -137,7 +151,7 @@ impl From<Danger> for Finding {
 /// `ok       slot `orders`: …`, and the fix on lines of its own.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:8} {}: {}", self.severity, self.subject, self.message)?;
+        write!(f, "{:8} {}: {}", self.severity, escape(&self.subject), escape(&self.message))?;
         match &self.fix {
             Some(fix) => write!(f, "\n{:8} fix: {}", "", command_by_line(fix, 14)),
             None => Ok(()),
@@ -193,5 +207,18 @@ mod tests {
             Finding::ok("server", "PostgreSQL 18.6").to_string(),
             "ok       server: PostgreSQL 18.6"
         );
+    }
+
+    #[test]
+    fn a_quoted_name_is_not_split_across_lines() {
+        let fix = "`GRANT SELECT ON \"a`, b; c\" TO relay`";
+        assert_eq!(command_by_line(fix, 1), fix);
+    }
+
+    #[test]
+    fn a_name_cannot_control_the_terminal_or_forge_a_line() {
+        let finding = Finding::error("queue `\u{1b}[2J`", "a\nok").fix("remove `\u{9b}`");
+        let expected = "error    queue `\\u001b[2J`: a\\nok\n         fix: remove `\\u009b`";
+        assert_eq!(finding.to_string(), expected);
     }
 }

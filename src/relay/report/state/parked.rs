@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn a_cause_without_a_fix_leads_to_its_oldest_event() {
         let obstacle = ObstacleStatus { event: "it's".to_owned(), ..obstacle(2, 2, 1) };
-        insta::assert_snapshot!(obstacle.way_out(), @"`pgoutbox parked show 'it'\\''s'`; to skip the event: `pgoutbox parked skip --id 'it'\\''s' --reason 'WHY'`");
+        insta::assert_snapshot!(obstacle.way_out(), @r#"`pgoutbox parked show "$(printf 'it\047s')"`; to skip the event: `pgoutbox parked skip --id "$(printf 'it\047s')" --reason 'WHY'`"#);
         let fix = "kafka-topics.sh --create".to_owned();
         let obstacle = ObstacleStatus { fix: Some(fix.clone()), ..obstacle };
         assert_eq!(obstacle.way_out(), fix);

@@ -1,0 +1,84 @@
+//! Escapes unprintable characters in log lines, whose fields can hold text from outbox rows.
+
+use std::fmt;
+
+use tracing::{Event, Subscriber};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
+
+use crate::primitives::terminal::{escape, escape_lines};
+
+/// The message and the fields of a text line.
+pub(super) struct EscapedFields;
+
+impl<'w> FormatFields<'w> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape(&text))
+    }
+}
+
+/// Wraps a JSON formatter. JSON itself escapes only the characters below U+0020.
+pub(super) struct EscapedJson<F>(pub(super) F);
+
+impl<S, N, F> FormatEvent<S, N> for EscapedJson<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let mut line = String::new();
+        self.0.format_event(context, Writer::new(&mut line), event)?;
+        writer.write_str(&escape_lines(&line))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::Value;
+    use tempfile::NamedTempFile;
+
+    use super::*;
+    use crate::primitives::terminal::is_unprintable;
+
+    const NAME: &str = "a\u{1b}[2J\n\u{9b}\u{202e}";
+
+    /// The line that `subscriber` writes to `file`.
+    fn logged(subscriber: impl Subscriber + Send + Sync + 'static, file: &NamedTempFile) -> String {
+        tracing::subscriber::with_default(subscriber, || {
+            let _span = tracing::info_span!("sink", name = %NAME).entered();
+            tracing::warn!(key = %NAME, "cannot send to {NAME}");
+        });
+        let line = fs::read_to_string(file).unwrap().trim_end().to_owned();
+        assert!(!line.contains(is_unprintable), "{line:?}");
+        line
+    }
+
+    #[test]
+    fn a_text_line_shows_control_characters() {
+        let file = NamedTempFile::new().unwrap();
+        let builder =
+            tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap());
+        let line = logged(builder.fmt_fields(EscapedFields).finish(), &file);
+        assert!(line.ends_with(r"key=a\u001b[2J\n\u009b\u202e"), "{line}");
+    }
+
+    #[test]
+    fn a_json_line_keeps_its_values() {
+        let file = NamedTempFile::new().unwrap();
+        let builder = tracing_subscriber::fmt().json().with_writer(file.reopen().unwrap());
+        let line = logged(builder.map_event_format(EscapedJson).finish(), &file);
+        assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["fields"]["key"], NAME);
+    }
+}
