@@ -4,6 +4,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::statements::alone;
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::comment;
 use crate::primitives::failure::Failure;
 
 const INBOX: &str = include_str!("../../../migrations/0008_inbox.sql");
@@ -13,7 +14,8 @@ const IS_THERE: &str = "SELECT to_regprocedure('pgoutbox.clean_inbox(interval)')
 
 /// The inbox as a migration of the service's own, which may run it twice.
 pub fn script(role: Option<&str>) -> String {
-    let grants = role.map(|role| format!("\n-- Privileges for `{role}`.\n{}", grants(role)));
+    let grants = role
+        .map(|role| format!("\n{}{}", comment(&format!("Privileges for `{role}`.")), grants(role)));
     format!("{INBOX}{}", grants.unwrap_or_default())
 }
 

@@ -5,11 +5,13 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 
 use super::statements::{NOTIFY, grants, partition_grants, partitions_sql, table_sql};
-use crate::config::{Config, SourceMode, TableConfig};
+use crate::config::{Config, SourceConfig, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
 use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::{TableName, literal, qualified};
+use crate::postgres::replication::quote::{
+    TableName, comment, dollar_quote, fill, literal, qualified,
+};
 use crate::postgres::retention::AHEAD;
 use crate::postgres::store::format;
 use crate::postgres::table::{create_index_sql, mark_grant_sql};
@@ -36,13 +38,14 @@ pub struct ScriptOptions {
 /// Everything as one script for psql; running it twice does no harm.
 pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> String {
     let (source, role) = (&config.source, escape_identifier(&settings.user));
-    let mut script = format!(
-        "-- Setup for relay `{}` in database `{}`. Run it there as a superuser, or as a role \
-         with REPLICATION\n\
-         -- that owns the database and tables: psql -v ON_ERROR_STOP=1 -f FILE\n\
+    let mut script = comment(&format!(
+        "Setup for relay `{}` in database `{}`. Run it there as a superuser, or as a role with REPLICATION",
+        config.name, settings.dbname
+    ));
+    script.push_str(
+        "-- that owns the database and tables: psql -v ON_ERROR_STOP=1 -f FILE\n\
          SET lock_timeout = '10s';\n\
          BEGIN;\n\n",
-        config.name, settings.dbname
     );
     if options.create_table {
         let tables = source.tables.iter();
@@ -51,29 +54,28 @@ pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> 
     if source.mode == SourceMode::Table {
         return script + &polling(config, settings, options);
     }
-    script.push_str(&format!(
-        "DO $pgoutbox$\nBEGIN\nIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = {}) THEN\n\
-         {}END IF;\nEND\n$pgoutbox$;\n",
-        literal(&source.publication),
-        publication::create_sql(source, &source.tables, &publication::RowFilters::new())
-    ));
+    script.push_str(&create_publication(source));
     for pattern in &source.patterns {
-        script.push_str(&format!(
-            "-- For each table that matches `{}`, run: ALTER PUBLICATION {} ADD TABLE …;\n\
-             -- GRANT USAGE ON SCHEMA … TO {role}; GRANT SELECT ON … TO {role};\n",
+        script.push_str(&comment(&format!(
+            "For each table that matches `{}`, run: ALTER PUBLICATION {} ADD TABLE …;",
             pattern.name(),
             escape_identifier(&source.publication)
-        ));
+        )));
+        script.push_str(&comment(&format!(
+            "GRANT USAGE ON SCHEMA … TO {role}; GRANT SELECT ON … TO {role};"
+        )));
     }
     if source.slot.is_some() {
         script.push('\n');
         script.push_str(format::CREATE);
     }
-    script.push_str(&format!(
-        "\n-- Privileges for the relay's role; `pgoutbox init` skips those already granted.\n\
-         -- The role also needs REPLICATION: ALTER ROLE {role} REPLICATION;\n\
-         -- For complete slot metrics: GRANT pg_monitor TO {role};\n"
-    ));
+    script.push_str(
+        "\n-- Privileges for the relay's role; `pgoutbox init` skips those already granted.\n",
+    );
+    script.push_str(&comment(&format!(
+        "The role also needs REPLICATION: ALTER ROLE {role} REPLICATION;"
+    )));
+    script.push_str(&comment(&format!("For complete slot metrics: GRANT pg_monitor TO {role};")));
     script.extend(
         grants(config, &source.tables, settings).into_iter().map(|(grant, _)| grant + ";\n"),
     );
@@ -86,10 +88,28 @@ pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> 
         // Zero would be no limit.
         let seconds = options.timeout.as_secs().max(1);
         let publication = literal(&source.publication);
-        let sql = SLOT.replace("$slot$", &literal(slot)).replace("$publication$", &publication);
+        let sql = fill(
+            SLOT,
+            &[
+                ("$slot$", &literal(slot)),
+                ("$publication$", &publication),
+                ("$pgoutbox$", &dollar_quote(&publication)),
+            ],
+        );
         script.push_str(&format!("\nSET lock_timeout = '{seconds}s';\n{sql}"));
     }
     script
+}
+
+/// Creates the publication unless it exists.
+fn create_publication(source: &SourceConfig) -> String {
+    let body = format!(
+        "BEGIN\nIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = {}) THEN\n{}END IF;\nEND",
+        literal(&source.publication),
+        publication::create_sql(source, &source.tables, &publication::RowFilters::new())
+    );
+    let quote = dollar_quote(&body);
+    format!("DO {quote}\n{body}\n{quote};\n")
 }
 
 /// What follows the tables for a relay that polls them.

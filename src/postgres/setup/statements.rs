@@ -4,7 +4,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use crate::config::{Config, TableConfig};
 use crate::postgres::client::Settings;
-use crate::postgres::replication::quote::{TableName, literal, qualified};
+use crate::postgres::replication::quote::{TableName, fill, literal, qualified};
 use crate::postgres::retention::drop_function;
 
 /// An advisory lock that nobody else is likely to take: the bytes of `pgoutbox`.
@@ -19,15 +19,20 @@ pub const NOTIFY: &str = include_str!("../../../migrations/0007_notify.sql");
 
 /// Creates the outbox table under the configured name.
 pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
-    let (name, sql) = (qualified(table), OUTBOX.replace("public.outbox", &qualified(table)));
+    let name = qualified(table);
     if !is_partitioned {
-        return sql;
+        return OUTBOX.replace("public.outbox", &name);
     }
     let rest = TableName { table: format!("{}_default", table.table), ..TableName::from(table) };
     // Each partition has its own keys, so an id is unique only together with its time.
-    let keys = sql
-        .replace(" PRIMARY KEY DEFAULT", " NOT NULL DEFAULT")
-        .replace("\n);", ",\n    PRIMARY KEY (id, created_at)\n) PARTITION BY RANGE (created_at);");
+    let keys = fill(
+        OUTBOX,
+        &[
+            ("public.outbox", &name),
+            (" PRIMARY KEY DEFAULT", " NOT NULL DEFAULT"),
+            ("\n);", ",\n    PRIMARY KEY (id, created_at)\n) PARTITION BY RANGE (created_at);"),
+        ],
+    );
     format!(
         "{keys}-- The default partition keeps inserts from failing when a daily partition is \
          missing.\n\
