@@ -6,6 +6,8 @@ mod pattern;
 mod queue;
 mod topology;
 
+use std::collections::BTreeSet;
+
 use super::surveyed::Surveyed;
 use crate::config::{RabbitMqConfig, TargetConfig};
 use crate::postgres::preflight::Finding;
@@ -30,14 +32,6 @@ pub(super) async fn ask(
         findings.push(Finding::ok(sink.subject.clone(), message));
         return findings;
     };
-    let mut topology = match management::topology(api, &rabbitmq.tls, &server.vhost).await {
-        Ok(topology) => topology,
-        Err(failure) => {
-            let what = "bindings and queues are";
-            findings.push(Finding::not_checked(&sink.subject, what, &failure));
-            return findings;
-        }
-    };
     let literal = sink.config.targets(sink.index).filter_map(|target| match target {
         TargetConfig::Exchange { exchange, routing_key } => {
             Some((exchange.literal()?, routing_key.literal()?))
@@ -50,7 +44,17 @@ pub(super) async fn ask(
         }
         Destination::Topic(_) => None,
     });
-    let destinations = literal.chain(of_rows).collect();
+    let destinations: BTreeSet<_> = literal.chain(of_rows).collect();
+    let targets = destinations.iter().map(|(exchange, _)| exchange.clone()).collect();
+    let mut topology = match management::topology(api, &rabbitmq.tls, &server.vhost, targets).await
+    {
+        Ok(topology) => topology,
+        Err(failure) => {
+            let what = "bindings and queues are";
+            findings.push(Finding::not_checked(&sink.subject, what, &failure));
+            return findings;
+        }
+    };
     if let Some(how) = &rabbitmq.create {
         topology.create(how, &destinations);
     }

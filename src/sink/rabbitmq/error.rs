@@ -36,25 +36,29 @@ pub(super) fn is_about_message(error: &Error) -> bool {
 }
 
 impl Site {
-    /// A `rabbitmqadmin declare` command. Without `management` it guesses the usual port of the same host.
+    /// A `declare` command of `rabbitmqadmin` v2. Without `management` it guesses the usual port of the same host.
     fn declare(&self, kind: &str, fields: &[(&str, &str)]) -> String {
         let Self { server, vhost, management, .. } = self;
         let host = server.rsplit_once(':').map_or(&**server, |(host, _)| host);
         let usual = format!("http://{host}:15672");
         let url = management.as_ref().unwrap_or(&usual);
-        let (place, port, ssl) = match url.strip_prefix("https://") {
-            Some(place) => (place, "443", Some("--ssl")),
+        let (place, port, tls) = match url.strip_prefix("https://") {
+            Some(place) => (place, "443", Some("--use-tls")),
             None => (url.trim_start_matches("http://"), "80", None),
         };
-        let place = place.split('/').next().unwrap_or_default();
+        let (place, path) = place
+            .trim_end_matches('/')
+            .split_once('/')
+            .unwrap_or((place.trim_end_matches('/'), ""));
         let has_port = |(_, port): &(&str, &str)| !port.contains(']');
         let (host, port) = place.rsplit_once(':').filter(has_port).unwrap_or((place, port));
-        let host = host.trim_matches(['[', ']']);
+        // The tool puts the host into a URL, so an IPv6 address keeps its brackets.
         let mut words =
             vec!["rabbitmqadmin".to_owned(), format!("--host={host}"), format!("--port={port}")];
-        words.extend(ssl.map(str::to_owned));
+        words.extend(tls.map(str::to_owned));
+        words.extend((!path.is_empty()).then(|| format!("--path-prefix=/{path}/api")));
         words.extend([format!("--vhost={vhost}"), "declare".to_owned(), kind.to_owned()]);
-        words.extend(fields.iter().map(|(name, value)| format!("{name}={value}")));
+        words.extend(fields.iter().map(|(name, value)| format!("--{name}={value}")));
         shell::command(words)
     }
 
@@ -65,8 +69,12 @@ impl Site {
         }
         // Any name will do; this one says what is in it.
         let queue = self.declare("queue", &[("name", exchange)]);
-        let binding =
-            [("source", exchange), ("destination", exchange), ("routing_key", routing_key)];
+        let binding = [
+            ("source", exchange),
+            ("destination-type", "queue"),
+            ("destination", exchange),
+            ("routing-key", routing_key),
+        ];
         [queue, self.declare("binding", &binding)].join("; ")
     }
 
@@ -102,6 +110,12 @@ impl Site {
                 "correct the user name or password; to test them: `{}`",
                 shell::command(["rabbitmqctl", "authenticate_user", username])
             )),
+            Some(530) if vhost.is_empty() => coded(
+                Class::Fixable,
+                format!("RabbitMQ at `{server}` denies `{username}` access to the virtual host with an empty name"),
+                error,
+            )
+            .fix("for the default virtual host, end the URL with `/%2f` instead of `/`"),
             Some(530) => coded(
                 Class::Fixable,
                 format!(
@@ -299,13 +313,14 @@ mod tests {
         for name in AWKWARD_NAMES {
             let site = site(name);
             let [vhost, named, source, destination, key] =
-                ["--vhost", "name", "source", "destination", "routing_key"]
+                ["--vhost", "--name", "--source", "--destination", "--routing-key"]
                     .map(|field| format!("{field}={name}"));
             let admin = ["rabbitmqadmin", "--host=mq", "--port=15672", &vhost, "declare"];
             let declared = [
-                [&admin[..], &["exchange", &named, "type=topic"]].concat(),
+                [&admin[..], &["exchange", &named, "--type=topic"]].concat(),
                 [&admin[..], &["queue", &named]].concat(),
-                [&admin[..], &["binding", &source, &destination, &key]].concat(),
+                [&admin[..], &["binding", &source, "--destination-type=queue", &destination, &key]]
+                    .concat(),
             ];
             assert_eq!(paste(&site.exchange(name, Some(name), &reply(404))), declared);
 
@@ -325,5 +340,26 @@ mod tests {
             let permit = vec!["rabbitmqctl", "set_permissions", "-p", name, name, "", ".*", ".*"];
             assert_eq!(paste(&site.login(&reply(530), true)), [add, permit]);
         }
+    }
+
+    #[test]
+    fn rabbitmqadmin_is_pointed_at_the_management_api() {
+        for (url, options) in [
+            ("http://mq:15672/", "--host=mq --port=15672"),
+            ("https://mq/rabbit/", "--host=mq --port=443 --use-tls --path-prefix=/rabbit/api"),
+            ("http://[::1]", "'--host=[::1]' --port=80"),
+        ] {
+            let site = Site { management: Some(url.to_owned()), ..site("/") };
+            assert_eq!(
+                site.bind("", "q"),
+                format!("rabbitmqadmin {options} --vhost=/ declare queue --name=q")
+            );
+        }
+    }
+
+    #[test]
+    fn a_trailing_slash_is_not_answered_with_a_nameless_virtual_host() {
+        let failure = Site { vhost: String::new(), ..site("guest") }.login(&reply(530), true);
+        assert!(failure.known_fix().unwrap().contains("`/%2f`"), "{failure:?}");
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Only `check` asks it: what a relay needs to run it learns from the broker itself.
 
+use std::collections::BTreeSet;
+
 use hyper::StatusCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -15,15 +17,26 @@ use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
 /// What is asked of a queue: without this, the broker would count its messages.
-const QUEUE_COLUMNS: &str = "?columns=name,vhost,type,durable,auto_delete,exclusive,arguments,\
+const QUEUE_COLUMNS: &str = "name,vhost,type,durable,auto_delete,exclusive,arguments,\
                              effective_policy_definition,operator_policy";
+
+const EXCHANGE_COLUMNS: &str = "name,type,durable,auto_delete,internal,arguments,policy";
+
+/// The most that the API allows.
+const PAGE_SIZE: usize = 500;
+
+#[derive(Deserialize)]
+struct Page<T> {
+    items: Vec<T>,
+    page_count: u32,
+}
 
 #[derive(Deserialize)]
 struct Overview {
     rabbitmq_version: String,
 }
 
-/// Everything of the virtual host `vhost`.
+/// The exchanges and queues of `vhost`, and the bindings that messages to the `targets` exchanges can pass.
 ///
 /// # Errors
 ///
@@ -32,23 +45,35 @@ pub(super) async fn topology(
     config: &ManagementConfig,
     files: &TlsFiles,
     vhost: &str,
+    targets: Vec<String>,
 ) -> Result<Topology, Failure> {
     let username = config.username.clone();
     let password = password::wait_for(&config.password, "management").await?;
     let api = Api { config, files, credentials: Credentials::Password { username, password } };
     let vhost = path_segment(vhost);
-    let exchanges = api.get(&format!("/api/exchanges/{vhost}")).await?;
+    let exchanges = api.list(&format!("/api/exchanges/{vhost}"), EXCHANGE_COLUMNS).await?;
     let broker: Overview = api.get("/api/overview?columns=rabbitmq_version").await?;
-    let mut queues: Vec<Queue> = api.get(&format!("/api/queues/{vhost}{QUEUE_COLUMNS}")).await?;
+    let mut queues: Vec<Queue> = api.list(&format!("/api/queues/{vhost}"), QUEUE_COLUMNS).await?;
     queues.iter_mut().for_each(|queue| queue.set_defaults(&broker.rabbitmq_version));
-    let bindings = api.get(&format!("/api/bindings/{vhost}")).await?;
     // A user with the tag `management` alone may not see policies; they only add alternate exchanges.
     let policies = match api.get(&format!("/api/policies/{vhost}")).await {
         Ok(policies) => policies,
         Err(failure) if matches!(failure.peer_code(), Some("401" | "403")) => Vec::new(),
         Err(failure) => return Err(failure),
     };
-    Ok(Topology::new(exchanges, queues, bindings, policies))
+    let mut topology = Topology::new(exchanges, queues, Vec::new(), policies);
+    // The API does not page bindings, and a virtual host has at least one for each queue.
+    let (mut seen, mut waiting) = (BTreeSet::new(), targets);
+    while let Some(name) = waiting.pop() {
+        if name.is_empty() || !topology.exchanges.contains_key(&name) || !seen.insert(name.clone())
+        {
+            continue;
+        }
+        let path = format!("/api/exchanges/{vhost}/{}/bindings/source", path_segment(&name));
+        topology.bind(api.get(&path).await?);
+        waiting.extend(topology.next_exchanges(&name));
+    }
+    Ok(topology)
 }
 
 struct Api<'a> {
@@ -58,6 +83,26 @@ struct Api<'a> {
 }
 
 impl Api<'_> {
+    /// Reads a list page by page, because each response is limited in time and size.
+    async fn list<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        columns: &str,
+    ) -> Result<Vec<T>, Failure> {
+        let mut all = Vec::new();
+        for number in 1.. {
+            let query = format!("page={number}&page_size={PAGE_SIZE}&sort=name&columns={columns}");
+            let Page { items, page_count } =
+                self.get::<Page<T>>(&format!("{path}?{query}")).await?;
+            let is_last = number >= page_count || items.is_empty();
+            all.extend(items);
+            if is_last {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         let Self { config, files: tls, credentials } = self;
         let credentials = Some(credentials);

@@ -58,7 +58,15 @@ const EXPIRES: Loss = loss(
 );
 const DROPS_HEAD: Loss = loss(
     "drops its oldest message when it is full (`x-overflow` is `drop-head`, the default)",
-    "declare the queue with `x-overflow: reject-publish`, or set `overflow` in a policy",
+    "declare the queue with `x-overflow: reject-publish`, or without `x-overflow` under a policy that sets `overflow: reject-publish`",
+);
+const POLICY_DROPS_HEAD: Loss = loss(
+    "drops its oldest message when it is full: on a quorum queue, a policy's `overflow` overrides `x-overflow`, and only `reject-publish` keeps messages",
+    "set `overflow: reject-publish` in the queue's policy",
+);
+const UNSUPPORTED_OVERFLOW: Loss = loss(
+    "drops its oldest message when it is full: quorum queues do not support `x-overflow: reject-publish-dlx`",
+    "declare the queue with `x-overflow: reject-publish`, or set `overflow: reject-publish` in a policy",
 );
 const MESSAGES_END: Loss = loss(
     "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
@@ -84,20 +92,37 @@ impl Queue {
     /// How it may lose what it has confirmed. A stream's retention is what it is for, and left out.
     pub(super) fn losses(&self) -> Vec<Loss> {
         let has_dead_letters = self.has("dead-letter-exchange");
-        let is_bounded = self.has("max-length") || self.has("max-length-bytes");
-        // Without a word about it, a full queue drops its head.
-        let overflow = self.setting("overflow").and_then(Value::as_str).unwrap_or("drop-head");
         let is_stream = self.kind == "stream";
         let losses = [
             (!self.durable, NOT_DURABLE),
             (self.auto_delete || self.exclusive, LEAVES),
             (self.has("expires"), EXPIRES),
-            (!is_stream && is_bounded && overflow == "drop-head", DROPS_HEAD),
             (!is_stream && self.has("message-ttl") && !has_dead_letters, MESSAGES_END),
         ];
         let limit = self.delivery_limit().filter(|_| self.kind == "quorum" && !has_dead_letters);
         let found = losses.into_iter().filter(|(is_so, _)| *is_so).map(|(_, loss)| loss);
-        found.chain(limit.map(|limit| self.gives_up(limit))).collect()
+        found.chain(self.overflow_loss()).chain(limit.map(|limit| self.gives_up(limit))).collect()
+    }
+
+    /// A full queue drops its oldest message unless it is set to reject new ones. A classic queue prefers its argument
+    /// to a policy, and a quorum queue the policy.
+    fn overflow_loss(&self) -> Option<Loss> {
+        if self.kind == "stream" || !(self.has("max-length") || self.has("max-length-bytes")) {
+            return None;
+        }
+        let argument = self.arguments.get("x-overflow").and_then(Value::as_str);
+        let policy = self.effective_policy_definition.get("overflow").and_then(Value::as_str);
+        if self.kind != "quorum" {
+            let rejects =
+                matches!(argument.or(policy), Some("reject-publish" | "reject-publish-dlx"));
+            return (!rejects).then_some(DROPS_HEAD);
+        }
+        match (policy, argument) {
+            (Some("reject-publish"), _) | (None, Some("reject-publish")) => None,
+            (Some(_), _) => Some(POLICY_DROPS_HEAD),
+            (None, Some("reject-publish-dlx")) => Some(UNSUPPORTED_OVERFLOW),
+            (None, _) => Some(DROPS_HEAD),
+        }
     }
 
     /// How often a message may come back from consumers; `None` where that does not matter.
@@ -152,15 +177,10 @@ impl Queue {
         format!("`{set}`, or declare the queue with an `x-dead-letter-exchange`")
     }
 
+    /// Whether the queue has the argument `x-key`, or a policy sets `key`.
     fn has(&self, key: &str) -> bool {
-        self.setting(key).is_some()
-    }
-
-    /// The queue's argument `x-key`, or a policy's `key`. Where both are there, the smaller number
-    /// counts; for us, that there is one.
-    fn setting(&self, key: &str) -> Option<&Value> {
         let argument = self.arguments.get(format!("x-{key}"));
-        argument.or_else(|| self.effective_policy_definition.get(key))
+        argument.or_else(|| self.effective_policy_definition.get(key)).is_some()
     }
 }
 
@@ -248,5 +268,28 @@ mod tests {
             "name": "q", "durable": true, "type": "stream", "arguments": {"x-max-length-bytes": 5},
         });
         assert_eq!(losses(stream), []);
+    }
+
+    #[test]
+    fn a_full_quorum_queue_follows_its_policy_and_only_reject_publish_is_safe() {
+        let (drop, reject, dlx) =
+            (Some("drop-head"), Some("reject-publish"), Some("reject-publish-dlx"));
+        for (kind, argument, policy, expected) in [
+            ("quorum", None, None, Some(DROPS_HEAD)),
+            ("quorum", reject, None, None),
+            ("quorum", dlx, None, Some(UNSUPPORTED_OVERFLOW)),
+            ("quorum", reject, drop, Some(POLICY_DROPS_HEAD)),
+            ("quorum", reject, dlx, Some(POLICY_DROPS_HEAD)),
+            ("quorum", drop, reject, None),
+            ("classic", reject, drop, None),
+            ("classic", drop, reject, Some(DROPS_HEAD)),
+        ] {
+            let found = losses(json!({
+                "name": "q", "durable": true, "type": kind,
+                "arguments": {"x-max-length": 2, "x-overflow": argument},
+                "effective_policy_definition": {"overflow": policy},
+            }));
+            assert_eq!(found, Vec::from_iter(expected), "{kind}, {argument:?}, {policy:?}");
+        }
     }
 }

@@ -87,15 +87,28 @@ impl Topology {
             queues: queues.into_iter().map(|it| (it.name.clone(), it)).collect(),
             ..Self::default()
         };
-        for binding in bindings {
-            topology.bindings.entry(binding.source.clone()).or_default().push(binding);
-        }
+        topology.bind(bindings);
         for Policy { name, definition } in policies {
             if let Some(Value::String(alternate)) = definition.get("alternate-exchange") {
                 topology.alternates.insert(name, alternate.clone());
             }
         }
         topology
+    }
+
+    pub(super) fn bind(&mut self, bindings: Vec<Binding>) {
+        for binding in bindings {
+            self.bindings.entry(binding.source.clone()).or_default().push(binding);
+        }
+    }
+
+    /// The exchanges to which `source` can pass a message.
+    pub(super) fn next_exchanges(&self, source: &str) -> Vec<String> {
+        let bindings = self.bindings.get(source).into_iter().flatten();
+        let bound =
+            bindings.filter(|it| it.destination_type == "exchange").map(|it| &*it.destination);
+        let alternate = self.exchanges.get(source).and_then(|exchange| self.alternate(exchange));
+        bound.chain(alternate).map(str::to_owned).collect()
     }
 
     /// Adds what `run` would create for these exchanges and routing keys.
@@ -273,6 +286,7 @@ mod tests {
         );
         assert_eq!(topology.reach("A", "x"), to(&["q"]));
         assert_eq!(topology.reach("A", "y"), Reach::Nowhere);
+        assert_eq!(topology.next_exchanges("C"), ["A"]);
     }
 
     #[test]
@@ -292,6 +306,7 @@ mod tests {
         assert_eq!(topology.reach("A", "x"), to(&["q"]));
         assert_eq!(topology.reach("A", "y"), to(&["rest"]));
         assert_eq!(topology.reach("B", "y"), to(&["rest"]));
+        assert_eq!(topology.next_exchanges("B"), ["Else"]);
     }
 
     #[test]

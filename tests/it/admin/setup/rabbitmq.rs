@@ -8,6 +8,7 @@ use crate::support::{Database, EXCHANGE, QueueKind, Rabbit, RabbitVersion, Setti
 on_rabbitmq!(
     check_finds_what_is_not_bound_and_what_would_lose_events,
     check_says_what_it_cannot_know,
+    check_reads_every_page_and_follows_alternate_exchanges,
 );
 
 async fn check_finds_what_is_not_bound_and_what_would_lose_events(version: RabbitVersion) {
@@ -66,6 +67,30 @@ async fn check_says_what_it_cannot_know(version: RabbitVersion) {
     let checked = check(&own).await;
     let fix = checked.fix("warning", &["is not authorized to read the management API"]);
     assert!(fix.contains("rabbitmqctl set_user_tags"), "{fix}");
+}
+
+async fn check_reads_every_page_and_follows_alternate_exchanges(version: RabbitVersion) {
+    let scene = Scene::new(version, "pages").await;
+    scene.insert("made").await;
+    let rabbit = &scene.rabbit;
+    // These fill the first page.
+    let exchange = |n| json!({"name": format!("a{n}"), "type": "direct", "durable": false, "auto_delete": false, "arguments": {}});
+    let exchanges: Vec<_> = (0..500).map(exchange).collect();
+    rabbit
+        .node()
+        .management
+        .post(&["definitions", rabbit.name()], &json!({"exchanges": exchanges}));
+    rabbit.create_exchange(EXCHANGE, "topic", json!({"alternate-exchange": "the/rest"}));
+    rabbit.create_exchange("the/rest", "fanout", json!({}));
+    rabbit.create_queue("rest", QueueKind::Classic, json!({}));
+    rabbit.create_queue("work", QueueKind::Classic, json!({}));
+    rabbit.bind("the/rest", "rest", "");
+    let checked = check(&scene.settings).await;
+    assert_eq!(checked.of("error"), [] as [&str; 0]);
+    assert!(
+        checked.of("ok").iter().any(|line| line.contains("bound to queues: rest")),
+        "{checked:?}"
+    );
 }
 
 fn of_queues(checked: &Checked) -> Vec<String> {

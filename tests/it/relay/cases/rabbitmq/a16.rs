@@ -34,7 +34,7 @@ async fn a16_exchange_missing_404(version: RabbitVersion) {
         reason.contains("exchange `gone` does not exist") && reason.contains("404"),
         "{reason}"
     );
-    assert!(status["fix"].as_str().unwrap().contains("declare exchange name=gone"), "{status}");
+    assert!(status["fix"].as_str().unwrap().contains("declare exchange --name=gone"), "{status}");
     assert_eq!(relay.get("/livez").await.unwrap().0, 200);
 
     let mut reader = RabbitReader::new(&scene.rabbit, &["order"]).await;
