@@ -192,10 +192,13 @@ impl<'a> Field<'a> {
         self.parsed("must be a positive integer", count)
     }
 
-    /// The value as one of a few words.
+    /// The value as one of a few words. Tools that read YAML 1.1, such as Helm, rewrite `on` and `off` as `true` and `false`.
     pub(super) fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, ConfigError> {
         let text = self.text()?;
-        if let Some((_, choice)) = choices.iter().find(|(word, _)| *word == text) {
+        let is_meant = |word: &str| {
+            word == text || matches!((word, &*text), ("on", "true") | ("off", "false"))
+        };
+        if let Some((_, choice)) = choices.iter().find(|(word, _)| is_meant(word)) {
             return Ok(*choice);
         }
         let words = || choices.iter().map(|(word, _)| *word);

@@ -227,3 +227,12 @@ fn a_wrong_receiver_is_an_error_without_its_secrets() {
         "3:36: `alerts.webhook.tls` needs a `url` that begins with `https://`",
     );
 }
+
+#[test]
+fn false_and_true_stand_for_off_and_on() {
+    for (word, has_rules) in [("off", false), ("false", false), ("on", true), ("true", true)] {
+        let text = format!("{{source: {{postgres: {{url: x}}}}, alerts: {{defaults: {word}}}}}");
+        let config = crate::config::Config::parse(&text, None, &|_| None).unwrap();
+        assert_eq!(config.alerts.rules.is_empty(), !has_rules, "{word}");
+    }
+}

@@ -14,6 +14,7 @@ use super::figures::Explanation;
 use super::readings::{Moment, Readings};
 use crate::config::{AlertRule, Config, Severity};
 use crate::primitives::failure::with_file;
+use crate::primitives::host;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
 use crate::service::status::AlertStatus;
@@ -57,7 +58,17 @@ pub(super) fn labels(config: &Config, name: &str, severity: Severity) -> Labels 
     let slot = config.source.slot.as_deref().map(|slot| ("slot", slot));
     let own = own.into_iter().chain(slot).map(|(name, value)| (name.to_owned(), value.to_owned()));
     let shard = config.source.sharding.own.label().map(|index| ("shard".to_owned(), index));
-    config.alerts.labels.clone().into_iter().chain(own).chain(shard).collect()
+    // First, so that a configured `instance` replaces it.
+    let instance = [("instance".to_owned(), instance(config))];
+    instance.into_iter().chain(config.alerts.labels.clone()).chain(own).chain(shard).collect()
+}
+
+/// Distinguishes replicas. Alertmanager identifies an alert by its labels, so one replica would resolve another's.
+fn instance(config: &Config) -> String {
+    match config.http_listen {
+        Some(listen) => format!("{}:{}", host::name(), listen.port()),
+        None => host::name(),
+    }
 }
 
 /// Lets alerts that have been firing under another configuration continue. Those without the same

@@ -258,3 +258,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn replicas_have_their_own_instance_label_unless_one_is_configured() {
+    let instance = |config: &Config| labels(config, "a", Severity::Info)["instance"].clone();
+    let mut config = config();
+    assert_eq!(instance(&config), format!("{}:7432", host::name()));
+    config.http_listen = None;
+    assert_eq!(instance(&config), host::name());
+    config.alerts.labels.insert("instance".to_owned(), "shared".to_owned());
+    assert_eq!(instance(&config), "shared");
+}
