@@ -78,6 +78,7 @@ pub mod internals {
     }
     pub mod postgres {
         pub use crate::postgres::client::{Settings, SqlSession, connect};
+        pub use crate::postgres::replication::quote;
         pub use crate::postgres::store::worker as store;
     }
     /// The core and its contracts, for the simulation.

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::quote::{TableName, literal};
+use super::quote::{TableName, fill, literal};
 use crate::config::{OnOperation, Operation, SourceConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
@@ -82,10 +82,14 @@ pub fn create_sql(source: &SourceConfig, tables: &[TableConfig], filters: &RowFi
         true => TEMPLATE.replace(" FOR TABLE public.outbox", ""),
         false => TEMPLATE.to_owned(),
     };
-    template
-        .replace("PUBLICATION pgoutbox", &format!("PUBLICATION {}", escape_identifier(publication)))
-        .replace("public.outbox", &names.join(", "))
-        .replace("'insert'", &literal(&operations(source).join(", ")))
+    fill(
+        &template,
+        &[
+            ("PUBLICATION pgoutbox", &format!("PUBLICATION {}", escape_identifier(publication))),
+            ("public.outbox", &names.join(", ")),
+            ("'insert'", &literal(&operations(source).join(", "))),
+        ],
+    )
 }
 
 /// The tables whose policy waits for a change that is no insert, each with that.

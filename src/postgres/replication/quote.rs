@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use postgres_protocol::escape::{escape_identifier, escape_literal};
+use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use crate::config::TableConfig;
@@ -39,9 +39,26 @@ pub fn qualified(table: &TableConfig) -> String {
     TableName::from(table).sql()
 }
 
-/// A text as an SQL literal; the escaping adds a blank in front where it needs `E''`.
+/// A text as an SQL literal, whatever `standard_conforming_strings` is.
+///
+/// The result has no backtick and no ASCII control character, so it can be pasted from a printed fix.
 pub fn literal(text: &str) -> String {
-    escape_literal(text).trim_start().to_owned()
+    let needs_escape = |c: char| matches!(c, '\\' | '`') || c.is_ascii_control();
+    let mut sql = String::with_capacity(text.len() + 3);
+    sql.push_str(if text.contains(needs_escape) { "E'" } else { "'" });
+    for c in text.chars() {
+        match c {
+            '\'' | '\\' => sql.extend([c, c]),
+            _ if needs_escape(c) => sql.push_str(&format!("\\{:03o}", u32::from(c))),
+            _ => sql.push(c),
+        }
+    }
+    sql + "'"
+}
+
+/// A text as a literal of a replication command, whose grammar has no escape strings.
+pub fn replication_literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// `text` as one comment line, with its end.
@@ -75,6 +92,12 @@ pub fn text_array<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_literal_can_stand_in_a_printed_fix() {
+        assert_eq!(literal("it's"), "'it''s'");
+        assert_eq!(literal("`a\\\n1"), r"E'\140a\\\0121'");
+    }
 
     #[test]
     fn a_value_is_not_taken_for_a_placeholder() {

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 use super::Subscription;
 use crate::config::{Origin, SourceConfig};
 use crate::outbox::Position;
-use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::quote::{literal, replication_literal};
 use crate::postgres::replication::slot::{PLUGIN, create_on};
 use crate::postgres::replication::{Connection, Identity, Stream};
 use crate::primitives::failure::Failure;
@@ -65,7 +65,7 @@ fn resume_at(resume: Option<(Identity, Position)>, server: &Identity) -> Positio
 
 fn start_replication(slot: &str, start: Position, source: &SourceConfig) -> String {
     // A list of identifiers inside a literal.
-    let publications = literal(&escape_identifier(&source.publication));
+    let publications = replication_literal(&escape_identifier(&source.publication));
     // Options that a server of an earlier version would refuse are left out.
     let origin = if source.origin == Origin::None { ", origin 'none'" } else { "" };
     let messages = if source.messages.is_empty() { "" } else { ", messages 'true'" };

@@ -5,6 +5,7 @@ use crate::config::AlertMetric;
 use crate::postgres::client::Managed;
 use crate::postgres::danger::release_standby;
 use crate::postgres::monitor::{HoldingTransaction, SlotFigures, Walsender};
+use crate::postgres::replication::quote::literal;
 use crate::primitives::metrics::FailureCount;
 use crate::relay::report::state::{HoldsBack, SinkStatus, State};
 
@@ -104,11 +105,7 @@ pub(super) fn holding(transaction: &HoldingTransaction) -> AlertCause {
     let place = database.as_ref().map_or_else(String::new, |it| format!(" in database `{it}`"));
     let (name, fix) = match (gid, pid) {
         (Some(gid), _) => {
-            let mut quoted = format!("'{}'", gid.replace('\'', "''"));
-            if gid.contains('`') {
-                // A backtick would end the statement's code span.
-                quoted = format!("E{}", quoted.replace('\\', r"\\").replace('`', r"\140"));
-            }
+            let quoted = literal(gid);
             let fix = format!("`ROLLBACK PREPARED {quoted}` (or `COMMIT PREPARED`){place}");
             (format!("the prepared transaction `{gid}`"), Some(fix))
         }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::outbox::Role;
-use crate::primitives::terminal::cut;
+use crate::primitives::terminal::{cut, escape};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_bytes;
 use crate::routing::{Content, RoutedEvent};
@@ -29,6 +29,6 @@ pub(super) fn glance(event: &RoutedEvent, columns: usize) -> String {
     };
     let line = format!("{time}  {kind:COLUMN$} {key:COLUMN$} {payload}");
     // What comes from elsewhere must not move the cursor.
-    let line = line.replace(|c: char| c.is_control(), " ");
-    cut(line.trim_end(), columns) + "\n"
+    let line = line.replace(['\n', '\t'], " ");
+    cut(&escape(line.trim_end()), columns) + "\n"
 }

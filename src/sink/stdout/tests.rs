@@ -126,7 +126,7 @@ fn a_terminal_shows_what_a_person_looks_for() {
     let cut = shown(event(JSONB, Some(br#"{"total": 1}"#)), 58);
     assert_eq!(cut, "03:04:05.000                     order/42           {\"tot…\n");
     assert!(shown(event(BYTEA, Some(b"\x1b[2J")), 200).ends_with(" 4B of binary data\n"));
-    assert!(shown(event(JSONB, Some(b"\"\x1b[2J\n")), 200).ends_with(" \" [2J\n"));
+    assert!(shown(event(JSONB, Some(b"\"\x1b[2J\n")), 200).ends_with(" \"\\u001b[2J\n"));
     assert!(shown(event(JSONB, None), 200).ends_with(" null\n"));
 }
 

@@ -4,7 +4,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use crate::postgres::preflight::{Context, Finding};
 use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::quote::{TableName, dollar_quote, literal};
 use crate::postgres::store::{Stored, relays};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
@@ -109,10 +109,11 @@ fn add_column(table: &str, needs_serial: bool, writers: &[String]) -> String {
         return add;
     }
     // `pg_get_serial_sequence` would give the name, but GRANT takes no expression.
-    format!(
-        "{add}, `DO $$ BEGIN EXECUTE format('GRANT USAGE ON SEQUENCE %s TO {}', \
-         pg_get_serial_sequence('{}', 'seq')); END $$`",
-        writers.join(", ").replace('\'', "''"),
-        table.replace('\'', "''"),
-    )
+    let body = format!(
+        "BEGIN EXECUTE format('GRANT USAGE ON SEQUENCE %s TO %s', pg_get_serial_sequence({}, 'seq'), {}); END",
+        literal(table),
+        literal(&writers.join(", ")),
+    );
+    let quote = dollar_quote(&body);
+    format!("{add}, `DO {quote} {body} {quote}`")
 }

@@ -1,0 +1,82 @@
+//! Names and values stay text in generated SQL, as a real server reads it.
+
+use std::fs;
+
+use pgoutbox::internals::postgres::quote::{TableName, comment, dollar_quote, literal};
+use postgres_protocol::escape::escape_identifier;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use serde_json::json;
+
+use super::*;
+use crate::support::{postgres_client, run_to_end};
+
+on_postgres!(quoted_text_is_read_back_unchanged, names_stay_text_in_the_printed_script);
+
+const PIECES: [&str; 18] = [
+    "a",
+    "1",
+    "ü",
+    " ",
+    "'",
+    "\"",
+    "\\",
+    "`",
+    "\n",
+    "\r",
+    "\u{1b}",
+    "\u{9b}",
+    ";",
+    "--",
+    "/*",
+    "$",
+    "$pgoutbox",
+    "$pgoutbox_$",
+];
+
+async fn quoted_text_is_read_back_unchanged(server: Server) {
+    let database = Database::create(server, "quoted").await;
+    let (sql, mut random) = (database.sql(), StdRng::seed_from_u64(1));
+    for standard in ["on", "off"] {
+        // PostgreSQL 19 no longer allows `off`.
+        sql.run(&format!(
+            "DO $$ BEGIN SET standard_conforming_strings = {standard}; EXCEPTION WHEN feature_not_supported THEN END $$"
+        ))
+        .await;
+        for _ in 0..100 {
+            let count = random.random_range(1..6);
+            let text: String = (0..count).map(|_| *PIECES.choose(&mut random).unwrap()).collect();
+            let (quote, name) = (dollar_quote(&text), escape_identifier(&text));
+            for query in [
+                format!("{}SELECT {}", comment(&text), literal(&text)),
+                format!("SELECT {quote}{text}{quote}"),
+                format!("SELECT json_object_keys(to_json(one)) FROM (SELECT 1 AS {name}) AS one"),
+            ] {
+                assert_eq!(sql.value(&query).await.as_ref(), Some(&text), "{query}");
+            }
+        }
+    }
+}
+
+/// The names contain line ends, quotes and the placeholders of the script's templates.
+async fn names_stay_text_in_the_printed_script(server: Server) {
+    let database = Database::create(server, "names").await;
+    let publication = "p$pgoutbox$ '\nSELECT 1/0; $slot$ public.outbox `\\";
+    let table = "t$pgoutbox$\n); PRIMARY KEY DEFAULT 'insert'";
+    let table = TableName { schema: "public".to_owned(), table: table.to_owned() };
+    let settings = settings(&database)
+        .with("source.postgres.publication", json!(publication))
+        .with("source.postgres.tables", json!([table.sql(), "public.tenant_*"]));
+    let printed = command(&settings, "init", &["--print", "--create-table", "--partitioned"]).await;
+    assert!(printed.success, "{printed:?}");
+    let script = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&script, &printed.stdout).unwrap();
+    let mut psql = postgres_client("psql");
+    psql.args(["-X", "-v", "ON_ERROR_STOP=1", "-d", &database.admin_url(), "-f"])
+        .arg(script.path());
+    spawn_blocking(move || run_to_end(&mut psql)).await.unwrap();
+    let published =
+        database.sql().value("SELECT pubname || tablename FROM pg_publication_tables").await;
+    assert_eq!(published, Some(format!("{publication}{}", table.table)));
+}
