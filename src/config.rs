@@ -48,7 +48,7 @@ mod tests;
 
 use std::hint::black_box;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -119,6 +119,8 @@ pub struct Config {
     pub grace_period: Duration,
     /// Address of the HTTP endpoint; `None` switches it off.
     pub http_listen: Option<SocketAddr>,
+    /// `PGOUTBOX_POD_IP`: where others reach an endpoint that listens on every address.
+    pub pod_ip: Option<IpAddr>,
     /// What a request to it must show if it changes something; `None` allows that only from the same machine.
     pub http_token: Option<Secret>,
     /// The page shows the beginnings of payloads.
@@ -264,8 +266,7 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
     let unmatched =
         [("park", OnUnmatched::Park), ("halt", OnUnmatched::Halt), ("drop", OnUnmatched::Drop)];
     let halt = [("stay", OnHalt::Stay), ("exit", OnHalt::Exit)];
-    let (http_listen, http_token, http_payloads) =
-        fields.read_or("http", "{listen: 127.0.0.1:7432}", http::http)?;
+    let (http_listen, http_token, http_payloads) = fields.read_or("http", "{}", http::http)?;
     let mut config = Config {
         name: fields.read_or("name", "pgoutbox", name)?,
         routes: route::routes(
@@ -279,6 +280,7 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         max_rate: fields.read("max_rate", Field::count)?,
         grace_period: fields.read_or("grace_period", "25s", |f| f.duration(Duration::ZERO))?,
         http_listen,
+        pod_ip: http::pod_ip(root)?,
         http_token,
         http_payloads,
         monitor: fields.read_or("monitor", "{}", monitor::monitor)?,

@@ -1,9 +1,12 @@
 //! `http`: the relay's endpoint for metrics, probes, status and an operator's requests.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::field::Field;
-use super::{ConfigError, Secret};
+use super::{ConfigError, Location, Secret};
+
+/// The address at which probes and Prometheus reach a pod. The Helm chart sets it.
+const POD_IP_VARIABLE: &str = "PGOUTBOX_POD_IP";
 
 /// Address, token, and whether the page shows payloads.
 type Http = (Option<SocketAddr>, Option<Secret>, bool);
@@ -17,13 +20,27 @@ pub(super) fn http(field: &Field<'_>) -> Result<Http, ConfigError> {
     let token = fields.read("token", Field::bearer_token)?;
     let yes_no = [("true", true), ("false", false)];
     let show_payloads = fields.read_or("show_payloads", "false", |f| f.choice(&yes_no))?;
-    Ok((fields.read_or("listen", "127.0.0.1:7432", listen)?, token, show_payloads))
+    // Every address of the pod's family, so that commands and `kubectl port-forward` can still use loopback.
+    let default = match pod_ip(field)? {
+        None => "127.0.0.1:7432",
+        Some(IpAddr::V4(_)) => "0.0.0.0:7432",
+        Some(IpAddr::V6(_)) => "'[::]:7432'",
+    };
+    Ok((fields.read_or("listen", default, listen)?, token, show_payloads))
+}
+
+pub(super) fn pod_ip(field: &Field<'_>) -> Result<Option<IpAddr>, ConfigError> {
+    let text = (field.expander.env)(POD_IP_VARIABLE).filter(|text| !text.is_empty());
+    text.map(|text| text.parse()).transpose().map_err(|_| {
+        let message = format!("environment variable `{POD_IP_VARIABLE}` must be an IP address");
+        ConfigError::invalid(Location::default(), message)
+    })
 }
 
 fn listen(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigError> {
     let must = "must be `off` or an address and port, as in `127.0.0.1:7432`";
     field.parsed(must, |text| match text {
-        "off" => Some(None),
+        "off" | "false" => Some(None),
         address => address.parse().ok().map(Some),
     })
 }
@@ -46,5 +63,20 @@ mod tests {
         let error = read("http: {token: s3 cret}").unwrap_err().to_string();
         assert!(error.contains("`http.token` must contain only visible ASCII"), "{error}");
         assert!(!error.contains("s3"), "{error}");
+    }
+
+    #[test]
+    fn a_pod_listens_on_its_address_family_unless_the_file_names_an_address() {
+        let listen = |http: &str, ip: &str| {
+            let text = format!("source: {{postgres: {{url: x}}}}\n{http}\n");
+            let env = |name: &str| (name == super::POD_IP_VARIABLE).then(|| ip.to_owned());
+            Config::parse(&text, None, &env)
+                .map(|config| config.http_listen.map(|it| it.to_string()))
+        };
+        assert_eq!(listen("", "10.0.0.7").unwrap().unwrap(), "0.0.0.0:7432");
+        assert_eq!(listen("http: {token: a}", "fd00::7").unwrap().unwrap(), "[::]:7432");
+        assert_eq!(listen("http: 127.0.0.1:80", "fd00::7").unwrap().unwrap(), "127.0.0.1:80");
+        assert_eq!(listen("http: false", "fd00::7").unwrap(), None);
+        assert!(listen("", "pod").unwrap_err().to_string().contains("must be an IP address"));
     }
 }

@@ -27,6 +27,8 @@ config:
   parking:
     max_events: 1000000
   grace_period: 1m
+  # Helm reads this as `false`.
+  alerts: {defaults: off}
   http:
     token: ${env:HTTP_TOKEN}
 existingSecret: shop
@@ -52,7 +54,25 @@ networkPolicy:
         matchLabels: {kubernetes.io/metadata.name: monitoring}
   egress:
     - to: [{ipBlock: {cidr: 10.0.0.0/8}}]
+serviceAccount:
+  create: true
+  annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::123456789012:role/shop"}
+podLabels: {azure.workload.identity/use: "true", app.kubernetes.io/name: other}
+podAnnotations: {example.com/owner: shop}
+env:
+  - {name: PGOUTBOX_LOG, value: debug}
+envFrom:
+  - configMapRef: {name: proxy}
+extraVolumes:
+  - {name: ca, configMap: {name: ca}}
+extraVolumeMounts:
+  - {name: ca, mountPath: /etc/ca, readOnly: true}
 podSpec:
+  automountServiceAccountToken: true
+  securityContext: {fsGroup: 10001, runAsNonRoot: false}
+  imagePullSecrets: [{name: mirror}]
+  volumes:
+    - {name: scratch, emptyDir: {}}
   priorityClassName: important
   tolerations:
     - {key: dedicated, operator: Equal, value: messaging, effect: NoSchedule}

@@ -49,6 +49,22 @@ spec:
       app.kubernetes.io/instance: shop
 
 ---
+# Source: pgoutbox/templates/serviceaccount.yaml
+apiVersion: v1
+kind: ServiceAccount
+automountServiceAccountToken: false
+metadata:
+  name: "shop-pgoutbox"
+  labels:
+    app.kubernetes.io/name: pgoutbox
+    app.kubernetes.io/instance: shop
+    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: pgoutbox-0.3.0
+  annotations:
+    eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/shop
+
+---
 # Source: pgoutbox/templates/configmap.yaml
 apiVersion: v1
 kind: ConfigMap
@@ -62,9 +78,10 @@ metadata:
     helm.sh/chart: pgoutbox-0.3.0
 data:
   pgoutbox.yaml: |
+    alerts:
+      defaults: false
     grace_period: 1m
     http:
-      listen: 0.0.0.0:7432
       token: ${env:HTTP_TOKEN}
     name: shop
     parking:
@@ -141,84 +158,114 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: pgoutbox
         app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: pgoutbox
+        azure.workload.identity/use: "true"
       annotations:
-        # A configuration change triggers a rollout.
-        checksum/config: f953cb3e40c4338b8e72ab4c2503546bd269674b328d41cf83d0fbdd22dd4dcb
+        checksum/config: 6608aa34800cde1ac65e256d7064a1b70b5dbe337209432c4a9bfb871bda43ec
+        example.com/owner: shop
     spec:
-      # `grace_period`, and ten seconds to confirm and close.
-      terminationGracePeriodSeconds: 70
-      # Spread replicas across nodes where possible.
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: pgoutbox
-              app.kubernetes.io/instance: shop
-          matchLabelKeys: [pod-template-hash]
-      automountServiceAccountToken: false
+      automountServiceAccountToken: true
+      containers:
+      - args:
+        - run
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        - name: PGOUTBOX_LOG
+          value: debug
+        envFrom:
+        - configMapRef:
+            name: proxy
+        - secretRef:
+            name: shop
+        image: registry.example.com/pgoutbox:1.2.3
+        livenessProbe:
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 10
+          timeoutSeconds: 5
+        name: pgoutbox
+        ports:
+        - containerPort: 7432
+          name: http
+        readinessProbe:
+          httpGet:
+            path: /readyz
+            port: http
+          periodSeconds: 1
+        resources:
+          limits:
+            memory: 128Mi
+          requests:
+            cpu: 50m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        startupProbe:
+          failureThreshold: 60
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 1
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
+        - mountPath: /etc/ca
+          name: ca
+          readOnly: true
       enableServiceLinks: false
       imagePullSecrets:
-        - name: registry
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
-      volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox}
-              - secret: {name: shop}
+      - name: registry
+      - name: mirror
       priorityClassName: important
+      securityContext:
+        fsGroup: 10001
+        runAsGroup: 10001
+        runAsNonRoot: false
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: shop-pgoutbox
+      terminationGracePeriodSeconds: 70
       tolerations:
       - effect: NoSchedule
         key: dedicated
         operator: Equal
         value: messaging
-      containers:
-        - name: pgoutbox
-          args: [run]
-          image: registry.example.com/pgoutbox:1.2.3
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: shop}
-          ports:
-            - {name: http, containerPort: 7432}
-          # Startup normally takes under a second; allow 60 s on a slow node.
-          startupProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 1
-            failureThreshold: 60
-          # Ready when streaming or on standby. The short period speeds up rollouts.
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
-            periodSeconds: 1
-          # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
-          # restart would redeliver all unconfirmed events.
-          livenessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 5
-          resources:
-            limits:
-              memory: 128Mi
-            requests:
-              cpu: 50m
-              memory: 32Mi
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/instance: shop
+            app.kubernetes.io/name: pgoutbox
+        matchLabelKeys:
+        - pod-template-hash
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
+      volumes:
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox
+          - secret:
+              name: shop
+      - configMap:
+          name: ca
+        name: ca
+      - emptyDir: {}
+        name: scratch
 
 ---
 # Source: pgoutbox/templates/prometheus.yaml
@@ -243,18 +290,57 @@ spec:
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
+kind: ServiceAccount
+automountServiceAccountToken: false
+metadata:
+  name: "shop-pgoutbox-drop"
+  labels:
+    app.kubernetes.io/name: pgoutbox
+    app.kubernetes.io/instance: shop
+    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: pgoutbox-0.3.0
+  annotations:
+    eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/shop
+    helm.sh/hook: post-delete
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
+
+---
+# Source: pgoutbox/templates/jobs.yaml
+apiVersion: v1
+kind: ServiceAccount
+automountServiceAccountToken: false
+metadata:
+  name: "shop-pgoutbox-init"
+  labels:
+    app.kubernetes.io/name: pgoutbox
+    app.kubernetes.io/instance: shop
+    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: pgoutbox-0.3.0
+  annotations:
+    eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/shop
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
+
+---
+# Source: pgoutbox/templates/jobs.yaml
+apiVersion: v1
 kind: ConfigMap
 metadata:
   name: shop-pgoutbox-drop
   annotations:
     helm.sh/hook: post-delete
-    helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
 data:
   pgoutbox.yaml: |
+    alerts:
+      defaults: false
     grace_period: 1m
     http:
-      listen: 0.0.0.0:7432
       token: ${env:HTTP_TOKEN}
     name: shop
     parking:
@@ -292,13 +378,14 @@ metadata:
   name: shop-pgoutbox-init
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
-    helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
 data:
   pgoutbox.yaml: |
+    alerts:
+      defaults: false
     grace_period: 1m
     http:
-      listen: 0.0.0.0:7432
       token: ${env:HTTP_TOKEN}
     name: shop
     parking:
@@ -339,46 +426,82 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: other
+        azure.workload.identity/use: "true"
+      annotations:
+        example.com/owner: shop
     spec:
-      restartPolicy: OnFailure
-      automountServiceAccountToken: false
+      automountServiceAccountToken: true
+      containers:
+      - args:
+        - drop
+        - --url
+        - $(ADMIN_URL)
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        - name: PGOUTBOX_LOG
+          value: debug
+        envFrom:
+        - configMapRef:
+            name: proxy
+        - secretRef:
+            name: shop
+        - secretRef:
+            name: shop-admin
+        image: registry.example.com/pgoutbox:1.2.3
+        name: drop
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
+        - mountPath: /etc/ca
+          name: ca
+          readOnly: true
       enableServiceLinks: false
       imagePullSecrets:
-        - name: registry
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
-      volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox-drop}
-              - secret: {name: shop}
+      - name: registry
+      - name: mirror
       priorityClassName: important
+      restartPolicy: Never
+      securityContext:
+        fsGroup: 10001
+        runAsGroup: 10001
+        runAsNonRoot: false
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: shop-pgoutbox-drop
       tolerations:
       - effect: NoSchedule
         key: dedicated
         operator: Equal
         value: messaging
-      containers:
-        - name: drop
-          args: ["drop","--url","$(ADMIN_URL)"]
-          image: registry.example.com/pgoutbox:1.2.3
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: shop}
-            - secretRef: {name: shop-admin}
+      volumes:
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox-drop
+          - secret:
+              name: shop
+      - configMap:
+          name: ca
+        name: ca
+      - emptyDir: {}
+        name: scratch
 
 ---
 # Source: pgoutbox/templates/jobs.yaml
@@ -391,44 +514,81 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: other
+        azure.workload.identity/use: "true"
+      annotations:
+        example.com/owner: shop
     spec:
-      restartPolicy: OnFailure
-      automountServiceAccountToken: false
+      automountServiceAccountToken: true
+      containers:
+      - args:
+        - init
+        - --create-table
+        - --url
+        - $(ADMIN_URL)
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        - name: PGOUTBOX_LOG
+          value: debug
+        envFrom:
+        - configMapRef:
+            name: proxy
+        - secretRef:
+            name: shop
+        - secretRef:
+            name: shop-admin
+        image: registry.example.com/pgoutbox:1.2.3
+        name: init
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
+        - mountPath: /etc/ca
+          name: ca
+          readOnly: true
       enableServiceLinks: false
       imagePullSecrets:
-        - name: registry
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
-      volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox-init}
-              - secret: {name: shop}
+      - name: registry
+      - name: mirror
       priorityClassName: important
+      restartPolicy: Never
+      securityContext:
+        fsGroup: 10001
+        runAsGroup: 10001
+        runAsNonRoot: false
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: shop-pgoutbox-init
       tolerations:
       - effect: NoSchedule
         key: dedicated
         operator: Equal
         value: messaging
-      containers:
-        - name: init
-          args: ["init","--create-table","--url","$(ADMIN_URL)"]
-          image: registry.example.com/pgoutbox:1.2.3
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: shop}
-            - secretRef: {name: shop-admin}
+      volumes:
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox-init
+          - secret:
+              name: shop
+      - configMap:
+          name: ca
+        name: ca
+      - emptyDir: {}
+        name: scratch
 

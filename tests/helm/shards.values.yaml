@@ -1,5 +1,6 @@
-# Three shards, with every hook.
-config:
+# Three shards, with every hook, and text that Helm would change if it were a map.
+config: |
+  # "Quotes", \backslashes, {{ braces }} and ümlauts stay.
   source:
     postgres:
       url: postgres://relay@db.example.com/shop?sslmode=verify-full
@@ -9,7 +10,11 @@ config:
     events:
       kafka:
         brokers: [kafka.example.com:9092]
+  routes:
+    - match: {aggregate_type: [NO, 0123, 1.10]}
+  grace_period: 5s
 existingSecret: shop
+serviceAccount: {name: existing}
 shards: 3
 init:
   enabled: true

@@ -80,19 +80,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: pgoutbox-0.3.0
 data:
-  pgoutbox.yaml: |
-    http:
-      listen: 0.0.0.0:7432
-    sinks:
-      events:
-        kafka:
-          brokers:
-          - kafka.example.com:9092
-    source:
-      postgres:
-        password: ${env:PGPASSWORD}
-        slot: shop
-        url: postgres://relay@db.example.com/shop?sslmode=verify-full
+  pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
 
 ---
 # Source: pgoutbox/templates/prometheus.yaml
@@ -143,80 +131,96 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: pgoutbox
         app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: pgoutbox
         pgoutbox/shard: "0"
       annotations:
-        # A configuration change triggers a rollout.
-        checksum/config: 83db9ed8beab329a41876bd58d67814a2020eba79e1018d0cdddfd0b85daa7fc
+        checksum/config: 3524a209d046783bcadd6ecc5115d7c9da1d7b6b96c4eff22348ab396f1c916a
     spec:
-      # `grace_period`, and ten seconds to confirm and close.
-      terminationGracePeriodSeconds: 35
-      # Spread replicas across nodes where possible.
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: pgoutbox
-              app.kubernetes.io/instance: shop
-              pgoutbox/shard: "0"
-          matchLabelKeys: [pod-template-hash]
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - run
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        - name: PGOUTBOX_SHARDS
+          value: "3"
+        - name: PGOUTBOX_SHARD
+          value: "0"
+        envFrom:
+        - secretRef:
+            name: shop
+        image: pgoutbox:0.3.0
+        livenessProbe:
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 10
+          timeoutSeconds: 5
+        name: pgoutbox
+        ports:
+        - containerPort: 7432
+          name: http
+        readinessProbe:
+          httpGet:
+            path: /readyz
+            port: http
+          periodSeconds: 1
+        resources:
+          limits:
+            memory: 128Mi
+          requests:
+            cpu: 50m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        startupProbe:
+          failureThreshold: 60
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 1
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
       enableServiceLinks: false
       securityContext:
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: existing
+      terminationGracePeriodSeconds: 15
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/instance: shop
+            app.kubernetes.io/name: pgoutbox
+            pgoutbox/shard: "0"
+        matchLabelKeys:
+        - pod-template-hash
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
       volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox}
-              - secret: {name: shop}
-      containers:
-        - name: pgoutbox
-          args: [run]
-          image: pgoutbox:0.3.0
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-            - {name: PGOUTBOX_SHARDS, value: "3"}
-            - {name: PGOUTBOX_SHARD, value: "0"}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: shop}
-          ports:
-            - {name: http, containerPort: 7432}
-          # Startup normally takes under a second; allow 60 s on a slow node.
-          startupProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 1
-            failureThreshold: 60
-          # Ready when streaming or on standby. The short period speeds up rollouts.
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
-            periodSeconds: 1
-          # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
-          # restart would redeliver all unconfirmed events.
-          livenessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 5
-          resources:
-            limits:
-              memory: 128Mi
-            requests:
-              cpu: 50m
-              memory: 32Mi
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox
+          - secret:
+              name: shop
 
 ---
 # Source: pgoutbox/templates/deployment.yaml
@@ -245,80 +249,96 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: pgoutbox
         app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: pgoutbox
         pgoutbox/shard: "1"
       annotations:
-        # A configuration change triggers a rollout.
-        checksum/config: 83db9ed8beab329a41876bd58d67814a2020eba79e1018d0cdddfd0b85daa7fc
+        checksum/config: 3524a209d046783bcadd6ecc5115d7c9da1d7b6b96c4eff22348ab396f1c916a
     spec:
-      # `grace_period`, and ten seconds to confirm and close.
-      terminationGracePeriodSeconds: 35
-      # Spread replicas across nodes where possible.
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: pgoutbox
-              app.kubernetes.io/instance: shop
-              pgoutbox/shard: "1"
-          matchLabelKeys: [pod-template-hash]
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - run
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        - name: PGOUTBOX_SHARDS
+          value: "3"
+        - name: PGOUTBOX_SHARD
+          value: "1"
+        envFrom:
+        - secretRef:
+            name: shop
+        image: pgoutbox:0.3.0
+        livenessProbe:
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 10
+          timeoutSeconds: 5
+        name: pgoutbox
+        ports:
+        - containerPort: 7433
+          name: http
+        readinessProbe:
+          httpGet:
+            path: /readyz
+            port: http
+          periodSeconds: 1
+        resources:
+          limits:
+            memory: 128Mi
+          requests:
+            cpu: 50m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        startupProbe:
+          failureThreshold: 60
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 1
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
       enableServiceLinks: false
       securityContext:
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: existing
+      terminationGracePeriodSeconds: 15
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/instance: shop
+            app.kubernetes.io/name: pgoutbox
+            pgoutbox/shard: "1"
+        matchLabelKeys:
+        - pod-template-hash
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
       volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox}
-              - secret: {name: shop}
-      containers:
-        - name: pgoutbox
-          args: [run]
-          image: pgoutbox:0.3.0
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-            - {name: PGOUTBOX_SHARDS, value: "3"}
-            - {name: PGOUTBOX_SHARD, value: "1"}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: shop}
-          ports:
-            - {name: http, containerPort: 7433}
-          # Startup normally takes under a second; allow 60 s on a slow node.
-          startupProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 1
-            failureThreshold: 60
-          # Ready when streaming or on standby. The short period speeds up rollouts.
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
-            periodSeconds: 1
-          # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
-          # restart would redeliver all unconfirmed events.
-          livenessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 5
-          resources:
-            limits:
-              memory: 128Mi
-            requests:
-              cpu: 50m
-              memory: 32Mi
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox
+          - secret:
+              name: shop
 
 ---
 # Source: pgoutbox/templates/deployment.yaml
@@ -347,80 +367,96 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: pgoutbox
         app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: pgoutbox
         pgoutbox/shard: "2"
       annotations:
-        # A configuration change triggers a rollout.
-        checksum/config: 83db9ed8beab329a41876bd58d67814a2020eba79e1018d0cdddfd0b85daa7fc
+        checksum/config: 3524a209d046783bcadd6ecc5115d7c9da1d7b6b96c4eff22348ab396f1c916a
     spec:
-      # `grace_period`, and ten seconds to confirm and close.
-      terminationGracePeriodSeconds: 35
-      # Spread replicas across nodes where possible.
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: pgoutbox
-              app.kubernetes.io/instance: shop
-              pgoutbox/shard: "2"
-          matchLabelKeys: [pod-template-hash]
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - run
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        - name: PGOUTBOX_SHARDS
+          value: "3"
+        - name: PGOUTBOX_SHARD
+          value: "2"
+        envFrom:
+        - secretRef:
+            name: shop
+        image: pgoutbox:0.3.0
+        livenessProbe:
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 10
+          timeoutSeconds: 5
+        name: pgoutbox
+        ports:
+        - containerPort: 7434
+          name: http
+        readinessProbe:
+          httpGet:
+            path: /readyz
+            port: http
+          periodSeconds: 1
+        resources:
+          limits:
+            memory: 128Mi
+          requests:
+            cpu: 50m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        startupProbe:
+          failureThreshold: 60
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 1
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
       enableServiceLinks: false
       securityContext:
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: existing
+      terminationGracePeriodSeconds: 15
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/instance: shop
+            app.kubernetes.io/name: pgoutbox
+            pgoutbox/shard: "2"
+        matchLabelKeys:
+        - pod-template-hash
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
       volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox}
-              - secret: {name: shop}
-      containers:
-        - name: pgoutbox
-          args: [run]
-          image: pgoutbox:0.3.0
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-            - {name: PGOUTBOX_SHARDS, value: "3"}
-            - {name: PGOUTBOX_SHARD, value: "2"}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: shop}
-          ports:
-            - {name: http, containerPort: 7434}
-          # Startup normally takes under a second; allow 60 s on a slow node.
-          startupProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 1
-            failureThreshold: 60
-          # Ready when streaming or on standby. The short period speeds up rollouts.
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
-            periodSeconds: 1
-          # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
-          # restart would redeliver all unconfirmed events.
-          livenessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 5
-          resources:
-            limits:
-              memory: 128Mi
-            requests:
-              cpu: 50m
-              memory: 32Mi
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox
+          - secret:
+              name: shop
 
 ---
 # Source: pgoutbox/templates/prometheus.yaml
@@ -449,22 +485,10 @@ metadata:
   name: shop-pgoutbox-drop
   annotations:
     helm.sh/hook: post-delete
-    helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
 data:
-  pgoutbox.yaml: |
-    http:
-      listen: 0.0.0.0:7432
-    sinks:
-      events:
-        kafka:
-          brokers:
-          - kafka.example.com:9092
-    source:
-      postgres:
-        password: ${env:PGPASSWORD}
-        slot: shop
-        url: postgres://relay@db.example.com/shop?sslmode=verify-full
+  pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
 
 ---
 # Source: pgoutbox/templates/jobs.yaml
@@ -474,22 +498,10 @@ metadata:
   name: shop-pgoutbox-init
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
-    helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
 data:
-  pgoutbox.yaml: |
-    http:
-      listen: 0.0.0.0:7432
-    sinks:
-      events:
-        kafka:
-          brokers:
-          - kafka.example.com:9092
-    source:
-      postgres:
-        password: ${env:PGPASSWORD}
-        slot: shop
-        url: postgres://relay@db.example.com/shop?sslmode=verify-full
+  pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
 
 ---
 # Source: pgoutbox/templates/jobs.yaml
@@ -499,22 +511,10 @@ metadata:
   name: shop-pgoutbox-reshard
   annotations:
     helm.sh/hook: pre-upgrade
-    helm.sh/hook-weight: "-3"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-3"
 data:
-  pgoutbox.yaml: |
-    http:
-      listen: 0.0.0.0:7432
-    sinks:
-      events:
-        kafka:
-          brokers:
-          - kafka.example.com:9092
-    source:
-      postgres:
-        password: ${env:PGPASSWORD}
-        slot: shop
-        url: postgres://relay@db.example.com/shop?sslmode=verify-full
+  pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
 
 ---
 # Source: pgoutbox/templates/jobs.yaml
@@ -528,38 +528,55 @@ metadata:
 spec:
   template:
     spec:
-      restartPolicy: OnFailure
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - drop
+        - --url
+        - $(ADMIN_URL)
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        - name: PGOUTBOX_SHARDS
+          value: "3"
+        envFrom:
+        - secretRef:
+            name: shop
+        - secretRef:
+            name: shop-admin
+        image: pgoutbox:0.3.0
+        name: drop
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
       enableServiceLinks: false
+      restartPolicy: Never
       securityContext:
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: existing
       volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox-drop}
-              - secret: {name: shop}
-      containers:
-        - name: drop
-          args: ["drop","--url","$(ADMIN_URL)"]
-          image: pgoutbox:0.3.0
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-            - {name: PGOUTBOX_SHARDS, value: "3"}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: shop}
-            - secretRef: {name: shop-admin}
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox-drop
+          - secret:
+              name: shop
 
 ---
 # Source: pgoutbox/templates/jobs.yaml
@@ -573,38 +590,55 @@ metadata:
 spec:
   template:
     spec:
-      restartPolicy: OnFailure
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - init
+        - --url
+        - $(ADMIN_URL)
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        - name: PGOUTBOX_SHARDS
+          value: "3"
+        envFrom:
+        - secretRef:
+            name: shop
+        - secretRef:
+            name: shop-admin
+        image: pgoutbox:0.3.0
+        name: init
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
       enableServiceLinks: false
+      restartPolicy: Never
       securityContext:
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: existing
       volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox-init}
-              - secret: {name: shop}
-      containers:
-        - name: init
-          args: ["init","--url","$(ADMIN_URL)"]
-          image: pgoutbox:0.3.0
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-            - {name: PGOUTBOX_SHARDS, value: "3"}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: shop}
-            - secretRef: {name: shop-admin}
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox-init
+          - secret:
+              name: shop
 
 ---
 # Source: pgoutbox/templates/jobs.yaml
@@ -619,36 +653,55 @@ metadata:
 spec:
   template:
     spec:
-      restartPolicy: OnFailure
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - reshard
+        - --to
+        - "3"
+        - --url
+        - $(ADMIN_URL)
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        - name: PGOUTBOX_SHARDS
+          value: "3"
+        envFrom:
+        - secretRef:
+            name: shop
+        - secretRef:
+            name: shop-admin
+        image: pgoutbox:0.3.0
+        name: reshard
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
       enableServiceLinks: false
+      restartPolicy: Never
       securityContext:
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: existing
       volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox-reshard}
-              - secret: {name: shop}
-      containers:
-        - name: reshard
-          args: ["reshard","--to","3","--url","$(ADMIN_URL)"]
-          image: pgoutbox:0.3.0
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-            - {name: PGOUTBOX_SHARDS, value: "3"}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: shop}
-            - secretRef: {name: shop-admin}
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox-reshard
+          - secret:
+              name: shop
 

@@ -1,5 +1,5 @@
 # What README.md of the chart begins with.
-config:
+config: |
   source:
     postgres:
       url: postgres://relay@db.example.com/shop?sslmode=verify-full

@@ -32,19 +32,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: pgoutbox-0.3.0
 data:
-  pgoutbox.yaml: |
-    http:
-      listen: 0.0.0.0:7432
-    sinks:
-      events:
-        kafka:
-          brokers:
-          - kafka.example.com:9092
-    source:
-      postgres:
-        password: ${env:PGPASSWORD}
-        slot: pgoutbox
-        url: postgres://relay@db.example.com/shop?sslmode=verify-full
+  pgoutbox.yaml: "source:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: pgoutbox\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\n"
 
 ---
 # Source: pgoutbox/templates/deployment.yaml
@@ -71,73 +59,86 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: pgoutbox
         app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: pgoutbox
       annotations:
-        # A configuration change triggers a rollout.
-        checksum/config: 91986db4a8c6dc4e69c30168258021a1cbb205089257668d6a7ba2bc020051d8
+        checksum/config: d47b93b200973927f0a9794aa12db9695f20dd282e28a39f2d4876e7bcb22f71
     spec:
-      # `grace_period`, and ten seconds to confirm and close.
-      terminationGracePeriodSeconds: 35
-      # Spread replicas across nodes where possible.
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: pgoutbox
-              app.kubernetes.io/instance: shop
-          matchLabelKeys: [pod-template-hash]
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - run
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        envFrom:
+        - secretRef:
+            name: pgoutbox
+        image: pgoutbox:0.3.0
+        livenessProbe:
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 10
+          timeoutSeconds: 5
+        name: pgoutbox
+        ports:
+        - containerPort: 7432
+          name: http
+        readinessProbe:
+          httpGet:
+            path: /readyz
+            port: http
+          periodSeconds: 1
+        resources:
+          limits:
+            memory: 128Mi
+          requests:
+            cpu: 50m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        startupProbe:
+          failureThreshold: 60
+          httpGet:
+            path: /livez
+            port: http
+          periodSeconds: 1
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
       enableServiceLinks: false
       securityContext:
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      terminationGracePeriodSeconds: 35
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/instance: shop
+            app.kubernetes.io/name: pgoutbox
+        matchLabelKeys:
+        - pod-template-hash
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
       volumes:
-        # Relative paths resolve in this directory, so `${file:ca.crt}` reads a key of the Secret.
-        - name: config
-          projected:
-            sources:
-              - configMap: {name: shop-pgoutbox}
-              - secret: {name: pgoutbox}
-      containers:
-        - name: pgoutbox
-          args: [run]
-          image: pgoutbox:0.3.0
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-            - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
-          volumeMounts:
-            - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
-          envFrom:
-            - secretRef: {name: pgoutbox}
-          ports:
-            - {name: http, containerPort: 7432}
-          # Startup normally takes under a second; allow 60 s on a slow node.
-          startupProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 1
-            failureThreshold: 60
-          # Ready when streaming or on standby. The short period speeds up rollouts.
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
-            periodSeconds: 1
-          # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
-          # restart would redeliver all unconfirmed events.
-          livenessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 5
-          resources:
-            limits:
-              memory: 128Mi
-            requests:
-              cpu: 50m
-              memory: 32Mi
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox
+          - secret:
+              name: pgoutbox

@@ -1,5 +1,7 @@
 # Relay configuration (docs/configuration.md). `slot` is required: the replicas share it.
-config: {}
+# Text reaches the relay unchanged: use `config: |` or `--set-file config=pgoutbox.yaml`. A map also works.
+# config: |
+#   source: …
 
 # Secret with credentials for `config`. Each key is available as ${env:KEY} and ${file:KEY}.
 existingSecret: ""
@@ -46,5 +48,23 @@ networkPolicy:
   from: []
   egress: []
 
-# Extra pod spec fields, such as nodeSelector, tolerations and priorityClassName.
+# The remaining values apply to the pods of relays and hooks.
+
+# With `create`, the chart creates NAME for the relays, and NAME-init, NAME-reshard and NAME-drop for the hooks.
+# Otherwise `name` selects an existing ServiceAccount for all pods.
+serviceAccount:
+  create: false
+  name: ""
+  annotations: {}
+
+podLabels: {}
+podAnnotations: {}
+
+# Lists in Kubernetes' format, added to the chart's own entries.
+env: []
+envFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# Merged into the pod spec: nodeSelector, tolerations, securityContext and so on.
 podSpec: {}

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, info, warn};
 
-use super::rule::{Alert, Labels};
+use super::rule::{Alert, Labels, generator_url};
 use crate::config::{Config, ReceiverConfig, ReceiverKind};
 use crate::net::http_client::Peer;
 use crate::primitives::backoff::Pauses;
@@ -135,8 +135,8 @@ fn for_alertmanager(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value
             "startsAt": alert.starts_at,
             "endsAt": alert.ends_at.unwrap_or(Timestamp::from_micros(end)),
         });
-        match config.http_listen {
-            Some(listen) => with(postable, "generatorURL", &format!("http://{listen}/alerts")),
+        match generator_url(config) {
+            Some(url) => with(postable, "generatorURL", &url),
             None => postable,
         }
     });

@@ -6,6 +6,7 @@
 //! unknown keeps a firing alert, and makes a pending one start again.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::Serialize;
@@ -69,6 +70,17 @@ fn instance(config: &Config) -> String {
         Some(listen) => format!("{}:{}", host::name(), listen.port()),
         None => host::name(),
     }
+}
+
+/// Where a reader of an alert finds this relay's `/alerts`.
+pub(super) fn generator_url(config: &Config) -> Option<String> {
+    let listen = config.http_listen?;
+    let authority = match config.pod_ip {
+        _ if !listen.ip().is_unspecified() => listen.to_string(),
+        Some(ip) => SocketAddr::new(ip, listen.port()).to_string(),
+        None => instance(config),
+    };
+    Some(format!("http://{authority}/alerts"))
 }
 
 /// Lets alerts that have been firing under another configuration continue. Those without the same

@@ -4,4 +4,4 @@ metadata:
   name: {{ include "pgoutbox.name" . }}
   labels: {{- include "pgoutbox.labels" . | nindent 4 }}
 data:
-  pgoutbox.yaml: | {{- include "pgoutbox.config" . | nindent 4 }}
+  pgoutbox.yaml: {{ include "pgoutbox.config.value" . }}

@@ -1,3 +1,42 @@
+{{- /* A relay's pod before `podSpec` is merged; takes (root, index). */}}
+{{- define "pgoutbox.relay" -}}
+{{- $root := index . 0 -}}
+{{- $index := index . 1 -}}
+# `grace_period`, and ten seconds to confirm and close.
+terminationGracePeriodSeconds: {{ include "pgoutbox.grace" $root }}
+# Spread replicas across nodes where possible.
+topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: kubernetes.io/hostname
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      matchLabels: {{- include "pgoutbox.shard.selector" . | nindent 8 }}
+    matchLabelKeys: [pod-template-hash]
+{{ include "pgoutbox.pod" (list $root (include "pgoutbox.name" $root) (include "pgoutbox.serviceAccount.name" $root)) }}
+containers:
+  - name: pgoutbox
+    args: [run]
+    {{- include "pgoutbox.container" (list $root (list $root.Values.existingSecret) $index) | nindent 4 }}
+    ports:
+      - {name: http, containerPort: {{ add 7432 $index }}}
+    # Startup normally takes under a second; allow 60 s on a slow node.
+    startupProbe:
+      httpGet: {path: /livez, port: http}
+      periodSeconds: 1
+      failureThreshold: 60
+    # Ready when streaming or on standby. The short period speeds up rollouts.
+    readinessProbe:
+      httpGet: {path: /readyz, port: http}
+      periodSeconds: 1
+    # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
+    # restart would redeliver all unconfirmed events.
+    livenessProbe:
+      httpGet: {path: /livez, port: http}
+      periodSeconds: 10
+      timeoutSeconds: 5
+    resources: {{- toYaml $root.Values.resources | nindent 6 }}
+{{- end }}
+
 {{- range $index := until (int .Values.shards) }}
 {{- $shard := list $ $index }}
 ---
@@ -16,46 +55,9 @@ spec:
     matchLabels: {{- include "pgoutbox.shard.selector" $shard | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "pgoutbox.shard.selector" $shard | nindent 8 }}
-      annotations:
-        # A configuration change triggers a rollout.
-        checksum/config: {{ include "pgoutbox.config" $ | sha256sum }}
-    spec:
-      # `grace_period`, and ten seconds to confirm and close.
-      terminationGracePeriodSeconds: {{ include "pgoutbox.grace" $ }}
-      # Spread replicas across nodes where possible.
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "pgoutbox.shard.selector" $shard | nindent 14 }}
-          matchLabelKeys: [pod-template-hash]
-      {{- include "pgoutbox.pod" (list $ (include "pgoutbox.name" $)) | nindent 6 }}
-      containers:
-        - name: pgoutbox
-          args: [run]
-          {{- include "pgoutbox.container" $shard | nindent 10 }}
-          {{- with $.Values.existingSecret }}
-          envFrom:
-            - secretRef: {name: {{ . }}}
-          {{- end }}
-          ports:
-            - {name: http, containerPort: {{ add 7432 $index }}}
-          # Startup normally takes under a second; allow 60 s on a slow node.
-          startupProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 1
-            failureThreshold: 60
-          # Ready when streaming or on standby. The short period speeds up rollouts.
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
-            periodSeconds: 1
-          # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
-          # restart would redeliver all unconfirmed events.
-          livenessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 5
-          resources: {{- toYaml $.Values.resources | nindent 12 }}
+      labels: {{- merge (include "pgoutbox.shard.selector" $shard | fromYaml) $.Values.podLabels | toYaml | nindent 8 }}
+      {{- /* A configuration change triggers a rollout. */}}
+      {{- $checksum := dict "checksum/config" (include "pgoutbox.config" $ | sha256sum) }}
+      annotations: {{- merge $checksum $.Values.podAnnotations | toYaml | nindent 8 }}
+    spec: {{- include "pgoutbox.merged" (list $ (include "pgoutbox.relay" $shard)) | nindent 6 }}
 {{- end }}

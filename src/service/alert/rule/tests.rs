@@ -269,3 +269,11 @@ fn replicas_have_their_own_instance_label_unless_one_is_configured() {
     config.alerts.labels.insert("instance".to_owned(), "shared".to_owned());
     assert_eq!(instance(&config), "shared");
 }
+
+#[test]
+fn the_generator_url_never_has_a_wildcard_address() {
+    let mut config = Config { http_listen: "0.0.0.0:80".parse().ok(), ..config() };
+    assert_eq!(generator_url(&config).unwrap(), format!("http://{}:80/alerts", host::name()));
+    config.pod_ip = "fd00::7".parse().ok();
+    assert_eq!(generator_url(&config).unwrap(), "http://[fd00::7]:80/alerts");
+}

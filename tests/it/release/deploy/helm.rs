@@ -112,6 +112,7 @@ fn the_relay_takes_the_configuration_of_each_config_map() {
             let output = Command::new(env!("CARGO_BIN_EXE_pgoutbox"))
                 .args(["config", "show"])
                 .env("PGOUTBOX_CONFIG", file)
+                .env("PGOUTBOX_POD_IP", "fd00::7")
                 .envs(["PGPASSWORD", "AMQP_PASSWORD", "HTTP_TOKEN"].map(|name| (name, "secret")))
                 .output()
                 .unwrap();
@@ -119,7 +120,7 @@ fn the_relay_takes_the_configuration_of_each_config_map() {
             assert!(output.status.success(), "{name}: {errors}");
             let shown = String::from_utf8(output.stdout).unwrap();
             let shown: Value = serde_saphyr::from_str(&shown).unwrap();
-            assert_eq!(shown["http"]["listen"], "0.0.0.0:7432");
+            assert_eq!(shown["http"]["listen"], "[::]:7432");
         }
     }
 }
@@ -127,7 +128,7 @@ fn the_relay_takes_the_configuration_of_each_config_map() {
 /// After `grace_period` the relay still confirms, and closes its connections.
 #[test]
 fn a_pod_has_the_time_that_its_relay_takes_to_stop() {
-    for (name, grace) in [("small", 25), ("full", 60)] {
+    for (name, grace) in [("small", 25), ("full", 60), ("shards", 5)] {
         let seconds =
             &deployment(name)["spec"]["template"]["spec"]["terminationGracePeriodSeconds"];
         assert_eq!(*seconds, grace + 10, "{name}");
@@ -173,4 +174,68 @@ fn an_upgrade_reshards_before_init() {
     };
     assert!(weight("ConfigMap", "reshard") < weight("Job", "reshard"));
     assert!(weight("Job", "reshard") < weight("Job", "init"));
+}
+
+#[test]
+fn a_configuration_given_as_text_is_unchanged() {
+    let values: Value = serde_saphyr::from_str(&read("tests/helm/shards.values.yaml")).unwrap();
+    for name in ["shop-pgoutbox", "shop-pgoutbox-init"] {
+        assert_eq!(sharded("ConfigMap", name)["data"]["pgoutbox.yaml"], values["config"]);
+    }
+}
+
+#[test]
+fn pod_values_are_added_to_those_of_relays_and_hooks() {
+    let objects = objects("full");
+    let workloads: Vec<_> =
+        objects.iter().filter(|it| it["spec"]["template"].is_object()).collect();
+    assert_eq!(workloads.len(), 3);
+    let names = |list: &Value| -> Value {
+        list.as_array().unwrap().iter().map(|it| it["name"].clone()).collect()
+    };
+    for workload in workloads {
+        let (template, container) = (&workload["spec"]["template"], container(workload));
+        let pod = &template["spec"];
+        assert_eq!(template["metadata"]["labels"]["azure.workload.identity/use"], "true");
+        assert_eq!(template["metadata"]["annotations"]["example.com/owner"], "shop");
+        assert_eq!(pod["securityContext"]["fsGroup"], 10001);
+        assert_eq!(pod["securityContext"]["runAsUser"], 10001);
+        assert_eq!(pod["securityContext"]["runAsNonRoot"], false);
+        assert_eq!(names(&pod["volumes"]), json!(["config", "ca", "scratch"]));
+        assert_eq!(names(&pod["imagePullSecrets"]), json!(["registry", "mirror"]));
+        assert_eq!(names(&container["volumeMounts"]), json!(["config", "ca"]));
+        assert_eq!(
+            names(&container["env"]),
+            json!(["PGOUTBOX_CONFIG", "PGOUTBOX_POD_IP", "PGOUTBOX_LOG"])
+        );
+        assert_eq!(container["envFrom"][0]["configMapRef"]["name"], "proxy");
+        assert_eq!(container["envFrom"][1]["secretRef"]["name"], "shop");
+        let is_job = workload["kind"] == "Job";
+        assert_eq!(container["envFrom"][2]["secretRef"]["name"] == "shop-admin", is_job);
+        assert_eq!(pod["restartPolicy"] == "Never", is_job);
+
+        // A hook's account must exist while the hook runs.
+        let is_own = |it: &&Value| {
+            it["kind"] == "ServiceAccount" && it["metadata"]["name"] == pod["serviceAccountName"]
+        };
+        let annotations = &objects.iter().find(is_own).unwrap()["metadata"]["annotations"];
+        assert_eq!(
+            annotations["helm.sh/hook"],
+            workload["metadata"]["annotations"]["helm.sh/hook"]
+        );
+        assert!(annotations["eks.amazonaws.com/role-arn"].is_string());
+    }
+    let labels = &deployment("full")["spec"]["template"]["metadata"]["labels"];
+    assert_eq!(
+        labels["app.kubernetes.io/name"], "pgoutbox",
+        "the selector's labels cannot be replaced"
+    );
+}
+
+#[test]
+fn an_existing_service_account_serves_relays_and_hooks() {
+    for workload in [deployment("shards"), sharded("Job", "shop-pgoutbox-init")] {
+        assert_eq!(workload["spec"]["template"]["spec"]["serviceAccountName"], "existing");
+    }
+    assert!(objects("shards").iter().all(|it| it["kind"] != "ServiceAccount"));
 }
