@@ -220,7 +220,8 @@ fn refused(name: &str) -> Option<&'static str> {
         _ if kafka_token::is_refused(name) => {
             "tokens are obtained with `token_command` or OAuth client credentials"
         }
-        _ => return None,
+        // librdkafka removes this prefix from a name that it does not know.
+        _ => return name.strip_prefix("topic.").and_then(refused),
     })
 }
 

@@ -123,7 +123,8 @@ impl KafkaSink {
         }
         let (topic, partition) = partition::parts(lane);
         let Some(topic) = self.topics.at(topic) else { return false };
-        if let Some(failure) = self.refusal(topic, partition, event) {
+        let size = size(event);
+        if let Some(failure) = self.refusal(topic, partition, event, size) {
             self.reject(id, failure);
             return true;
         }
@@ -138,9 +139,7 @@ impl KafkaSink {
         match send(producer, id, event, &topic.name, partition) {
             Ok(()) => {
                 self.is_given_back = false;
-                if let Some(flow) = topic.lock().flows.get_mut(partition as usize) {
-                    flow.sent += 1;
-                }
+                topic.lock().on_sent(partition as usize, size);
                 if self.shared.rests.swap(false, Ordering::SeqCst) {
                     self.driver.unpark();
                 }
@@ -153,19 +152,25 @@ impl KafkaSink {
             // The client's own limit: it has not taken the event.
             Err(Code::MessageSizeTooLarge) => {
                 drop(in_force);
-                self.reject(id, error::too_large_for_client(size(event)));
+                self.reject(id, error::too_large_for_client(size));
                 true
             }
             Err(code) => {
-                producer.context().fail(Failed { id, lane, code, size: size(event) });
+                producer.context().fail(Failed { id, lane, code, size });
                 false
             }
         }
     }
 
     /// Why the event cannot go to this partition, as far as that is known without asking a broker.
-    fn refusal(&self, topic: &Topic, partition: u32, event: &RoutedEvent) -> Option<Failure> {
-        let (size, site) = (size(event), &self.shared.site);
+    fn refusal(
+        &self,
+        topic: &Topic,
+        partition: u32,
+        event: &RoutedEvent,
+        size: usize,
+    ) -> Option<Failure> {
+        let site = &self.shared.site;
         let mut state = topic.lock();
         let partitions = state.flows.len();
         if event.partition.is_some() && partition as usize >= partitions {
@@ -185,6 +190,7 @@ impl KafkaSink {
                 Some(site.poison(&topic.name, Code::MessageSizeTooLarge, size, limit))
             }
             Fit::Unsure => Some(site.unsure(&topic.name, size)),
+            Fit::Unanswered => Some(site.unanswered(&topic.name, size)),
         }
     }
 

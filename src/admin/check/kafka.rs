@@ -88,8 +88,8 @@ fn out_of_reach(
             false => Finding::warning(subject, message),
         };
         Some(finding.fix(format!(
-            "set `advertised.listeners` of broker {id} to an address that is reachable from this \
-             host; if `{address}` is correct, check DNS and firewalls"
+            "start broker {id} if it is down; if it is running, check DNS and firewalls, or set its \
+             `advertised.listeners` to an address that is reachable from this host"
         )))
     };
     brokers.iter().filter_map(finding).collect()
@@ -112,9 +112,9 @@ mod tests {
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
         insta::assert_snapshot!(lines.join("\n"), @"
         error    sink `events`: broker 2 advertises the address `b2:9092`, which is unreachable from this host: Connection refused
-                 fix: set `advertised.listeners` of broker 2 to an address that is reachable from this host; if `b2:9092` is correct, check DNS and firewalls
+                 fix: start broker 2 if it is down; if it is running, check DNS and firewalls, or set its `advertised.listeners` to an address that is reachable from this host
         warning  sink `events`: broker 3 advertises the address `b3:9092`, which is unreachable from this host: Connection refused
-                 fix: set `advertised.listeners` of broker 3 to an address that is reachable from this host; if `b3:9092` is correct, check DNS and firewalls
+                 fix: start broker 3 if it is down; if it is running, check DNS and firewalls, or set its `advertised.listeners` to an address that is reachable from this host
         ");
         assert_eq!(out_of_reach("sink `events`", &brokers, None).len(), 2);
     }

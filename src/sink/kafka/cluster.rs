@@ -104,12 +104,12 @@ pub async fn cluster(
 ) -> Result<Cluster, Failure> {
     let properties = properties::client(config, client_id, true);
     let (runtime, create_topics) = (Handle::current(), config.create_topics.clone());
+    let site = Site::of(config);
     let token = token::get(config).await?;
     blocking(move || {
         let admin = Admin::new(&properties, runtime);
         let admin = admin.map_err(|error| error::creation(&error))?;
         token.iter().for_each(|token| token.hand_to(admin.client.inner()));
-        let site = Site::of(&properties);
         let cluster = ask(&admin, &site, topics).map_err(|error| {
             let code = error::code(&error);
             Failure::transient(format!("brokers `{}` are not responding: {code}", site.brokers))

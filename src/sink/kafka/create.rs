@@ -95,7 +95,7 @@ impl Site {
     fn uncreated(&self, topic: &str, code: Code, size: impl FnOnce() -> usize) -> Failure {
         let (why, fix) = match code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
-                ("not authorized", format!("`{}`", self.allow_on(topic, &["Create"])))
+                ("not authorized", self.allow_on(topic, &["Create"]))
             }
             Code::InvalidReplicationFactor => (
                 "the replication factor exceeds the number of brokers",

@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
-use rdkafka::config::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use super::failures::is_size;
+use super::size::MAX_REQUEST;
+use crate::config::{KafkaConfig, TokenSource};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::shell;
 
@@ -79,15 +80,19 @@ pub struct Site {
     pub user: Option<String>,
     /// We log in with a token.
     pub has_token: bool,
+    /// Access is granted by an IAM policy, not by ACLs.
+    pub uses_iam: bool,
 }
 
 impl Site {
-    pub(super) fn of(config: &ClientConfig) -> Self {
-        let property = |name| config.get(name).map(str::to_owned);
-        let brokers = property("bootstrap.servers").unwrap_or_default();
-        let mut mechanisms = ["sasl.mechanism", "sasl.mechanisms"].into_iter().filter_map(property);
-        let has_token = mechanisms.any(|name| name == "OAUTHBEARER");
-        Self { brokers, user: property("sasl.username"), has_token }
+    pub(super) fn of(config: &KafkaConfig) -> Self {
+        let source = config.tokens.as_ref().map(|tokens| &tokens.source);
+        Self {
+            brokers: config.brokers.join(","),
+            user: config.properties.get("sasl.username").map(|name| name.expose().to_owned()),
+            has_token: source.is_some(),
+            uses_iam: matches!(source, Some(TokenSource::MskIam)),
+        }
     }
 
     /// The command that changes a topic's `settings` (`NAME=VALUE`, separated by commas).
@@ -101,8 +106,19 @@ impl Site {
         self.command("kafka-topics.sh", &["--create", "--topic", topic])
     }
 
-    /// The command that allows our principal these operations on a topic.
+    /// The fix for a topic that lacks a leader or replicas.
+    pub fn start_brokers(&self, topic: &str) -> String {
+        let describe = self.command("kafka-topics.sh", &["--describe", "--topic", topic]);
+        format!(
+            "start the brokers that are down; to find replicas that are not in sync: `{describe}`"
+        )
+    }
+
+    /// The fix that allows our principal these ACL operations on a topic.
     pub fn allow_on(&self, topic: &str, operations: &[&str]) -> String {
+        if self.uses_iam {
+            return allow_in_iam(operations, &format!("topic `{topic}`"));
+        }
         let operations = operations.iter().flat_map(|operation| ["--operation", operation]);
         self.add_acl(&operations.chain(["--topic", topic]).collect::<Vec<_>>())
     }
@@ -110,7 +126,7 @@ impl Site {
     fn add_acl(&self, arguments: &[&str]) -> String {
         let principal = format!("User:{}", self.user.as_deref().unwrap_or("<principal>"));
         let add = ["--add", "--allow-principal", &principal];
-        self.command("kafka-acls.sh", &[&add[..], arguments].concat())
+        format!("`{}`", self.command("kafka-acls.sh", &[&add[..], arguments].concat()))
     }
 
     fn command(&self, tool: &str, arguments: &[&str]) -> String {
@@ -163,6 +179,21 @@ impl Site {
         .code("maybe_too_large")
     }
 
+    /// An event above [`MAX_REQUEST`], after the brokers left such a request unanswered. That is no proof, so the event is
+    /// never dropped.
+    pub(super) fn unanswered(&self, topic: &str, size: usize) -> Failure {
+        Failure::transient(format!(
+            "an event of {size} bytes may exceed the request size limit of brokers `{}`, which did \
+             not answer a large request for topic `{topic}`",
+            self.brokers
+        ))
+        .code("maybe_too_large")
+        .fix(format!(
+            "Azure Event Hubs closes the connection above {MAX_REQUEST} bytes: use a tier with a \
+             higher limit, or make the event smaller; on Kafka, check `socket.request.max.bytes`"
+        ))
+    }
+
     /// An event for a partition that its topic does not have.
     pub(super) fn partition(&self, topic: &str, partition: u32, partitions: usize) -> Failure {
         let needed = (u64::from(partition) + 1).to_string();
@@ -183,8 +214,14 @@ impl Site {
                 self.allow_on(topic, &["Write", "Describe"]),
             ),
             _ if is_missing(code) => {
-                (format!("topic `{topic}` does not exist"), self.create(topic))
+                (format!("topic `{topic}` does not exist"), format!("`{}`", self.create(topic)))
             }
+            Code::UnsupportedForMessageFormat => (
+                format!("topic `{topic}` does not support the producer's record format"),
+                "remove `compression.type` from the sink's `properties`, or choose a codec that \
+                 the service supports; the topic needs the record format of Kafka 0.11 or later"
+                    .to_owned(),
+            ),
             // An event keeps its commit's time, so an old one is refused until the topic takes it.
             Code::InvalidTimestamp => {
                 let (before, after) =
@@ -194,7 +231,10 @@ impl Site {
                     format!(
                         "topic `{topic}` rejected the event's timestamp (`{before}`, `{after}`)"
                     ),
-                    self.configure(topic, &format!("{before}={most},{after}={most}")),
+                    format!(
+                        "`{}`",
+                        self.configure(topic, &format!("{before}={most},{after}={most}"))
+                    ),
                 )
             }
             _ => {
@@ -203,7 +243,7 @@ impl Site {
             }
         };
         let code = if is_missing(code) { Code::UnknownTopicOrPartition } else { code };
-        Failure::fixable(message).fix(format!("`{fix}`")).code(name(code))
+        Failure::fixable(message).fix(fix).code(name(code))
     }
 
     /// Something that the client noticed about its connections; `reason` is librdkafka's text.
@@ -215,6 +255,9 @@ impl Site {
         let transient =
             || Failure::transient(format!("connection to brokers `{brokers}` failed: {reason}"));
         match code {
+            Code::Authentication | Code::SaslAuthenticationFailed if self.uses_iam => {
+                fixable("rejected the IAM identity", &allow_in_iam(&["Connect"], "the cluster"))
+            }
             Code::Authentication | Code::SaslAuthenticationFailed if self.has_token => fixable(
                 "rejected the token",
                 "check the broker's log for the cause: the token's audience, issuer or expiry, \
@@ -236,8 +279,12 @@ impl Site {
                 "check `ssl.certificate.location` and `ssl.key.location`",
             ),
             Code::ClusterAuthorizationFailed => {
-                let allow = self.add_acl(&["--operation", "IdempotentWrite", "--cluster"]);
-                Failure::fixable("not authorized for idempotent writes").fix(format!("`{allow}`"))
+                let allow = if self.uses_iam {
+                    allow_in_iam(&["IdempotentWrite"], "the cluster")
+                } else {
+                    self.add_acl(&["--operation", "IdempotentWrite", "--cluster"])
+                };
+                Failure::fixable("not authorized for idempotent writes").fix(allow)
             }
             Code::AllBrokersDown => {
                 Failure::transient(format!("all brokers of `{brokers}` are unreachable"))
@@ -250,6 +297,24 @@ impl Site {
         }
         .code(name(code))
     }
+}
+
+/// The fix that grants Amazon MSK's equivalents of these ACL operations.
+fn allow_in_iam(operations: &[&str], resource: &str) -> String {
+    let action = |operation: &&str| {
+        let action = match *operation {
+            "Write" => "WriteData",
+            "Read" => "ReadData",
+            "Describe" => "DescribeTopic",
+            "Create" => "CreateTopic",
+            "DescribeConfigs" => "DescribeTopicDynamicConfiguration",
+            "IdempotentWrite" => "WriteDataIdempotently",
+            same => same,
+        };
+        format!("`kafka-cluster:{action}`")
+    };
+    let actions: Vec<String> = operations.iter().map(action).collect();
+    format!("allow {} on {resource} in the IAM policy of the relay's role", actions.join(" and "))
 }
 
 /// A limit for records whose key and value have `size` bytes: what a record adds is a fraction of this.
@@ -281,13 +346,15 @@ mod tests {
     fn pasted_fixes_pass_each_name_as_one_argument() {
         for name in AWKWARD_NAMES {
             let site =
-                Site { brokers: name.to_owned(), user: Some(name.to_owned()), has_token: false };
+                Site { brokers: name.to_owned(), user: Some(name.to_owned()), ..Site::default() };
             let runs = |failure: Failure, tool: &str, arguments: &str| {
                 let line = format!("kafka-{tool}.sh --bootstrap-server @ {arguments}");
                 let words: Vec<_> = line.split(' ').map(|word| word.replace('@', name)).collect();
                 assert_eq!(paste(&failure), [words]);
             };
             runs(site.topic(name, Code::UnknownTopic), "topics", "--create --topic @");
+            let down = Failure::transient("no leader").fix(site.start_brokers(name));
+            runs(down, "topics", "--describe --topic @");
             runs(site.partition(name, 3, 1), "topics", "--alter --topic @ --partitions 4");
 
             let add = "--add --allow-principal User:@ --operation";
@@ -302,6 +369,26 @@ mod tests {
             let compacted = site.refuses_all(name, Code::InvalidRecord);
             runs(compacted, "configs", &format!("{alter} cleanup.policy=delete"));
         }
+    }
+
+    #[test]
+    fn fixes_for_msk_name_iam_actions() {
+        let site = Site { uses_iam: true, has_token: true, ..Site::default() };
+        for (failure, action) in [
+            (site.topic("t", Code::TopicAuthorizationFailed), "WriteData"),
+            (site.client(Code::ClusterAuthorizationFailed, ""), "WriteDataIdempotently"),
+            (site.client(Code::SaslAuthenticationFailed, ""), "Connect"),
+        ] {
+            let fix = failure.known_fix().unwrap();
+            assert!(fix.contains(&format!("`kafka-cluster:{action}`")), "{fix}");
+        }
+    }
+
+    #[test]
+    fn an_unsupported_format_is_fixed_in_the_configuration() {
+        let failure = Site::default().topic("t", Code::UnsupportedForMessageFormat);
+        assert_eq!(failure.class(), Class::Fixable);
+        assert!(failure.known_fix().unwrap().contains("`compression.type`"));
     }
 
     #[test]

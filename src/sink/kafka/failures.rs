@@ -76,8 +76,7 @@ impl Diagnosis {
                 | Code::InvalidMessage
                 | Code::InvalidMessageSize
                 | Code::InvalidRecord
-                | Code::InvalidTimestamp
-                | Code::UnsupportedForMessageFormat => {
+                | Code::InvalidTimestamp => {
                     refused.entry(failed.lane).or_default().push(*failed);
                     continue;
                 }
@@ -88,6 +87,7 @@ impl Diagnosis {
                 | Code::UnknownTopicId
                 | Code::UnknownPartition
                 | Code::InvalidTopic
+                | Code::UnsupportedForMessageFormat
                 | Code::PolicyViolation => {
                     diagnosis.closed.insert(failed.topic(), failed.code);
                 }
@@ -175,10 +175,12 @@ mod tests {
     }
 
     #[test]
-    fn a_denied_topic_is_not_its_events_fault() {
-        let diagnosis = Diagnosis::of(&[failed(1, 0, Code::TopicAuthorizationFailed)]);
-        assert!(diagnosis.culprits.is_empty() && diagnosis.unexplained.is_none());
-        assert_eq!(diagnosis.closed.len(), 1);
+    fn a_denied_topic_or_format_is_not_the_events_fault() {
+        for code in [Code::TopicAuthorizationFailed, Code::UnsupportedForMessageFormat] {
+            let diagnosis = Diagnosis::of(&[failed(1, 0, code)]);
+            assert!(diagnosis.culprits.is_empty() && diagnosis.unexplained.is_none());
+            assert_eq!(diagnosis.closed.len(), 1);
+        }
     }
 
     #[test]

@@ -319,6 +319,12 @@ impl TopicHealth {
             Some((id, found.lack(name, least).filter(|_| is_stuck)?))
         });
         let lacks: BTreeMap<u32, Failure> = lacks.collect();
+        if lacks.is_empty() && stall.partitions.iter().any(|id| topic.lock().has_large_out(*id)) {
+            // The client would repeat a request for ever if the broker closes the connection over its size.
+            topic.lock().limit.stall(Instant::now());
+            self.replacement = Some(Replacement::Planned);
+            return;
+        }
         let until = if lacks.is_empty() && topic.lock().shut.is_empty() {
             // Not as of now: it may have moved while the brokers were asked, and never move again.
             Until::Flowing(stall.acked)
@@ -329,7 +335,9 @@ impl TopicHealth {
             topic.lock().shut.extend(lacks.keys().map(|id| (*id, Instant::now())));
             self.replacement = Some(Replacement::Planned);
         }
-        let failure = lacks.into_values().next().or_else(|| self.shared.client_failure());
+        let lack =
+            lacks.into_values().next().map(|it| it.fix(self.shared.site.start_brokers(name)));
+        let failure = lack.or_else(|| self.shared.client_failure());
         let failure = failure.unwrap_or_else(|| {
             Failure::transient(format!(
                 "topic `{name}` is not acknowledging events although it has leaders and enough \

@@ -90,8 +90,8 @@ impl TopicLogs {
             .set("auto.offset.reset", "earliest")
             .set("isolation.level", "read_committed")
             .set("queued.max.messages.kbytes", "16384");
+        let site = Site::of(config);
         blocking(move || {
-            let site = Site::of(&properties);
             let client = consumer(&properties)?;
             let found = client.fetch_metadata(None, PATIENCE);
             let found = found.map_err(|error| silent(&site, &error))?;
@@ -237,8 +237,7 @@ impl TopicLogs {
         let failure = match code {
             Code::TopicAuthorizationFailed => {
                 let allow = self.site.allow_on(topic, &["Read", "Describe"]);
-                Failure::fixable(format!("not authorized to read topic `{topic}`"))
-                    .fix(format!("`{allow}`"))
+                Failure::fixable(format!("not authorized to read topic `{topic}`")).fix(allow)
             }
             _ => Failure::transient(format!("topic `{topic}` cannot be read: {code}")),
         };

@@ -19,6 +19,10 @@ const SOCKET_TIMEOUT: u32 = 18_000;
 /// one at a time, five are with it, and one waits for its turn.
 const REQUESTS_IN_LINE: u32 = 6;
 
+/// Azure Event Hubs requires a `request.timeout.ms` above 20 s, and recommends 30 to 60 s.
+const EVENT_HUBS_REQUEST_TIMEOUT: u32 = 30_000;
+const EVENT_HUBS_SOCKET_TIMEOUT: u32 = 60_000;
+
 /// librdkafka's own ceiling of `message.max.bytes`.
 const MESSAGE_MAX: usize = 1_000_000_000;
 
@@ -31,13 +35,15 @@ const SLACK: usize = 1024 * 1024;
 /// in every metadata request, whatever kind of client it is (`rdkafka_metadata.c`; brokers from 0.11 on heed
 /// it).
 pub(super) fn client(config: &KafkaConfig, client_id: &str, creates_nothing: bool) -> ClientConfig {
+    let is_event_hubs = is_event_hubs(&config.brokers.join(","));
+    let socket_timeout = if is_event_hubs { EVENT_HUBS_SOCKET_TIMEOUT } else { SOCKET_TIMEOUT };
     let mut client = ClientConfig::new();
     client
         .set("client.id", client_id)
         // Events have gathered where they were read, and come together.
         .set("linger.ms", "0")
         .set("socket.keepalive.enable", "true")
-        .set("socket.timeout.ms", SOCKET_TIMEOUT.to_string())
+        .set("socket.timeout.ms", socket_timeout.to_string())
         // After an outage events wait for this, not for the broker.
         .set("reconnect.backoff.max.ms", "2000")
         .set("enable.metrics.push", "false")
@@ -74,9 +80,11 @@ pub(super) fn producer(
     // so by then and is asked again, while one that says nothing is gone.
     let socket_timeout = number(client, "socket.timeout.ms").unwrap_or(SOCKET_TIMEOUT);
     let request_timeout = socket_timeout / (REQUESTS_IN_LINE + 1);
+    let is_event_hubs = client.get("bootstrap.servers").is_some_and(is_event_hubs);
+    let least = if is_event_hubs { EVENT_HUBS_REQUEST_TIMEOUT } else { 1 };
     let mut producer = client.clone();
     producer
-        .set("request.timeout.ms", request_timeout.max(1).to_string())
+        .set("request.timeout.ms", request_timeout.max(least).to_string())
         .set("acks", "all")
         .set("enable.idempotence", "true")
         .set("enable.gapless.guarantee", "true")
@@ -110,8 +118,19 @@ pub(super) fn batch_size(client: &ClientConfig) -> u32 {
 
 /// Whether batches are compressed.
 pub(super) fn is_compressed(client: &ClientConfig) -> bool {
-    let codecs = ["compression.type", "compression.codec"].map(|name| client.get(name));
-    codecs.into_iter().flatten().any(|codec| codec != "none")
+    let names = [
+        "compression.type",
+        "compression.codec",
+        "topic.compression.type",
+        "topic.compression.codec",
+    ];
+    let mut codecs = names.into_iter().filter_map(|name| client.get(name));
+    codecs.any(|codec| !matches!(codec, "none" | "inherit"))
+}
+
+/// A namespace is `NAME.servicebus.windows.net`, with other suffixes in Azure's national clouds.
+fn is_event_hubs(brokers: &str) -> bool {
+    brokers.to_ascii_lowercase().contains(".servicebus.")
 }
 
 pub(super) fn number<T: FromStr>(config: &ClientConfig, name: &str) -> Option<T> {
@@ -157,7 +176,7 @@ mod tests {
         names.retain(|name| client.get(name) != producer.get(name));
         assert!(names.contains(&"enable.idempotence"));
         names.push("bootstrap.servers");
-        for name in names {
+        for name in names.into_iter().flat_map(|name| [name.to_owned(), format!("topic.{name}")]) {
             let source = "source: {postgres: {url: postgres://localhost/shop, slot: orders}}";
             let kafka = format!("{{brokers: h:1, properties: {{{name}: 1}}}}");
             let file = format!("{source}\nsinks: {{events: {{kafka: {kafka}}}}}\n");
@@ -186,6 +205,15 @@ mod tests {
             assert!((least..=most).contains(&socket), "{socket}");
             assert!(REQUESTS_IN_LINE * request < socket, "{request} of {socket}");
         }
+    }
+
+    #[test]
+    fn event_hubs_gets_the_timeouts_that_it_requires() {
+        let brokers = vec!["shop.servicebus.windows.net:9093".to_owned()];
+        let client = super::client(&KafkaConfig { brokers, ..config(&[]) }, "c", false);
+        let producer = producer(&client, 1, 1);
+        let timeouts = ["request.timeout.ms", "socket.timeout.ms"].map(|name| producer.get(name));
+        assert_eq!(timeouts, [Some("30000"), Some("60000")]);
     }
 
     #[test]

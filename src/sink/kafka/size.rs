@@ -20,6 +20,20 @@ const FRESH: Duration = Duration::from_secs(2);
 /// How long after a refusal the limit is read often: an operator may be raising it.
 const DISPUTED: Duration = Duration::from_secs(60);
 
+/// Azure Event Hubs closes the connection on a larger request, without an error.
+pub(super) const MAX_REQUEST: usize = 1_046_528;
+
+/// More than a produce request adds to its batch.
+const REQUEST_OVERHEAD: usize = 512;
+
+/// How long large events are kept from a topic after an unanswered one. Each new attempt may stall a partition.
+const UNANSWERED: Duration = Duration::from_secs(600);
+
+/// Whether the request for a batch of `size` bytes may exceed [`MAX_REQUEST`].
+pub(super) fn is_large(size: usize) -> bool {
+    size > MAX_REQUEST - REQUEST_OVERHEAD
+}
+
 /// The bytes of a batch that holds this event alone, by the lengths of its parts. The brokers compare them with
 /// the topic's limit.
 pub(super) fn batch_of_one(
@@ -58,6 +72,8 @@ pub(super) enum Fit {
     TooLarge,
     /// The topic has just refused one that was no larger. Compressed, this one may be smaller.
     Unsure,
+    /// It [is large](is_large), and a partition recently stalled on such an event.
+    Unanswered,
 }
 
 /// What is known of the size that a topic takes.
@@ -73,6 +89,8 @@ pub(super) struct SizeLimit {
     is_doubtful: bool,
     /// When an event was last kept from the topic, or refused by it.
     disputed: Option<Instant>,
+    /// When a healthy partition last stalled with a large event in flight.
+    unanswered: Option<Instant>,
 }
 
 impl SizeLimit {
@@ -85,7 +103,12 @@ impl SizeLimit {
     pub(super) fn learn(&mut self, told: Option<u32>) {
         self.is_doubtful &= told.is_none();
         if told.is_some() && told != self.told {
-            *self = Self { told, disputed: self.disputed, ..Self::default() };
+            *self = Self {
+                told,
+                disputed: self.disputed,
+                unanswered: self.unanswered,
+                ..Self::default()
+            };
         }
     }
 
@@ -97,6 +120,12 @@ impl SizeLimit {
     /// An operator says that the limit is another one.
     pub(super) fn doubt(&mut self) {
         self.is_doubtful = self.disputed.is_some();
+        self.unanswered = None;
+    }
+
+    /// A healthy partition has stalled with a large event in flight.
+    pub(super) fn stall(&mut self, now: Instant) {
+        self.unanswered = Some(now);
     }
 
     /// A broker has refused an event for its size, which was alone in its batch.
@@ -112,10 +141,14 @@ impl SizeLimit {
         let is_above = |limit: u32| usize::try_from(limit).is_ok_and(|limit| size > limit);
         let is_fresh = |at: Instant| now.saturating_duration_since(at) < FRESH;
         let is_like_refused = self.refused.is_some_and(|(least, at)| size >= least && is_fresh(at));
+        let is_unanswered =
+            is_large(size) && self.unanswered.is_some_and(|at| now < at + UNANSWERED);
         let fit = match is_compressed {
-            _ if self.is_doubtful => return Fit::Fits,
-            false if is_like_refused || self.told.is_some_and(is_above) => Fit::TooLarge,
-            true if is_like_refused => Fit::Unsure,
+            false if !self.is_doubtful && (is_like_refused || self.told.is_some_and(is_above)) => {
+                Fit::TooLarge
+            }
+            _ if is_unanswered => return Fit::Unanswered,
+            true if !self.is_doubtful && is_like_refused => Fit::Unsure,
             _ => return Fit::Fits,
         };
         self.disputed = Some(now);
@@ -164,6 +197,19 @@ mod tests {
         assert_eq!(limit.judge(2001, false, now), Fit::TooLarge);
         limit.learn(Some(3000));
         assert_eq!(limit.judge(2001, false, now), Fit::Fits);
+    }
+
+    #[test]
+    fn large_events_are_kept_back_for_a_while_after_one_was_not_answered() {
+        let (mut limit, now) = (SizeLimit::default(), Instant::now());
+        assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Fits);
+        limit.stall(now);
+        limit.learn(Some(2_000_000));
+        assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Unanswered);
+        assert_eq!(limit.judge(1_000_000, false, now), Fit::Fits);
+        assert_eq!(limit.judge(MAX_REQUEST, false, now + UNANSWERED), Fit::Fits);
+        limit.doubt();
+        assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Fits, "an operator retries");
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl KafkaSink {
         let shared = Arc::new(Shared {
             name: start.name.to_owned(),
             producer: properties::producer(&client, start.window_bytes, start.max_event_size),
-            site: Site::of(&client),
+            site: Site::of(start.config),
             login: Renewal::start(start.config, start.name),
             create_topics: start.config.create_topics.clone(),
             is_compressed: properties::is_compressed(&client),

@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::partition;
-use super::size::SizeLimit;
+use super::size::{self, SizeLimit};
 use super::time::TimeLimit;
 use super::watch::{Flow, Gate, Watch};
 use crate::sink::{Lane, Report};
@@ -30,6 +30,8 @@ pub(super) struct TopicState {
     /// Partitions that can take nothing, though the topic is open, and since when.
     pub(super) shut: BTreeMap<u32, Instant>,
     pub(super) watch: Watch,
+    /// By partition, the value of `sent` after its last large event.
+    large: BTreeMap<usize, u64>,
     /// Events refused in a row, and the acknowledgements before them.
     refused: (u32, u64),
 }
@@ -45,6 +47,7 @@ impl TopicState {
             times: None,
             shut: BTreeMap::new(),
             watch: Watch::new(now),
+            large: BTreeMap::new(),
             refused: (0, 0),
         }
     }
@@ -54,6 +57,21 @@ impl TopicState {
         self.watch.hurry(now);
         self.limit.doubt();
         self.times = None;
+    }
+
+    /// Counts an event that the producer has taken.
+    pub(super) fn on_sent(&mut self, partition: usize, size: usize) {
+        let Some(flow) = self.flows.get_mut(partition) else { return };
+        flow.sent += 1;
+        if size::is_large(size) {
+            self.large.insert(partition, flow.sent);
+        }
+    }
+
+    /// Whether a [large](size::is_large) event of this partition is unacknowledged.
+    pub(super) fn has_large_out(&self, partition: usize) -> bool {
+        let both = self.large.get(&partition).zip(self.flows.get(partition));
+        both.is_some_and(|(large, flow)| *large > flow.acked)
     }
 
     /// Whether events of this partition may be handed over.
@@ -117,6 +135,7 @@ impl TopicState {
     /// The producer is gone, with all that was out.
     pub(super) fn nothing_is_out(&mut self) {
         self.flows.iter_mut().for_each(|flow| flow.sent = flow.acked);
+        self.large.clear();
         self.watch.nothing_is_out();
     }
 }

@@ -50,6 +50,7 @@ pub(super) struct TopicFault {
 pub(super) enum Fix {
     /// `NAME=VALUE` for the topic's settings.
     Setting(String),
+    StartBrokers,
     Other(&'static str),
 }
 
@@ -112,10 +113,7 @@ fn out_of_sync(topic: &FoundTopic, least: usize) -> Option<TopicFault> {
             "partition {partition} has {in_sync} of {copies} replicas in sync, but \
              `min.insync.replicas` requires {least}: it currently rejects writes"
         ),
-        fix: Fix::Other(
-            "start the unavailable brokers; to identify them: `kafka-topics.sh --describe \
-             --under-min-isr-partitions`",
-        ),
+        fix: Fix::StartBrokers,
     })
 }
 

@@ -32,7 +32,8 @@ fn finding(subject: &str, fault: TopicFault, topics: &[&FoundTopic], cluster: &C
         (Fix::Setting(setting), [topic, ..]) => {
             finding.fix(format!("`{}`{others}", cluster.site.configure(&topic.name, &setting)))
         }
-        (Fix::Setting(fix), []) => finding.fix(fix),
+        (Fix::StartBrokers, [topic, ..]) => finding.fix(cluster.site.start_brokers(&topic.name)),
+        (Fix::Setting(_) | Fix::StartBrokers, []) => finding,
         (Fix::Other(fix), _) => finding.fix(fix),
     }
 }
@@ -76,7 +77,7 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
              authorized to read the topic configuration",
             names(&unread)
         );
-        let fix = format!("`{}`", cluster.site.allow_on(&topic.name, &["DescribeConfigs"]));
+        let fix = cluster.site.allow_on(&topic.name, &["DescribeConfigs"]);
         findings.push(Finding::ok(subject, message).fix(fix));
     }
     if !read.is_empty() {

@@ -27,7 +27,7 @@ fn with(name: &str, value: &str) -> FoundTopic {
 }
 
 fn site(user: Option<&str>) -> Site {
-    Site { brokers: "b:9092".to_owned(), user: user.map(str::to_owned), has_token: false }
+    Site { brokers: "b:9092".to_owned(), user: user.map(str::to_owned), ..Site::default() }
 }
 
 fn lines(topics: Vec<FoundTopic>, size: usize, max_event_size: usize) -> Vec<String> {
