@@ -60,6 +60,28 @@ tests:
       - eval_time: 14m
         alertname: PgoutboxNothingDelivered
         exp_alerts: []
+  - name: PgoutboxNothingDelivered with parked events
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_window_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "5x4 0x56"
+      - series: 'pgoutbox_parked_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0x4 5x56"
+      - series: 'pgoutbox_events_delivered_total{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "12x60"
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: PgoutboxNothingDelivered
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders has delivered nothing for five minutes, and 5 events are waiting"
+              description: "Events were read, but no broker has acknowledged any. Run pgoutbox status to find the cause."
+              runbook_url: docs/runbooks/nothing-delivered.md
   - name: PgoutboxBrokerUnreachable
     interval: 15s
     input_series:

@@ -21,7 +21,7 @@ groups:
           runbook_url: docs/runbooks/backlog.md
       - alert: PgoutboxNothingDelivered
         expr: |
-          pgoutbox_window_events > 0
+          (pgoutbox_window_events + pgoutbox_parked_events or pgoutbox_window_events) > 0
           and on (job, instance, relay, shard)
           sum by (job, instance, relay, shard) (increase(pgoutbox_events_delivered_total[2m])) == 0
         for: 3m

@@ -9,6 +9,7 @@
 //! | [`intake`] | the open transaction; numbers and routes new events |
 //! | [`dispatch`] | events queued for a sink or in flight, in [`order`] per lane |
 //! | [`parking`] | events that must wait, in [`queues`]; store jobs and operator requests |
+//! | [`lookahead`] | what was read past a full window during an outage |
 //! | [`resend`] | pages being resent, and live events that wait for them |
 //! | [`shutdown`] | the phase of the session and its deadline |
 //! | [`ack`] | which position may be confirmed |
@@ -26,6 +27,7 @@ mod context;
 mod parking;
 mod resend;
 mod saboteur;
+mod lookahead;
 mod intake;
 mod status;
 
@@ -119,7 +121,12 @@ impl<'a> Core<'a> {
 
     pub fn accepts_batch(&self) -> bool {
         self.intake.wants_changes(&self.cx)
-            && self.unsettled() < self.cx.pipeline.limits.window_events
+            && (self.is_looking_ahead() || self.unsettled() < self.cx.pipeline.limits.window_events)
+    }
+
+    /// Whether batches are only searched for a healthy destination, and left for the next session.
+    pub fn is_looking_ahead(&self) -> bool {
+        self.intake.is_looking_ahead()
     }
 
     pub fn accepts_request(&self) -> bool {
@@ -178,13 +185,34 @@ impl<'a> Core<'a> {
     fn on_tick(&mut self, health: Health, effects: &mut Effects) {
         self.health = health;
         self.sweep();
+        let must_reread = self.look_ahead();
         effects.status = Some(self.status().snapshot());
         self.cx.pipeline.dispatch.publish_traffic(self.cx.now.instant);
         if self.is_running()
-            && (self.health.needs_reopen || self.cx.pipeline.dispatch.has_new_lanes())
+            && (must_reread
+                || self.health.needs_reopen
+                || self.cx.pipeline.dispatch.has_new_lanes())
         {
             self.drain(Drain::Reopen, REOPEN_GRACE, effects);
         }
+    }
+
+    /// Starts or continues the lookahead. Returns whether its outage is over, so that the stream must be read again.
+    fn look_ahead(&mut self) -> bool {
+        let Self { cx, intake, parker, .. } = self;
+        if !parker.is_outage(cx) {
+            parker.set_starved(false);
+            return intake.is_looking_ahead();
+        }
+        if cx.shutdown.is_running()
+            && cx.pipeline.dispatch.is_any_reachable()
+            && parker.is_window_full(cx)
+            && parker.can_make_room()
+        {
+            intake.start_lookahead(cx);
+        }
+        parker.set_starved(intake.tick_lookahead(cx));
+        false
     }
 
     /// Handles the timeouts of events that wait.

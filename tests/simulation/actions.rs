@@ -99,7 +99,15 @@ pub enum Action {
     BrokerDown(Broker),
     BrokerUp(Broker),
     Deny(Topic),
+    /// The topic loses its replicas, or the queue its quorum.
+    Unavailable(Topic),
+    /// Ends `Deny` and `Unavailable`.
     Allow(Topic),
+    /// If the relay is idle: all topics of this broker become unavailable, the other broker goes down, and this many
+    /// events are committed. The relay must report `blocked` and park nothing.
+    Outage(Broker, u8),
+    /// The position must have passed every event. Never generated.
+    ExpectConfirmed,
     AcceptPoison(bool),
     AddPartition,
 

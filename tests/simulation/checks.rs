@@ -1,6 +1,7 @@
 //! The guarantees of `docs/guarantees.md`, judged by what the source, store and brokers saw.
 
 use std::fmt;
+use std::ops::Range;
 
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::parked::Fate;
@@ -21,6 +22,8 @@ pub enum Check {
     Order,
     Resend,
     Memory,
+    Outage,
+    Isolation,
     Drain,
     Panic,
 }
@@ -282,13 +285,13 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Guarantee 9. `held` is the core's own count; `extra` of those events may come from the store or a resend.
-    pub fn check_memory(&self, stream: &Stream, held: usize, extra: usize) -> Checked {
+    /// Guarantee 9. `held` is the core's own count; `extra` of those events may come from the store, a resend or the
+    /// lookahead. `taken` are the IDs of the events that it has read, without those that the lookahead passed over.
+    pub fn check_memory(&self, taken: Range<usize>, held: usize, extra: usize) -> Checked {
         let limit = self.config.source.window_events + MAX_BATCH;
         ensure!(Memory, held < limit + extra, "the core holds {held} events");
-        if stream.events.len() >= limit {
-            let unsettled =
-                self.facts[stream.events.clone()].iter().filter(|it| !it.is_settled()).count();
+        if taken.len() >= limit {
+            let unsettled = self.facts[taken].iter().filter(|it| !it.is_settled()).count();
             ensure!(Memory, unsettled < limit, "the core has read {unsettled} unsettled events");
         }
         Ok(())

@@ -15,10 +15,17 @@ situations! {
     Parked, ParkedUnroutable, HaltedCopy, DeadLetterStored, Discarded, DeliveredFromStore, FailedJob, UncertainWrite,
     MissingRow, Fenced, Skipped, Retried, ResendChecked, ResendCaughtUp, WindowFull, CrashWithPendingJob,
     WriteAfterTakeover, CleanStop, Reconnect, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
+    Outage, Lookahead,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Coverage([u64; ALL.len()]);
+
+impl Default for Coverage {
+    fn default() -> Self {
+        Self([0; ALL.len()])
+    }
+}
 
 impl Coverage {
     pub fn mark(&mut self, situation: Reached) {

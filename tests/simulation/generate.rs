@@ -37,6 +37,8 @@ const CHOICES: &[Choice] = &[
     (2, 0.3, |it| Action::BrokerDown(it.broker())),
     (2, 1.0, |it| Action::BrokerUp(it.broker())),
     (3, 0.6, |it| Action::Deny(it.topic())),
+    (3, 0.3, |it| Action::Unavailable(it.topic())),
+    (1, 0.3, Generator::outage),
     (3, 1.0, |it| Action::Allow(it.topic())),
     (3, 0.5, |it| Action::AcceptPoison(it.rng.random())),
     (1, 0.3, |_| Action::AddPartition),
@@ -89,8 +91,9 @@ pub fn history(seed: u64) -> History {
         kinds: [subset(&mut rng, &kinds), vec![Kind::Valid; 4]].concat(),
         rng,
     };
+    let outage = generator.rng.random_bool(0.1).then(|| generator.outage());
     let action = |_| CHOICES[generator.rng.sample(&weights)].2(&mut generator);
-    History { settings, actions: (0..length).map(action).collect() }
+    History { settings, actions: outage.into_iter().chain((0..length).map(action)).collect() }
 }
 
 impl Generator {
@@ -100,6 +103,10 @@ impl Generator {
             self.topic(),
             pick(&mut self.rng, &self.kinds),
         )
+    }
+
+    fn outage(&mut self) -> Action {
+        Action::Outage(self.broker(), self.rng.random_range(1..12))
     }
 
     fn edit(&mut self) -> Edit {

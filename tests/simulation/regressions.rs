@@ -157,3 +157,12 @@ fn an_event_that_gains_a_route_precedes_an_oversized_one() {
         Run, Wait(11000), Run, Run, Run, Reconfigure(RemoveRoute(2)),
     ]);
 }
+
+#[test]
+fn a_healthy_destination_behind_a_full_window_ends_an_outage() {
+    for (broker, healthy) in [(Kafka, 1), (RabbitMq, 3)] {
+        let outage = [Outage(broker, 20), Allow(healthy), Insert(3, healthy, Valid)];
+        let rounds = [Run, Wait(11_000)].repeat(30);
+        replay(&[SmallWindow], &[&outage[..], &rounds, &[ExpectConfirmed]].concat());
+    }
+}

@@ -1,5 +1,7 @@
 //! Plays the driver's part: turns actions into inputs of the core, and checks the effects of every step.
 
+mod outage;
+
 use std::iter;
 use std::mem::discriminant;
 use std::time::Duration;
@@ -44,8 +46,10 @@ pub struct Session<'a, 'h> {
     window: Window,
     stream: Stream,
     worker: Worker,
-    /// An upper bound on the events in the core that came from the store or a resend.
+    /// An upper bound on the events in the core that came from the store, a resend or the lookahead.
     extra_events: usize,
+    /// The end of the IDs that the core read before it began to look ahead.
+    taken_until: usize,
     exit: Option<Exit>,
 }
 
@@ -68,6 +72,7 @@ impl<'a, 'h> Session<'a, 'h> {
             resend: None,
             resent_key: None,
             extra_events: 0,
+            taken_until: 0,
             exit: None,
         }
     }
@@ -103,6 +108,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 pages.iter().map(|page| page.events.len()).sum()
             }
             Input::Resend(ResendOrder::Send(page)) => page.events.len(),
+            Input::Batches(_) if self.core.is_looking_ahead() => MAX_BATCH,
             _ => 0,
         };
         let before = self.effects.confirm;
@@ -121,7 +127,12 @@ impl<'a, 'h> Session<'a, 'h> {
         self.world
             .coverage
             .mark_if(Reached::WindowFull, held >= self.world.config.source.window_events);
-        self.world.check_memory(&self.stream, held, self.extra_events)
+        if self.core.is_looking_ahead() {
+            self.world.coverage.mark(Reached::Lookahead);
+        } else {
+            self.taken_until = self.stream.events.end;
+        }
+        self.world.check_memory(self.stream.events.start..self.taken_until, held, self.extra_events)
     }
 
     fn apply(&mut self, action: Action) -> Checked {
@@ -160,7 +171,12 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::BrokerDown(broker) => self.change(|it| it.is_down[broker as usize] = true),
             Action::BrokerUp(broker) => self.change(|it| it.is_down[broker as usize] = false),
             Action::Deny(topic) => self.change(|it| it.is_denied[topic] = true),
-            Action::Allow(topic) => self.change(|it| it.is_denied[topic] = false),
+            Action::Unavailable(topic) => self.change(|it| it.is_unavailable[topic] = true),
+            Action::Allow(topic) => {
+                self.change(|it| (it.is_denied[topic], it.is_unavailable[topic]) = (false, false));
+            }
+            Action::Outage(broker, events) => self.outage(broker, events)?,
+            Action::ExpectConfirmed => self.expect_confirmed()?,
             Action::AcceptPoison(accepts) => self.change(|it| it.accepts_poison = accepts),
             Action::AddPartition => {
                 self.change(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1));

@@ -25,8 +25,15 @@ const WAITING_LANE: Lane = Lane(u64::MAX);
 pub struct Conditions {
     pub is_down: [bool; 2],
     pub is_denied: [bool; TOPICS],
+    pub is_unavailable: [bool; TOPICS],
     pub accepts_poison: bool,
     pub partitions: u64,
+}
+
+impl Conditions {
+    pub fn refuses(&self, topic: Topic) -> bool {
+        self.is_denied[topic] || self.is_unavailable[topic]
+    }
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -158,6 +165,10 @@ impl Client {
         self.mailbox.taken() < self.reported
     }
 
+    pub fn is_idle(&self) -> bool {
+        self.in_flight.is_empty() && !self.has_reports() && !self.is_given_back
+    }
+
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
@@ -172,7 +183,7 @@ impl Client {
             _ => {}
         }
         for (topic, name) in TOPIC_NAMES.into_iter().enumerate() {
-            if !conditions.is_denied[topic] && std::mem::take(&mut self.is_closed[topic]) {
+            if !conditions.refuses(topic) && std::mem::take(&mut self.is_closed[topic]) {
                 self.report(Report::Unblocked { destination: Some(name.to_owned()) });
                 self.relane(topic);
             }
@@ -200,7 +211,7 @@ impl Client {
     pub fn write(&mut self, nth: usize) {
         let Some(index) = self.lane_head(nth, false) else { return };
         let message = self.in_flight[index].message.clone();
-        if let Some(topic) = message.topic.filter(|topic| self.conditions.is_denied[*topic]) {
+        if let Some(topic) = message.topic.filter(|topic| self.conditions.refuses(*topic)) {
             self.deny(index, topic);
         } else if self.is_poison(&message) {
             let (id, lane) = (self.in_flight.remove(index).id, message.lane);
@@ -278,8 +289,12 @@ impl Client {
     }
 
     fn deny(&mut self, index: usize, topic: Topic) {
-        self.observations.push(Observation::Reached(Reached::DeniedTopic));
-        let failure = Failure::fixable("not authorized").code("denied");
+        let failure = if self.conditions.is_unavailable[topic] {
+            Failure::transient("no quorum").code("unconfirmed")
+        } else {
+            self.observations.push(Observation::Reached(Reached::DeniedTopic));
+            Failure::fixable("not authorized").code("denied")
+        };
         if self.broker == Broker::RabbitMq {
             return self.complete(index, Outcome::Returned(failure));
         }

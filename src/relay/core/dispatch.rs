@@ -1,5 +1,6 @@
 //! All sinks of a relay, each with the events that are queued for it or in flight.
 
+mod acceptance;
 mod blocked;
 mod rate;
 mod returned;

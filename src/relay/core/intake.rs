@@ -1,8 +1,9 @@
 //! Takes the source's changes in order: numbers each event, routes it, and passes it on.
 
-use tracing::error;
+use tracing::{error, info};
 
 use super::context::Context;
+use super::lookahead::Lookahead;
 use super::parking::Parker;
 use super::saboteur::Saboteur;
 use super::unsettled::Unsettled;
@@ -23,6 +24,8 @@ pub(super) struct Intake {
     halt: Option<Failure>,
     /// Changes were left for the next session, so no later position may be confirmed.
     has_discarded: bool,
+    /// Once set, it takes all further changes of the session.
+    lookahead: Option<Lookahead>,
     saboteur: Saboteur,
 }
 
@@ -35,13 +38,38 @@ impl Intake {
         self.has_discarded
     }
 
+    pub(super) fn is_looking_ahead(&self) -> bool {
+        self.lookahead.is_some()
+    }
+
+    pub(super) fn start_lookahead(&mut self, cx: &Context<'_>) {
+        if self.lookahead.is_none() && self.halt.is_none() {
+            info!("the window is full during an outage; reading ahead to probe other destinations");
+            (self.lookahead, self.has_discarded) = (Some(Lookahead::new(cx)), true);
+        }
+    }
+
+    /// Returns whether the lookahead is waiting for memory.
+    pub(super) fn tick_lookahead(&mut self, cx: &Context<'_>) -> bool {
+        self.lookahead.as_mut().is_some_and(|lookahead| {
+            lookahead.on_tick(cx);
+            lookahead.is_starved(cx)
+        })
+    }
+
     /// A draining session reads the open transaction to its end: once confirmed, that is not redelivered.
     pub(super) fn wants_changes(&self, cx: &Context<'_>) -> bool {
+        if let Some(lookahead) = &self.lookahead {
+            return cx.shutdown.is_running() && lookahead.wants_changes();
+        }
         let finishes_transaction = cx.shutdown.is_connected() && cx.marks.in_transaction();
         self.halt.is_none() && (cx.shutdown.is_running() || finishes_transaction)
     }
 
     pub(super) fn accept(&mut self, cx: &mut Context<'_>, parker: &mut Parker, batch: Batch) {
+        if self.is_looking_ahead() {
+            return self.pass_over(cx, parker, batch);
+        }
         for change in batch.changes {
             if !self.wants_changes(cx) {
                 self.has_discarded = true;
@@ -67,6 +95,26 @@ impl Intake {
                     error!(%failure, fix, "halted: cannot read the next change");
                     self.halt = Some(failure);
                 }
+            }
+        }
+    }
+
+    /// Shows the events to the lookahead, and ignores the positions.
+    fn pass_over(&mut self, cx: &mut Context<'_>, parker: &Parker, batch: Batch) {
+        let Some(lookahead) = &mut self.lookahead else { return };
+        for change in batch.changes {
+            match change {
+                Change::Begin(transaction, ordinal) => {
+                    (self.transaction, self.ordinal) = (transaction, ordinal);
+                }
+                Change::Event(event) => {
+                    let place = Place::new(&self.transaction, self.ordinal);
+                    self.ordinal += 1;
+                    let routed = cx.pipeline.router.route(event, &self.transaction);
+                    lookahead.on_event(cx, parker, routed, place, &batch.share);
+                }
+                Change::Commit(_) | Change::Progress(_) => {}
+                Change::Halt(_) => return lookahead.finish(),
             }
         }
     }

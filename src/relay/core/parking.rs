@@ -1,17 +1,20 @@
 //! Moves events between the sinks, the waiting [queues](super::queues) and the store.
 //!
 //! This file decides which events must wait and when they are stored. [`rejection`] applies the routes' policies,
-//! [`retry`] sends waiting events again, and [`requests`] serves operators.
+//! [`retry`] sends waiting events again, [`requests`] serves operators, and [`outage`] suspends parking.
 
 mod convert;
 mod rejection;
 mod retry;
 mod requests;
+mod outage;
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::warn;
 
+pub(super) use self::convert::{prefix_key, unroutable_key};
 use self::requests::PendingRequest;
 use super::context::Context;
 use super::dispatch::Outcomes;
@@ -42,6 +45,10 @@ pub(super) struct Parker {
     request: Option<PendingRequest>,
     /// Something has changed that may allow a retry.
     may_retry: bool,
+    /// As of the last sweep.
+    was_outage: bool,
+    recovers_until: Option<Instant>,
+    is_starved: bool,
     drop_log: LogLimit,
 }
 
@@ -59,6 +66,9 @@ impl Parker {
             dead: Vec::new(),
             request: None,
             may_retry: true,
+            was_outage: false,
+            recovers_until: None,
+            is_starved: false,
             drop_log,
         }
     }
@@ -87,10 +97,26 @@ impl Parker {
             || cx.pipeline.window().held() >= limits.window_bytes / 2
     }
 
+    pub(super) fn is_window_full(&self, cx: &Context<'_>) -> bool {
+        self.unsettled(cx) >= cx.pipeline.limits.window_events || cx.pipeline.is_out_of_memory()
+    }
+
+    /// Whether storing the waiting events would let the stream continue with events that the store has never seen.
+    pub(super) fn can_make_room(&self) -> bool {
+        let queues = &self.queues;
+        self.has_store()
+            && queues.is_abreast()
+            && queues.waiting() > 0
+            && !queues.is_full()
+            && queues.state().is_none()
+    }
+
     pub(super) fn has_pending_writes(&self, cx: &Context<'_>) -> bool {
         let queues = &self.queues;
         self.has_store()
-            && (queues.is_busy() || queues.has_delivered() || queues.has_unwritten(cx.now.instant))
+            && (queues.is_busy()
+                || queues.has_delivered()
+                || queues.has_unwritten(self.withholds(cx), cx.now.instant))
     }
 
     /// The stream is complete up to `position`.
@@ -206,6 +232,7 @@ impl Parker {
         if cx.shutdown.is_connected() {
             self.recall_blocked(cx);
         }
+        self.track_outage(cx);
         self.evict_from_unreachable_sinks(cx);
         self.store_waiting(cx, self.urgency(cx));
         if cx.shutdown.is_stopping() {
@@ -253,9 +280,9 @@ impl Parker {
         }
     }
 
-    /// While another sink is reachable, the events of an unreachable one must not fill the window.
+    /// While another sink accepts events, those of an unreachable one must not fill the window.
     fn evict_from_unreachable_sinks(&mut self, cx: &mut Context<'_>) {
-        if !self.has_store() || self.queues.is_full() || !cx.pipeline.dispatch.is_any_reachable() {
+        if !self.has_store() || self.queues.is_full() || self.is_outage(cx) {
             return;
         }
         let is_urgent = cx.shutdown.is_running() && self.is_under_pressure(cx);
@@ -288,7 +315,8 @@ impl Parker {
         if !self.may_write() {
             return;
         }
-        let events = self.queues.take_ripe(ripe, cx.now.instant);
+        let withholds = self.withholds(cx);
+        let events = self.queues.take_ripe(ripe, withholds, cx.now.instant);
         if !events.is_empty() {
             let events = events
                 .into_iter()

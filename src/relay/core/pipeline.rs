@@ -81,6 +81,11 @@ impl Pipeline {
         &self.window
     }
 
+    /// Whether the source may be unable to get a buffer. The last eighth of the budget may be smaller than one.
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        self.window.held() >= self.limits.window_bytes - self.limits.window_bytes / 8
+    }
+
     pub(super) fn set_active(&self, is_active: bool) {
         self.metrics.active.set(is_active.into());
         self.metrics.source_connected.set(is_active.into());

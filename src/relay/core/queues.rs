@@ -26,14 +26,14 @@ use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
 use self::obstacle::Obstacles;
-pub use self::obstacle::{Cause, behind};
+pub use self::obstacle::{Cause, behind, is_unavailability};
 use self::queue::{Awake, ParkingQueue};
 pub use self::queue::{HeldEvent, QueueId, Tried};
 pub use self::writes::Ripe;
 use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
 use crate::relay::parked::{Fate, ParkedTotals};
-use crate::routing::Destination;
+use crate::routing::{Destination, SinkIndex};
 
 #[derive(Debug, Default)]
 pub struct Parking {
@@ -154,6 +154,18 @@ impl Parking {
     /// Nothing waits anywhere.
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty() && self.obstacles.all.is_empty() && self.delivered.0.is_empty()
+    }
+
+    /// Whether the stream has passed every stored event.
+    pub fn is_abreast(&self) -> bool {
+        self.is_abreast
+    }
+
+    /// The oldest failure of an unavailable destination of this sink that events are waiting for.
+    pub fn unavailability(&self, sink: SinkIndex) -> Option<&Failure> {
+        let standing = self.obstacles.all.values().filter(|it| !it.is_open);
+        let causes = standing.map(|it| &it.cause).filter(|cause| cause.sink == Some(sink));
+        causes.map(|cause| &cause.failure).find(|failure| is_unavailability(failure))
     }
 
     /// Events that wait in memory.

@@ -21,19 +21,34 @@ pub(super) struct StatusView<'a> {
 
 impl StatusView<'_> {
     pub(super) fn state(&self) -> State {
-        let dispatch = &self.cx.pipeline.dispatch;
         let setback = self.cx.pipeline.setback.as_ref().map(|setback| &setback.failure);
         let halts = [self.source_halt, setback, self.health.gap.as_ref()].into_iter().flatten();
-        // An unreachable sink determines the state only if no other sink is reachable.
-        let sinks =
-            dispatch.sinks().filter_map(Outgoing::state).filter(|_| !dispatch.is_any_reachable());
         let stall = self.health.stall.as_ref().map(|failure| State::Blocked {
             reason: failure
                 .known_fix()
                 .map_or(failure.to_string(), |fix| format!("{failure}: {fix}")),
         });
         let own = self.draining().into_iter().chain(halts.map(State::halted)).chain(stall);
-        combine(own.chain(self.parker.queues().state()).chain(self.window_stalled()).chain(sinks))
+        combine(
+            own.chain(self.parker.queues().state())
+                .chain(self.outage())
+                .chain(self.window_stalled()),
+        )
+    }
+
+    /// A failing sink determines the state only if no other sink accepts events.
+    fn outage(&self) -> Option<State> {
+        let dispatch = &self.cx.pipeline.dispatch;
+        if !dispatch.is_any_reachable() {
+            return Some(combine(dispatch.sinks().filter_map(Outgoing::state)));
+        }
+        let reason = |sink: &Outgoing| {
+            let failure = self.parker.why_unavailable(self.cx, sink)?;
+            Some(format!("sink `{}`: {failure}", sink.name))
+        };
+        let reasons: Vec<String> = dispatch.sinks().map(reason).collect::<Option<_>>()?;
+        let reason = format!("no destination is accepting events: {}", reasons.join("; "));
+        Some(State::Blocked { reason })
     }
 
     pub(super) fn snapshot(&self) -> SessionSnapshot {
@@ -90,15 +105,14 @@ impl StatusView<'_> {
     /// The state if the window is full of events that can be neither sent nor parked.
     fn window_stalled(&self) -> Option<State> {
         let (pipeline, queues) = (&self.cx.pipeline, self.parker.queues());
-        let limits = &pipeline.limits;
-        // The last eighth may be smaller than one buffer.
-        let has_room = self.parker.unsettled(self.cx) < limits.window_events
-            && pipeline.window().held() < limits.window_bytes - limits.window_bytes / 8;
-        if has_room || queues.waiting() == 0 {
+        if !self.parker.is_window_full(self.cx) || queues.waiting() == 0 {
             return None;
         }
         let why = queues.why_not_written();
-        let can_park = why.is_none() && self.parker.has_store() && queues.state().is_none();
+        let can_park = why.is_none()
+            && self.parker.has_store()
+            && queues.state().is_none()
+            && !self.parker.is_outage(self.cx);
         if can_park || pipeline.dispatch.sinks().any(Outgoing::is_moving) {
             return None;
         }

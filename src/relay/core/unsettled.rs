@@ -9,7 +9,7 @@ use crate::routing::RoutedEvent;
 /// An event until it is settled.
 #[derive(Debug)]
 pub struct Unsettled {
-    /// Its number in commit order; `None` if it is in the table, and the position does not wait for it.
+    /// Its number in commit order; `None` if the position does not wait for it: it is stored, resent or a probe.
     pub number: Option<u64>,
     pub place: Place,
     pub event: RoutedEvent,
@@ -32,6 +32,11 @@ impl Unsettled {
     /// The same event as a retry from a waiting queue.
     pub fn retry(self, tried: Tried, refusal: Option<Refusal>) -> Self {
         Self { tried: Some(tried), refusal: refusal.map(Box::new), ..self }
+    }
+
+    /// Whether the lookahead sent it. The next session reads it again, whatever its outcome.
+    pub fn is_probe(&self) -> bool {
+        self.number.is_none() && self.tried.is_none() && self.again.is_none()
     }
 
     /// The queue that it is in if it has to wait.

@@ -180,6 +180,11 @@ impl RelayStatus {
         self.received.distance_from(self.confirmed)
     }
 
+    /// Events that were read and are still to be delivered: in memory or parked.
+    pub const fn undelivered(&self) -> u64 {
+        self.window_events + self.parked.events
+    }
+
     /// Why the relay does not stream; of one in standby, who does.
     pub fn reason(&self) -> String {
         match &self.state {

@@ -132,10 +132,13 @@ impl Readings {
             M::OldestUnacknowledgedSeconds => {
                 late(format!("the oldest unsettled event was committed {shown} ago"))
             }
-            M::SecondsSinceDelivery => late(format!(
-                "no event has been acknowledged for {shown} although {} are waiting",
-                relay.window_events
-            )),
+            M::SecondsSinceDelivery => {
+                let events = relay.undelivered();
+                let headline = format!(
+                    "no event has been acknowledged for {shown} although {events} are waiting"
+                );
+                (headline, self.why_not_delivered(), None)
+            }
             M::SecondsSinceConfirm => late(format!(
                 "the confirmed position of {slot} has been {} for {shown} although the WAL grew",
                 relay.confirmed

@@ -28,7 +28,7 @@ pub(super) struct Readings {
     pub(super) time: Timestamp,
     /// Outbox tables in daily partitions that have none for tomorrow.
     pub(super) missing_partitions: i64,
-    /// Seconds for which events have been waiting and none has been acknowledged.
+    /// Seconds for which events have been waiting, in memory or parked, and none has been acknowledged.
     pub(super) since_delivery: f64,
     /// Seconds for which the WAL has been past the confirmed position, and that has not moved.
     pub(super) since_confirm: f64,
@@ -66,7 +66,7 @@ impl History {
         now: Moment,
     ) -> Readings {
         let delivered = relay.sinks.iter().map(|sink| sink.delivered).sum();
-        let delivered = (relay.window_events > 0).then_some(delivered);
+        let delivered = (relay.undelivered() > 0).then_some(delivered);
         // A relay on standby has no position of its own.
         let has_position =
             relay.confirmed.lsn() != Lsn::ZERO && !matches!(relay.state, State::Standby { .. });

@@ -3,7 +3,7 @@
 use super::causes::{AlertCause, NAMED, blocked, each};
 use super::readings::Readings;
 use crate::primitives::unit::{counted, show_bytes};
-use crate::relay::report::state::{HoldsBack, ObstacleStatus, ParkedStatus, decide};
+use crate::relay::report::state::{HoldsBack, ObstacleStatus, ParkedStatus};
 
 const AT_LIMIT: &str = "parking stops at either limit: events then accumulate in memory, and after that in the database";
 
@@ -41,6 +41,12 @@ impl Readings {
         causes
     }
 
+    /// Why nothing is delivered. A halt comes first, because nothing else can be fixed before it.
+    pub(super) fn why_not_delivered(&self) -> Vec<AlertCause> {
+        let (waiting, other) = (self.waiting(), self.why_not_confirmed());
+        if self.fix_of_halt().is_some() { [other, waiting] } else { [waiting, other] }.concat()
+    }
+
     /// What the sinks that are blocked say themselves, and what refused events say of them.
     pub(super) fn why_blocked(&self) -> Vec<AlertCause> {
         let own = self.blocked().filter(|sink| !sink.blocked.is_empty());
@@ -66,8 +72,11 @@ impl Readings {
         let headline = format!("the window is full: delivery is blocked by event `{event}`{place}");
         let own = match (obstacles.iter().find(|it| it.event == *event), reason) {
             (Some(obstacle), _) => Some(self.obstacle(obstacle)),
-            // It waits behind another event of its key.
-            (None, Some(reason)) => Some((reason.clone(), Some(decide(event)))),
+            // It waits behind another event, so skipping it would not help.
+            (None, Some(reason)) => {
+                let obstacle = obstacles.iter().find(|it| it.destination == *destination);
+                Some((reason.clone(), obstacle.or(obstacles.first()).map(ObstacleStatus::way_out)))
+            }
             (None, None) => None,
         };
         let others = self.waiting().into_iter().filter(|it| Some(it) != own.as_ref());

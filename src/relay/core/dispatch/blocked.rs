@@ -11,6 +11,7 @@ use tracing::{info, warn};
 
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::log_limit::LogLimit;
+use crate::relay::core::queues::is_unavailability;
 use crate::relay::report::state::{BlockedDestination, State};
 
 /// More blocked destinations than these are not listed in the status.
@@ -71,6 +72,12 @@ impl Blocked {
         // The map's key has no borrowed form, and only few destinations are ever in it.
         let of = |(name, _): &(&Option<String>, &Block)| name.as_deref() == Some(destination);
         self.destinations.iter().find(of).map(|(_, block)| &block.failure)
+    }
+
+    /// Why the whole sink is blocked, or else why one of its destinations is unavailable.
+    pub fn unavailability(&self) -> Option<&Failure> {
+        let mut failures = self.destinations.values().map(|block| &block.failure);
+        self.whole().or_else(|| failures.find(|failure| is_unavailability(failure)))
     }
 
     pub fn has_destinations(&self) -> bool {

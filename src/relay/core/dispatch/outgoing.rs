@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 use tokio::time::Instant;
 use tracing::{Level, enabled, info, trace, warn};
 
+use super::acceptance::Acceptance;
 use super::blocked::Blocked;
 use super::rate::Rate;
 use super::returned;
@@ -17,13 +18,13 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::interface::Now;
 use crate::relay::core::order::{Delivery, Order};
-use crate::relay::core::queues::Tried;
+use crate::relay::core::queues::{Tried, is_unavailability};
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::report::board::Board;
 use crate::relay::report::journal::Traffic;
 use crate::relay::report::state::{HoldsBack, SinkStatus, State};
-use crate::routing::{Destination, SinkIndex};
-use crate::sink::{DeliveryId, Lane, Mailbox, Outcome, Pace, Report, Sink};
+use crate::routing::{Destination, RoutedEvent, SinkIndex};
+use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, Sink};
 
 /// A queue that stays full may refuse a thousand aggregates at once.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
@@ -48,6 +49,7 @@ pub struct Outgoing {
     /// The rate holds something back.
     is_limited: bool,
     blocked: Blocked,
+    acceptance: Acceptance,
     /// Its events were taken since it was away, and it still is.
     is_emptied: bool,
     /// Lines about events that were refused and are sent again.
@@ -88,6 +90,7 @@ impl Outgoing {
         Self {
             order: Order::new(sink.lanes()),
             blocked: Blocked::new(name.clone()),
+            acceptance: Acceptance::default(),
             index,
             name,
             sink,
@@ -155,7 +158,9 @@ impl Outgoing {
     pub fn is_moving(&self) -> bool {
         let may_go = |event: &Unsettled| {
             let destination = event.event.destination.name();
-            event.tried.is_none() && self.blocked.reason(&destination).is_none()
+            event.tried.is_none()
+                && !event.is_probe()
+                && self.blocked.reason(&destination).is_none()
         };
         self.order.events().any(may_go)
     }
@@ -174,6 +179,26 @@ impl Outgoing {
     /// Whether the sink as a whole takes nothing.
     pub fn is_away(&self) -> bool {
         self.blocked.whole().is_some()
+    }
+
+    /// Whether it has acknowledged nothing since a destination last became unavailable.
+    pub fn is_stalled(&self, now: Instant) -> bool {
+        self.acceptance.is_stalled(now)
+    }
+
+    /// What the sink itself reports as unavailable.
+    pub fn unavailability(&self) -> Option<&Failure> {
+        self.blocked.unavailability()
+    }
+
+    /// The part of the event's destination that can fail on its own, if there are such parts.
+    pub fn partition(&mut self, event: &RoutedEvent) -> Option<Lane> {
+        (self.sink.lanes() == Lanes::SlowStart).then(|| self.sink.lane(event).0)
+    }
+
+    /// Outstanding probes of the lookahead.
+    pub fn probes(&self) -> usize {
+        self.order.events().filter(|event| event.is_probe()).count()
     }
 
     /// When something that came back, or that the rate holds back, may be handed over.
@@ -234,6 +259,10 @@ impl Outgoing {
                 Report::Room => self.is_full = false,
                 Report::Relane(lane) => self.relane(lane, now.instant),
                 Report::Blocked { destination, failure } => {
+                    if let Some(name) = destination.as_ref().filter(|_| is_unavailability(&failure))
+                    {
+                        self.acceptance.on_unavailable(name, now.instant);
+                    }
                     self.blocked.add(destination, failure, now.instant);
                 }
                 Report::Unblocked { destination } => {
@@ -249,6 +278,7 @@ impl Outgoing {
     fn acknowledged(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) {
         let Some(delivery) = self.order.settle(id, true, now.instant) else { return };
         let Unsettled { number, place, event, tried, again, .. } = delivery.event;
+        self.acceptance.on_acknowledged(&event.destination, now.instant);
         outcomes.settled.extend(number);
         outcomes.again.extend(again);
         outcomes.delivered.extend(tried.map(|tried| (tried, place, number.is_some())));
@@ -279,6 +309,9 @@ impl Outgoing {
     fn refused(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
         if let Some(Delivery { event, returns, .. }) = self.order.settle(id, false, now.instant) {
             self.board.failed(&event.event.destination, &failure);
+            if is_unavailability(&failure) {
+                self.acceptance.on_unavailable(&event.event.destination.name(), now.instant);
+            }
             outcomes.refused.push((event, failure, u32::from(returns) + 1));
         }
     }

@@ -8,7 +8,7 @@ use crate::relay::core::queues::{Cause, HeldEvent, Parking, QueueId, StoredQueue
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::parked::{Fate, ParkedEvent, ParkedUnit, Refusal};
 use crate::relay::store::StoreContent;
-use crate::routing::{RoutedEvent, ordering_hash};
+use crate::routing::{RoutedEvent, Undeliverable, ordering_hash};
 
 /// An event that leaves its sink in order to wait in memory.
 pub(super) fn held(
@@ -108,9 +108,19 @@ fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {
 }
 
 /// The key of unreadable logical messages with this event's prefix. Their real key may be any.
-pub(super) fn prefix_key(event: &RoutedEvent) -> Option<u64> {
+pub(in crate::relay::core) fn prefix_key(event: &RoutedEvent) -> Option<u64> {
     let shape = &event.event.shape;
     shape.schema.is_empty().then(|| ordering_hash("", &shape.table, &[]))
+}
+
+/// The key whose later events wait for an unroutable one.
+pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u64> {
+    let shape = &event.event.shape;
+    if event.is_unread {
+        Some(ordering_hash(&shape.schema, &shape.table, &[]))
+    } else {
+        event.ordering_key
+    }
 }
 
 pub(super) fn cause(cx: &Context<'_>, event: &RoutedEvent, failure: Failure) -> Cause {

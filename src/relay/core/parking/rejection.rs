@@ -14,7 +14,7 @@ use crate::relay::core::unsettled::Unsettled;
 use crate::relay::parked::{Fate, Refusal};
 use crate::relay::report::journal::SeenOutcome;
 use crate::relay::store::StoreJob;
-use crate::routing::{RouteIndex, UNMATCHED, Undeliverable, ordering_hash};
+use crate::routing::{RouteIndex, UNMATCHED, Undeliverable};
 
 impl Parker {
     /// `attempts` is how often the broker rejected this very event; `None` if its destination or sink is blocked.
@@ -25,6 +25,9 @@ impl Parker {
         failure: Failure,
         attempts: Option<u32>,
     ) {
+        if event.is_probe() {
+            return;
+        }
         if let Some(page) = event.again {
             return match failure.is_of_event() {
                 true => cx.resending.skip(page, &event.event.id, &failure, cx.now.instant),
@@ -88,9 +91,8 @@ impl Parker {
         share: &Share,
     ) {
         let cause = count_unroutable(cx, &event);
-        let Undeliverable {
-            id, event: row, route, sink, destination, ordering_key, is_unread, ..
-        } = event;
+        let key = convert::unroutable_key(&event);
+        let Undeliverable { id, event: row, route, sink, destination, .. } = event;
         cx.pipeline.journal.see(
             &row,
             &destination,
@@ -99,11 +101,6 @@ impl Parker {
         );
         let Some(fate) = self.decide(cx, route, &cause, true, 1) else {
             return cx.marks.settle(number);
-        };
-        let key = if is_unread {
-            Some(ordering_hash(&row.shape.schema, &row.shape.table, &[]))
-        } else {
-            ordering_key
         };
         let refusal = Some(convert::refusal(None, &cause, 1));
         let held = convert::held_row(cx, row, transaction, number, place, share);

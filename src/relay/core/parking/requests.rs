@@ -47,6 +47,10 @@ impl Parker {
         self.request.is_some()
     }
 
+    pub(super) fn has_skip_request(&self) -> bool {
+        self.request.as_ref().is_some_and(|it| matches!(it.request, ParkedRequest::Skip { .. }))
+    }
+
     pub(in crate::relay::core) fn on_request(
         &mut self,
         cx: &mut Context<'_>,

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 
 use super::queue::QueueId;
 use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Class, Failure};
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, SinkIndex};
 
@@ -39,6 +39,13 @@ pub struct Cause {
 /// Why an event waits that was not refused itself, if nothing more is known.
 pub fn behind() -> Failure {
     Failure::transient("an earlier event with the same ordering key was rejected").code("behind")
+}
+
+/// Whether the failure means that a destination accepts no events until its broker recovers.
+pub fn is_unavailability(failure: &Failure) -> bool {
+    failure.class() == Class::Transient
+        && !failure.is_of_event()
+        && !matches!(failure.peer_code(), Some("behind" | "maybe_too_large"))
 }
 
 /// One destination that does not take events for one reason, and the queues that wait for it.

@@ -9,12 +9,15 @@ use crate::relay::parked::Fate;
 use crate::relay::report::state::{
     BlockedDestination, HaltedEvent, ObstacleStatus, ParkedStatus, State, decide,
 };
-use crate::routing::SinkIndex;
+use crate::routing::{SinkIndex, UNMATCHED};
 
 /// More obstacles than these are counted but not listed.
 const LISTED: usize = 100;
 /// Of more obstacles than these, the state gives only the number.
 const NAMED: usize = 3;
+
+/// The fix for a failing destination whose sink knows no better one.
+const RESTORE: &str = "restore the destination, which `pgoutbox check` tests; the relay then delivers the events automatically";
 
 impl Parking {
     /// `sink` gives the name of a sink.
@@ -52,7 +55,7 @@ impl Parking {
                     destination: it.cause.destination.clone(),
                     code: code(failure),
                     reason: failure.to_string(),
-                    fix: failure.known_fix().map(str::to_owned),
+                    fix: fix(failure).map(str::to_owned),
                     since: it.cause.since,
                     event: it.cause.event.clone(),
                     // Those that are being tried are in no queue.
@@ -139,7 +142,7 @@ impl Parking {
         let mut halting = self.halting();
         let more = halting.len().saturating_sub(NAMED);
         halting.truncate(NAMED);
-        let (_, oldest, ..) = halting.first()?;
+        halting.first()?;
         let sentence = |(_, event, destination, failure): &(_, &String, &String, &Failure)| {
             let to = match destination.as_str() {
                 "" => String::new(),
@@ -156,9 +159,9 @@ impl Parking {
             return Some(State::Blocked { reason });
         }
         let mut fixes: Vec<String> = Vec::new();
-        let known =
-            halting.iter().filter_map(|(.., failure)| failure.known_fix()).map(str::to_owned);
-        for fix in known.chain([decide(oldest)]) {
+        let known = halting.iter().filter_map(|(.., failure)| fix(failure)).map(str::to_owned);
+        let invalid = halting.iter().find(|(.., failure)| may_skip(failure));
+        for fix in known.chain(invalid.map(|(_, event, ..)| decide(event))) {
             if !fixes.contains(&fix) {
                 fixes.push(fix);
             }
@@ -187,12 +190,29 @@ impl Parking {
     }
 }
 
+/// Skipping is suggested only if the event itself is the problem.
+fn may_skip(failure: &Failure) -> bool {
+    failure.is_of_event() || failure.peer_code() == Some(UNMATCHED)
+}
+
+/// `None` only if the event may be skipped, which the status then suggests.
+fn fix(failure: &Failure) -> Option<&str> {
+    failure.known_fix().or_else(|| (!may_skip(failure)).then_some(RESTORE))
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::Instant;
 
     use super::*;
     use crate::relay::parked::ParkedTotals;
+
+    #[test]
+    fn only_an_invalid_event_is_left_without_a_fix() {
+        assert_eq!(fix(&Failure::transient("no leader")), Some(RESTORE));
+        assert_eq!(fix(&Failure::fixable("policy violation")), Some(RESTORE));
+        assert_eq!(fix(&Failure::new(Class::Poison, "invalid record")), None);
+    }
 
     #[test]
     fn dead_events_fill_the_table_though_nothing_waits() {

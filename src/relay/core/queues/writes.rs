@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::queue::{Awake, ParkingStage};
-use super::{HeldEvent, Parking, QueueId};
+use super::{HeldEvent, Parking, QueueId, is_unavailability};
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::relay::parked::{Fate, ParkedTotals};
@@ -33,8 +33,14 @@ pub enum Ripe {
 
 impl Parking {
     /// What is to be written now, and as what, in the order of each queue. Nothing while something is being written, or
-    /// while the table has no room.
-    pub fn take_ripe(&mut self, ripe: Ripe, now: Instant) -> Vec<(QueueId, &HeldEvent, Fate)> {
+    /// while the table has no room. With `withholds`, events of unavailable destinations are written only if the order
+    /// of their queue or the progress of the store depends on it.
+    pub fn take_ripe(
+        &mut self,
+        ripe: Ripe,
+        withholds: bool,
+        now: Instant,
+    ) -> Vec<(QueueId, &HeldEvent, Fate)> {
         let has_failed = self.failure.as_ref().is_some_and(|(_, again)| now < *again);
         if !self.writing.is_empty() || has_failed || self.waiting == 0 {
             return Vec::new();
@@ -54,6 +60,7 @@ impl Parking {
                 _ if is_full => false,
                 // Nothing waits for it but the position.
                 _ if first.fate == Fate::Dead => true,
+                _ if withholds && self.awaits_recovery(*id) && !awake.halts() => false,
                 Ripe::Old => now.duration_since(first.since) >= PATIENCE && !awake.halts(),
                 Ripe::All => !awake.halts(),
                 Ripe::Copies => !awake.is_copied(),
@@ -94,6 +101,12 @@ impl Parking {
             events.map(|event| (*id, event, copies.unwrap_or(event.fate))).collect::<Vec<_>>()
         };
         writing.iter().flat_map(of_queue).collect()
+    }
+
+    /// Whether a queue waits for an unavailable destination.
+    fn awaits_recovery(&self, id: QueueId) -> bool {
+        let obstacle = self.queues.get(&id).and_then(|it| self.obstacles.all.get(&it.obstacle));
+        obstacle.is_some_and(|it| it.cause.sink.is_some() && is_unavailability(&it.cause.failure))
     }
 
     /// How much may be written at once. What has to be there before the rest does not count.
@@ -159,9 +172,11 @@ impl Parking {
     }
 
     /// Whether more could be written.
-    pub fn has_unwritten(&self, now: Instant) -> bool {
-        let may = |awake: &Awake| awake.may_write(now) && !awake.halts();
-        self.failure.is_none() && !self.is_full() && self.awake.values().any(may)
+    pub fn has_unwritten(&self, withholds: bool, now: Instant) -> bool {
+        let may = |(id, awake): (&QueueId, &Awake)| {
+            awake.may_write(now) && !awake.halts() && !(withholds && self.awaits_recovery(*id))
+        };
+        self.failure.is_none() && !self.is_full() && self.awake.iter().any(may)
     }
 
     /// Whether something is being written or removed: what the table has is not known for certain.

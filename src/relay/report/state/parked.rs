@@ -131,7 +131,7 @@ impl ObstacleStatus {
     }
 
     /// What to type: the cause's own fix, after which the relay goes on by itself, or the commands that decide about the
-    /// oldest event.
+    /// oldest event. Only an invalid event can be without a fix.
     pub fn way_out(&self) -> String {
         self.fix.clone().unwrap_or_else(|| decide(&self.event))
     }

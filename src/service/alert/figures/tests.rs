@@ -96,6 +96,20 @@ fn nothing_delivered_is_measured_only_while_events_wait() {
 }
 
 #[test]
+fn parked_events_count_as_undelivered() {
+    let (mut history, begin) = (History::default(), Moment::now());
+    let mut at = |second| {
+        let relay = RelayStatus { parked: parked(43), sinks: vec![sink(7)], ..relay() };
+        history.read(relay, report(), true, Vec::new(), after(begin, second))
+    };
+    at(0.0);
+    let readings = at(60.0);
+    check(&readings, M::SecondsSinceDelivery, 60.0);
+    let (_, explanation) = known(&readings, M::SecondsSinceDelivery);
+    assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
+}
+
+#[test]
 fn a_position_is_stuck_only_while_there_is_wal_past_it() {
     let (mut history, begin) = (History::default(), Moment::now());
     let mut at = |second, received| {
@@ -286,7 +300,7 @@ fn a_full_window_names_the_event_that_everything_waits_for() {
     // One that only waits behind another.
     let (_, explanation) = known(&read(full(event("8")), report()), M::WindowFull);
     assert!(explanation.cause.starts_with("not allowed; 43 events"), "{explanation:?}");
-    assert!(explanation.fix.unwrap().contains("`pgoutbox parked skip --id 8 "));
+    assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
 }
 
 #[test]

@@ -17,9 +17,10 @@ async fn a04_confirm_before_ack(server: Server) {
     let mut kafka = PrivateKafka::lent_pair().await;
     let watched = Watched::new().await;
     let rules = [("sinks_blocked", json!({}))];
+    // An outage parks nothing, so the default policy holds the position as `halt` does.
     let mut lowered = Story::start(server, &kafka, |settings| settings).await;
     let mut patient =
-        Story::start(server, &kafka, |settings| watched.settings(settings, &rules)).await;
+        Story::start(server, &kafka, |settings| watched.settings(settings.halting(), &rules)).await;
     kafka.kill(1);
     kafka.wait_ready(1).await;
     lowered.refused().await;
@@ -51,7 +52,7 @@ impl Story {
         let topics = Topics::new(&kafka.brokers(), "a04");
         topics.create("order", 1, 2, &[("min.insync.replicas", "2")]).await;
         // So that status updates come often.
-        let settings = Settings::new(&database, &topics).halting();
+        let settings = Settings::new(&database, &topics);
         let settings = change(settings.with("source.postgres.wal_sender_timeout", "2s"));
         Relay::init(&settings, &database.admin_url());
         database.create_witness().await;
@@ -80,6 +81,7 @@ impl Story {
             })
             .await;
         assert!(Reader::new(topics).read_to_end().is_empty());
+        assert!(database.parked("parked").await.is_empty());
     }
 
     async fn flows(&mut self) {

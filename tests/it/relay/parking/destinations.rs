@@ -17,6 +17,7 @@ on_rabbitmq!(
     a_queue_that_is_full_holds_up_no_other,
     a_binding_that_is_missing_holds_up_no_other,
     a_queue_without_a_majority_holds_up_no_other,
+    an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts,
 );
 
 /// One keeps flowing, the other does not.
@@ -118,6 +119,30 @@ async fn a_binding_that_is_missing_holds_up_no_other(version: RabbitVersion) {
 async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
     let scene = Queues::new(version, "minority", QueueKind::Quorum).await;
     scene.story(|rabbit| rabbit.lose_majority(ILL), |rabbit| rabbit.regain_majority(ILL)).await;
+}
+
+async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
+    version: RabbitVersion,
+) {
+    let Queues { settings, database, rabbit } =
+        Queues::new(version, "outage", QueueKind::Quorum).await;
+    let settings = settings.with("source.postgres.window", json!({"events": 10}));
+    let mut relay = Relay::streaming(&settings).await;
+    rabbit.lose_majority(ILL);
+    for n in 0..30 {
+        database.insert(ILL, "a", n).await;
+    }
+    relay.wait_for_log(&["reading ahead"]).await;
+    relay.wait_state("blocked").await;
+    assert_eq!(relay.get("/readyz").await.unwrap().0, 503);
+    assert!(database.parked("parked").await.is_empty());
+
+    database.insert(WELL, "b", 30).await;
+    parks(&mut relay, &database, 30).await;
+    relay.wait_state("streaming").await;
+    RabbitReader::new(&rabbit, &[WELL]).await.read_count(1).await;
+    rabbit.regain_majority(ILL);
+    drains(&mut relay).await;
 }
 
 struct Queues {

@@ -1,0 +1,56 @@
+//! Recognizes an outage, in which no destination accepts events.
+//!
+//! Parking lets other events pass a failing destination. In an outage none could, so the events stay in the source
+//! instead of being copied to the database. [`lookahead`](crate::relay::core::lookahead) finds a healthy destination whose
+//! first event is behind the full window.
+
+use std::time::Duration;
+
+use super::Parker;
+use crate::primitives::failure::Failure;
+use crate::relay::core::context::Context;
+use crate::relay::core::dispatch::Outgoing;
+
+/// Destinations recover moments apart. For this long after an outage, the later ones' events are not parked either.
+const RECOVERY: Duration = Duration::from_secs(5);
+
+impl Parker {
+    pub(in crate::relay::core) fn is_outage(&self, cx: &Context<'_>) -> bool {
+        cx.pipeline.dispatch.sinks().all(|sink| self.why_unavailable(cx, sink).is_some())
+    }
+
+    /// Why a sink accepts nothing. One that is reachable and has no failing destination is presumed to work.
+    pub(in crate::relay::core) fn why_unavailable<'a>(
+        &'a self,
+        cx: &Context<'_>,
+        sink: &'a Outgoing,
+    ) -> Option<&'a Failure> {
+        if sink.is_away() || sink.is_stalled(cx.now.instant) {
+            sink.unavailability().or_else(|| self.queues.unavailability(sink.index))
+        } else {
+            None
+        }
+    }
+
+    /// Whether the lookahead cannot read unless waiting events release their memory.
+    pub(in crate::relay::core) fn set_starved(&mut self, is_starved: bool) {
+        self.is_starved = is_starved;
+    }
+
+    /// Retries every destination as soon as an outage ends.
+    pub(super) fn track_outage(&mut self, cx: &Context<'_>) {
+        let is_outage = self.is_outage(cx);
+        if std::mem::replace(&mut self.was_outage, is_outage) && !is_outage {
+            self.recovers_until = Some(cx.now.instant + RECOVERY);
+            self.queues.hurry_all(cx.now.instant);
+        }
+    }
+
+    /// Whether events of unavailable destinations are kept out of the store. A skip applies to stored events.
+    pub(super) fn withholds(&self, cx: &Context<'_>) -> bool {
+        let is_recovering = self.recovers_until.is_some_and(|until| cx.now.instant < until);
+        (self.was_outage || is_recovering || self.is_outage(cx))
+            && !self.is_starved
+            && !self.has_skip_request()
+    }
+}
