@@ -11,6 +11,7 @@
 
 mod doctor;
 mod scatter;
+mod cloudevents;
 mod rows;
 mod surveyed;
 mod kafka;

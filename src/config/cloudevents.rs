@@ -76,7 +76,7 @@ pub(super) fn cloudevents(
         }
     };
     let modes = [("binary", headers), ("structured", CloudEventsMode::Value)];
-    let source = uri_reference(fields.need("source")?)?;
+    let source = fields.need("source")?.template()?;
     let mut event_type = fields.read_or("type", "${event_type}", Field::template)?;
     if fields.get("type").is_none() {
         // The table may lack the column of a default: the place to say so is here.
@@ -97,37 +97,6 @@ pub(super) fn cloudevents(
         attributes,
         content_type: fields.read("datacontenttype", Field::template)?,
     })
-}
-
-/// A template whose fixed text can be a URI reference. Values from rows are not known yet.
-fn uri_reference(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
-    let template = field.template()?;
-    let example = template.parts.iter().map(|part| match part {
-        TemplatePart::Literal(text) => text.as_str(),
-        TemplatePart::Placeholder(..) => "aa",
-    });
-    let must = "must be a URI reference, as in `/shop/orders` or `urn:shop:orders`: percent-encode other characters, such as a space as `%20`";
-    if is_uri_reference(&example.collect::<String>()) {
-        Ok(template)
-    } else {
-        Err(field.invalid(must))
-    }
-}
-
-/// Checks the characters, percent-encoding, scheme and fragment of RFC 3986, section 4.1.
-fn is_uri_reference(text: &str) -> bool {
-    let is_legal = |c: char| c.is_ascii_alphanumeric() || "-._~:/?#[]@!$&'()*+,;=%".contains(c);
-    let is_octet = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    let is_scheme = |name: &str| {
-        name.starts_with(|c: char| c.is_ascii_alphabetic())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
-    };
-    let first_segment = text.split(['/', '?', '#']).next().unwrap_or_default();
-    !text.is_empty()
-        && text.chars().all(is_legal)
-        && text.split('%').skip(1).all(is_octet)
-        && text.matches('#').count() < 2
-        && first_segment.split_once(':').is_none_or(|(scheme, _)| is_scheme(scheme))
 }
 
 fn extensions(fields: &Fields<'_>) -> Result<Vec<AttributeConfig>, ConfigError> {
@@ -165,28 +134,4 @@ fn role(name: &str) -> TemplateText {
 
 fn constant(text: &str) -> TemplateText {
     TemplateText { parts: vec![TemplatePart::Literal(text.to_owned())], ..TemplateText::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::config::Config;
-
-    #[test]
-    fn the_source_must_be_a_uri_reference() {
-        let parse = |source: &str| {
-            let text = format!(
-                "source: {{postgres: {{url: x}}}}\nroutes: [{{cloudevents: {{source: '{source}'}}}}]"
-            );
-            Config::parse(&text, None, &|_| None)
-        };
-        for source in
-            ["/shop", "urn:shop:1", "https://[::1]/a%20b?c#d", "1-555", "/${aggregate_type}/x"]
-        {
-            assert!(parse(source).is_ok(), "{source}");
-        }
-        for source in ["", "my shop", "/grün", "/100%", "1:a", "a#b#c", "/${aggregate_type} x"] {
-            let error = parse(source).unwrap_err().to_string();
-            assert!(error.contains("must be a URI reference"), "{source}: {error}");
-        }
-    }
 }

@@ -29,6 +29,7 @@ pub(super) async fn ask(
 ) -> Result<Vec<Finding>, Failure> {
     let trials = try_sinks(config).await?;
     let mut findings = scatter::scatters(config);
+    findings.extend(super::cloudevents::invalid_sources(config));
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
         findings.push(of_schema(schema).await);
     }

@@ -1,0 +1,62 @@
+//! CloudEvents settings that the relay can send, but that consumers may reject.
+
+use crate::config::{Config, TemplatePart};
+use crate::postgres::preflight::Finding;
+
+/// Only the fixed text of `source` is known before there are events.
+pub(super) fn invalid_sources(config: &Config) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (number, route) in (1..).zip(&config.routes) {
+        let mut attributes = route.message.cloudevents.iter().flat_map(|it| &it.attributes);
+        let Some(source) = attributes.find(|it| it.name == "source") else { continue };
+        let example = source.value.parts.iter().map(|part| match part {
+            TemplatePart::Literal(text) => text.as_str(),
+            TemplatePart::Placeholder(..) => "aa",
+        });
+        if !is_uri_reference(&example.collect::<String>()) {
+            let message = "has a CloudEvents `source` that is not a URI reference, so consumers may reject its events";
+            let fix = "write it like `/shop/orders` or `urn:shop:orders`, and percent-encode other characters";
+            findings.push(Finding::warning(format!("route {number}"), message).fix(fix));
+        }
+    }
+    findings
+}
+
+/// Checks the characters, percent-encoding, scheme and fragment of RFC 3986, section 4.1.
+fn is_uri_reference(text: &str) -> bool {
+    let is_legal = |c: char| c.is_ascii_alphanumeric() || "-._~:/?#[]@!$&'()*+,;=%".contains(c);
+    let is_octet = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let is_scheme = |name: &str| {
+        name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
+    };
+    let first_segment = text.split(['/', '?', '#']).next().unwrap_or_default();
+    !text.is_empty()
+        && text.chars().all(is_legal)
+        && text.split('%').skip(1).all(is_octet)
+        && text.matches('#').count() < 2
+        && first_segment.split_once(':').is_none_or(|(scheme, _)| is_scheme(scheme))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_that_is_no_uri_reference_is_a_warning() {
+        let warnings = |source: &str| {
+            let text = format!(
+                "source: {{postgres: {{url: x}}}}\nroutes: [{{cloudevents: {{source: '{source}'}}}}]"
+            );
+            invalid_sources(&Config::parse(&text, None, &|_| None).unwrap()).len()
+        };
+        for source in
+            ["/shop", "urn:shop:1", "https://[::1]/a%20b?c#d", "1-555", "/${aggregate_type}/x"]
+        {
+            assert_eq!(warnings(source), 0, "{source}");
+        }
+        for source in ["my shop", "/grün", "/100%", "1:a", "a#b#c", "/${aggregate_type} x"] {
+            assert_eq!(warnings(source), 1, "{source}");
+        }
+    }
+}
