@@ -9,6 +9,7 @@ pub use self::rerouting::{Assignment, Rerouter};
 use crate::outbox::{OutboxEvent, Place, Shape, Transaction};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::routing::UNMATCHED;
 
 /// Why an event was not delivered, and since when that has been so.
 #[derive(Clone, Debug)]
@@ -141,4 +142,9 @@ pub struct EventName {
 /// `schema.table`, or the prefix of a logical message, which has no schema.
 pub fn qualified_name(schema: &str, table: &str) -> String {
     if schema.is_empty() { table.to_owned() } else { format!("{schema}.{table}") }
+}
+
+/// Skipping is suggested only if the event itself is the problem.
+pub fn may_skip(failure: &Failure) -> bool {
+    failure.is_of_event() || failure.peer_code() == Some(UNMATCHED)
 }

@@ -5,7 +5,7 @@ use crate::cassandra::store::parked::{ParkedIndex, Record};
 use crate::config::{CassandraConfig, Config};
 use crate::outbox::{OutboxEvent, Place, Value, pairs, types};
 use crate::postgres::store::parked::{ParkedColumn, ParkedLine, ParkedRow};
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Class, Failure};
 use crate::relay::parked::{Fate, ParkedFilter};
 
 pub struct ParkedEvents(ParkedIndex);
@@ -67,6 +67,7 @@ impl ParkedEvents {
             skipped_by: skip.map(|it| it.by.clone()),
             skip_reason: skip.map(|it| it.reason.clone()),
             bytes: record.bytes,
+            is_poison: refusal.is_some_and(|it| it.failure.class() == Class::Poison),
         }
     }
 }

@@ -136,6 +136,7 @@ fn ways_out(event: &ParkedLine, file: Option<&Path>) -> Vec<(&'static str, Strin
     };
     let (retry, skip) = (command("retry"), command("skip") + " --reason 'WHY'");
     match event.fate {
+        Fate::Parked | Fate::Halted if !event.may_be_skipped() => vec![("to retry it now:", retry)],
         Fate::Parked | Fate::Halted => vec![("to retry it now:", retry), ("to skip it:", skip)],
         Fate::Dead => vec![("to deliver it anyway:", retry), ("to skip it:", skip)],
         Fate::Skipped => vec![("to deliver it anyway:", retry)],
@@ -172,6 +173,7 @@ mod tests {
             skipped_by: None,
             skip_reason: None,
             bytes: 2048,
+            is_poison: false,
         }
     }
 
@@ -238,8 +240,14 @@ mod tests {
         fix         allow the relay's user to write to the topic `refund`
         to retry it now:
           pgoutbox parked retry -c orders.yaml --table public.outbox --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
-        to skip it:
-          pgoutbox parked skip -c orders.yaml --table public.outbox --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21 --reason 'WHY'
         ");
+    }
+
+    #[test]
+    fn skipping_is_offered_only_for_an_invalid_event() {
+        let offers =
+            |event| ways_out(&event, None).iter().any(|(_, it)| it.contains("parked skip"));
+        assert!(!offers(event()));
+        assert!(offers(ParkedLine { is_poison: true, ..event() }));
     }
 }

@@ -10,11 +10,11 @@ use super::stored::text_of;
 use super::text::TextColumn;
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::shell;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::{EventName, Fate, ParkedFilter};
+use crate::relay::parked::{EventName, Fate, ParkedFilter, may_skip};
 
 const DOING: &str = "reading `pgoutbox.parked`";
 
@@ -22,7 +22,8 @@ const DOING: &str = "reading `pgoutbox.parked`";
 const LINE: &str = "\
 id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
 table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
-last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, size AS bytes";
+last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, size AS bytes,
+class IS NOT DISTINCT FROM 'poison' AS is_poison";
 
 /// As `qualified_name` formats it.
 const TABLE: &str = "concat_ws('.', nullif(table_schema, ''), table_name)";
@@ -53,9 +54,18 @@ pub struct ParkedLine {
     pub skipped_by: Option<String>,
     pub skip_reason: Option<String>,
     pub bytes: u64,
+    /// Its failure has the class [`Class::Poison`].
+    #[serde(skip_serializing)]
+    pub is_poison: bool,
 }
 
 impl ParkedLine {
+    /// Whether the event itself is the problem, rather than its destination or an earlier event.
+    pub fn may_be_skipped(&self) -> bool {
+        let class = if self.is_poison { Class::Poison } else { Class::Fixable };
+        may_skip(&self.code.iter().fold(Failure::new(class, ""), Failure::code))
+    }
+
     /// What [`find`] takes to go on after this one.
     pub fn place(&self) -> Place {
         Place { commit_lsn: self.commit_lsn, ordinal: self.ordinal }

@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use super::obstacle::code;
 use super::{Cause, HeldEvent, Parking};
 use crate::primitives::failure::{Class, Failure};
-use crate::relay::parked::Fate;
+use crate::relay::parked::{Fate, may_skip};
 use crate::relay::report::state::{
     BlockedDestination, HaltedEvent, ObstacleStatus, ParkedStatus, State, decide,
 };
-use crate::routing::{SinkIndex, UNMATCHED};
+use crate::routing::SinkIndex;
 
 /// More obstacles than these are counted but not listed.
 const LISTED: usize = 100;
@@ -188,11 +188,6 @@ impl Parking {
         };
         Some((event, id.sink, reason))
     }
-}
-
-/// Skipping is suggested only if the event itself is the problem.
-fn may_skip(failure: &Failure) -> bool {
-    failure.is_of_event() || failure.peer_code() == Some(UNMATCHED)
 }
 
 /// `None` only if the event may be skipped, which the status then suggests.
