@@ -7,6 +7,7 @@
 
 mod alerts;
 mod amqp;
+mod aws;
 mod buckets;
 mod cassandra;
 mod cloudevents;
@@ -60,6 +61,7 @@ pub use alerts::{
     ReceiverKind, Severity, WAL_STATUSES,
 };
 pub use amqp::AmqpUrl;
+pub use aws::{AwsIam, AwsRole};
 #[cfg(feature = "cassandra")]
 pub use buckets::{Buckets, MinuteFormat};
 pub use cassandra::CassandraConfig;

@@ -2,8 +2,8 @@
 //!
 //! ARCHITECTURE.md describes the modules. Each uses only those above it in the list below.
 
-// Shared modules have parts that only the Cassandra backend uses.
-#![cfg_attr(not(feature = "cassandra"), allow(dead_code, unused_imports))]
+// Shared modules have parts that only the Cassandra backend or the AWS logins use.
+#![cfg_attr(not(all(feature = "aws", feature = "cassandra")), allow(dead_code, unused_imports))]
 
 mod primitives;
 mod config;

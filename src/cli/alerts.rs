@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 
 use super::screen::print;
 use super::{ConfigArgs, reached, runtime, unwritable};
-use crate::config::{Config, TlsFiles};
-use crate::net::http_client::Peer;
+use crate::config::Config;
+use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape;
 use crate::service::alert;
@@ -64,7 +64,7 @@ async fn rules(config: &Config) -> (AlertsAnswer, Option<String>) {
         return (of_config(), Some("`http.listen` is `off`".to_owned()));
     };
     let url = format!("http://{}", reached(listen));
-    let peer = Peer { url: &url, name: "the relay", credentials: None, tls: &TlsFiles::default() };
+    let peer = RelayPeer { url: &url, credentials: None };
     let answer = peer.get("/alerts").await.ok();
     let answer = answer.and_then(|it| serde_json::from_slice::<AlertsAnswer>(it.body()).ok());
     match answer.filter(|answer| answer.relay == config.name) {

@@ -14,8 +14,8 @@ use tokio::time::sleep;
 
 use super::screen::{Screen, StatusLine, print};
 use super::{ConfigArgs, reached, report, runtime, unwritable};
-use crate::config::{Config, TlsFiles};
-use crate::net::http_client::{HttpError, Peer};
+use crate::config::Config;
+use crate::net::http_client::{HttpError, RelayPeer};
 use crate::primitives::failure::Failure;
 use crate::service::status::{StatusAnswer, lines};
 
@@ -163,7 +163,7 @@ impl AskedRelay {
 
 /// The relay's status as it came, and what of it this version knows.
 async fn ask(url: &str) -> Result<(Value, StatusAnswer), Failure> {
-    let peer = Peer { url, name: url, credentials: None, tls: &TlsFiles::default() };
+    let peer = RelayPeer { url, credentials: None };
     let answer = peer.get("/status").await.map_err(|error| unanswered(url, error))?;
     let is_other = "check that the URL is a relay's `http.listen` address";
     if !answer.status().is_success() {

@@ -1,10 +1,12 @@
-//! `password` and `password_command` of a database or a broker.
+//! `password`, `password_command` and `aws_iam` of a database or a broker.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use super::aws::aws_iam;
 use super::command::command;
 use super::field::{Field, Fields};
-use super::{ConfigError, Secret, SecretCommand};
+use super::{AwsIam, ConfigError, Secret, SecretCommand};
 
 /// Where a password comes from. One that may change is looked up for each connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,6 +14,26 @@ pub enum PasswordSource {
     Fixed(Secret),
     File(PathBuf),
     Command(SecretCommand),
+    /// Only for PostgreSQL.
+    RdsIam {
+        iam: AwsIam,
+        /// By host and port; empty until a connection attempt signs them.
+        tokens: BTreeMap<(String, u16), Secret>,
+    },
+}
+
+/// [`password`], or `aws_iam` instead.
+pub(super) fn password_or_iam(fields: &Fields<'_>) -> Result<Option<PasswordSource>, ConfigError> {
+    let password = password(fields)?;
+    let iam = fields.read("aws_iam", aws_iam)?;
+    match fields.get("aws_iam") {
+        Some(field) if iam.is_some() && password.is_some() => {
+            Err(field.invalid("cannot be combined with `password` or `password_command`"))
+        }
+        _ => {
+            Ok(password.or(iam.map(|iam| PasswordSource::RdsIam { iam, tokens: BTreeMap::new() })))
+        }
+    }
 }
 
 pub(super) fn password(fields: &Fields<'_>) -> Result<Option<PasswordSource>, ConfigError> {

@@ -1,6 +1,6 @@
 //! Percent-encoding in URLs (RFC 3986, section 2.1).
 
-use crate::primitives::unit::parse_hex;
+use percent_encoding::percent_decode_str;
 
 /// What is wrong with an encoded text, without any part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -13,14 +13,14 @@ pub(crate) enum PercentError {
 
 /// Decodes `text`; a `+` stays one.
 pub(crate) fn percent_decode(text: &str) -> Result<String, PercentError> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.as_bytes().split_first_chunk().ok_or(PercentError::Digits)?;
-        bytes.push(parse_hex(*digits).ok_or(PercentError::Digits)?);
-        bytes.extend_from_slice(rest);
+    // The crate would let a stray `%` through, which libpq refuses.
+    let has_digits = |part: &str| {
+        part.as_bytes().get(..2).is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit))
+    };
+    if !text.split('%').skip(1).all(has_digits) {
+        return Err(PercentError::Digits);
     }
-    String::from_utf8(bytes).map_err(|_| PercentError::Utf8)
+    percent_decode_str(text).decode_utf8().map(Into::into).map_err(|_| PercentError::Utf8)
 }
 
 #[cfg(test)]

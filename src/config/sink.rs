@@ -104,12 +104,14 @@ fn sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
 }
 
 fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
-    let fields = field.fields(&["brokers", "properties", "token_command", "create_topics"])?;
+    let fields =
+        field.fields(&["brokers", "properties", "token_command", "aws_iam", "create_topics"])?;
     let brokers = brokers(fields.need("brokers")?)?;
     let (mut properties, password_file) =
         fields.read("properties", properties)?.unwrap_or_default();
     let command = fields.read("token_command", command)?;
-    let tokens = kafka_token::tokens(field, command, &mut properties)?;
+    let iam = fields.read("aws_iam", super::aws::aws_iam)?;
+    let tokens = kafka_token::tokens(field, command, iam, &mut properties)?;
     let create_topics = fields.read("create_topics", create_topics)?;
     Ok(KafkaConfig { brokers, properties, password_file, tokens, create_topics })
 }

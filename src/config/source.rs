@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::field::{Field, Fields};
-use super::password::password;
+use super::password::password_or_iam;
 use super::{
     CassandraConfig, ConfigError, LogicalConfig, PasswordSource, Secret, Sharding, TableConfig,
     TablePattern, cassandra, logical, shard, table,
@@ -15,10 +15,11 @@ const LONGEST_GATHER: Duration = Duration::from_millis(100);
 /// With a shorter one, polling would keep a processor busy.
 const LEAST_POLL: Duration = Duration::from_millis(10);
 
-const KEYS: [&str; 15] = [
+const KEYS: [&str; 16] = [
     "url",
     "password",
     "password_command",
+    "aws_iam",
     "mode",
     "poll_interval",
     "slot",
@@ -151,7 +152,7 @@ fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
         sharding: Sharding { set: slot.clone(), publication: publication.clone(), ..sharding },
         cassandra: None,
         url: fields.need("url")?.filled_text().map(Secret::new)?,
-        password: password(&fields)?,
+        password: password_or_iam(&fields)?,
         mode,
         poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
         slot,

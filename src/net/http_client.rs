@@ -1,174 +1,164 @@
-//! Single HTTP requests, each on a connection of its own: to a relay, to RabbitMQ's management API, to schema
-//! registries, and to the receivers of alerts.
+//! Outgoing HTTP, by `reqwest`: to a relay, RabbitMQ's management API, schema registries, token endpoints and the
+//! receivers of alerts. Each request has a client of its own, so certificate files are read again.
 //!
-//! No error here shows an address, because it may contain a secret. Callers know what they may show.
+//! No error here shows more of a URL than its origin, because the rest may be a secret.
 
-use std::io;
-use std::time::Duration;
+mod error;
+mod redirect;
+mod retry;
+mod transport;
+#[cfg(test)]
+mod tests;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue};
-use hyper::http::request::Builder;
-use hyper::{Method, Request, Response, Uri};
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use std::net::IpAddr;
 
-use super::tls;
-use crate::config::{Credentials, TlsFiles, http_address};
-use crate::primitives::failure::Failure;
+use bytes::Bytes;
+use hyper::Response;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::{ACCEPT, CONTENT_TYPE};
+use reqwest::{Method, RequestBuilder, StatusCode, Url};
 
-/// For the head of an answer, and again for its body.
-const PATIENCE: Duration = Duration::from_secs(10);
+use crate::config::{Credentials, TlsFiles};
+pub use error::HttpError;
+pub use retry::is_temporary;
+pub(super) use transport::Transport;
 
-/// Longest answer that is read, in bytes.
-const MAX_ANSWER: usize = 32 << 20;
+/// All but RFC 3986's unreserved characters.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// Why there is no answer.
-#[derive(Debug, thiserror::Error)]
-pub enum HttpError {
-    #[error("the URL is not valid")]
-    Url,
-    #[error(
-        "the username, password or token contains characters that are invalid in an HTTP header"
-    )]
-    Credentials,
-    #[error("cannot connect")]
-    Connect(#[source] io::Error),
-    #[error("{0}")]
-    Tls(Failure),
-    #[error("the connection was lost")]
-    Lost(#[source] hyper::Error),
-    #[error("no response within {} s", PATIENCE.as_secs())]
-    Silent,
-    #[error("the response did not complete within {} s", PATIENCE.as_secs())]
-    Endless,
-    /// It breaks off, or is too long.
-    #[error("cannot read the response: {0}")]
-    Unreadable(Box<dyn std::error::Error + Send + Sync>),
-}
-
-/// A server, and how to be let in.
+/// A server, and how to log in to it. Requests use the environment's proxy, follow safe redirects, and are retried after
+/// a status that [`is_temporary`]. Any status counts as a response.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer<'a> {
-    /// `http://host:port/path` or `https://…`.
+    /// `http://host:port/path?query` or `https://…`.
     pub url: &'a str,
     /// What messages about TLS call it.
     pub name: &'a str,
     pub credentials: Option<&'a Credentials>,
-    /// Files for `https`; read at every connection.
+    /// Files for `https`; read at every request.
     pub tls: &'a TlsFiles,
 }
 
+/// The HTTP endpoint of a running relay. A loopback address is never reached through a proxy.
+#[derive(Clone, Copy, Debug)]
+pub struct RelayPeer<'a> {
+    pub url: &'a str,
+    pub credentials: Option<&'a Credentials>,
+}
+
+/// What a request sends.
+#[derive(Clone, Copy)]
+enum Content<'a> {
+    Nothing,
+    Json(&'a Bytes),
+    Form(&'a [(&'a str, &'a str)]),
+}
+
+type Answer = Result<Response<Bytes>, HttpError>;
+
 impl Peer<'_> {
-    /// The answer for `path`, which is appended to the URL; any status counts as an answer.
-    pub async fn get(&self, path: &str) -> Result<Response<Bytes>, HttpError> {
-        self.exchange(Method::GET, path, &[], Bytes::new()).await
+    /// The response for `path`, which is appended to the URL's path and may have a query.
+    pub async fn get(&self, path: &str) -> Answer {
+        self.request(path, Content::Nothing, true, is_temporary).await
     }
 
-    /// The answer to a JSON document that is sent to `path`, as with [`Peer::get`].
-    pub async fn post_json(&self, path: &str, json: Bytes) -> Result<Response<Bytes>, HttpError> {
-        self.exchange(Method::POST, path, &[(CONTENT_TYPE, "application/json")], json).await
+    /// Posts a JSON document, which the server must tolerate more than once.
+    pub async fn post_json(&self, path: &str, json: Bytes) -> Answer {
+        self.request(path, Content::Json(&json), true, is_temporary).await
     }
 
-    /// The answer to any request.
-    pub async fn exchange(
+    /// Posts a form to the URL itself, on the same condition.
+    pub async fn post_form(&self, form: &[(&str, &str)]) -> Answer {
+        self.request("", Content::Form(form), true, is_temporary).await
+    }
+
+    async fn request(
         &self,
-        method: Method,
         path: &str,
-        headers: &[(HeaderName, &str)],
-        body: Bytes,
-    ) -> Result<Response<Bytes>, HttpError> {
-        let answer = timeout(PATIENCE, self.begin(method, path, headers, body));
-        let (head, body) = answer.await.map_err(|_| HttpError::Silent)??.into_parts();
-        let body = timeout(PATIENCE, Limited::new(body, MAX_ANSWER).collect()).await;
-        let body = body.map_err(|_| HttpError::Endless)?.map_err(HttpError::Unreadable)?;
-        Ok(Response::from_parts(head, body.to_bytes()))
+        content: Content<'_>,
+        may_use_proxy: bool,
+        is_retried: fn(StatusCode) -> bool,
+    ) -> Answer {
+        let url = join(self.url, path)?;
+        let is_get = matches!(content, Content::Nothing);
+        let has_credentials =
+            self.credentials.is_some() || self.tls.identity.is_some() || !url.username().is_empty();
+        let transport = Transport::new(&url, self.name, self.tls, may_use_proxy, |client| {
+            client.redirect(redirect::policy(is_get, has_credentials))
+        })?;
+        let method = if is_get { Method::GET } else { Method::POST };
+        let attempt = || transport.send(method.clone(), |request| self.complete(request, content));
+        Box::pin(retry::repeat(attempt, is_retried)).await
     }
 
-    async fn begin(
-        &self,
-        method: Method,
-        path: &str,
-        headers: &[(HeaderName, &str)],
-        body: Bytes,
-    ) -> Result<Response<Incoming>, HttpError> {
-        let url: Uri = format!("{}{path}", self.url).parse().map_err(|_| HttpError::Url)?;
-        let (is_tls, host, port) = http_address(&url).ok_or(HttpError::Url)?;
-        let mut request = self.request(&url)?.method(method);
-        for (name, value) in headers {
-            request = request.header(name, *value);
-        }
-        let request = request.body(Full::new(body)).map_err(|_| HttpError::Credentials)?;
-        let socket = TcpStream::connect((host, port)).await.map_err(HttpError::Connect)?;
-        if is_tls {
-            let socket = tls::connect(self.tls, self.name, host, socket).await;
-            send(socket.map_err(HttpError::Tls)?, request).await
-        } else {
-            send(socket, request).await
-        }
-    }
-
-    fn request(&self, url: &Uri) -> Result<Builder, HttpError> {
-        let request = Request::builder()
-            .uri(url.path_and_query().map_or_else(String::new, ToString::to_string))
-            .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
-            .header(ACCEPT, "application/json");
-        Ok(match self.credentials {
-            Some(credentials) => request.header(AUTHORIZATION, authorization(credentials)?),
+    fn complete(&self, request: RequestBuilder, content: Content<'_>) -> RequestBuilder {
+        let request = request.header(ACCEPT, "application/json");
+        let request = match self.credentials {
+            Some(Credentials::Password { username, password }) => {
+                request.basic_auth(username, Some(password.expose()))
+            }
+            Some(Credentials::Token(token)) => request.bearer_auth(token.expose()),
             None => request,
-        })
+        };
+        match content {
+            Content::Nothing => request,
+            Content::Json(json) => {
+                request.header(CONTENT_TYPE, "application/json").body(json.clone())
+            }
+            Content::Form(form) => request.form(form),
+        }
     }
 }
 
-/// `text` as one segment of a path.
+impl RelayPeer<'_> {
+    /// As [`Peer::get`], but 503 is the relay's own answer and is not retried.
+    pub async fn get(&self, path: &str) -> Answer {
+        let is_retried = |status| is_temporary(status) && status != StatusCode::SERVICE_UNAVAILABLE;
+        self.request(path, Content::Nothing, is_retried).await
+    }
+
+    /// Posts a command exactly once: one that failed may still have been applied.
+    pub async fn post_json(&self, path: &str, json: Bytes) -> Answer {
+        self.request(path, Content::Json(&json), |_| false).await
+    }
+
+    async fn request(
+        &self,
+        path: &str,
+        content: Content<'_>,
+        is_retried: fn(StatusCode) -> bool,
+    ) -> Answer {
+        let Self { url, credentials } = *self;
+        let peer = Peer { url, name: "the relay", credentials, tls: &TlsFiles::default() };
+        peer.request(path, content, !is_this_host(url), is_retried).await
+    }
+}
+
+/// `text` as one segment of a path, or one value of a query.
 pub fn path_segment(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~') {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// `base` with `path` after its path, and the query of `path` after its query.
+fn join(base: &str, path: &str) -> Result<Url, HttpError> {
+    let mut url = Url::parse(base).map_err(|_| HttpError::Url)?;
+    if !matches!(url.scheme(), "http" | "https") {
+        return Err(HttpError::Url);
     }
-    encoded
-}
-
-fn authorization(credentials: &Credentials) -> Result<HeaderValue, HttpError> {
-    let text = match credentials {
-        Credentials::Password { username, password } => {
-            format!("Basic {}", STANDARD.encode(format!("{username}:{}", password.expose())))
-        }
-        Credentials::Token(token) => format!("Bearer {}", token.expose()),
-    };
-    let mut value = HeaderValue::try_from(text).map_err(|_| HttpError::Credentials)?;
-    value.set_sensitive(true);
-    Ok(value)
-}
-
-async fn send(
-    socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Full<Bytes>>,
-) -> Result<Response<Incoming>, HttpError> {
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(socket)).await.map_err(HttpError::Lost)?;
-    // It ends after this one exchange, or when the answer is dropped unread.
-    tokio::spawn(connection);
-    sender.send_request(request).await.map_err(HttpError::Lost)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_is_one_segment_whatever_is_in_it() {
-        assert_eq!(path_segment("/"), "%2F");
-        assert_eq!(path_segment("shop a\u{e9}%"), "shop%20a%C3%A9%25");
+    let (path, query) = path.split_once('?').unwrap_or((path, ""));
+    if !path.is_empty() {
+        url.set_path(&format!("{}{path}", url.path().trim_end_matches('/')));
     }
+    if !query.is_empty() {
+        let both = url.query().map_or_else(|| query.to_owned(), |own| format!("{own}&{query}"));
+        url.set_query(Some(&both));
+    }
+    Ok(url)
+}
+
+fn is_this_host(url: &str) -> bool {
+    let Ok(url) = Url::parse(url) else { return false };
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let address = host.parse::<IpAddr>().map(|address| address.to_canonical());
+    host == "localhost" || address.is_ok_and(|it| it.is_loopback() || it.is_unspecified())
 }

@@ -18,6 +18,9 @@ pub fn look_up(source: &PasswordSource, owner: &str) -> Result<Secret, Failure> 
         PasswordSource::Command(command) => {
             command::run(command, &format!("{owner}.password_command"))
         }
+        PasswordSource::RdsIam { .. } => {
+            Err(Failure::configuration(format!("`{owner}` does not support `aws_iam`")))
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Deserialize;
 
-use super::http_client::{HttpError, Peer, path_segment};
+use super::http_client::{HttpError, Peer, is_temporary, path_segment};
 use crate::config::{EndpointConfig, RouteConfig, SchemaConfig};
 use crate::primitives::failure::Failure;
 
@@ -52,7 +52,7 @@ pub async fn find(config: &SchemaConfig) -> Result<Schema, Failure> {
     let number = version.map_or_else(|| "latest".to_owned(), |version| version.to_string());
     let path = format!("/subjects/{}/versions/{number}", path_segment(subject));
     let EndpointConfig { url, address, credentials, tls } = registry;
-    let url = url.expose().trim_end_matches('/');
+    let url = url.expose();
     let peer = Peer { url, name: "the schema registry", credentials: credentials.as_ref(), tls };
     let answer = peer.get(&path).await.map_err(|error| no_answer(address, error))?;
     let status = answer.status();
@@ -75,8 +75,10 @@ pub async fn find(config: &SchemaConfig) -> Result<Schema, Failure> {
                 format!("schema registry `{address}` denied access to subject `{subject}`");
             return Err(refused(&message).fix("`registry: {url: …, username: …, password: …}`"));
         }
-        _ if status.is_server_error() => {
-            let message = format!("schema registry `{address}` returned a server error");
+        _ if is_temporary(status) => {
+            let what =
+                if status.is_server_error() { "a server error" } else { "a rate limit error" };
+            let message = format!("schema registry `{address}` returned {what}");
             return Err(Failure::transient(message).code(status.as_str()));
         }
         _ => return Err(no_registry(address)),
@@ -109,6 +111,9 @@ fn no_registry(address: &str) -> Failure {
 fn no_answer(address: &str, error: HttpError) -> Failure {
     match error {
         HttpError::Tls(failure) => failure,
+        HttpError::Redirect(_) => {
+            Failure::fixable(format!("schema registry `{address}`")).cause(error)
+        }
         error => Failure::transient(format!("schema registry `{address}`")).cause(error),
     }
 }

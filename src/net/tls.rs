@@ -88,22 +88,31 @@ pub(crate) fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'
     None
 }
 
-fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
+pub(super) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let roots = match &files.ca_file {
         Some(path) => file_roots("tls.ca_file", path)?,
         None => system_roots("tls.ca_file")?,
     };
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Failure::definite("cannot initialize TLS").cause(error))?
-        .with_root_certificates(roots);
+    let builder = trusting(roots)?;
     let Some((certificate, key)) = &files.identity else {
         return Ok(builder.with_no_client_auth());
     };
     let names = ["tls.cert_file", "tls.key_file"];
     let key = private_key(names[1], key, "the file must contain an unencrypted PEM private key")?;
     with_identity(builder, names, certificate, key)
+}
+
+/// For a client that must have a configuration, but is not expected to use TLS.
+pub(super) fn trusting_nobody() -> Result<ClientConfig, Failure> {
+    Ok(trusting(RootCertStore::empty())?.with_no_client_auth())
+}
+
+fn trusting(roots: RootCertStore) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Failure> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| Failure::definite("cannot initialize TLS").cause(error))?;
+    Ok(builder.with_root_certificates(roots))
 }
 
 /// Lets a client show a certificate; `names` are the settings that name the files of it and of its key.

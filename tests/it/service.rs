@@ -3,3 +3,4 @@
 pub(crate) mod alerts;
 pub(crate) mod status;
 pub(crate) mod page;
+mod proxies;

@@ -31,6 +31,9 @@ const MECHANISMS: [&str; 5] =
 /// Kafka's property for the endpoint that gives tokens; librdkafka has the same.
 const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 
+/// Amazon's class for IAM logins with the mechanism OAUTHBEARER.
+const IAM_HANDLER: &str = "IAMOAuthBearerLoginCallbackHandler";
+
 pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError> {
     let given: Vec<(&str, &Setting)> =
         PLACES.iter().flat_map(|place| connector.below(place)).collect();
@@ -48,8 +51,14 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     };
     kafka.noted(brokers.notes, "brokers", brokers.text);
     let mut properties = Mapping::default();
+    let is_iam = given("sasl.mechanism").is_some_and(|it| it.value == "AWS_MSK_IAM")
+        || given("sasl.login.callback.handler.class")
+            .is_some_and(|it| it.value.contains(IAM_HANDLER));
     for (java, ours) in SAME {
-        if let Some(setting) = given(java) {
+        if is_iam && java == "sasl.mechanism" {
+            let notes = given("sasl.jaas.config").map(aws_notes).unwrap_or_default();
+            properties.noted(notes, ours, "AWS_MSK_IAM");
+        } else if let Some(setting) = given(java) {
             let value = plain(&setting.value, "KAFKA_PROPERTY");
             properties.noted(value.notes, ours, value.text);
         }
@@ -62,6 +71,7 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     }
     let mechanism = given("sasl.mechanism").map_or("", |setting| setting.value.as_str());
     match (given("sasl.jaas.config"), mechanism) {
+        (Some(jaas), _) if is_iam => aws_role(&mut kafka, jaas),
         (Some(jaas), "OAUTHBEARER") => match given(TOKEN_URL) {
             Some(url) => client(&mut properties, url, jaas),
             None => kafka.noted(
@@ -73,8 +83,7 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
                 "kafka-token",
             ),
         },
-        // It finds its credentials as Java's class does.
-        (_, "AWS_MSK_IAM") | (None, _) => {}
+        (None, _) => {}
         (Some(jaas), _) => login(&mut properties, jaas),
     }
     certificates(&mut properties, &given);
@@ -113,6 +122,39 @@ fn client(properties: &mut Mapping, url: &Setting, jaas: &Setting) {
     if !extensions.is_empty() {
         properties.set("sasl.oauthbearer.extensions", extensions.join(","));
     }
+}
+
+/// `… required awsRoleArn="…" awsRoleExternalId="…" awsRoleSessionName="…";`
+fn aws_role(kafka: &mut Mapping, jaas: &Setting) {
+    let Some(arn) = part(jaas, "awsRoleArn") else { return };
+    let mut iam = Mapping::default();
+    let arn = plain(arn, "KAFKA_ROLE_ARN");
+    iam.noted(arn.notes, "role_arn", arn.text);
+    if let Some(id) = part(jaas, "awsRoleExternalId") {
+        let id = secret(id, "KAFKA_ROLE_EXTERNAL_ID");
+        iam.noted(id.notes, "external_id", id.text);
+    }
+    if let Some(name) = part(jaas, "awsRoleSessionName") {
+        let name = plain(name, "KAFKA_ROLE_SESSION_NAME");
+        iam.noted(name.notes, "session_name", name.text);
+    }
+    kafka.set("aws_iam", iam);
+}
+
+/// The options of Amazon's login module that choose an identity, and that the environment must supply instead.
+fn aws_notes(jaas: &Setting) -> Vec<String> {
+    let notes = [
+        ("awsProfileName", "Set `AWS_PROFILE` to the connector's `awsProfileName`."),
+        (
+            "awsRoleAccessKeyId",
+            "Set `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` to the connector's access key.",
+        ),
+        ("awsRoleArn", "Set `aws_iam.role_arn` to the connector's `awsRoleArn`."),
+    ];
+    let is_left = |name: &str| {
+        jaas.value.contains(name) && (name != "awsRoleArn" || part(jaas, name).is_none())
+    };
+    notes.into_iter().filter(|(name, _)| is_left(name)).map(|(_, note)| note.to_owned()).collect()
 }
 
 /// `… required username="relay" password="…";`

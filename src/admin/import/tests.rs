@@ -169,7 +169,19 @@ fn a_login_by_token_becomes_ours() {
     assert_eq!((&*client.id, client.scope.as_deref()), ("relay", Some("kafka")));
     assert_eq!(tokens.extensions.len(), 2, "{:?}", tokens.extensions);
     assert!(matches!(of(&oauth).source, TokenSource::Command(_)));
-    assert!(matches!(of(&[protocol, (mechanism, "AWS_MSK_IAM")]).source, TokenSource::MskIam));
+    if cfg!(feature = "aws") {
+        let role = |options: &[(&str, &str)]| match of(options).source {
+            TokenSource::MskIam(iam) => iam.role.map(|role| (role.arn, role.session_name)),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(role(&[protocol, (mechanism, "AWS_MSK_IAM")]), None);
+        let jaas = r#"x required awsRoleArn="arn:aws:iam::1:role/a" awsRoleSessionName="shop";"#;
+        let jaas = ("sasl.jaas.config", jaas);
+        let expected = Some(("arn:aws:iam::1:role/a".to_owned(), "shop".to_owned()));
+        assert_eq!(role(&[protocol, (mechanism, "AWS_MSK_IAM"), jaas]), expected);
+        let class = ("sasl.login.callback.handler.class", "x.IAMOAuthBearerLoginCallbackHandler");
+        assert_eq!(role(&[protocol, (mechanism, "OAUTHBEARER"), class, jaas]), expected);
+    }
 }
 
 /// Every option of EventRouter, the connector and Debezium Server, old names too.

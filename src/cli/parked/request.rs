@@ -1,8 +1,8 @@
 //! Requests to the running relay, at its HTTP endpoint.
 
 use crate::cli::status::{checked, configured, unanswered};
-use crate::config::{Config, Credentials, TlsFiles};
-use crate::net::http_client::Peer;
+use crate::config::{Config, Credentials};
+use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
@@ -50,9 +50,7 @@ impl RelayLine {
     }
 
     async fn ask_one(&self, url: &str, request: &ParkedRequest) -> Result<ParkedAnswer, Failure> {
-        let credentials = &self.credentials;
-        let tls = TlsFiles::default();
-        let peer = Peer { url, name: url, credentials: credentials.as_ref(), tls: &tls };
+        let peer = RelayPeer { url, credentials: self.credentials.as_ref() };
         let unreadable = |error| {
             Failure::definite(format!("invalid response from `{url}/parked`"))
                 .cause(error)

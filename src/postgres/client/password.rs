@@ -1,7 +1,12 @@
 //! The settings with the password that is in force now.
 
-use super::Settings;
-use crate::net::password;
+use std::thread;
+
+use tokio::runtime;
+
+use super::{Host, Settings};
+use crate::config::{AwsIam, PasswordSource, Secret};
+use crate::net::{aws, password};
 use crate::primitives::failure::Failure;
 
 /// Where the configuration has it.
@@ -17,16 +22,67 @@ impl Settings {
         .fix("set the environment variable `PGPASSWORD` or `source.postgres.password`")
     }
 
-    /// It blocks for as long as a command takes.
+    /// It blocks for as long as a command or AWS takes.
     pub fn renewed(&self) -> Result<Self, Failure> {
-        let Some(source) = &self.password_source else { return Ok(self.clone()) };
-        let password = password::look_up(source, OWNER)?;
-        Ok(Self { password: Some(password), ..self.clone() })
+        match &self.password_source {
+            None => Ok(self.clone()),
+            Some(PasswordSource::RdsIam { iam, .. }) => wait(signed(self, iam)),
+            Some(source) => {
+                Ok(Self { password: Some(password::look_up(source, OWNER)?), ..self.clone() })
+            }
+        }
+    }
+
+    /// The IAM token for `host` and `port`, if these settings were renewed and log in that way.
+    pub fn iam_token(&self) -> Option<Secret> {
+        let Some(PasswordSource::RdsIam { tokens, .. }) = &self.password_source else {
+            return None;
+        };
+        let Host::Tcp(host) = &self.host else { return None };
+        tokens.get(&(host.clone(), self.port)).cloned()
     }
 }
 
 pub(super) async fn renewed(settings: &Settings) -> Result<Settings, Failure> {
-    let Some(source) = &settings.password_source else { return Ok(settings.clone()) };
-    let password = password::wait_for(source, OWNER).await?;
-    Ok(Settings { password: Some(password), ..settings.clone() })
+    match &settings.password_source {
+        None => Ok(settings.clone()),
+        Some(PasswordSource::RdsIam { iam, .. }) => Box::pin(signed(settings, iam)).await,
+        Some(source) => {
+            let password = password::wait_for(source, OWNER).await?;
+            Ok(Settings { password: Some(password), ..settings.clone() })
+        }
+    }
+}
+
+/// The settings with a new token for each server, since a token is valid for one host, port and user.
+async fn signed(settings: &Settings, iam: &AwsIam) -> Result<Settings, Failure> {
+    let servers = settings.servers().map(|(host, port)| match host {
+        Host::Tcp(host) => Ok((host.as_str(), port)),
+        Host::Unix(_) => Err(Failure::configuration(format!(
+            "`{OWNER}.aws_iam` cannot be used with a Unix socket"
+        ))
+        .fix("use the database's endpoint as the host")),
+    });
+    let servers = servers.collect::<Result<Vec<_>, _>>()?;
+    let tokens = aws::rds_tokens(iam, &servers, &settings.user).await?;
+    let password = tokens.first().cloned();
+    let servers = servers.into_iter().map(|(host, port)| (host.to_owned(), port));
+    let source = PasswordSource::RdsIam { iam: iam.clone(), tokens: servers.zip(tokens).collect() };
+    Ok(Settings { password, password_source: Some(source), ..settings.clone() })
+}
+
+/// Runs `signing` on a thread and runtime of its own: the caller may or may not be inside another runtime.
+fn wait(
+    signing: impl Future<Output = Result<Settings, Failure>> + Send,
+) -> Result<Settings, Failure> {
+    let interrupted = || Failure::transient("signing the IAM token was interrupted");
+    let run = || {
+        let runtime = runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| interrupted().cause(error))?;
+        let signed = runtime.block_on(signing);
+        // A name lookup that hangs is not waited for.
+        runtime.shutdown_background();
+        signed
+    };
+    thread::scope(|scope| scope.spawn(run).join()).map_err(|_| interrupted())?
 }

@@ -99,13 +99,13 @@ pub(super) async fn send(
     let (url, path, body) = match kind {
         ReceiverKind::Alertmanager => {
             let body = for_alertmanager(config, alerts, now);
-            (url.expose().trim_end_matches('/'), "/api/v2/alerts", body)
+            (url.expose(), "/api/v2/alerts", body)
         }
         ReceiverKind::Webhook => (url.expose(), "", for_webhook(config, alerts, now)),
     };
     let peer = Peer { url, name: kind.name(), credentials: credentials.as_ref(), tls };
     let answer = peer.post_json(path, body.to_string().into()).await;
-    let answer = answer.map_err(|error| Failure::transient("no response").cause(error))?;
+    let answer = answer.map_err(|error| Failure::transient("request failed").cause(error))?;
     let status = answer.status();
     debug!(receiver = kind.name(), address, alerts = alerts.len(), %status, "alerts sent");
     if status.is_success() {

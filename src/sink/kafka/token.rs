@@ -1,27 +1,22 @@
 //! Tokens that clients log in with (SASL OAUTHBEARER), instead of a password.
 
-mod aws;
-mod credentials;
+mod oidc;
 
-use std::env;
 use std::ffi::{CString, c_char};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hyper::Method;
-use hyper::header::CONTENT_TYPE;
 use rdkafka::ClientContext;
 use rdkafka::bindings::rd_kafka_oauthbearer_set_token;
 use rdkafka::client::Client;
+use rdkafka::types::RDKafkaRespErr;
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::task::spawn_blocking;
 
-use crate::config::{
-    Credentials, KafkaConfig, KafkaTokens, OidcClient, Secret, SecretCommand, TokenSource,
-};
-use crate::net::command;
-use crate::net::http_client::{Peer, path_segment};
+use crate::config::{AwsIam, KafkaConfig, KafkaTokens, Secret, SecretCommand, TokenSource};
+use crate::net::{aws, command};
 use crate::primitives::failure::Failure;
 
 /// The key that names the command.
@@ -42,8 +37,8 @@ pub(super) async fn get(config: &KafkaConfig) -> Result<Option<Token>, Failure> 
     let Some(KafkaTokens { source, extensions }) = &config.tokens else { return Ok(None) };
     let mut token = match source {
         TokenSource::Command(command) => of_command(command.clone()).await,
-        TokenSource::Oidc(client) => of_endpoint(client).await,
-        TokenSource::MskIam => of_aws(&config.brokers).await,
+        TokenSource::Oidc(client) => oidc::token(client).await,
+        TokenSource::MskIam(iam) => of_aws(iam, &config.brokers).await,
     }?;
     token.extensions.clone_from(extensions);
     Ok(Some(token))
@@ -58,65 +53,38 @@ async fn of_command(command: SecretCommand) -> Result<Token, Failure> {
     })
 }
 
-/// Asks by client credentials (RFC 6749, section 4.4).
-async fn of_endpoint(client: &OidcClient) -> Result<Token, Failure> {
-    let OidcClient { url, id, secret, scope, tls } = client;
-    let credentials = Credentials::Password { username: id.clone(), password: secret.clone() };
-    let peer = Peer { url, name: "the token endpoint", credentials: Some(&credentials), tls };
-    let mut form = "grant_type=client_credentials".to_owned();
-    if let Some(scope) = scope {
-        form.push_str(&format!("&scope={}", path_segment(scope)));
-    }
-    let headers = [(CONTENT_TYPE, "application/x-www-form-urlencoded")];
-    let answer = peer.exchange(Method::POST, "", &headers, form.into()).await;
-    let answer = answer.map_err(|error| {
-        Failure::transient(format!("cannot get a token from `{url}`")).cause(error)
-    })?;
-    let (status, body) = (answer.status(), String::from_utf8_lossy(answer.body()));
-    if status.is_success() {
-        let read = Token::read(&body);
-        return read.map_err(|must| Failure::fixable(format!("the response from `{url}` {must}")));
-    }
-    let refusal =
-        serde_json::from_str(&body).unwrap_or(EndpointRefusal { error: status.to_string() });
-    let message = format!("`{url}` did not issue a token to client `{id}`: {}", refusal.error);
-    if status.is_server_error() {
-        return Err(Failure::transient(message));
-    }
-    Err(Failure::fixable(message).fix(
-        "check `sasl.oauthbearer.client.id`, `sasl.oauthbearer.client.secret` and `sasl.oauthbearer.scope`",
-    ))
-}
-
-async fn of_aws(brokers: &[String]) -> Result<Token, Failure> {
-    let variable = |name: &str| env::var(name).ok();
-    let region = brokers.iter().find_map(|broker| aws::region(broker)).map(str::to_owned);
-    let region =
-        region.or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION"));
-    let region = region.ok_or_else(|| {
-        Failure::fixable("cannot determine the AWS region from the broker host names")
-            .fix("set `AWS_REGION`")
-    })?;
-    let credentials = credentials::find(&variable, &region).await?;
-    let now = SystemTime::now();
-    Ok(Token {
-        value: aws::msk_token(&credentials, &region, now.into()),
-        expires: now + aws::LIFETIME,
-        extensions: Vec::new(),
-    })
-}
-
-/// RFC 6749, section 5.2. The error is one of a few words.
-#[derive(Deserialize)]
-struct EndpointRefusal {
-    error: String,
+async fn of_aws(iam: &AwsIam, brokers: &[String]) -> Result<Token, Failure> {
+    let (value, expires) = aws::msk_token(iam, brokers).await?;
+    Ok(Token { value, expires, extensions: Vec::new() })
 }
 
 /// RFC 6749, section 5.1.
 #[derive(Deserialize)]
 struct EndpointAnswer {
     access_token: String,
-    expires_in: Option<u64>,
+    /// A number, or a string from Microsoft Entra's v1 endpoint and from managed identities.
+    #[serde(default)]
+    expires_in: Value,
+}
+
+impl EndpointAnswer {
+    /// What looks like JSON is never taken for a token: it may hold other secrets.
+    fn read(text: &str) -> Result<Self, &'static str> {
+        let text = text.trim_start_matches('\u{feff}').trim();
+        match text.chars().next() {
+            Some('{') => {
+                serde_json::from_str(text).map_err(|_| "is not JSON with an `access_token`")
+            }
+            Some('[' | '"' | '<') => Err("is not a valid token"),
+            _ => Ok(Self { access_token: text.to_owned(), expires_in: Value::Null }),
+        }
+    }
+
+    fn lifetime(&self) -> Option<Duration> {
+        let seconds =
+            self.expires_in.as_f64().or_else(|| self.expires_in.as_str()?.parse().ok())?;
+        Duration::try_from_secs_f64(seconds).ok()
+    }
 }
 
 /// What a token says of itself, if it is a JWT (RFC 7519).
@@ -128,9 +96,8 @@ struct Claims {
 impl Token {
     /// Reads a token endpoint's answer, or a bare token. An error goes on after what the text is.
     fn read(text: &str) -> Result<Self, &'static str> {
-        let answer = serde_json::from_str(text)
-            .unwrap_or_else(|_| EndpointAnswer { access_token: text.to_owned(), expires_in: None });
-        let value = answer.access_token;
+        let answer = EndpointAnswer::read(text)?;
+        let (lifetime, value) = (answer.lifetime(), answer.access_token);
         if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("is not a valid token");
         }
@@ -141,7 +108,7 @@ impl Token {
             let since = Duration::try_from_secs_f64(claims.exp).ok()?;
             SystemTime::UNIX_EPOCH.checked_add(since)
         };
-        let given = answer.expires_in.and_then(|left| now.checked_add(Duration::from_secs(left)));
+        let given = lifetime.and_then(|left| now.checked_add(left));
         let expires = given.or_else(in_it).unwrap_or(now + UNKNOWN_LIFETIME);
         if expires <= now {
             return Err("contains an expired token; check for clock skew");
@@ -176,6 +143,46 @@ impl Token {
                 error.len(),
             )
         };
-        tracing::trace!(?code, "token handed to the client");
+        // librdkafka's own text may quote the token.
+        if code != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR {
+            let has_expired = self.expires <= SystemTime::now();
+            tracing::warn!(
+                ?code,
+                "the Kafka client refused the {}token",
+                if has_expired { "expired " } else { "" }
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lifetime_may_be_a_number_or_a_string() {
+        for (lifetime, seconds) in
+            [("3599", 3599), ("\"3599\"", 3599), ("3599.0", 3599), ("null", 300)]
+        {
+            let before = SystemTime::now();
+            let token =
+                Token::read(&format!(r#"{{"access_token":"abc","expires_in":{lifetime}}}"#));
+            let (token, left) = (token.unwrap(), Duration::from_secs(seconds));
+            assert_eq!(token.value.expose(), "abc");
+            assert!(
+                (before + left..=SystemTime::now() + left).contains(&token.expires),
+                "{lifetime}"
+            );
+        }
+    }
+
+    #[test]
+    fn json_is_never_a_token() {
+        for text in
+            [r#"{"token":"a"}"#, r#"{"access_token":1}"#, r#"{"access_token":"a""#, r#"["a"]"#]
+        {
+            Token::read(text).unwrap_err();
+        }
+        assert_eq!(Token::read("a.b.c\n").unwrap().value.expose(), "a.b.c");
     }
 }

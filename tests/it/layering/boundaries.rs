@@ -4,13 +4,19 @@ use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source, is_within};
 
 /// Crates, and the only modules that may use them.
-const OWNERS: [(&str, &[&str]); 6] = [
+const OWNERS: [(&str, &[&str]); 12] = [
     ("lapin", &["sink/rabbitmq"]),
     ("rdkafka", &["sink/kafka"]),
     ("prometheus", &["primitives/metrics", "service/status", "service/http"]),
     ("tokio_postgres", &["postgres", "admin"]),
     ("scylla", &["cassandra/client", "cassandra/offset"]),
     ("clap", &["cli"]),
+    ("reqwest", &["net/http_client", "net/aws/connector"]),
+    ("aws_config", &["net/aws"]),
+    ("aws_credential_types", &["net/aws"]),
+    ("aws_sigv4", &["net/aws"]),
+    ("aws_smithy_runtime_api", &["net/aws"]),
+    ("aws_smithy_types", &["net/aws"]),
 ];
 
 const CONSOLE: [&str; 9] = [

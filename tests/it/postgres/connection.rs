@@ -3,6 +3,8 @@
 
 mod bytes;
 mod failover;
+#[cfg(feature = "aws")]
+mod iam;
 mod login;
 mod tls;
 

@@ -88,6 +88,7 @@ async fn a_url_signed_with_aws_credentials_lets_the_relay_in() {
         .with_kafka_property("sasl.mechanism", "AWS_MSK_IAM");
     let start = |secret| {
         let environment = [
+            ("AWS_EC2_METADATA_DISABLED", "true"),
             ("AWS_REGION", "eu-west-1"),
             ("AWS_ACCESS_KEY_ID", "AKID"),
             ("AWS_SECRET_ACCESS_KEY", secret),

@@ -1,0 +1,159 @@
+//! IAM logins to Amazon MSK and RDS: tokens that are signed in this process. Credentials are looked up for each login,
+//! so nothing is cached that could expire.
+
+mod connector;
+mod refusal;
+mod identity;
+mod signature;
+
+use std::time::SystemTime;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+use super::http_client::path_segment;
+use crate::config::{AwsIam, Secret};
+use crate::primitives::failure::Failure;
+use identity::Identity;
+use signature::LIFETIME;
+
+/// A token for the MSK cluster of these `brokers`, and when it expires.
+pub async fn msk_token(iam: &AwsIam, brokers: &[String]) -> Result<(Secret, SystemTime), Failure> {
+    let region = brokers.iter().find_map(|broker| region_of(broker));
+    msk(&Identity::find(iam, region).await?, SystemTime::now())
+}
+
+/// The password of `user` for each of the `servers`, in their order.
+pub async fn rds_tokens(
+    iam: &AwsIam,
+    servers: &[(&str, u16)],
+    user: &str,
+) -> Result<Vec<Secret>, Failure> {
+    let region = servers.iter().find_map(|(host, _)| region_of(host));
+    let (identity, now) = (Identity::find(iam, region).await?, SystemTime::now());
+    servers.iter().map(|(host, port)| rds(&identity, host, *port, user, now)).collect()
+}
+
+fn msk(identity: &Identity, now: SystemTime) -> Result<(Secret, SystemTime), Failure> {
+    let Identity { credentials, region } = identity;
+    let url = format!("https://kafka.{region}.amazonaws.com/?Action=kafka-cluster%3AConnect");
+    let url = signature::presign(&url, credentials, region, "kafka-cluster", LIFETIME, now)?;
+    // A signature is no better than the credentials that made it.
+    let expires = credentials.expiry().map_or(now + LIFETIME, |it| it.min(now + LIFETIME));
+    Ok((Secret::new(URL_SAFE_NO_PAD.encode(url + "&User-Agent=pgoutbox")), expires))
+}
+
+fn rds(
+    identity: &Identity,
+    host: &str,
+    port: u16,
+    user: &str,
+    now: SystemTime,
+) -> Result<Secret, Failure> {
+    // The hosts of a global database are in different regions.
+    let region = region_of(host).unwrap_or(&identity.region);
+    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    let url = format!("https://{host}:{port}/?Action=connect&DBUser={}", path_segment(user));
+    let url = signature::presign(&url, &identity.credentials, region, "rds-db", LIFETIME, now)?;
+    Ok(Secret::new(url.trim_start_matches("https://")))
+}
+
+/// The region in the name of one of Amazon's brokers or databases.
+fn region_of(host: &str) -> Option<&str> {
+    let (name, _) = host.split_once(".amazonaws.com")?;
+    let mut labels = name.rsplit('.');
+    match (labels.next()?, labels.next()?) {
+        ("rds", "global") => None,
+        ("rds", region) | (region, "rds" | "kafka" | "kafka-serverless") => Some(region),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use aws_credential_types::Credentials;
+
+    use super::*;
+
+    fn at(seconds: u64) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+    }
+
+    /// 2015-08-30T12:36:00Z, as in AWS's own vectors.
+    const THEN: u64 = 1_440_938_160;
+
+    fn identity(session: Option<&str>, expiry: Option<SystemTime>) -> Identity {
+        let secret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
+        let session = session.map(str::to_owned);
+        let credentials = Credentials::new("AKIDEXAMPLE", secret, session, expiry, "test");
+        Identity { credentials, region: "us-east-1".to_owned() }
+    }
+
+    /// `get-vanilla-query-order-key-case` and `get-vanilla-with-session-token`.
+    #[test]
+    fn signatures_are_those_that_aws_publishes() {
+        let session = "6e86291e8372ff2a2260956d9b8aae1d763fbf315fa00fa31553b73ebf194267";
+        for (query, session, signature) in [
+            (
+                "?Param2=value2&Param1=value1",
+                None,
+                "86012e2c9ad4d77369f5d81c11f75158aae4f895a085212cc6d3f923d300bed5",
+            ),
+            ("", Some(session), "7ff2b50b376cb4d151970630573d6291dc128cc5c2a12ffb237f73cc53f67b6c"),
+        ] {
+            let Identity { credentials, region } = identity(session, None);
+            let (url, hour) = (format!("https://example.amazonaws.com/{query}"), 4 * LIFETIME);
+            let url = signature::presign(&url, &credentials, &region, "service", hour, at(THEN));
+            assert!(url.unwrap().contains(&format!("&X-Amz-Signature={signature}")), "{query}");
+        }
+    }
+
+    #[test]
+    fn the_region_is_in_the_names_of_amazons_servers() {
+        for (host, region) in [
+            ("b-1.shop.x1.c2.kafka.eu-west-1.amazonaws.com:9098", Some("eu-west-1")),
+            ("boot-x1.c1.kafka-serverless.cn-north-1.amazonaws.com.cn:9098", Some("cn-north-1")),
+            ("shop.cluster-x1.us-east-2.rds.amazonaws.com", Some("us-east-2")),
+            ("shop.x1.rds.cn-north-1.amazonaws.com.cn", Some("cn-north-1")),
+            ("kafka.example.com:9098", None),
+            ("shop.global-x1.global.rds.amazonaws.com", None),
+        ] {
+            assert_eq!(region_of(host), region, "{host}");
+        }
+    }
+
+    #[test]
+    fn an_msk_token_is_a_signed_url_that_expires_with_its_credentials() {
+        let (token, expires) = msk(&identity(Some("a/b+c="), None), at(THEN)).unwrap();
+        let url = String::from_utf8(URL_SAFE_NO_PAD.decode(token.expose()).unwrap()).unwrap();
+        for part in [
+            "https://kafka.us-east-1.amazonaws.com/?Action=kafka-cluster%3AConnect&",
+            "&X-Amz-Credential=AKIDEXAMPLE%2F20150830%2Fus-east-1%2Fkafka-cluster%2Faws4_request&",
+            "&X-Amz-Expires=900&",
+            "&X-Amz-Security-Token=a%2Fb%2Bc%3D&",
+        ] {
+            assert!(url.contains(part), "{url}");
+        }
+        assert_eq!(expires, at(THEN + 900));
+        let (_, expires) = msk(&identity(None, Some(at(THEN + 60))), at(THEN)).unwrap();
+        assert_eq!(expires, at(THEN + 60));
+    }
+
+    /// The signature is that of a separate implementation of Signature Version 4.
+    #[test]
+    fn an_rds_token_is_for_one_host_port_and_user() {
+        let host = "shop.x1.eu-west-1.rds.amazonaws.com";
+        let token = rds(&identity(None, None), host, 5432, "a b@c", at(THEN)).unwrap();
+        let token = token.expose();
+        assert!(token.starts_with(&format!("{host}:5432/?Action=connect&DBUser=a%20b%40c&")));
+        assert!(token.contains("%2Feu-west-1%2Frds-db%2F"), "{token}");
+        assert!(
+            token.contains(
+                "X-Amz-Signature=6d829fe81ca002737373c146a253a362ac79ec88dee726c21955dd918c6d89b2"
+            ),
+            "{token}"
+        );
+    }
+}

@@ -1,0 +1,105 @@
+//! Lets AWS's SDK send its requests through the relay's HTTP client. The SDK retries them itself.
+
+use std::env;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use aws_smithy_runtime_api::client::http::{
+    HttpClient, HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpConnector,
+};
+use aws_smithy_runtime_api::client::orchestrator::{HttpRequest, HttpResponse};
+use aws_smithy_runtime_api::client::result::ConnectorError;
+use aws_smithy_runtime_api::client::runtime_components::RuntimeComponents;
+use aws_smithy_types::body::SdkBody;
+use bytes::Bytes;
+use hyper::Response;
+use reqwest::redirect::Policy;
+use reqwest::{ClientBuilder, Method, Url};
+
+use crate::config::TlsFiles;
+use crate::net::http_client::{HttpError, Transport, is_temporary};
+
+/// STS's error codes that come with status 400, but pass by themselves.
+const TEMPORARY_CODES: [&str; 2] = ["<Code>Throttling", "<Code>IDPCommunicationError<"];
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Connector {
+    timeouts: HttpConnectorSettings,
+    /// The SDK's errors do not tell: most of them hide the status.
+    last_was_temporary: Arc<AtomicBool>,
+}
+
+impl Connector {
+    /// Whether the last request failed in a way that may pass by itself.
+    pub(super) fn last_was_temporary(&self) -> bool {
+        self.last_was_temporary.load(Ordering::Relaxed)
+    }
+
+    async fn exchange(&self, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
+        let url = Url::parse(request.uri()).map_err(|_| HttpError::Url)?;
+        let method: Method = request.method().parse().map_err(|_| HttpError::Url)?;
+        let ca_file = env::var_os("AWS_CA_BUNDLE").filter(|it| !it.is_empty()).map(PathBuf::from);
+        let files = TlsFiles { ca_file, identity: None };
+        // Plain HTTP is for the instance's or container's own endpoint. A proxy would see the credentials, or answer with
+        // those of its own instance.
+        let may_use_proxy = url.scheme() == "https";
+        let transport = Transport::new(&url, "AWS", &files, may_use_proxy, |it| self.adjust(it))?;
+        let body = request.body().bytes().unwrap_or_default().to_vec();
+        let sending = transport.send(method, move |ours| {
+            let headers = request.headers().iter();
+            headers.fold(ours, |ours, (name, value)| ours.header(name, value)).body(body)
+        });
+        sending.await
+    }
+
+    fn adjust(&self, mut client: ClientBuilder) -> ClientBuilder {
+        if let Some(timeout) = self.timeouts.connect_timeout() {
+            client = client.connect_timeout(timeout);
+        }
+        if let Some(timeout) = self.timeouts.read_timeout() {
+            client = client.read_timeout(timeout);
+        }
+        client.redirect(Policy::none())
+    }
+}
+
+impl HttpClient for Connector {
+    fn http_connector(
+        &self,
+        timeouts: &HttpConnectorSettings,
+        _: &RuntimeComponents,
+    ) -> SharedHttpConnector {
+        SharedHttpConnector::new(Self { timeouts: timeouts.clone(), ..self.clone() })
+    }
+}
+
+impl HttpConnector for Connector {
+    fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
+        let connector = self.clone();
+        HttpConnectorFuture::new(async move {
+            // The SDK may give up waiting.
+            connector.last_was_temporary.store(true, Ordering::Relaxed);
+            let answer = connector.exchange(request).await;
+            let may_pass = may_pass(&answer);
+            connector.last_was_temporary.store(may_pass, Ordering::Relaxed);
+            let response = answer.map_err(|error| match may_pass {
+                true => ConnectorError::io(error.into()),
+                false => ConnectorError::user(error.into()),
+            })?;
+            HttpResponse::try_from(response.map(SdkBody::from))
+                .map_err(|error| ConnectorError::other(error.into(), None))
+        })
+    }
+}
+
+fn may_pass(answer: &Result<Response<Bytes>, HttpError>) -> bool {
+    match answer {
+        Ok(response) => {
+            let body = String::from_utf8_lossy(response.body());
+            is_temporary(response.status()) || TEMPORARY_CODES.iter().any(|it| body.contains(it))
+        }
+        Err(HttpError::Url | HttpError::Credentials | HttpError::Tls(_)) => false,
+        Err(_) => true,
+    }
+}

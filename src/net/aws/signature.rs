@@ -1,0 +1,47 @@
+//! Presigned URLs (AWS Signature Version 4, with the signature in the query).
+
+use std::iter;
+use std::time::{Duration, SystemTime};
+
+use aws_credential_types::Credentials;
+use aws_sigv4::http_request::{
+    SignableBody, SignableRequest, SignatureLocation, SigningSettings, sign,
+};
+use aws_sigv4::sign::v4::SigningParams;
+
+use crate::net::http_client::path_segment;
+use crate::primitives::failure::Failure;
+
+/// How long MSK and RDS accept a token.
+pub(super) const LIFETIME: Duration = Duration::from_secs(900);
+
+/// `url` with the parameters that sign a GET of it.
+pub(super) fn presign(
+    url: &str,
+    credentials: &Credentials,
+    region: &str,
+    service: &str,
+    lifetime: Duration,
+    now: SystemTime,
+) -> Result<String, Failure> {
+    let failed = || Failure::fixable(format!("cannot sign an IAM token for `{url}`"));
+    let mut settings = SigningSettings::default();
+    settings.signature_location = SignatureLocation::QueryParams;
+    settings.expires_in = Some(lifetime);
+    let identity = credentials.clone().into();
+    let parameters = SigningParams::builder()
+        .identity(&identity)
+        .region(region)
+        .name(service)
+        .time(now)
+        .settings(settings)
+        .build()
+        .map_err(|error| failed().cause(error))?;
+    let signed = SignableRequest::new("GET", url, iter::empty(), SignableBody::Bytes(&[]))
+        .and_then(|request| sign(request, &parameters.into()))
+        .map_err(|error| failed().cause(error))?;
+    let pairs = signed.output().params().iter();
+    let pairs: Vec<_> =
+        pairs.map(|(name, value)| format!("{name}={}", path_segment(value))).collect();
+    Ok(format!("{url}{}{}", if url.contains('?') { '&' } else { '?' }, pairs.join("&")))
+}

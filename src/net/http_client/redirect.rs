@@ -1,0 +1,53 @@
+//! Which redirects are followed.
+
+use reqwest::redirect::Policy;
+use reqwest::{StatusCode, Url};
+
+const MAX_REDIRECTS: usize = 5;
+
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "the redirect ({status}) to `{origin}` was not followed: {reason}; configure the final URL"
+)]
+pub struct RefusedRedirect {
+    status: u16,
+    origin: String,
+    reason: &'static str,
+}
+
+/// `has_credentials` includes a client certificate, which cannot be withheld from one origin as a header can.
+pub(super) fn policy(is_get: bool, has_credentials: bool) -> Policy {
+    Policy::custom(move |attempt| {
+        let (status, next) = (attempt.status(), attempt.url());
+        match objection(is_get, has_credentials, status, attempt.previous(), next) {
+            None => attempt.follow(),
+            Some(reason) => {
+                let (status, origin) = (status.as_u16(), next.origin().ascii_serialization());
+                attempt.error(RefusedRedirect { status, origin, reason })
+            }
+        }
+    })
+}
+
+pub(super) fn objection(
+    is_get: bool,
+    has_credentials: bool,
+    status: StatusCode,
+    previous: &[Url],
+    next: &Url,
+) -> Option<&'static str> {
+    let keeps_method =
+        matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
+    if previous.len() > MAX_REDIRECTS {
+        Some("there are too many redirects")
+    } else if !is_get && !keeps_method {
+        // The GET that replaces it may well succeed, although nothing was delivered.
+        Some("it would drop the request body")
+    } else if has_credentials && previous.iter().any(|url| url.origin() != next.origin()) {
+        Some("credentials are never sent to another origin")
+    } else if next.scheme() != "https" && previous.iter().any(|url| url.scheme() == "https") {
+        Some("it would leave TLS")
+    } else {
+        None
+    }
+}

@@ -1,0 +1,188 @@
+//! Requests to servers on loopback. Proxies are tested in `tests/it`, where a process has its own environment.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+use tokio::time::Instant;
+
+use super::*;
+use crate::config::Secret;
+
+/// Gives one of its responses to each request, and the last one from then on.
+struct Server {
+    url: String,
+    requests: Arc<Mutex<Vec<String>>>,
+}
+
+impl Server {
+    /// Each response is a status, which headers may follow.
+    async fn start(responses: &[&str]) -> Self {
+        Self::with_body(responses, 0).await
+    }
+
+    async fn with_body(responses: &[&str], length: usize) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let responses: Vec<String> = responses.iter().map(|&it| it.to_owned()).collect();
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let seen = Arc::clone(&requests);
+        tokio::spawn(async move {
+            for response in responses.iter().chain(responses.last().into_iter().cycle()) {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut request = Vec::new();
+                let end: &[u8] = if stream.read_u8().await.unwrap() == b'G' {
+                    request.push(b'G');
+                    b"\r\n\r\n"
+                } else {
+                    request.push(b'P');
+                    b"\r\n\r\n{}"
+                };
+                while !request.ends_with(end) {
+                    request.push(stream.read_u8().await.unwrap());
+                }
+                seen.lock().push(String::from_utf8(request).unwrap());
+                let head = format!("HTTP/1.1 {response}\r\nContent-Length: {length}\r\n\r\n");
+                stream.write_all((head + &"x".repeat(length)).as_bytes()).await.ok();
+            }
+        });
+        Self { url, requests }
+    }
+
+    fn requests(&self) -> Vec<String> {
+        self.requests.lock().clone()
+    }
+}
+
+/// As [`Peer`] asks, but without the proxy of whoever runs the tests.
+async fn ask(url: &str, token: Option<&str>, is_post: bool) -> Result<u16, String> {
+    let credentials = token.map(|token| Credentials::Token(Secret::new(token)));
+    let tls = TlsFiles::default();
+    let peer = Peer { url, name: "it", credentials: credentials.as_ref(), tls: &tls };
+    let json = Bytes::from_static(b"{}");
+    let content = if is_post { Content::Json(&json) } else { Content::Nothing };
+    let answer = peer.request("", content, false, is_temporary).await;
+    answer.map(|it| it.status().as_u16()).map_err(|error| format!("{error} {error:?}"))
+}
+
+#[test]
+fn a_name_is_one_segment_whatever_is_in_it() {
+    assert_eq!(path_segment("/"), "%2F");
+    assert_eq!(path_segment("shop a\u{e9}%-_.~"), "shop%20a%C3%A9%25-_.~");
+}
+
+#[test]
+fn a_path_goes_before_the_query() {
+    for (base, path, expected) in [
+        ("http://a/am?tenant=b/", "/api", "http://a/am/api?tenant=b/"),
+        ("http://a/am/", "/queues/%2F?columns=x,y", "http://a/am/queues/%2F?columns=x,y"),
+        ("http://a?k=1", "/b?c=2", "http://a/b?k=1&c=2"),
+        ("https://a/hook/?k=1", "", "https://a/hook/?k=1"),
+    ] {
+        assert_eq!(join(base, path).unwrap().as_str(), expected);
+    }
+}
+
+#[test]
+fn loopback_is_recognized_in_every_form() {
+    for host in ["localhost", "127.0.0.2", "[::1]", "0.0.0.0", "[::ffff:127.0.0.1]"] {
+        assert!(is_this_host(&format!("http://{host}:7432")), "{host}");
+    }
+    assert!(!is_this_host("http://relay-1:7432"));
+}
+
+#[tokio::test]
+async fn temporary_statuses_are_retried_twice() {
+    let server = Server::start(&["429 So", "502 So", "200 OK"]).await;
+    assert_eq!(ask(&server.url, None, true).await, Ok(200));
+    assert!(server.requests()[2].contains("user-agent: pgoutbox/"));
+    for (status, attempts) in [(500, 3), (404, 1)] {
+        let server = Server::start(&[&format!("{status} So")]).await;
+        assert_eq!(ask(&server.url, None, false).await, Ok(status));
+        assert_eq!(server.requests().len(), attempts);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_after_is_waited_for_unless_it_is_long() {
+    for (after, seconds) in [("3", 6), ("6", 0), ("Fri, 31 Dec 2999 23:59:59 GMT", 0)] {
+        let attempt = || async move {
+            let response = Response::builder().status(429).header("retry-after", after);
+            Ok(response.body(Bytes::new()).unwrap())
+        };
+        let start = Instant::now();
+        retry::repeat(attempt, is_temporary).await.unwrap();
+        assert_eq!(start.elapsed(), Duration::from_secs(seconds), "{after}");
+    }
+}
+
+#[tokio::test]
+async fn a_relay_gets_a_command_once_and_its_503_is_final() {
+    for (response, is_post, attempts) in
+        [("503 So", false, 1), ("502 So", false, 3), ("503 So", true, 1), ("502 So", true, 1)]
+    {
+        let server = Server::start(&[response]).await;
+        let relay = RelayPeer { url: &server.url, credentials: None };
+        match is_post {
+            true => relay.post_json("/parked", "{}".into()).await.unwrap(),
+            false => relay.get("/status").await.unwrap(),
+        };
+        assert_eq!(server.requests().len(), attempts, "{response} {is_post}");
+    }
+}
+
+#[tokio::test]
+async fn credentials_and_the_body_follow_a_redirect_within_the_origin() {
+    let server = Server::start(&["307 So\r\nLocation: /new", "200 OK"]).await;
+    assert_eq!(ask(&server.url, Some("hush"), true).await, Ok(200));
+    let second = &server.requests()[1];
+    assert!(second.starts_with("POST /new ") && second.contains("Bearer hush"), "{second}");
+}
+
+#[tokio::test]
+async fn another_origin_gets_neither_credentials_nor_the_first_url() {
+    let other = Server::start(&["200 OK"]).await;
+    let first = Server::start(&[&format!("302 So\r\nLocation: {}/secret", other.url)]).await;
+    let url = format!("{}/hush?hush", first.url);
+    let error = ask(&url, Some("hush"), false).await.unwrap_err();
+    assert!(
+        error.contains("never sent to another origin") && error.contains(&other.url),
+        "{error}"
+    );
+    assert!(!error.contains("hush") && !error.contains("secret"), "{error}");
+    assert!(other.requests().is_empty());
+
+    assert_eq!(ask(&url, None, false).await, Ok(200));
+    assert!(!other.requests()[0].contains("hush"));
+}
+
+#[tokio::test]
+async fn redirects_that_lose_something_are_errors() {
+    let server = Server::start(&["302 So\r\nLocation: /login"]).await;
+    assert!(ask(&server.url, None, true).await.unwrap_err().contains("drop the request body"));
+    assert!(ask(&server.url, None, false).await.unwrap_err().contains("too many redirects"));
+    let [tls, plain] = ["https://a", "http://a"].map(|url| Url::parse(url).unwrap());
+    let objection = redirect::objection(true, false, StatusCode::FOUND, &[tls], &plain);
+    assert_eq!(objection, Some("it would leave TLS"));
+}
+
+#[tokio::test]
+async fn errors_name_the_cause_and_no_secret() {
+    let large = Server::with_body(&["200 OK"], transport::MAX_BODY + 1).await;
+    let garbled = Server::start(&["what"]).await;
+    // Bound, but not listening.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let closed = format!("http://{}", socket.local_addr().unwrap());
+    for (url, token, expected) in [
+        (&large.url, "hush", "length limit exceeded"),
+        (&garbled.url, "hush", "the connection was lost"),
+        (&closed, "hush", "cannot connect: Connection refused"),
+        (&closed, "hush\n", "invalid in an HTTP header"),
+    ] {
+        let error = ask(&format!("{url}/hush?hush"), Some(token), false).await.unwrap_err();
+        assert!(error.contains(expected) && !error.contains("hush"), "{error}");
+    }
+}

@@ -1,0 +1,88 @@
+//! Tokens for OAuth client credentials (RFC 6749, section 4.4).
+
+use hyper::StatusCode;
+use serde::Deserialize;
+
+use super::Token;
+use crate::config::{Credentials, OidcClient};
+use crate::net::http_client::{HttpError, Peer, is_temporary};
+use crate::primitives::failure::Failure;
+
+/// RFC 6749, section 5.2. The error is one of a few words.
+#[derive(Deserialize)]
+struct EndpointRefusal {
+    error: String,
+}
+
+pub(super) async fn token(client: &OidcClient) -> Result<Token, Failure> {
+    let OidcClient { url, id, secret, scope, tls } = client;
+    let credentials = Credentials::Password { username: id.clone(), password: secret.clone() };
+    let peer = Peer { url, name: "the token endpoint", credentials: Some(&credentials), tls };
+    let mut form = vec![("grant_type", "client_credentials")];
+    form.extend(scope.as_deref().map(|scope| ("scope", scope)));
+    let url = shown(url);
+    let answer = peer.post_form(&form).await.map_err(|error| no_answer(&url, error))?;
+    let (status, body) = (answer.status(), String::from_utf8_lossy(answer.body()));
+    if !status.is_success() {
+        return Err(refusal(&url, id, status, &body));
+    }
+    Token::read(&body).map_err(|must| {
+        Failure::fixable(format!("the response from `{url}` {must}"))
+            .fix("check `sasl.oauthbearer.token.endpoint.url`")
+    })
+}
+
+fn no_answer(url: &str, error: HttpError) -> Failure {
+    let message = format!("cannot get a token from `{url}`");
+    match error {
+        HttpError::Redirect(_) => Failure::fixable(message),
+        HttpError::Tls(_) => Failure::transient(message)
+            .fix("if the endpoint uses a private CA, set the property `https.ca.location`"),
+        _ => Failure::transient(message),
+    }
+    .cause(error)
+}
+
+fn refusal(url: &str, id: &str, status: StatusCode, body: &str) -> Failure {
+    let reason = serde_json::from_str::<EndpointRefusal>(body);
+    let reason = reason.map_or_else(|_| status.to_string(), |it| it.error);
+    let message = format!("`{url}` did not issue a token to client `{id}`: {reason}");
+    match status {
+        _ if is_temporary(status) || status == StatusCode::REQUEST_TIMEOUT => Failure::transient(message),
+        StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => {
+            Failure::fixable(message).fix("check `sasl.oauthbearer.token.endpoint.url`")
+        }
+        _ => Failure::fixable(message).fix(
+            "check `sasl.oauthbearer.client.id`, `sasl.oauthbearer.client.secret` and `sasl.oauthbearer.scope`",
+        ),
+    }
+}
+
+/// `url` without user, password and query.
+fn shown(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let rest = rest.split('?').next().unwrap_or_default();
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    format!("{scheme}://{}{path}", authority.rsplit('@').next().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::primitives::failure::Class;
+
+    #[test]
+    fn a_busy_endpoint_is_asked_again_and_the_secret_is_not_blamed() {
+        for (status, class) in
+            [(429, Class::Transient), (503, Class::Transient), (401, Class::Fixable)]
+        {
+            let failure = refusal("u", "relay", StatusCode::from_u16(status).unwrap(), "{}");
+            assert_eq!((failure.class(), failure.known_fix().is_some()), (class, status == 401));
+        }
+    }
+
+    #[test]
+    fn a_url_is_shown_without_its_secrets() {
+        assert_eq!(shown("https://a:hush@login:443/token?key=hush"), "https://login:443/token");
+    }
+}

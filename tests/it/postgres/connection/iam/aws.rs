@@ -1,0 +1,48 @@
+//! Stands in for STS, the container's endpoint and the instance metadata service. Each access key names its source.
+
+use serde_json::json;
+
+const LATER: &str = "2999-01-01T00:00:00Z";
+
+pub(super) fn answer(request: &str) -> (u16, String) {
+    let has = |text: &str| request.contains(text);
+    match request.split(' ').nth(1).unwrap_or_default() {
+        "/" if has("role%2Fdenied") => refusal(403, "AccessDenied", "not authorized to assume it"),
+        "/" if has("role%2Fthrottled") => refusal(400, "Throttling", "Rate exceeded"),
+        "/" if has("Action=AssumeRoleWithWebIdentity&") && has("WebIdentityToken=hush-token") => {
+            assumed("AssumeRoleWithWebIdentity", "WEB")
+        }
+        "/" if has("Action=AssumeRole&") => assumed("AssumeRole", "ASSUMED"),
+        "/pod" if has("authorization: hush-token") => keys("POD", LATER),
+        "/expired" => keys("OLD", "2001-01-01T00:00:00Z"),
+        "/busy" => (429, String::new()),
+        "/latest/api/token" => (200, "hush-token".to_owned()),
+        "/latest/meta-data/iam/security-credentials/" => (200, "relay".to_owned()),
+        "/latest/meta-data/iam/security-credentials/relay" => keys("INSTANCE", LATER),
+        _ => (403, String::new()),
+    }
+}
+
+fn keys(id: &str, expiration: &str) -> (u16, String) {
+    let keys = json!({
+        "AccessKeyId": id,
+        "SecretAccessKey": "hush",
+        "Token": "hush-session",
+        "Expiration": expiration,
+    });
+    (200, keys.to_string())
+}
+
+fn assumed(action: &str, id: &str) -> (u16, String) {
+    let keys = format!(
+        "<AccessKeyId>{id}</AccessKeyId><SecretAccessKey>hush</SecretAccessKey>\
+         <SessionToken>hush-session</SessionToken><Expiration>{LATER}</Expiration>"
+    );
+    let result = format!("<{action}Result><Credentials>{keys}</Credentials></{action}Result>");
+    (200, format!("<{action}Response>{result}</{action}Response>"))
+}
+
+fn refusal(status: u16, code: &str, message: &str) -> (u16, String) {
+    let error = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+    (status, format!("<ErrorResponse>{error}</ErrorResponse>"))
+}
