@@ -1,7 +1,7 @@
 //! How PostgreSQL is reached: connection settings, TLS, ordinary SQL sessions, its errors by class.
 //!
 //! The replication connection speaks its own protocol but takes the same [`Settings`], the same
-//! [`tls::client_config`] and the same classes of SQLSTATE, so that the two kinds of connection can
+//! [`tls::session`] and the same classes of SQLSTATE, so that the two kinds of connection can
 //! never disagree about where they go or what an answer means.
 
 mod conninfo;
@@ -37,5 +37,5 @@ pub use remedy::Remedy;
 pub use renewal::renew_after;
 pub use servers::Servers;
 pub use session::SqlSession;
-pub use settings::{Host, Settings, SslMode};
+pub use settings::{AuthMethod, Host, Settings, SslMode};
 pub use target::ROLE;

@@ -14,6 +14,7 @@ pub mod quote;
 pub mod rows;
 pub mod slot;
 pub mod publication;
+mod encrypted;
 mod socket;
 mod protocol;
 mod connection;

@@ -4,6 +4,7 @@
 //! and `host=… user=…`. Nothing that could be part of a password is ever quoted in an error: a
 //! password with an unescaped `/`, `@` or blank ends up in other parts of the string.
 
+use super::settings::is_key;
 use crate::config::{PercentError, percent_decode};
 
 /// What is wrong with the string; the text never holds a part of it that may be secret.
@@ -43,7 +44,7 @@ pub(super) fn pairs(text: &str) -> Result<Vec<(String, String)>, ConninfoError> 
 fn url_pairs(rest: &str) -> Result<Vec<(String, String)>, ConninfoError> {
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, dbname) = rest.split_once('/').unwrap_or((rest, ""));
-    if dbname.contains('@') || query.contains('@') {
+    if dbname.contains('@') || query.contains('@') && !query.split('&').all(is_parameter) {
         return Err(ConninfoError::Authority);
     }
     let mut pairs = Vec::new();
@@ -73,7 +74,27 @@ fn url_pairs(rest: &str) -> Result<Vec<(String, String)>, ConninfoError> {
         let (key, value) = pair.split_once('=').ok_or(ConninfoError::NoEquals)?;
         put(&percent_decode(key)?, value)?;
     }
-    Ok(pairs)
+    Ok(with_jdbc_ssl(pairs))
+}
+
+/// Whether `text` is `key=value` with a key of libpq. An `@` among such parameters is taken for part of a value, and
+/// not for the end of a password that contains `?`.
+pub(super) fn is_parameter(text: &str) -> bool {
+    text.split_once('=').is_some_and(|(key, _)| is_key(key) || key == "ssl")
+}
+
+/// libpq reads JDBC's `ssl=true` as `sslmode=require`. Here it does not weaken a stricter mode before it.
+fn with_jdbc_ssl(pairs: Vec<(String, String)>) -> Vec<(String, String)> {
+    let mut mode = "require".to_owned();
+    let translate = |(key, value): (String, String)| match (&*key, &*value) {
+        ("ssl", "true") => ("sslmode".to_owned(), mode.clone()),
+        ("sslmode", "verify-ca" | "verify-full") => {
+            mode.clone_from(&value);
+            (key, value)
+        }
+        _ => (key, value),
+    };
+    pairs.into_iter().map(translate).collect()
 }
 
 /// `host:port`, `[::1]:port`, or either part alone.
@@ -153,6 +174,20 @@ mod tests {
     }
 
     #[test]
+    fn a_parameter_may_contain_an_at_sign() {
+        check(
+            "postgres://h/d?user=me@corp",
+            &[("host", "h"), ("dbname", "d"), ("user", "me@corp")],
+        );
+    }
+
+    #[test]
+    fn ssl_true_requires_tls_and_weakens_nothing() {
+        check("postgres://?ssl=true", &[("sslmode", "require")]);
+        check("postgres://?sslmode=verify-full&ssl=true", &[("sslmode", "verify-full"); 2]);
+    }
+
+    #[test]
     fn a_url_may_name_several_servers() {
         check("postgres://a,b/d", &[("host", "a,b"), ("dbname", "d")]);
         check(
@@ -184,6 +219,7 @@ mod tests {
             ("postgres://u:%ff@h/d", ConninfoError::Percent(PercentError::Utf8)),
             ("postgres://u:12/hush@h/d", ConninfoError::Authority),
             ("postgres://u:12?hush@h/d", ConninfoError::Authority),
+            ("postgres://u:12/a?hush=1@h/d", ConninfoError::Authority),
             ("postgres://u@[::1/d", ConninfoError::Bracket),
             ("postgres://u@::1/d", ConninfoError::Colons),
             ("postgres://u@h/d?hush", ConninfoError::NoEquals),

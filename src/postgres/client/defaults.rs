@@ -6,8 +6,9 @@ use std::{fs, io};
 
 use crate::primitives::failure::Failure;
 
-/// libpq's variables for the keys that the relay knows.
-const VARIABLES: [(&str, &str); 19] = [
+/// libpq's variables for the keys that the relay honors, and for those that it must refuse rather than ignore: they
+/// decide on security, or on which server is reached.
+const VARIABLES: [(&str, &str); 29] = [
     ("PGHOST", "host"),
     ("PGPORT", "port"),
     ("PGUSER", "user"),
@@ -27,6 +28,16 @@ const VARIABLES: [(&str, &str); 19] = [
     ("PGPASSFILE", "passfile"),
     ("PGSERVICE", "service"),
     ("PGSERVICEFILE", "servicefile"),
+    ("PGSSLCRL", "sslcrl"),
+    ("PGSSLCRLDIR", "sslcrldir"),
+    ("PGSSLCERTMODE", "sslcertmode"),
+    ("PGSSLSNI", "sslsni"),
+    ("PGSSLMAXPROTOCOLVERSION", "ssl_max_protocol_version"),
+    ("PGREQUIREAUTH", "require_auth"),
+    ("PGREQUIREPEER", "requirepeer"),
+    ("PGGSSENCMODE", "gssencmode"),
+    ("PGMINPROTOCOLVERSION", "min_protocol_version"),
+    ("PGHOSTADDR", "hostaddr"),
 ];
 
 type Pairs = Vec<(String, String)>;
@@ -41,7 +52,11 @@ pub(super) fn complete(
         let value = environment(name).filter(|value| !value.is_empty())?;
         Some(((*key).to_owned(), value))
     };
-    let mut pairs = certificates(environment);
+    let mut pairs = Pairs::new();
+    // The predecessor of `PGSSLMODE`.
+    if environment("PGREQUIRESSL").is_some_and(|value| value.starts_with('1')) {
+        pairs.push(("sslmode".to_owned(), "require".to_owned()));
+    }
     pairs.extend(VARIABLES.iter().filter_map(variable));
     let last = |key: &str| {
         let named = pairs.iter().chain(&own).rfind(|(known, _)| known == key);
@@ -54,20 +69,41 @@ pub(super) fn complete(
         pairs.extend(service(&name, &[of_user, of_system])?);
     }
     pairs.extend(own);
+    if let Some(home) = environment("HOME") {
+        pairs.extend(usual_files(&pairs, &home));
+    }
     Ok(pairs)
 }
 
-/// The usual certificates of whoever runs the relay, if there are any.
-fn certificates(environment: &dyn Fn(&str) -> Option<String>) -> Pairs {
-    let home = environment("HOME").unwrap_or_default();
-    let found = |names: &[(&str, &str)]| {
-        let path =
-            |(key, name): &(&str, &str)| ((*key).to_owned(), format!("{home}/.postgresql/{name}"));
-        let pairs: Pairs = names.iter().map(path).collect();
-        pairs.iter().all(|(_, path)| Path::new(path).exists()).then_some(pairs)
+/// The environment variable that sets `key`.
+pub(super) fn variable(key: &str) -> Option<&'static str> {
+    VARIABLES.iter().find(|(_, it)| *it == key).map(|(name, _)| *name)
+}
+
+/// The files in `~/.postgresql` that exist and that `pairs` do not replace.
+fn usual_files(pairs: &Pairs, home: &str) -> Pairs {
+    let given = |key: &str| {
+        let pair = pairs.iter().rfind(|(known, _)| known == key);
+        pair.map(|(_, value)| value.clone()).filter(|value| !value.is_empty())
     };
-    let own = found(&[("sslcert", "postgresql.crt"), ("sslkey", "postgresql.key")]);
-    own.into_iter().chain(found(&[("sslrootcert", "root.crt")])).flatten().collect()
+    let file = |key: &str, name: &str| {
+        let usual = format!("{home}/.postgresql/{name}");
+        let path = given(key).or_else(|| Path::new(&usual).exists().then_some(usual))?;
+        Some((key.to_owned(), path))
+    };
+    let mut files = Pairs::new();
+    if let (Some(certificate), Some(key)) =
+        (file("sslcert", "postgresql.crt"), file("sslkey", "postgresql.key"))
+    {
+        files.extend([certificate, key]);
+    }
+    // The usual revocation list belongs to a root file.
+    if let Some(root) = file("sslrootcert", "root.crt").filter(|(_, path)| path != "system") {
+        files.push(root);
+        files.extend(file("sslcrl", "root.crl").filter(|_| given("sslcrldir").is_none()));
+    }
+    files.retain(|(key, _)| given(key).is_none());
+    files
 }
 
 /// The pairs of a service, from the first of the files that has it.
@@ -150,7 +186,8 @@ mod tests {
         for (name, expected) in [
             ("postgresql.crt", vec![]),
             ("postgresql.key", vec!["sslcert", "sslkey"]),
-            ("root.crt", vec!["sslcert", "sslkey", "sslrootcert"]),
+            ("root.crl", vec!["sslcert", "sslkey"]),
+            ("root.crt", vec!["sslcert", "sslkey", "sslrootcert", "sslcrl"]),
         ] {
             fs::write(dir.join(name), "").unwrap();
             assert_eq!(keys(), expected, "{name}");

@@ -38,19 +38,30 @@ pub fn dial(
         socket.set_tcp_nodelay(true)?;
         Ok(socket)
     };
+    let addresses: Vec<_> = (host.as_str(), port).to_socket_addrs().map_err(failed)?.collect();
+    first_to_answer(&addresses, deadline, dial_tcp).map_err(failed)
+}
+
+/// Each address gets an equal share of the time that is left, so that a silent one does not hide the others.
+fn first_to_answer<T>(
+    addresses: &[SocketAddr],
+    deadline: Instant,
+    mut connect: impl FnMut(SocketAddr, Duration) -> io::Result<T>,
+) -> io::Result<T> {
     let mut last =
         io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
-    for address in (host.as_str(), port).to_socket_addrs().map_err(failed)? {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            break;
+    for (tried, address) in addresses.iter().enumerate() {
+        let untried = u32::try_from(addresses.len() - tried).unwrap_or(u32::MAX);
+        let share = deadline.saturating_duration_since(Instant::now()) / untried;
+        if share.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
         }
-        match dial_tcp(address, left) {
-            Ok(socket) => return Ok(socket),
+        match connect(*address, share) {
+            Ok(connected) => return Ok(connected),
             Err(error) => last = error,
         }
     }
-    Err(failed(last))
+    Err(last)
 }
 
 /// A path that begins with `@` is a name in Linux's abstract namespace, as in libpq.
@@ -65,4 +76,21 @@ fn dial_unix(path: &str, deadline: Instant) -> io::Result<Socket> {
     socket.set_write_timeout(Some(left.max(Duration::from_micros(1))))?;
     socket.connect(&address)?;
     Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_leaves_time_for_those_after_it() {
+        let addresses = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let mut shares = Vec::new();
+        let deadline = Instant::now() + Duration::from_secs(12);
+        let port = first_to_answer(&addresses, deadline, |address, share| {
+            shares.push(share.as_secs());
+            if address.port() == 3 { Ok(3) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
+        });
+        assert_eq!((port.unwrap(), shares), (3, vec![4, 6, 12]));
+    }
 }

@@ -7,7 +7,6 @@ use std::error::Error as StdError;
 use std::io;
 
 use super::tls;
-use crate::net::tls::rustls_error;
 use crate::primitives::failure::{Class, Failure};
 
 /// The class of errors that the server calls its own.
@@ -80,10 +79,10 @@ pub fn failure(doing: &str, error: &tokio_postgres::Error) -> Failure {
     }
 }
 
-/// Sockets come back. What is refused on this side (a certificate, TLS that the server lacks, a
-/// missing password) does not until an operator fixes it.
+/// Sockets come back. A refused client certificate or a missing password does not until an operator
+/// fixes it.
 fn class_without_sqlstate(error: &tokio_postgres::Error) -> Class {
-    if rustls_error(error).is_some() {
+    if tls::fix(error).is_some() {
         return Class::Fixable;
     }
     let is_io = error.source().is_some_and(<dyn StdError>::is::<io::Error>);

@@ -43,6 +43,10 @@ fn hides_password(text: &str) {
     let middle = text.char_indices().nth(text.chars().count() / 2).map_or(0, |(at, _)| at);
     let (before, after) = text.split_at(middle);
     let url = format!("postgres://relay:{before}hush{after}@db/shop");
+    // With `?user=` or the like in the password, this is a valid URL that means something else.
+    if url.split_once('?').is_some_and(|(_, query)| query.split('&').all(conninfo::is_parameter)) {
+        return;
+    }
     let shown = match parse(&url) {
         Some(Ok(settings)) => format!("{settings} {settings:?} {}", settings.url()),
         Some(Err(failure)) => format!("{failure} {failure:?}"),

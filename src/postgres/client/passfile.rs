@@ -1,7 +1,7 @@
 //! The password in libpq's password file (PostgreSQL manual, "The Password File").
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{env, fs, io};
 
 use tracing::warn;
@@ -16,7 +16,7 @@ const USUAL_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 /// The password for the first server of `settings`. The file is read each time, so that it may change. As with
 /// libpq, one that others may read does not count.
 pub(super) fn password(settings: &Settings) -> Option<Secret> {
-    let usual = || Some(PathBuf::from(env::var_os("HOME")?).join(".pgpass"));
+    let usual = || Some(env::home_dir()?.join(".pgpass"));
     let path = settings.passfile.clone().or_else(usual)?;
     match read(&path) {
         Ok(text) => find(&text, settings),

@@ -1,62 +1,27 @@
 //! Where a PostgreSQL server is and how to log in to it.
 
+mod auth;
 mod keepalive;
+mod keys;
 mod ssl;
 mod written;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::target::SessionTarget;
 use super::{conninfo, defaults};
-use crate::config::{Config, PasswordSource, Secret, SourceMode, nearest};
+use crate::config::{Config, PasswordSource, Secret, SourceMode};
 use crate::primitives::failure::Failure;
+pub use auth::{AuthMethod, AuthMethods};
 pub use keepalive::Keepalive;
-pub use ssl::{ClientIdentity, Encryption, SslMode};
+pub(super) use keys::is_key;
+pub use ssl::{ClientIdentity, Encryption, SslMode, TlsVersion};
 
 const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// What a connection string may say.
-const KEYS: [&str; 25] = [
-    "host",
-    "port",
-    "user",
-    "password",
-    "dbname",
-    "connect_timeout",
-    "application_name",
-    "options",
-    "sslmode",
-    "sslrootcert",
-    "sslcert",
-    "sslkey",
-    "sslpassword",
-    "ssl_min_protocol_version",
-    "sslnegotiation",
-    "channel_binding",
-    "target_session_attrs",
-    "keepalives",
-    "keepalives_idle",
-    "keepalives_interval",
-    "keepalives_count",
-    "tcp_user_timeout",
-    "passfile",
-    "service",
-    "servicefile",
-];
-
-/// libpq's other keys: known by name, so that the answer is not "unknown".
-const OTHER_LIBPQ_KEYS: &str = "\
-    client_encoding fallback_application_name gssdelegation \
-    gssencmode gsslib hostaddr \
-    krbsrvname load_balance_hosts max_protocol_version min_protocol_version oauth_ca_file \
-    oauth_client_id oauth_client_secret oauth_issuer oauth_scope replication require_auth \
-    requirepeer scram_client_key scram_server_key sslcertmode \
-    sslcompression sslcrl sslcrldir sslkeylogfile sslsni \
-    ssl_max_protocol_version";
 
 /// Everything both kinds of connection need, checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,6 +47,7 @@ pub struct Settings {
     /// Settings of the server for each session, as `-c name=value`.
     pub options: Option<String>,
     pub encryption: Encryption,
+    pub require_auth: AuthMethods,
     pub keepalive: Keepalive,
     /// A pooler may be in between, which gives each transaction whichever of its own sessions is free.
     pub may_be_pooled: bool,
@@ -111,22 +77,23 @@ impl Settings {
     /// A failure is of class `Configuration`, and names the key at fault but never any part of the string
     /// that may be secret.
     pub fn parse(text: &str, password: Option<&Secret>) -> Result<Self, Failure> {
-        Self::complete(text, password, &|name| env::var(name).ok())
+        Self::complete(text, password, &|name| {
+            // As in libpq, the user database stands in for `HOME`.
+            let value = if name == "HOME" { env::home_dir()?.into() } else { env::var_os(name)? };
+            Some(value.to_string_lossy().into_owned())
+        })
     }
 
     /// The same where `environment` has libpq's variables.
-    pub(super) fn complete(
+    pub fn complete(
         text: &str,
         password: Option<&Secret>,
         environment: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, Failure> {
         let own = conninfo::pairs(text)
             .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
-        let pairs = defaults::complete(own, environment)?;
-        if let Some((key, _)) = pairs.iter().find(|(key, _)| !KEYS.contains(&key.as_str())) {
-            return Err(refused(key));
-        }
-        let values: HashMap<String, String> = pairs.into_iter().collect();
+        let values: BTreeMap<_, _> = defaults::complete(own, environment)?.into_iter().collect();
+        values.iter().try_for_each(|(key, value)| keys::check(key, value))?;
         // As in libpq, an empty value is none.
         let value = |key: &str| values.get(key).map(String::as_str).filter(|it| !it.is_empty());
         let required = |key: &str| {
@@ -157,6 +124,7 @@ impl Settings {
             application_name: value("application_name").map(str::to_owned),
             options: value("options").map(str::to_owned),
             encryption: Encryption::parse(value)?,
+            require_auth: value("require_auth").map_or(Ok(AuthMethods::ALL), AuthMethods::parse)?,
             keepalive: Keepalive::parse(value)?,
             may_be_pooled: false,
             history: Default::default(),
@@ -195,29 +163,13 @@ fn port(value: &str) -> Result<u16, Failure> {
         .ok_or_else(|| Failure::configuration("`port` must be a number from 1 to 65535"))
 }
 
+/// For libpq, zero or less is no limit. The relay would then never leave a frozen server, so it keeps its default.
 fn seconds(value: &str) -> Result<Duration, Failure> {
     // libpq's are no longer, and the clock must be able to tell the end.
-    let seconds = value.parse::<u32>().ok().filter(|seconds| *seconds > 0);
-    seconds.map(|seconds| Duration::from_secs(seconds.into())).ok_or_else(|| {
-        Failure::configuration("`connect_timeout` must be a positive number of seconds")
-    })
-}
-
-fn refused(key: &str) -> Failure {
-    if OTHER_LIBPQ_KEYS.split_whitespace().any(|other| other == key) {
-        let message = format!("`{key}` in the connection string is not supported");
-        return Failure::configuration(message);
-    }
-    match nearest(key, KEYS) {
-        Some(known) => {
-            let message = format!("unknown key `{key}` in the connection string");
-            Failure::configuration(message).fix(format!("did you mean `{known}`?"))
-        }
-        // It may be a stray part of a password, and is not repeated.
-        None => Failure::configuration("the connection string has an unknown key").fix(format!(
-            "supported keys: {}; enclose values that contain spaces in single quotes",
-            KEYS.join(", ")
-        )),
+    match value.parse::<i32>() {
+        Ok(..=0) => Ok(DEFAULT_CONNECT_TIMEOUT),
+        Ok(seconds) => Ok(Duration::from_secs(seconds.unsigned_abs().into())),
+        Err(_) => Err(Failure::configuration("`connect_timeout` must be a number of seconds")),
     }
 }
 
@@ -275,6 +227,8 @@ mod tests {
             "host=@a user=u application_name='a b' options='-c geqo=off' channel_binding=disable",
             "host=h user=u keepalives=0 keepalives_count=9 tcp_user_timeout=5000",
             "host=fe80::1%eth0 user=u",
+            "host=h user=u sslmode=allow sslcrl=/a sslcrldir=/b sslsni=0 require_auth=!md5,!none \
+             ssl_max_protocol_version=TLSv1.2",
             "host=a,/run/pg user=u passfile='/a b/pass' target_session_attrs=read-write",
         ] {
             let settings = parse(text);
@@ -318,10 +272,33 @@ mod tests {
             keys.sort_unstable();
             keys
         };
-        assert_eq!(says("yes"), sorted(KEYS.to_vec()));
-        assert_eq!(says("not supported"), sorted(OTHER_LIBPQ_KEYS.split_whitespace().collect()));
+        assert_eq!(says("yes"), sorted(keys::HONORED.split_whitespace().collect()));
+        assert_eq!(says("no effect"), sorted(keys::HARMLESS.map(|(key, _)| key).to_vec()));
+        assert_eq!(says("not supported"), sorted(keys::UNSUPPORTED.split_whitespace().collect()));
         for key in says("not supported") {
             is_refused(&format!("host=h user=u {key}=hush"), "is not supported");
+        }
+    }
+
+    #[test]
+    fn harmless_keys_change_nothing() {
+        let harmless = "gssencmode=disable&sslsni=1&client_encoding=utf8&connect_timeout=0";
+        assert_eq!(parse(&format!("postgres://u@h/d?{harmless}")), parse("postgres://u@h/d"));
+        is_refused("host=h user=u client_encoding=hush", "supported only as UTF8");
+    }
+
+    #[test]
+    fn a_security_setting_of_the_environment_is_refused_by_its_name() {
+        for (name, value) in [
+            ("PGGSSENCMODE", "require"),
+            ("PGREQUIREPEER", "postgres"),
+            ("PGSSLCERTMODE", "require"),
+            ("PGMINPROTOCOLVERSION", "3.2"),
+            ("PGHOSTADDR", "127.0.0.1"),
+        ] {
+            let environment = |it: &str| (it == name).then(|| value.to_owned());
+            let failure = Settings::complete("host=h user=u", None, &environment).unwrap_err();
+            assert!(failure.known_fix().unwrap().contains(name), "{failure:?}");
         }
     }
 
@@ -362,7 +339,7 @@ mod tests {
             "`channel_binding` must be one of",
         );
         let endless = format!("postgres://u:hush@h/d?connect_timeout={}", u64::MAX);
-        is_refused(&endless, "`connect_timeout` must be a positive number");
+        is_refused(&endless, "`connect_timeout` must be a number");
         is_refused("postgres://u:hush@h/d?sslmode=maybe", "`sslmode` must be one of");
         is_refused("postgres://u:hush@h:70000/d", "`port` must be a number");
         is_refused("postgres://u:hu/sh@h/d", "`@`");

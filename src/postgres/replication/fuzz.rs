@@ -92,7 +92,7 @@ fn said(bytes: &[u8]) -> (UnixStream, Transport) {
     let written = server.write_all(bytes.get(..MOST).unwrap_or(bytes));
     written.and_then(|()| server.shutdown(Shutdown::Write)).expect("room in the socket");
     let socket = Socket::new(ours.into(), Duration::ZERO, false).expect("a socket");
-    (server, Transport { socket, tls: None })
+    (server, Transport::plain(socket))
 }
 
 #[cfg(test)]

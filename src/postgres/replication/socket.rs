@@ -16,9 +16,10 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustls::ClientConnection;
 use tokio::time::Instant;
 
+use super::encrypted::Encrypted;
+use crate::postgres::client::tls::Fallback;
 use crate::postgres::client::{Settings, dial};
 use crate::primitives::failure::Failure;
 
@@ -186,13 +187,21 @@ impl Write for Socket {
 #[derive(Debug)]
 pub(super) struct Transport {
     pub(super) socket: Socket,
-    pub(super) tls: Option<ClientConnection>,
+    pub(super) tls: Option<Encrypted>,
+    /// Until the login: this is the second attempt, after a failed handshake.
+    pub(super) fallback: Option<Box<Fallback>>,
+}
+
+impl Transport {
+    pub(super) fn plain(socket: Socket) -> Self {
+        Self { socket, tls: None, fallback: None }
+    }
 }
 
 impl Read for Transport {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match &mut self.tls {
-            Some(tls) => rustls::Stream::new(tls, &mut self.socket).read(buffer),
+            Some(tls) => tls.read(&mut self.socket, buffer),
             None => self.socket.read(buffer),
         }
     }
@@ -201,16 +210,13 @@ impl Read for Transport {
 impl Write for Transport {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         match &mut self.tls {
-            Some(tls) => rustls::Stream::new(tls, &mut self.socket).write(buffer),
+            Some(tls) => tls.write(&mut self.socket, buffer),
             None => self.socket.write(buffer),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        match &mut self.tls {
-            Some(tls) => rustls::Stream::new(tls, &mut self.socket).flush(),
-            None => self.socket.flush(),
-        }
+        self.socket.flush()
     }
 }
 

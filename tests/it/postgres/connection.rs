@@ -5,6 +5,7 @@ mod bytes;
 mod failover;
 #[cfg(feature = "aws")]
 mod iam;
+mod libpq;
 mod login;
 mod tls;
 

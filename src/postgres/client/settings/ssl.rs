@@ -15,10 +15,16 @@ const SYSTEM: &str = "system";
 pub struct Encryption {
     /// Of no effect on a unix socket, where PostgreSQL has no TLS.
     pub mode: SslMode,
-    /// A PEM file, read at every connect; `None` for the operating system's authorities.
+    /// A PEM file, read at every connect. Without one, `verify-full` trusts the operating system's authorities.
     pub root_cert: Option<PathBuf>,
+    /// Certificate revocation lists, read at every connect: a PEM file, and a directory after `openssl rehash`.
+    pub crl: Option<PathBuf>,
+    pub crl_directory: Option<PathBuf>,
     pub identity: Option<ClientIdentity>,
-    pub only_tls13: bool,
+    pub min_version: TlsVersion,
+    pub max_version: TlsVersion,
+    /// Whether the handshake names the host (SNI).
+    pub sends_name: bool,
     /// TLS begins at once, without asking the server first: from PostgreSQL 17 on.
     pub is_direct: bool,
     /// Whether a login by SCRAM must be bound to the server's certificate.
@@ -39,20 +45,20 @@ impl Encryption {
     pub(super) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Failure> {
         let root = value("sslrootcert");
         let mode = ssl_mode_in_force(value("sslmode").map(ssl_mode).transpose()?, root)?;
-        let identity = match (value("sslcert"), value("sslkey")) {
-            (Some(certificate), Some(key)) => Some(ClientIdentity {
-                certificate: certificate.into(),
-                key: key.into(),
-                key_password: value("sslpassword").map(Secret::new),
-            }),
-            (None, None) => None,
-            _ => return Err(Failure::configuration("`sslcert` and `sslkey` must be set together")),
-        };
+        let min_version = min_version(value("ssl_min_protocol_version"))?;
         Ok(Self {
             mode,
             root_cert: root.filter(|root| *root != SYSTEM).map(PathBuf::from),
-            identity,
-            only_tls13: value("ssl_min_protocol_version").map_or(Ok(false), wants_tls13)?,
+            crl: value("sslcrl").map(PathBuf::from),
+            crl_directory: value("sslcrldir").map(PathBuf::from),
+            identity: identity(&value)?,
+            min_version,
+            max_version: max_version(value("ssl_max_protocol_version"), min_version)?,
+            sends_name: match value("sslsni") {
+                None | Some("1") => true,
+                Some("0") => false,
+                Some(_) => return Err(Failure::configuration("`sslsni` must be 0 or 1")),
+            },
             is_direct: value("sslnegotiation").map_or(Ok(false), |it| is_direct(it, mode))?,
             channel_binding: match value("channel_binding") {
                 None | Some("prefer") => ChannelBinding::Prefer,
@@ -66,7 +72,7 @@ impl Encryption {
         })
     }
 
-    /// For a unix socket.
+    /// For a unix socket, and for a second attempt without TLS.
     #[must_use]
     pub fn none(&self) -> Self {
         Self { mode: SslMode::Disable, is_direct: false, ..self.clone() }
@@ -77,7 +83,9 @@ impl Encryption {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SslMode {
     Disable,
-    /// TLS without verification if the server offers it, plain otherwise.
+    /// Plain, or TLS if the server rejects that.
+    Allow,
+    /// TLS, or plain if the server lacks or rejects that. Only a root file makes these two verify the chain.
     #[default]
     Prefer,
     /// TLS or nothing; the certificate is not verified.
@@ -89,18 +97,26 @@ pub enum SslMode {
 }
 
 impl SslMode {
-    const ALL: [Self; 5] =
-        [Self::Disable, Self::Prefer, Self::Require, Self::VerifyCa, Self::VerifyFull];
+    const ALL: [Self; 6] =
+        [Self::Disable, Self::Allow, Self::Prefer, Self::Require, Self::VerifyCa, Self::VerifyFull];
 
     pub const fn name(self) -> &'static str {
         match self {
             Self::Disable => "disable",
+            Self::Allow => "allow",
             Self::Prefer => "prefer",
             Self::Require => "require",
             Self::VerifyCa => "verify-ca",
             Self::VerifyFull => "verify-full",
         }
     }
+}
+
+/// The relay knows no version below 1.2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsVersion {
+    V1_2,
+    V1_3,
 }
 
 /// libpq's own exceptions: a root file makes `require` verify the chain, and `system`, whose roots
@@ -120,21 +136,42 @@ fn ssl_mode(value: &str) -> Result<SslMode, Failure> {
     if let Some(mode) = SslMode::ALL.into_iter().find(|mode| mode.name() == value) {
         return Ok(mode);
     }
-    if value == "allow" {
-        return Err(
-            Failure::configuration("`sslmode=allow` is not supported").fix("use `sslmode=prefer`")
-        );
-    }
     let names = SslMode::ALL.map(SslMode::name).join(", ");
     Err(Failure::configuration(format!("`sslmode` must be one of {names}")))
 }
 
-/// Whether only TLS 1.3 will do; the relay knows no version below 1.2.
-fn wants_tls13(value: &str) -> Result<bool, Failure> {
-    match value {
-        "TLSv1" | "TLSv1.1" | "TLSv1.2" => Ok(false),
-        "TLSv1.3" => Ok(true),
+fn identity<'a>(
+    value: impl Fn(&str) -> Option<&'a str>,
+) -> Result<Option<ClientIdentity>, Failure> {
+    match (value("sslcertmode").unwrap_or("allow"), value("sslcert"), value("sslkey")) {
+        ("disable", ..) | ("allow", None, None) => Ok(None),
+        ("allow", Some(certificate), Some(key)) => Ok(Some(ClientIdentity {
+            certificate: certificate.into(),
+            key: key.into(),
+            key_password: value("sslpassword").map(Secret::new),
+        })),
+        ("allow", ..) => Err(Failure::configuration("`sslcert` and `sslkey` must be set together")),
+        _ => Err(Failure::configuration("`sslcertmode` is supported only as allow, disable")
+            .fix("remove it from the connection string, and unset `PGSSLCERTMODE`")),
+    }
+}
+
+fn min_version(value: Option<&str>) -> Result<TlsVersion, Failure> {
+    match value.map(str::to_ascii_lowercase).as_deref() {
+        None | Some("tlsv1" | "tlsv1.1" | "tlsv1.2") => Ok(TlsVersion::V1_2),
+        Some("tlsv1.3") => Ok(TlsVersion::V1_3),
         _ => Err(Failure::configuration("`ssl_min_protocol_version` must be TLSv1.2 or TLSv1.3")),
+    }
+}
+
+fn max_version(value: Option<&str>, min: TlsVersion) -> Result<TlsVersion, Failure> {
+    match value.map(str::to_ascii_lowercase).as_deref() {
+        None | Some("tlsv1.3") => Ok(TlsVersion::V1_3),
+        Some("tlsv1.2") if min == TlsVersion::V1_2 => Ok(min),
+        _ => Err(Failure::configuration(
+            "`ssl_max_protocol_version` must be TLSv1.2 or TLSv1.3, and not below \
+             `ssl_min_protocol_version`",
+        )),
     }
 }
 
@@ -142,9 +179,11 @@ fn wants_tls13(value: &str) -> Result<bool, Failure> {
 fn is_direct(value: &str, mode: SslMode) -> Result<bool, Failure> {
     match (value, mode) {
         ("postgres", _) => Ok(false),
-        ("direct", SslMode::Disable | SslMode::Prefer) => Err(Failure::configuration(
-            "`sslnegotiation=direct` requires `sslmode=require` or stricter",
-        )),
+        ("direct", SslMode::Disable | SslMode::Allow | SslMode::Prefer) => {
+            Err(Failure::configuration(
+                "`sslnegotiation=direct` requires `sslmode=require` or stricter",
+            ))
+        }
         ("direct", _) => Ok(true),
         _ => Err(Failure::configuration("`sslnegotiation` must be postgres or direct")),
     }

@@ -6,7 +6,7 @@ use std::{fmt, iter};
 
 use tokio_postgres::config::ChannelBinding;
 
-use super::{DEFAULT_CONNECT_TIMEOUT, Encryption, Host, Settings, SslMode};
+use super::{DEFAULT_CONNECT_TIMEOUT, Encryption, Host, Settings, SslMode, TlsVersion};
 use crate::net::http_client::path_segment;
 use crate::postgres::client::target::SessionTarget;
 
@@ -42,6 +42,7 @@ impl Settings {
         parameters.extend(text("application_name", &self.application_name));
         parameters.extend(text("options", &self.options));
         parameters.extend(self.encryption.unusual());
+        parameters.extend(self.require_auth.unusual().map(|methods| ("require_auth", methods)));
         parameters.extend(self.keepalive.unusual());
         parameters.extend(self.passfile.as_deref().map(|file| ("passfile", path(file))));
         if self.connect_timeout != DEFAULT_CONNECT_TIMEOUT {
@@ -67,12 +68,20 @@ impl Encryption {
             parameters.push(("sslmode", self.mode.name().to_owned()));
         }
         parameters.extend(self.root_cert.as_deref().map(|root| ("sslrootcert", path(root))));
+        parameters.extend(self.crl.as_deref().map(|file| ("sslcrl", path(file))));
+        parameters.extend(self.crl_directory.as_deref().map(|it| ("sslcrldir", path(it))));
         if let Some(identity) = &self.identity {
             let (certificate, key) = (path(&identity.certificate), path(&identity.key));
             parameters.extend([("sslcert", certificate), ("sslkey", key)]);
         }
-        if self.only_tls13 {
+        if self.min_version == TlsVersion::V1_3 {
             parameters.push(("ssl_min_protocol_version", "TLSv1.3".to_owned()));
+        }
+        if self.max_version == TlsVersion::V1_2 {
+            parameters.push(("ssl_max_protocol_version", "TLSv1.2".to_owned()));
+        }
+        if !self.sends_name {
+            parameters.push(("sslsni", "0".to_owned()));
         }
         if self.is_direct {
             parameters.push(("sslnegotiation", "direct".to_owned()));

@@ -12,9 +12,10 @@ use postgres_protocol::message::frontend;
 use tokio::time::Instant;
 use tokio_postgres::config::ChannelBinding as Binding;
 
-use super::{Connection, lost, unexpected};
+use super::{Connection, lost, open, unexpected};
 use crate::postgres::client::pooler::MARK;
-use crate::postgres::client::{self, Host, Settings};
+use crate::postgres::client::tls::{self, Fallback};
+use crate::postgres::client::{AuthMethod, Host, Settings};
 use crate::primitives::failure::Failure;
 
 const DOING: &str = "log in for replication";
@@ -34,7 +35,28 @@ const PINNED: [(&str, &str); 9] = [
 ];
 
 impl Connection {
+    /// Under `sslmode=prefer` and `allow`, it may continue on a new transport.
     pub(super) fn log_in(
+        &mut self,
+        settings: &Settings,
+        parameters: (&str, Option<Duration>),
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        if let Some(fallback) = self.transport.fallback.take() {
+            let second = self.start_up(&fallback.settings, parameters, deadline);
+            return second.map_err(|failure| fallback.failure(failure));
+        }
+        let Err(failure) = self.start_up(settings, parameters, deadline) else { return Ok(()) };
+        let fallback = Fallback::after_login(settings, self.transport.tls.is_some(), failure)?;
+        let second = open::attempt(&fallback.settings, deadline).and_then(|transport| {
+            self.transport = transport?;
+            self.inbound.clear();
+            self.start_up(&fallback.settings, parameters, deadline)
+        });
+        second.map_err(|failure| fallback.failure(failure))
+    }
+
+    fn start_up(
         &mut self,
         settings: &Settings,
         (application_name, wal_sender_timeout): (&str, Option<Duration>),
@@ -58,52 +80,62 @@ impl Connection {
             ("options", &options),
         ];
         self.send(DOING, |out| frontend::startup_message(parameters, out))?;
-        // Others on the way cannot read along.
-        let is_private = self.transport.tls.is_some() || matches!(settings.host, Host::Unix(_));
-        let must_bind = settings.encryption.channel_binding == Binding::Require;
-        let mut is_bound = false;
-        loop {
-            match self.answer(DOING, deadline)? {
-                Message::AuthenticationSasl(body) => {
-                    is_bound = self.scram(&body, settings, deadline)?;
-                }
-                _ if must_bind && !is_bound => return Err(unbound()),
-                Message::AuthenticationOk => break,
-                Message::AuthenticationMd5Password(body) => {
-                    let password = password(settings)?;
-                    let hash = md5_hash(settings.user.as_bytes(), password, body.salt());
-                    self.send_password(hash.as_bytes())?;
-                }
-                Message::AuthenticationCleartextPassword if is_private => {
-                    self.send_password(password(settings)?)?;
-                }
-                Message::AuthenticationCleartextPassword => {
-                    return Err(Failure::fixable("the server requests the password in clear text")
-                        .fix("use `sslmode=require` or stricter, or SCRAM in pg_hba.conf"));
-                }
-                _ => {
-                    return Err(Failure::fixable(
-                        "the server requests an unsupported authentication method",
-                    )
-                    .fix("use `scram-sha-256` for this role in pg_hba.conf"));
-                }
-            }
-        }
+        self.authenticate(settings, deadline)?;
         self.until_ready(DOING, deadline).map(drop)
     }
 
-    /// Gives whether the login is bound to the server's certificate.
+    fn authenticate(&mut self, settings: &Settings, deadline: Instant) -> Result<(), Failure> {
+        // Others on the way cannot read along.
+        let is_private = self.transport.tls.is_some() || matches!(settings.host, Host::Unix(_));
+        let must_bind = settings.encryption.channel_binding == Binding::Require;
+        let allowed = settings.require_auth;
+        match self.answer(DOING, deadline)? {
+            Message::AuthenticationSasl(body) => {
+                allowed.check(AuthMethod::Scram)?;
+                self.scram(&body, settings, deadline)?;
+            }
+            _ if must_bind => return Err(unbound()),
+            Message::AuthenticationOk => return allowed.check(AuthMethod::None),
+            Message::AuthenticationMd5Password(body) => {
+                allowed.check(AuthMethod::Md5)?;
+                let password = password(settings)?;
+                let hash = md5_hash(settings.user.as_bytes(), password, body.salt());
+                self.send_password(hash.as_bytes())?;
+            }
+            Message::AuthenticationCleartextPassword if is_private => {
+                allowed.check(AuthMethod::Password)?;
+                self.send_password(password(settings)?)?;
+            }
+            Message::AuthenticationCleartextPassword => {
+                return Err(Failure::fixable("the server requests the password in clear text")
+                    .fix("use `sslmode=require` or stricter, or SCRAM in pg_hba.conf"));
+            }
+            _ => {
+                return Err(Failure::fixable(
+                    "the server requests an unsupported authentication method",
+                )
+                .fix("use `scram-sha-256` for this role in pg_hba.conf"));
+            }
+        }
+        match self.answer(DOING, deadline)? {
+            Message::AuthenticationOk => Ok(()),
+            _ => Err(unexpected(DOING)),
+        }
+    }
+
     fn scram(
         &mut self,
         body: &AuthenticationSaslBody,
         settings: &Settings,
         deadline: Instant,
-    ) -> Result<bool, Failure> {
+    ) -> Result<(), Failure> {
         let offered: Vec<&str> = body.mechanisms().collect().map_err(broken)?;
-        let certificates = self.transport.tls.as_ref().and_then(|tls| tls.peer_certificates());
         let wanted = settings.encryption.channel_binding;
-        let end_point = certificates
-            .and_then(|chain| client::tls::end_point(chain.first()?))
+        let end_point = self
+            .transport
+            .tls
+            .as_ref()
+            .and_then(|encrypted| tls::end_point(encrypted.session()))
             .filter(|_| wanted != Binding::Disable);
         let (mechanism, binding) = match end_point {
             Some(hash) if offered.contains(&SCRAM_SHA_256_PLUS) => {
@@ -128,8 +160,7 @@ impl Connection {
             return Err(unexpected(DOING));
         };
         // The server's own proof that it knows the password.
-        scram.finish(body.data()).map_err(broken)?;
-        Ok(mechanism == SCRAM_SHA_256_PLUS)
+        scram.finish(body.data()).map_err(broken)
     }
 
     fn send_password(&mut self, password: &[u8]) -> Result<(), Failure> {

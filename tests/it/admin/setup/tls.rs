@@ -11,14 +11,12 @@ use super::*;
 
 on_postgres!(
     sslmode_encrypts_and_verifies_as_in_libpq,
-    an_authoritys_own_certificate_is_refused_with_a_fix,
     a_server_without_tls_is_refused_unless_tls_is_only_preferred,
 );
 
 /// An authority's certificate in PEM, and one for 127.0.0.1 that it issued, with its key.
 struct Certificates {
     authority: String,
-    authority_key: String,
     server: String,
     server_key: String,
 }
@@ -32,7 +30,6 @@ fn certificates() -> Certificates {
     let server = params.signed_by(&server_key, &authority).unwrap();
     Certificates {
         authority: authority.pem(),
-        authority_key: authority.key().serialize_pem(),
         server: server.pem(),
         server_key: server_key.serialize_pem(),
     }
@@ -104,18 +101,7 @@ async fn sslmode_encrypts_and_verifies_as_in_libpq(server: Server) {
     let name = check(&with(&database, "localhost", &format!("sslmode=verify-full&{root}"))).await;
     refuses(&name, &["localhost"], "host name that matches the certificate");
     let unknown = check(&with(&database, "127.0.0.1", "sslmode=verify-full")).await;
-    refuses(&unknown, &["UnknownIssuer"], "sslrootcert");
-}
-
-async fn an_authoritys_own_certificate_is_refused_with_a_fix(server: Server) {
-    let certificates = certificates();
-    let (_postgres, database) =
-        encrypted(server, &certificates.authority, &certificates.authority_key).await;
-    let dir = TempDir::new().unwrap();
-    let file = dir.path().join("ca.pem");
-    fs::write(&file, &certificates.authority).unwrap();
-    let parameters = format!("sslmode=verify-ca&sslrootcert={}", file.display());
-    refuses(&check(&with(&database, "127.0.0.1", &parameters)).await, &[], "CA:TRUE");
+    refuses(&unknown, &["certificate verify failed"], "sslrootcert");
 }
 
 async fn a_server_without_tls_is_refused_unless_tls_is_only_preferred(server: Server) {

@@ -4,10 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use pgoutbox::internals::failure::Class;
-use rcgen::{
-    BasicConstraints, CertificateParams, IsCa, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384,
-    PKCS_ED25519,
-};
+use rcgen::{CertificateParams, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
 use super::{connect_both, encrypted, refusals, settings};
 use crate::support::{Certificates, Database, PrivatePostgres, Relay, Server, wait_until};
@@ -60,12 +57,12 @@ async fn certificates_are_verified_on_both_connections(server: Server) {
     }
 
     // One that nobody has heard of, and one with the name of the right one.
-    for (authority, reason) in [("theirs", "UnknownIssuer"), ("ours", "BadSignature")] {
+    for authority in ["theirs", "ours"] {
         let stranger = Certificates::new(authority, HOST);
         let url = format!("{}?{}", named(&database), verify_full(&stranger.authority()));
         for failure in refusals(&url).await {
             assert_eq!(failure.class(), Class::Fixable, "{failure}");
-            assert!(failure.to_string().contains(reason), "{failure}");
+            assert!(failure.to_string().contains("certificate verify failed"), "{failure}");
             assert!(failure.known_fix().unwrap().contains("sslrootcert"), "{failure:?}");
         }
     }
@@ -94,11 +91,11 @@ async fn a26_what_is_wrong_with_a_certificate_is_named(server: Server) {
         params.not_before = rcgen::date_time_ymd(2019, 1, 1);
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
     };
-    let of_an_authority = |params: &mut CertificateParams| {
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let premature = |params: &mut CertificateParams| {
+        params.not_before = rcgen::date_time_ymd(2999, 1, 1);
     };
     let spoilt: [(fn(&mut CertificateParams), _, _); 2] =
-        [(expired, "xpired", "renew"), (of_an_authority, "CaUsedAsEndEntity", "`CA:TRUE`")];
+        [(expired, "xpired", "renew"), (premature, "not yet valid", "clocks")];
     for (change, reason, fix) in spoilt {
         let certificates = Certificates::new("ours", HOST);
         certificates.spoil(HOST, change);

@@ -1,0 +1,155 @@
+//! An OpenSSL context from the settings: versions, trusted roots, revocation lists and the client's certificate.
+
+use std::fs;
+use std::path::Path;
+
+use openssl::error::ErrorStack;
+use openssl::pkey::{PKey, Private};
+use openssl::ssl::{
+    self, SslContext, SslContextBuilder, SslFiletype, SslMethod, SslOptions, SslVerifyMode,
+    SslVersion,
+};
+use openssl::x509::X509;
+use openssl::x509::store::{X509Lookup, X509StoreBuilderRef};
+use openssl::x509::verify::X509VerifyFlags;
+
+use super::failures::{internal, reasons};
+use super::{CODE, PROTOCOL};
+use crate::postgres::client::settings::{ClientIdentity, Encryption, SslMode, TlsVersion};
+use crate::primitives::failure::Failure;
+
+/// Not from an `SslConnector`, which parses the system's CA bundle for every connection and trusts it.
+pub(super) fn build(encryption: &Encryption) -> Result<SslContext, Failure> {
+    let mut builder = protocol(encryption).map_err(internal)?;
+    trust(&mut builder, encryption)?;
+    if let Some(identity) = &encryption.identity {
+        identify(&mut builder, identity)?;
+    }
+    Ok(builder.build())
+}
+
+fn protocol(encryption: &Encryption) -> Result<SslContextBuilder, ErrorStack> {
+    let version = |version| match version {
+        TlsVersion::V1_2 => SslVersion::TLS1_2,
+        TlsVersion::V1_3 => SslVersion::TLS1_3,
+    };
+    let mut builder = SslContextBuilder::new(SslMethod::tls_client())?;
+    builder.set_min_proto_version(Some(version(encryption.min_version)))?;
+    builder.set_max_proto_version(Some(version(encryption.max_version)))?;
+    builder.set_options(SslOptions::NO_COMPRESSION | SslOptions::NO_RENEGOTIATION);
+    // As `Write` and `AsyncWrite` expect.
+    builder.set_mode(ssl::SslMode::ACCEPT_MOVING_WRITE_BUFFER | ssl::SslMode::ENABLE_PARTIAL_WRITE);
+    if encryption.is_direct {
+        builder.set_alpn_protos(&[b"\x0a", PROTOCOL].concat())?;
+    }
+    Ok(builder)
+}
+
+/// As in libpq, a root file makes every mode verify the chain.
+fn trust(builder: &mut SslContextBuilder, encryption: &Encryption) -> Result<(), Failure> {
+    let checks_revocation = encryption.crl.is_some() || encryption.crl_directory.is_some();
+    match (&encryption.root_cert, encryption.mode) {
+        (Some(path), _) => {
+            let fix = "the file must contain a PEM certificate";
+            load("sslrootcert", path, fix, || builder.set_ca_file(path))?;
+        }
+        (None, SslMode::VerifyFull) => add_system_roots(builder.cert_store_mut())?,
+        // Anybody can get a certificate for some name from a public CA.
+        (None, SslMode::VerifyCa) => return Err(needs_root("`sslmode=verify-ca`")),
+        (None, _) if checks_revocation => return Err(needs_root("a certificate revocation list")),
+        (None, _) => return Ok(()),
+    }
+    builder.set_verify(SslVerifyMode::PEER);
+    let store = builder.cert_store_mut();
+    add_revocation_lists(store, encryption)?;
+    let flags = match checks_revocation {
+        true => X509VerifyFlags::CRL_CHECK | X509VerifyFlags::CRL_CHECK_ALL,
+        // An intermediate CA in the root file is trusted, although libpq wants its root too.
+        false => X509VerifyFlags::PARTIAL_CHAIN,
+    };
+    store.set_flags(flags).map_err(internal)
+}
+
+/// Not from OpenSSL's default paths: those of the portable build's own OpenSSL exist on no system.
+fn add_system_roots(store: &mut X509StoreBuilderRef) -> Result<(), Failure> {
+    let found = rustls_native_certs::load_native_certs();
+    let roots = found.certs.iter().filter_map(|root| X509::from_der(root).ok());
+    if roots.filter_map(|root| store.add_cert(root).ok()).count() > 0 {
+        return Ok(());
+    }
+    let failure = Failure::fixable("the system has no root certificates")
+        .fix("install the package `ca-certificates`, or specify a CA file with `sslrootcert`");
+    Err(match found.errors.into_iter().next() {
+        Some(error) => failure.cause(error),
+        None => failure,
+    })
+}
+
+fn add_revocation_lists(
+    store: &mut X509StoreBuilderRef,
+    encryption: &Encryption,
+) -> Result<(), Failure> {
+    if let Some(path) = &encryption.crl {
+        load("sslcrl", path, "the file must contain a PEM certificate revocation list", || {
+            store.add_lookup(X509Lookup::file())?.load_crl_file(path, SslFiletype::PEM).map(drop)
+        })?;
+    }
+    if let Some(path) = &encryption.crl_directory {
+        load("sslcrldir", path, "prepare the directory with `openssl rehash`", || {
+            let lookup = store.add_lookup(X509Lookup::hash_dir())?;
+            lookup.add_dir(&path.to_string_lossy(), SslFiletype::PEM)
+        })?;
+    }
+    Ok(())
+}
+
+fn identify(builder: &mut SslContextBuilder, identity: &ClientIdentity) -> Result<(), Failure> {
+    let (path, key) = (&identity.certificate, private_key(identity)?);
+    let fix = "the file must contain a PEM certificate";
+    load("sslcert", path, fix, || builder.set_certificate_chain_file(path))?;
+    load("sslcert", path, "check that the key in `sslkey` matches the certificate", || {
+        builder.set_private_key(&key)?;
+        builder.check_private_key()
+    })
+}
+
+fn private_key(identity: &ClientIdentity) -> Result<PKey<Private>, Failure> {
+    let failed = || unusable("sslkey", &identity.key);
+    let bytes = fs::read(&identity.key).map_err(|error| failed().cause(error))?;
+    let password = identity.key_password.as_ref().map_or("", |password| password.expose());
+    // Without a callback, OpenSSL would ask on the terminal.
+    let give_password = |room: &mut [u8]| {
+        room.iter_mut().zip(password.bytes()).for_each(|(place, byte)| *place = byte);
+        Ok(password.len().min(room.len()))
+    };
+    let fix = match identity.key_password {
+        Some(_) => "check that the file contains a private key and that `sslpassword` is correct",
+        None => "the file must contain a private key; if the key is encrypted, set `sslpassword`",
+    };
+    PKey::private_key_from_pem_callback(&bytes, give_password)
+        .or_else(|_| PKey::private_key_from_der(&bytes))
+        // OpenSSL's error has nothing that helps.
+        .map_err(|_| failed().fix(fix))
+}
+
+/// Lets OpenSSL read `path`, which `setting` names. Opening it first gives the system's own error, and keeps out a
+/// path with a NUL, on which the `openssl` crate panics.
+fn load(
+    setting: &str,
+    path: &Path,
+    fix: &str,
+    read: impl FnOnce() -> Result<(), ErrorStack>,
+) -> Result<(), Failure> {
+    fs::File::open(path).map_err(|error| unusable(setting, path).cause(error))?;
+    read().map_err(|errors| unusable(setting, path).cause(reasons(&errors)).fix(fix))
+}
+
+fn unusable(setting: &str, path: &Path) -> Failure {
+    Failure::fixable(format!("`{setting}` {} cannot be used", path.display())).code(CODE)
+}
+
+fn needs_root(what: &str) -> Failure {
+    Failure::fixable(format!("{what} requires a CA file")).code(CODE).fix(
+        "set `sslrootcert=/path/to/ca.pem`, or use `sslmode=verify-full` with the system's CAs",
+    )
+}

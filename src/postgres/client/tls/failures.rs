@@ -1,0 +1,110 @@
+//! What an error of OpenSSL means, judged by its codes (`sslerr.h` and `x509_vfy.h`).
+
+use std::error::Error as StdError;
+use std::{io, iter};
+
+use openssl::error::{Error, ErrorStack};
+use openssl::ssl::{self, SslRef};
+
+use super::CODE;
+use crate::postgres::client::settings::Settings;
+use crate::primitives::failure::Failure;
+
+const CERTIFICATE_VERIFY_FAILED: i32 = 134;
+const UNSUPPORTED_PROTOCOL: i32 = 258;
+const UNEXPECTED_EOF: i32 = 294;
+/// The reason for an alert of the server is this plus the alert's number (RFC 8446, section 6).
+const ALERT: i32 = 1000;
+const INTERNAL_ERROR_ALERT: i32 = ALERT + 80;
+
+/// Why the handshake of `session` ended with `error`.
+pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error) -> Failure {
+    let is_lost = has_reason(&error, UNEXPECTED_EOF) || has_reason(&error, INTERNAL_ERROR_ALERT);
+    let cause = match error.ssl_error() {
+        Some(errors) if is_lost => return handshake_interrupted(settings, reasons(errors)),
+        Some(errors) => reasons(errors),
+        None => {
+            let cause = error.into_io_error().unwrap_or(io::ErrorKind::UnexpectedEof.into());
+            return handshake_interrupted(settings, cause);
+        }
+    };
+    let (cause, fix) = if has_reason(&error, CERTIFICATE_VERIFY_FAILED) {
+        let result = session.verify_result();
+        let cause = io::Error::other(format!("{cause}: {}", result.error_string()));
+        (cause, certificate_fix(result.as_raw()))
+    } else {
+        (cause, fix(&error))
+    };
+    let failure = Failure::fixable(failed(settings)).code(CODE).cause(cause);
+    match fix {
+        Some(fix) => failure.fix(fix),
+        None => failure,
+    }
+}
+
+/// The connection broke during the handshake.
+pub fn handshake_interrupted(settings: &Settings, cause: io::Error) -> Failure {
+    let failure = Failure::transient(failed(settings)).code(CODE).cause(cause);
+    match settings.encryption.is_direct {
+        true => failure.fix("before PostgreSQL 17, use `sslnegotiation=postgres`"),
+        false => failure,
+    }
+}
+
+/// The fix, if `error` or one of its causes is a refusal that an operator must end. In TLS 1.3 the server refuses
+/// a client's certificate after the handshake, so any read may bring one.
+pub fn fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
+    let mut chain = iter::successors(Some(error), |&error| {
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        inner.map(|inner| inner as _).or_else(|| error.source())
+    });
+    let errors = chain.find_map(|error| error.downcast_ref::<ssl::Error>()?.ssl_error())?;
+    errors.errors().iter().find_map(|error| match error.reason_code() {
+        reason if reason == UNSUPPORTED_PROTOCOL || reason == ALERT + 70 => Some(
+            "allow a TLS version that the server supports: see `ssl_min_protocol_version` and \
+             `ssl_max_protocol_version` on both sides",
+        ),
+        // A bad, unsupported, revoked, expired, unknown, untrusted, wrongly signed or missing certificate.
+        reason if matches!(reason - ALERT, 42..=46 | 48 | 51 | 116) => Some(
+            "set `sslcert` and `sslkey` to a valid certificate from the server's `ssl_ca_file`",
+        ),
+        _ => None,
+    })
+}
+
+/// For a result of the chain's verification.
+fn certificate_fix(result: i32) -> Option<&'static str> {
+    Some(match result {
+        // No issuer, or a self-signed one. A CA that was renewed under its old name gives a bad signature.
+        2 | 7 | 18..=21 => "specify the CA certificate: `sslrootcert=/path/to/ca.pem`",
+        9 => "check the clocks: the server's certificate is not valid yet",
+        10 => "renew the server's certificate, and reload the server",
+        23 => "replace the server's revoked certificate, and reload the server",
+        // A list is missing, wrongly signed, not yet valid or expired.
+        3 | 8 | 11 | 12 => {
+            "provide a current revocation list for every CA of the chain in `sslcrl`, `sslcrldir` \
+             or `~/.postgresql/root.crl`"
+        }
+        66..=68 => "reissue the certificate with a stronger key and signature",
+        _ => return None,
+    })
+}
+
+pub(super) fn internal(errors: ErrorStack) -> Failure {
+    Failure::fixable("cannot initialize TLS").cause(errors)
+}
+
+/// The errors without OpenSSL's source files and function names.
+pub(super) fn reasons(errors: &ErrorStack) -> io::Error {
+    let reasons: Vec<_> = errors.errors().iter().filter_map(Error::reason).collect();
+    io::Error::other(if reasons.is_empty() { errors.to_string() } else { reasons.join(": ") })
+}
+
+fn has_reason(error: &ssl::Error, reason: i32) -> bool {
+    let errors = error.ssl_error().map(ErrorStack::errors).unwrap_or_default();
+    errors.iter().any(|error| error.reason_code() == reason)
+}
+
+fn failed(settings: &Settings) -> String {
+    format!("TLS handshake failed with `{}`", settings.host)
+}

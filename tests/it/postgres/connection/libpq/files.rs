@@ -1,0 +1,158 @@
+//! A home directory with a CA, its certificates and its revocation lists.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use openssl::asn1::Asn1Time;
+use openssl::bn::BigNum;
+use openssl::ec::{EcGroup, EcKey};
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::pkey::{PKey, Private};
+use openssl::symm::Cipher;
+use openssl::x509::extension::{BasicConstraints, SubjectAlternativeName};
+use openssl::x509::{X509, X509Name};
+use rcgen::{
+    CertificateParams, CertificateRevocationListParams, CertifiedIssuer, IsCa, KeyIdMethod,
+    KeyPair, RevokedCertParams, date_time_ymd,
+};
+use tempfile::TempDir;
+
+/// Of every certificate of the CA.
+const SERIAL: u32 = 7;
+
+/// A certificate to issue. OpenSSL writes it, since rcgen knows neither version 1 nor P-521.
+#[derive(Debug, Default)]
+pub(super) struct Leaf {
+    pub(super) common_name: &'static str,
+    /// Each as `DNS:name` or `IP:address`.
+    pub(super) alternatives: &'static [&'static str],
+    pub(super) is_version_1: bool,
+    pub(super) is_p521: bool,
+    pub(super) is_expired: bool,
+    /// And a CA, as `openssl req -x509` makes it.
+    pub(super) is_self_signed: bool,
+}
+
+impl Leaf {
+    pub(super) fn usual() -> Self {
+        Self { common_name: "server", alternatives: &["DNS:localhost"], ..Self::default() }
+    }
+}
+
+pub(super) struct Files {
+    home: TempDir,
+    authority: CertifiedIssuer<'static, KeyPair>,
+}
+
+impl Files {
+    pub(super) fn new() -> Self {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let this = Self { home: TempDir::new().unwrap(), authority };
+        fs::create_dir(this.expand("$/.postgresql")).unwrap();
+        this.write("ca.pem", this.authority.pem().as_bytes());
+
+        let key = this.issue("client", &Leaf { common_name: "certified", ..Leaf::default() });
+        let encrypted = key.private_key_to_pem_pkcs8_passphrase(Cipher::aes_256_cbc(), b"hush");
+        this.write("encrypted.key", &encrypted.unwrap());
+        this.write("client.der", &key.private_key_to_der().unwrap());
+        this.copy("client.key", "readable.pem");
+
+        this.revoke("empty", &[], 2999);
+        this.revoke("revoked", &[SERIAL], 2999);
+        this.revoke("expired", &[], 2021);
+        this
+    }
+
+    /// `$` stands for the directory.
+    pub(super) fn expand(&self, text: &str) -> String {
+        text.replace('$', self.home.path().to_str().unwrap())
+    }
+
+    pub(super) fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.home.path().join(name)).unwrap()
+    }
+
+    pub(super) fn copy(&self, from: &str, to: &str) {
+        self.write(to, &self.read(from));
+    }
+
+    /// Writes `NAME.pem` and `NAME.key`.
+    pub(super) fn issue(&self, name: &str, leaf: &Leaf) -> PKey<Private> {
+        let curve = if leaf.is_p521 { Nid::SECP521R1 } else { Nid::X9_62_PRIME256V1 };
+        let key = EcKey::generate(&EcGroup::from_curve_name(curve).unwrap()).unwrap();
+        let key = PKey::from_ec_key(key).unwrap();
+        let mut subject = X509Name::builder().unwrap();
+        subject.append_entry_by_nid(Nid::COMMONNAME, leaf.common_name).unwrap();
+        let subject = subject.build();
+        let end = if leaf.is_expired { "20210101000000Z" } else { "29990101000000Z" };
+
+        let mut builder = X509::builder().unwrap();
+        builder.set_version(if leaf.is_version_1 { 0 } else { 2 }).unwrap();
+        let serial = BigNum::from_u32(SERIAL).unwrap().to_asn1_integer().unwrap();
+        builder.set_serial_number(&serial).unwrap();
+        builder.set_subject_name(&subject).unwrap();
+        builder.set_pubkey(&key).unwrap();
+        builder.set_not_before(&Asn1Time::from_unix(0).unwrap()).unwrap();
+        builder.set_not_after(&Asn1Time::from_str_x509(end).unwrap()).unwrap();
+        if !leaf.alternatives.is_empty() {
+            let mut names = SubjectAlternativeName::new();
+            for name in leaf.alternatives {
+                match name.split_once(':').unwrap() {
+                    ("IP", address) => names.ip(address),
+                    (_, name) => names.dns(name),
+                };
+            }
+            let names = names.build(&builder.x509v3_context(None, None)).unwrap();
+            builder.append_extension(names).unwrap();
+        }
+        if leaf.is_self_signed {
+            builder.append_extension(BasicConstraints::new().ca().build().unwrap()).unwrap();
+            builder.set_issuer_name(&subject).unwrap();
+            builder.sign(&key, MessageDigest::sha256()).unwrap();
+        } else {
+            let signer = PKey::private_key_from_der(&self.authority.key().serialize_der()).unwrap();
+            builder.set_issuer_name(self.root().subject_name()).unwrap();
+            builder.sign(&signer, MessageDigest::sha256()).unwrap();
+        }
+        self.write(&format!("{name}.pem"), &builder.build().to_pem().unwrap());
+        self.write(&format!("{name}.key"), &key.private_key_to_pem_pkcs8().unwrap());
+        key
+    }
+
+    /// Writes `NAME.crl`, and the directory `NAME` as `openssl rehash` would leave it.
+    fn revoke(&self, name: &str, serials: &[u32], until_year: i32) {
+        let this_update = date_time_ymd(2020, 1, 1);
+        let revoked = |serial: &u32| RevokedCertParams {
+            serial_number: u64::from(*serial).into(),
+            revocation_time: this_update,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update,
+            next_update: date_time_ymd(until_year, 1, 1),
+            crl_number: 1_u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: serials.iter().map(revoked).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let pem = list.signed_by(&self.authority).unwrap().pem().unwrap();
+        self.write(&format!("{name}.crl"), pem.as_bytes());
+        fs::create_dir(self.home.path().join(name)).unwrap();
+        self.write(&format!("{name}/{:08x}.r0", self.root().subject_name_hash()), pem.as_bytes());
+    }
+
+    fn root(&self) -> X509 {
+        X509::from_pem(&self.read("ca.pem")).unwrap()
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) {
+        let path = self.home.path().join(name);
+        fs::write(&path, bytes).unwrap();
+        let mode = if name.ends_with(".pem") { 0o644 } else { 0o600 };
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+}
