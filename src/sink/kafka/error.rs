@@ -91,7 +91,7 @@ impl Site {
             brokers: config.brokers.join(","),
             user: config.properties.get("sasl.username").map(|name| name.expose().to_owned()),
             has_token: source.is_some(),
-            uses_iam: matches!(source, Some(TokenSource::MskIam)),
+            uses_iam: matches!(source, Some(TokenSource::MskIam(_))),
         }
     }
 
