@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-cassandra test test-slow test-upgrade simulate chaos check bench parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
+.PHONY: help demo demo-cassandra test test-slow test-upgrade test-cluster simulate chaos check bench parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -29,6 +29,9 @@ test-slow: ## Run the remaining tests: long fault scenarios and second server ve
 test-upgrade: ## Build each earlier release from git history and upgrade from it under load
 	dev/test-upgrade
 
+test-cluster: ## Fail over Patroni and kill Kafka and RabbitMQ nodes under load (CLUSTER_PHASES=, CLUSTER_BIN=)
+	@dev/test-cluster
+
 simulate: export SIMULATION_HISTORIES ?= 1000000
 simulate: ## Simulate the relay core under faults (SIMULATION_HISTORIES=1000000, SIMULATION_SEED=)
 	@dev/services install build
@@ -44,7 +47,7 @@ check: ## Run shellcheck, rustfmt and clippy
 	cargo fmt --check
 	dev/cargo clippy --locked --all-targets -- -D warnings
 	dev/cargo clippy --locked --all-targets $(FEATURES) -- -D warnings
-	dev/cargo clippy --locked --test chaos $(FEATURES) -- -D warnings
+	dev/cargo clippy --locked --test chaos --test cluster $(FEATURES) -- -D warnings
 
 # Cassandra runs with its optimizing compiler, as in production.
 bench: export CASSANDRA_JIT_LEVEL := 4

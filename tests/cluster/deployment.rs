@@ -1,0 +1,153 @@
+//! Two relays under load, and what must hold between faults.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::deliveries::Destination;
+use crate::load::{Comparison, KEYS, Load, next_number};
+use crate::patroni::Patroni;
+use crate::relay::Relay;
+use crate::report::{ensure, expect, expect_now, fail, note, until};
+use crate::system::run;
+use crate::{Result, sql};
+
+pub const NOT_SYNCHRONIZED: &str = "PgoutboxSlotNotSynchronized";
+
+/// Counts the last minute's failures, so it outlasts a phase.
+const PUBLISH_ERRORS: &str = "PgoutboxPublishErrors";
+
+pub struct Deployment<'a> {
+    pub relays: [Relay; 2],
+    pub load: Load,
+    pub destination: Destination,
+    pub cluster: &'a mut Patroni,
+    /// Events below this number belong to an earlier phase.
+    first_event: u64,
+}
+
+impl<'a> Deployment<'a> {
+    pub fn start(
+        binary: &Path,
+        cluster: &'a mut Patroni,
+        destination: Destination,
+    ) -> Result<Self> {
+        let config = config(binary, cluster, &destination)?;
+        let relay = |id| {
+            Relay::new(format!("relay{id}-{}", destination.name), binary, cluster, config.clone())
+        };
+        let mut relays = [relay(1)?, relay(2)?];
+        relays[0].init(cluster)?;
+        relays.iter_mut().try_for_each(Relay::start)?;
+        let (first_event, load) = (next_number(), Load::start(cluster.primary().port));
+        let deployment = Self { relays, load, destination, cluster, first_event };
+        until("a synchronized slot", 90, || deployment.cluster.has_slot_copy())?;
+        deployment.expect_health();
+        Ok(deployment)
+    }
+
+    pub fn stop(mut self) -> Result {
+        self.relays.iter_mut().try_for_each(Relay::stop)
+    }
+
+    /// The index of the streaming relay, provided that the other is in standby.
+    pub fn active(&self) -> Result<usize> {
+        let active = usize::from(self.relays[0].status()?["state"] != "streaming");
+        self.relays[active].is_in(&["streaming"])?;
+        self.relays[1 - active].is_in(&["standby"])?;
+        Ok(active)
+    }
+
+    /// Waits for a new event, far enough ahead that every key has had a new event before it.
+    pub fn expect_delivery(&self, when: &str, seconds: u64) {
+        let from = next_number() + 2 * KEYS;
+        let what = format!("a delivery {when}");
+        expect(&what, seconds, || self.destination.deliveries.first_from(from));
+    }
+
+    pub fn expect_health(&self) {
+        expect("one relay streaming, one in standby, and no alert", 60, || {
+            self.active()?;
+            for relay in &self.relays {
+                let mut alerts = relay.alerts("severity", "critical")?;
+                alerts.extend(relay.alerts("severity", "warning")?);
+                alerts.retain(|name| name != PUBLISH_ERRORS);
+                ensure(alerts.is_empty(), format!("{} has {alerts:?}", relay.name))?;
+            }
+            Ok(())
+        });
+    }
+
+    /// Compares the events since the last comparison with the table. Returns the number of delivered events without a row.
+    pub fn compare(&mut self) -> Result<usize> {
+        let range = self.first_event..next_number();
+        self.first_event = range.end;
+        // With one writer, every transaction in the range has ended once a later one is visible.
+        let rows = until("a commit", 60, || {
+            let query = format!("SELECT payload FROM outbox WHERE payload::int >= {}", range.start);
+            let rows = sql::column(self.cluster.primary().port, &query)?;
+            let mut rows: BTreeSet<u64> = rows.iter().filter_map(|row| row.parse().ok()).collect();
+            ensure(!rows.split_off(&range.end).is_empty(), "the writer is stuck")?;
+            Ok(rows)
+        })?;
+        let compare = || {
+            let numbers = self.destination.deliveries.numbers().into_iter();
+            Comparison::of(&rows, numbers.filter(|number| *number == 0 || range.contains(number)))
+        };
+        expect("every committed event", 60, || none("missing", &compare().missing));
+        let Comparison { missing, reordered, rolled_back, without_row, duplicates } = compare();
+        expect_now("commit order for each key", none("reordered", &reordered));
+        expect_now("only committed events", none("rolled back", &rolled_back));
+        note(&format!(
+            "{} events: {} missing, {} reordered, {duplicates} duplicates, {} delivered without a row",
+            rows.len(),
+            missing.len(),
+            reordered.len(),
+            without_row.len()
+        ));
+        Ok(without_row.len())
+    }
+
+    /// Ends a phase in which the database cannot have lost a transaction.
+    pub fn conclude(&mut self) -> Result {
+        self.expect_health();
+        if self.compare()? > 0 {
+            fail("events without a row were delivered");
+        }
+        Ok(())
+    }
+}
+
+fn none(what: &str, events: &[u64]) -> Result {
+    let first = &events[..events.len().min(10)];
+    ensure(
+        events.is_empty(),
+        format!("{} events are {what}, starting with {first:?}", events.len()),
+    )
+}
+
+/// Lowers the thresholds of the default alerts that the phases expect. A rule that the binary rejects is a failure, and is left out.
+fn config(binary: &Path, cluster: &Patroni, destination: &Destination) -> Result<Value> {
+    let rules = [
+        json!({"relay_active": {"for": "3s", "clear_after": "1s"}}),
+        json!({"seconds_since_delivery": {"above": "15s", "clear": "1s", "clear_after": "1s"}}),
+        json!({"sinks_disconnected": {"for": "15s", "clear_after": "1s"}}),
+        json!({"slot_unsynchronized_standbys": {"for": "2s", "clear_after": "1s"}}),
+    ];
+    let mut accepted = Vec::new();
+    for rule in rules {
+        let config = json!({"alerts": {"rules": [rule]}});
+        let probe = Relay::new("probe".to_owned(), binary, cluster, config)?;
+        match run(&mut probe.command(&["config", "show"])) {
+            Ok(_) => accepted.push(rule),
+            Err(error) => fail(&format!("an alert rule was rejected: {error}")),
+        }
+    }
+    Ok(json!({
+        "sinks": {"out": destination.sink},
+        "routes": [destination.route],
+        "monitor": {"interval": "1s"},
+        "alerts": {"rules": accepted},
+    }))
+}

@@ -1,0 +1,145 @@
+//! Three Kafka brokers, a topic with three replicas, and its consumer.
+
+use std::process::Command;
+use std::time::Duration;
+
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::client::DefaultClientContext;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::Result;
+use crate::deliveries::{Deliveries, Destination, POLL, Task};
+use crate::options::variable;
+use crate::phases::Brokers;
+use crate::report::{ensure, until};
+use crate::server::Server;
+use crate::system::{free_port, run, wait};
+
+const TOPIC: &str = "orders";
+
+/// Enough for every broker to lead some.
+const PARTITIONS: i32 = 6;
+
+/// The last broker, which no phase kills, is also the controller.
+pub struct Kafka {
+    nodes: Vec<Server>,
+    addresses: String,
+}
+
+impl Brokers for Kafka {
+    fn start() -> Result<Self> {
+        let controller = format!("127.0.0.1:{}", free_port()?);
+        let (mut nodes, mut addresses) = (Vec::new(), Vec::new());
+        for id in 1..=3 {
+            let node = Server::new(format!("kafka{id}"))?;
+            let address = format!("127.0.0.1:{}", free_port()?);
+            node.write("server.properties", &properties(id, &address, &controller), 0o644)?;
+            let format =
+                ["format", "--cluster-id=AbCdEfGhIjKlMnOpQrStUw", "-c", "server.properties"];
+            run(java(&node, "kafka.tools.StorageTool")?.args(format))?;
+            nodes.push(node);
+            addresses.push(address);
+        }
+        let mut cluster = Self { nodes, addresses: addresses.join(",") };
+        cluster.start_first(3)?;
+        let admin: AdminClient<DefaultClientContext> = cluster.client().create()?;
+        let topic = NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(3));
+        let topic = topic.set("min.insync.replicas", "2");
+        let created = wait(admin.create_topics([&topic], &AdminOptions::new()))?.remove(0);
+        created.map_err(|error| format!("creating the topic: {error:?}"))?;
+        cluster.wait_for_replicas()?;
+        Ok(cluster)
+    }
+
+    fn destination(&self) -> Result<Destination> {
+        let mut config = self.client();
+        config.set("group.id", TOPIC).set("enable.auto.commit", "false");
+        let consumer: BaseConsumer = config.set("auto.offset.reset", "earliest").create()?;
+        let mut partitions = TopicPartitionList::new();
+        for partition in 0..PARTITIONS {
+            partitions.add_partition_offset(TOPIC, partition, Offset::Offset(0))?;
+        }
+        consumer.assign(&partitions)?;
+        let deliveries = Deliveries::default();
+        let recorder = deliveries.clone();
+        let consumer = Task::spawn(async move {
+            loop {
+                // An error reports a lost broker, and the client reconnects by itself.
+                while let Some(Ok(message)) = consumer.poll(Duration::ZERO) {
+                    recorder.record(message.payload().unwrap_or_default());
+                }
+                sleep(POLL).await;
+            }
+        });
+        let (sink, route) =
+            (json!({"kafka": {"brokers": self.addresses}}), json!({"topic": TOPIC}));
+        Ok(Destination { name: "kafka", sink, route, deliveries, _consumer: consumer })
+    }
+
+    fn kill(&mut self, count: usize) {
+        self.nodes[..count].iter_mut().for_each(Server::kill);
+    }
+
+    fn restart(&mut self, count: usize) -> Result {
+        self.start_first(count)?;
+        self.wait_for_replicas()
+    }
+}
+
+impl Kafka {
+    fn start_first(&mut self, count: usize) -> Result {
+        for node in &mut self.nodes[..count] {
+            let mut broker = java(node, "kafka.Kafka")?;
+            node.start(broker.arg("server.properties"))?;
+        }
+        self.nodes.iter().try_for_each(|node| node.wait_for_log("Kafka Server started"))
+    }
+
+    fn wait_for_replicas(&self) -> Result {
+        let client: BaseConsumer = self.client().create()?;
+        until("three in-sync replicas", 120, || {
+            let metadata = client.fetch_metadata(Some(TOPIC), Duration::from_secs(5))?;
+            let partitions = metadata.topics().iter().flat_map(|topic| topic.partitions());
+            let complete = partitions.filter(|partition| partition.isr().len() == 3).count();
+            ensure(
+                i32::try_from(complete)? == PARTITIONS,
+                format!("{complete} partitions have them"),
+            )
+        })
+    }
+
+    fn client(&self) -> ClientConfig {
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", &self.addresses).set("reconnect.backoff.max.ms", "1000");
+        config
+    }
+}
+
+fn java(node: &Server, class: &str) -> Result<Command> {
+    let mut java = node.command(variable("JAVA")?);
+    java.args(["-Xmx300m", &format!("@{}", variable("KAFKA_ARGUMENTS")?), class]);
+    Ok(java)
+}
+
+fn properties(id: u8, address: &str, controller: &str) -> String {
+    let (role, listener) = match id {
+        3 => (",controller", format!(",CONTROLLER://{controller}")),
+        _ => ("", String::new()),
+    };
+    format!(
+        "node.id={id}\n\
+         process.roles=broker{role}\n\
+         listeners=PLAINTEXT://{address}{listener}\n\
+         controller.listener.names=CONTROLLER\n\
+         controller.quorum.voters=3@{controller}\n\
+         log.dirs=data\n\
+         auto.create.topics.enable=false\n\
+         log.cleaner.dedupe.buffer.size=4000000\n\
+         leader.imbalance.check.interval.seconds=5\n\
+         broker.heartbeat.interval.ms=1000\n\
+         broker.session.timeout.ms=6000\n"
+    )
+}

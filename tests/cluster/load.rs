@@ -1,0 +1,139 @@
+//! The application: one writer of numbered events, and the comparison of its rows with the deliveries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::deliveries::{POLL, Task};
+use crate::{Result, sql};
+
+pub const KEYS: u64 = 13;
+const EVENTS_PER_TRANSACTION: u64 = 4;
+const INTERVAL: Duration = Duration::from_millis(80);
+
+/// Numbers are never reused, and with one writer their order is the commit order.
+static NEXT: AtomicU64 = AtomicU64::new(EVENTS_PER_TRANSACTION);
+
+/// The lowest number that no transaction has used yet.
+pub fn next_number() -> u64 {
+    NEXT.load(Ordering::SeqCst)
+}
+
+pub struct Load {
+    port: watch::Sender<u16>,
+    _writer: Task,
+}
+
+#[derive(Clone, Copy)]
+pub struct Promoted {
+    pub at: Instant,
+    /// Events from this number on were written after the promotion.
+    pub first_event: u64,
+}
+
+/// A promotion that is being waited for.
+pub struct Promotion {
+    result: watch::Receiver<Option<Promoted>>,
+    _watcher: Task,
+}
+
+impl Promotion {
+    pub fn result(&self) -> Result<Promoted> {
+        Ok((*self.result.borrow()).ok_or("the standby is still in recovery")?)
+    }
+}
+
+impl Load {
+    pub fn start(port: u16) -> Self {
+        let (port, mut target) = watch::channel(port);
+        let writer = Task::spawn(async move {
+            loop {
+                let port = *target.borrow_and_update();
+                tokio::select! {
+                    _ = write(port) => sleep(INTERVAL).await,
+                    _ = target.changed() => {}
+                }
+            }
+        });
+        Self { port, _writer: writer }
+    }
+
+    /// Moves the writer to this standby as soon as it is promoted, so that only the relay's delay is measured.
+    pub fn follow(&self, standby: u16) -> Promotion {
+        let (port, (sender, result)) = (self.port.clone(), watch::channel(None));
+        let watcher = Task::spawn(async move {
+            while leave_recovery(standby).await.is_err() {
+                sleep(POLL).await;
+            }
+            let promoted = Promoted { at: Instant::now(), first_event: next_number() };
+            port.send_replace(standby);
+            sender.send_replace(Some(promoted));
+        });
+        Promotion { result, _watcher: watcher }
+    }
+}
+
+/// The result of comparing the rows with the deliveries, by event number.
+#[derive(Default)]
+pub struct Comparison {
+    pub missing: Vec<u64>,
+    /// First delivered after a later event of the same key.
+    pub reordered: Vec<u64>,
+    pub rolled_back: Vec<u64>,
+    /// Delivered, but lost by the database.
+    pub without_row: Vec<u64>,
+    pub duplicates: usize,
+}
+
+impl Comparison {
+    pub fn of(rows: &BTreeSet<u64>, deliveries: impl IntoIterator<Item = u64>) -> Self {
+        let (mut result, mut seen, mut latest) =
+            (Self::default(), BTreeSet::new(), BTreeMap::new());
+        for number in deliveries {
+            if !seen.insert(number) {
+                result.duplicates += 1;
+            } else if is_rolled_back(number) {
+                result.rolled_back.push(number);
+            } else if !rows.contains(&number) {
+                result.without_row.push(number);
+            } else if latest.insert(number % KEYS, number) > Some(number) {
+                result.reordered.push(number);
+            }
+        }
+        result.missing = rows.difference(&seen).copied().collect();
+        result
+    }
+}
+
+/// Every tenth transaction. This includes the number 0, which stands for an unreadable payload.
+fn is_rolled_back(number: u64) -> bool {
+    (number / EVENTS_PER_TRANSACTION).is_multiple_of(10)
+}
+
+/// Writes until the connection fails.
+async fn write(port: u16) -> std::result::Result<(), tokio_postgres::Error> {
+    let client = sql::connect(port).await?;
+    loop {
+        let first = NEXT.fetch_add(EVENTS_PER_TRANSACTION, Ordering::SeqCst);
+        let last = first + EVENTS_PER_TRANSACTION - 1;
+        let end = if is_rolled_back(first) { "ROLLBACK" } else { "COMMIT" };
+        let transaction = format!(
+            "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) \
+             SELECT 'order', n % {KEYS}, 'Placed', to_jsonb(n) \
+             FROM generate_series({first}, {last}) AS n; {end}"
+        );
+        client.batch_execute(&transaction).await?;
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn leave_recovery(port: u16) -> std::result::Result<(), tokio_postgres::Error> {
+    let client = sql::connect(port).await?;
+    while client.query_one("SELECT pg_is_in_recovery()", &[]).await?.get(0) {
+        sleep(POLL).await;
+    }
+    Ok(())
+}

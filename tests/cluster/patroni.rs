@@ -1,0 +1,230 @@
+//! Two PostgreSQL servers under Patroni, with one etcd.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use crate::options::variable;
+use crate::report::{ensure, until};
+use crate::server::Server;
+use crate::system::{RUNTIME, command, free_port, run};
+use crate::{Result, http, sql};
+
+pub struct Patroni {
+    pub members: [Member; 2],
+    /// The index of the primary. Whoever causes a promotion updates it.
+    pub primary: usize,
+    _etcd: Server,
+}
+
+impl Patroni {
+    /// Starts a cluster from the programs in `bin`, with these PostgreSQL settings and the role `relay`.
+    pub fn start(bin: &str, parameters: &Value) -> Result<Self> {
+        let (etcd, address) = start_etcd()?;
+        let member = |name| Member::new(name, &address, bin, parameters);
+        let mut cluster = Self { members: [member("n1")?, member("n2")?], primary: 0, _etcd: etcd };
+        cluster.members[0].start()?;
+        until("a primary", 120, || cluster.primary().answers("/primary"))?;
+        cluster.sql("CREATE ROLE relay LOGIN REPLICATION IN ROLE pg_monitor")?;
+        cluster.members[1].start()?;
+        cluster.wait_for_standby()?;
+        Ok(cluster)
+    }
+
+    pub fn primary(&self) -> &Member {
+        &self.members[self.primary]
+    }
+
+    pub fn standby(&self) -> &Member {
+        &self.members[1 - self.primary]
+    }
+
+    pub fn sql(&self, sql: &str) -> Result<String> {
+        sql::value(self.primary().port, sql)
+    }
+
+    pub fn relay_url(&self) -> String {
+        let [first, second] = self.members.each_ref().map(|member| member.port);
+        format!("postgres://relay@127.0.0.1:{first},127.0.0.1:{second}/postgres?sslmode=disable")
+    }
+
+    /// Runs a command line as an operator with a configured `patronictl` who answers "y".
+    pub fn shell(&self, line: &str) -> Result<String> {
+        let mut shell = self.primary().server.command("sh");
+        shell.env("PATH", format!("{}:/usr/bin:/bin", variable("CLUSTER_PATRONI_BIN")?));
+        shell.env("PATRONICTL_CONFIG_FILE", self.primary().server.path("patroni.yml"));
+        run(shell.arg("-c").arg(format!("echo y | {line}"))).map_err(|error| {
+            // A Python traceback ends with the cause.
+            let error = error.to_string();
+            let lines: Vec<_> = error.lines().collect();
+            format!("`{line}` failed: {}", lines[lines.len().saturating_sub(5)..].join("\n")).into()
+        })
+    }
+
+    pub fn wait_for_standby(&self) -> Result {
+        until("a streaming standby", 120, || {
+            self.standby().answers("/replica")?;
+            let state = sql::value(self.standby().port, "SELECT status FROM pg_stat_wal_receiver")?;
+            ensure(state == "streaming", format!("its WAL receiver is `{state}`"))
+        })
+    }
+
+    /// Succeeds if the standby has a copy of the slot that would survive a promotion.
+    pub fn has_slot_copy(&self) -> Result {
+        // A copy is temporary until the slot passes such a record, which is otherwise written every 15 s.
+        self.sql("SELECT pg_log_standby_snapshot()")?;
+        let copy = "SELECT CASE WHEN NOT synced THEN 'stale' WHEN temporary THEN 'temporary' \
+                    ELSE coalesce(invalidation_reason, 'valid') END \
+                    FROM pg_replication_slots WHERE slot_name = 'orders'";
+        let copy = sql::value(self.standby().port, copy)?;
+        let copy = if copy.is_empty() { "missing" } else { &copy };
+        ensure(copy == "valid", format!("the standby's slot is {copy}"))
+    }
+}
+
+pub struct Member {
+    pub port: u16,
+    pub server: Server,
+    api_port: u16,
+    config: Value,
+}
+
+impl Member {
+    fn new(name: &str, etcd: &str, bin: &str, parameters: &Value) -> Result<Self> {
+        let (server, port, api_port) = (Server::new(name)?, free_port()?, free_port()?);
+        let (address, api) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{api_port}"));
+        let config = json!({
+            "scope": "shop",
+            "name": name,
+            "etcd3": {"host": etcd},
+            "restapi": {"listen": api, "connect_address": api},
+            "watchdog": {"mode": "off"},
+            "bootstrap": {
+                "initdb": ["no-sync", "no-locale", "data-checksums", {"encoding": "UTF8"}],
+                // 20 s is Patroni's minimum.
+                "dcs": {"ttl": 20, "loop_wait": 2, "retry_timeout": 8, "postgresql": {
+                    "use_pg_rewind": true,
+                    "parameters": parameters,
+                    "pg_hba": ["host all,replication all 127.0.0.1/32 trust"],
+                }},
+            },
+            "postgresql": {
+                "listen": address,
+                "connect_address": address,
+                "bin_dir": bin,
+                "data_dir": server.path("data"),
+                "pgpass": server.path("pgpass"),
+                "authentication": {
+                    "superuser": {"username": "postgres"},
+                    "replication": {"username": "replicator"},
+                },
+                "basebackup": ["no-sync", {"checkpoint": "fast"}],
+                "parameters": {
+                    "unix_socket_directories": server.directory(),
+                    "fsync": "off",
+                    "shared_buffers": "32MB",
+                    // Leaves nothing in /dev/shm after SIGKILL.
+                    "dynamic_shared_memory_type": "mmap",
+                },
+            },
+        });
+        let member = Self { port, server, api_port, config };
+        member.write_file(None)?;
+        Ok(member)
+    }
+
+    /// Writes the member's own file, with at most one additional setting. It takes effect on reload.
+    pub fn write_file(&self, setting: Option<(&str, &str)>) -> Result {
+        let mut config = self.config.clone();
+        if let Some((name, value)) = setting {
+            config["postgresql"]["parameters"][name] = json!(value);
+        }
+        self.server.write("patroni.yml", &config.to_string(), 0o644)
+    }
+
+    /// Writes the member's own file and reloads it.
+    pub fn configure(&mut self, setting: Option<(&str, &str)>) -> Result {
+        self.write_file(setting)?;
+        self.signal_patroni(Signal::HUP);
+        setting.map_or(Ok(()), |(name, value)| self.wait_for_setting(name, value))
+    }
+
+    pub fn wait_for_setting(&self, name: &str, value: &str) -> Result {
+        until(&format!("`{name}` to be `{value}`"), 30, || {
+            let actual = sql::value(self.port, &format!("SHOW {name}"))?;
+            ensure(actual == value, format!("it is `{actual}`"))
+        })
+    }
+
+    pub fn start(&mut self) -> Result {
+        let patroni = Path::new(&variable("CLUSTER_PATRONI_BIN")?).join("patroni");
+        let mut patroni = self.server.command(patroni);
+        self.server.start(patroni.arg("patroni.yml"))
+    }
+
+    /// An orderly shutdown, which releases the leader lock.
+    pub fn stop(&mut self) -> Result {
+        self.signal_patroni(Signal::TERM);
+        let status = self.server.process.as_mut().and_then(|patroni| patroni.wait(60_000));
+        ensure(status.is_some(), "Patroni did not stop within 60 s")
+    }
+
+    /// Signals Patroni and every PostgreSQL process.
+    pub fn signal(&mut self, signal: Signal) {
+        self.signal_patroni(signal);
+        let Some(postmaster) = self.postmaster() else { return };
+        // A stopped postmaster starts no more children.
+        kill_process(postmaster, Signal::STOP).ok();
+        let children = run(command("pgrep").arg("-P").arg(postmaster.as_raw_pid().to_string()));
+        for pid in children.unwrap_or_default().lines().filter_map(pid).chain([postmaster]) {
+            kill_process(pid, signal).ok();
+        }
+    }
+
+    fn signal_patroni(&mut self, signal: Signal) {
+        if let Some(patroni) = &mut self.server.process {
+            patroni.signal(signal);
+        }
+    }
+
+    /// The pid file outlives a killed server, so the process must also be in the data directory.
+    fn postmaster(&self) -> Option<Pid> {
+        let data = self.server.path("data").canonicalize().ok()?;
+        let file = fs::read_to_string(data.join("postmaster.pid")).ok()?;
+        let number = file.lines().next()?;
+        pid(number).filter(|_| fs::read_link(format!("/proc/{number}/cwd")).ok() == Some(data))
+    }
+
+    fn answers(&self, path: &str) -> Result {
+        let answer = RUNTIME.block_on(http::get(self.api_port, path));
+        ensure(matches!(answer, Some((200, _))), format!("Patroni answers {answer:?}"))
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.signal(Signal::KILL);
+    }
+}
+
+fn start_etcd() -> Result<(Server, String)> {
+    let (mut server, port) = (Server::new("etcd")?, free_port()?);
+    let client = format!("http://127.0.0.1:{port}");
+    let peer = format!("http://127.0.0.1:{}", free_port()?);
+    let mut etcd = server.command(variable("CLUSTER_ETCD")?);
+    etcd.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+    etcd.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+    etcd.args(["--initial-cluster", &format!("default={peer}")]);
+    if cfg!(target_arch = "aarch64") {
+        etcd.env("ETCD_UNSUPPORTED_ARCH", "arm64");
+    }
+    server.start(&mut etcd)?;
+    server.wait_for_log("ready to serve client requests")?;
+    Ok((server, format!("127.0.0.1:{port}")))
+}
+
+fn pid(number: &str) -> Option<Pid> {
+    Pid::from_raw(number.parse().ok().filter(|number| *number > 0)?)
+}

@@ -1,0 +1,114 @@
+//! The phases and their order. A broker cluster runs only during its own phases.
+
+mod brokers;
+mod failover;
+mod fixes;
+
+use serde_json::json;
+
+use crate::Result;
+use crate::deliveries::Destination;
+use crate::deployment::Deployment;
+use crate::kafka::Kafka;
+use crate::options::{Options, variable};
+use crate::patroni::Patroni;
+use crate::rabbit::Rabbit;
+use crate::relay::Relay;
+use crate::report::{ensure, step};
+
+type Phase = fn(&mut Deployment<'_>) -> Result;
+
+const FAILOVERS: [(&str, Phase); 4] = [
+    ("switchover", failover::switchover),
+    ("kill", failover::kill),
+    ("freeze", failover::freeze),
+    ("standby-slots", failover::standby_slots),
+];
+
+/// The loss of one node, and of two.
+const KAFKA: [&str; 2] = ["kafka-one", "kafka-two"];
+const RABBITMQ: [&str; 2] = ["rabbitmq-one", "rabbitmq-two"];
+
+/// Runs only if selected, on clusters of its own.
+pub const FIXES: &str = "fixes";
+
+/// Three nodes with one replicated topic or queue.
+pub trait Brokers: Sized {
+    fn start() -> Result<Self>;
+    fn destination(&self) -> Result<Destination>;
+    /// Kills the first `count` nodes.
+    fn kill(&mut self, count: usize);
+    /// Starts the first `count` nodes, and waits until they have joined.
+    fn restart(&mut self, count: usize) -> Result;
+}
+
+pub fn names() -> impl Iterator<Item = &'static str> {
+    FAILOVERS.into_iter().map(|(name, _)| name).chain(KAFKA).chain(RABBITMQ).chain([FIXES])
+}
+
+pub fn run(options: &Options) -> Result {
+    if names().any(|name| name != FIXES && options.selects(name)) {
+        let mut cluster = step("start of Patroni", start_patroni)?;
+        run_failovers(options, &mut cluster)?;
+        run_outages::<Kafka>(options, &mut cluster, "start of Kafka", KAFKA)?;
+        run_outages::<Rabbit>(options, &mut cluster, "start of RabbitMQ", RABBITMQ)?;
+    }
+    if options.selects(FIXES) {
+        step(FIXES, || fixes::run(&options.binary))?;
+    }
+    Ok(())
+}
+
+/// As docs/clouds.md describes it, without `synchronized_standby_slots`.
+fn start_patroni() -> Result<Patroni> {
+    let parameters = json!({
+        "wal_level": "logical",
+        "max_slot_wal_keep_size": "10GB",
+        "sync_replication_slots": "on",
+        "hot_standby_feedback": "on",
+    });
+    Patroni::start(&newest_postgres()?, &parameters)
+}
+
+fn newest_postgres() -> Result<String> {
+    let fallback =
+        variable("POSTGRES_FALLBACK").ok().and_then(|version| version.parse::<u8>().ok());
+    ensure(fallback.is_none_or(|version| version >= 17), "failover slots require PostgreSQL 17")?;
+    variable("POSTGRES_BIN")
+}
+
+fn run_failovers(options: &Options, cluster: &mut Patroni) -> Result {
+    let phases: Vec<_> = FAILOVERS.into_iter().filter(|(name, _)| options.selects(name)).collect();
+    if phases.is_empty() {
+        return Ok(());
+    }
+    let mut deployment = step("start of the relays", || {
+        Deployment::start(&options.binary, cluster, Destination::stdout(&Relay::output())?)
+    })?;
+    for (name, phase) in phases {
+        step(name, || phase(&mut deployment))?;
+    }
+    deployment.stop()
+}
+
+fn run_outages<B: Brokers>(
+    options: &Options,
+    cluster: &mut Patroni,
+    start: &'static str,
+    [one, two]: [&'static str; 2],
+) -> Result {
+    if !options.selects(one) && !options.selects(two) {
+        return Ok(());
+    }
+    let mut brokers = step(start, B::start)?;
+    let mut deployment = step("start of the relays", || {
+        Deployment::start(&options.binary, cluster, brokers.destination()?)
+    })?;
+    if options.selects(one) {
+        step(one, || brokers::lose_one(&mut deployment, &mut brokers))?;
+    }
+    if options.selects(two) {
+        step(two, || brokers::lose_two(&mut deployment, &mut brokers))?;
+    }
+    deployment.stop()
+}

@@ -1,0 +1,68 @@
+//! The loss of a minority and of a majority of the brokers.
+
+use std::fs;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Brokers;
+use crate::Result;
+use crate::deployment::Deployment;
+use crate::relay::Relay;
+use crate::report::{ensure, expect, expect_now, expect_throughout, note, until};
+use crate::server::log_of;
+
+/// Longer than a relay retries before it parks the events of an unavailable destination.
+const OUTAGE: Duration = Duration::from_secs(35);
+
+pub fn lose_one(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
+    brokers.kill(1);
+    deployment.expect_delivery("with one node down", 60);
+    deployment.conclude()?;
+    brokers.restart(1)?;
+    deployment.conclude()
+}
+
+pub fn lose_two(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
+    let relay = &deployment.relays[until("a streaming relay", 30, || deployment.active())?];
+    let log_start = fs::read(log_of(&relay.name))?.len();
+    brokers.kill(2);
+    let killed = Instant::now();
+    let nothing_is_parked = || {
+        let parked = deployment.cluster.sql("SELECT count(*) FROM pgoutbox.parked")?;
+        ensure(parked == "0", format!("{parked} events are parked"))
+    };
+    if expect("the state `blocked`", 45, || relay.is_in(&["blocked"])).is_some() {
+        note(&format!("blocked after {} s", killed.elapsed().as_secs()));
+    }
+    expect("a critical alert", 30, || {
+        let alerts = relay.alerts("severity", "critical")?;
+        ensure(!alerts.is_empty(), "none is firing")?;
+        note(&format!("{} after {} s", alerts.join(", "), killed.elapsed().as_secs()));
+        Ok(())
+    });
+    expect_throughout("a blocked relay that parks nothing", killed + OUTAGE, || {
+        nothing_is_parked()?;
+        relay.is_in(&["blocked"])
+    });
+    expect_now("no advice to skip events", never_suggests_skipping(relay, log_start));
+    expect_now("no parked event", nothing_is_parked());
+    brokers.restart(2)?;
+    deployment.expect_delivery("after the nodes' return", 90);
+    deployment.conclude()
+}
+
+fn never_suggests_skipping(relay: &Relay, log_start: usize) -> Result {
+    let mut texts = Vec::new();
+    for path in ["/status", "/readyz", "/alerts"] {
+        texts.push((path, relay.get(path)?.1.into_bytes()));
+    }
+    for command in ["status", "check"] {
+        let output = relay.command(&[command]).output()?;
+        texts.push((command, [output.stdout, output.stderr].concat()));
+    }
+    texts.push(("the log", fs::read(log_of(&relay.name))?.split_off(log_start)));
+    texts.retain(|(_, text)| String::from_utf8_lossy(text).contains("parked skip"));
+    let sources: Vec<_> = texts.iter().map(|(source, _)| source).collect();
+    ensure(sources.is_empty(), format!("`parked skip` appears in {sources:?}"))
+}

@@ -1,0 +1,95 @@
+//! Provokes each problem for which `check` prints a Patroni fix, applies the fix, and expects the problem to go.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use super::newest_postgres;
+use crate::Result;
+use crate::fix::Fix;
+use crate::load::Load;
+use crate::options::variable;
+use crate::patroni::Patroni;
+use crate::relay::Relay;
+use crate::report::{ensure, expect, fail, note, until};
+
+pub fn run(binary: &Path) -> Result {
+    with_failover_slots(binary)?;
+    without_failover_slots(binary)
+}
+
+fn with_failover_slots(binary: &Path) -> Result {
+    let cluster = Patroni::start(&newest_postgres()?, &json!({"wal_level": "logical"}))?;
+    let config = json!({"monitor": {"wal_volume_size": "20GiB"}});
+    let mut relay = Relay::new("relay-fixes".to_owned(), binary, &cluster, config)?;
+    relay.init(&cluster)?;
+    relay.start()?;
+    let _load = Load::start(cluster.primary().port);
+    let apply = |fix: Fix| fix.apply(&cluster);
+    let provoke = |name: &str, value: &str| {
+        cluster.shell(&format!("patronictl edit-config shop --pg '{name}={value}'"))?;
+        cluster.primary().wait_for_setting(name, value)
+    };
+
+    cure(&relay, "sync_replication_slots", apply);
+    expect("a synchronized slot", 60, || cluster.has_slot_copy());
+    cure(&relay, "is unlimited", apply);
+    // The previous fix has set 100GB.
+    cure(&relay, "but the volume size is", apply);
+    provoke("max_slot_wal_keep_size", "1MB")?;
+    cure(&relay, "one-hour relay outage", apply);
+    if cluster.sql("SELECT current_setting('server_version_num')::int >= 180000")? == "t" {
+        provoke("idle_replication_slot_timeout", "1d")?;
+        cure(&relay, "`idle_replication_slot_timeout`", apply);
+    }
+    cluster.sql("ALTER ROLE relay NOREPLICATION")?;
+    cure(&relay, "ALTER ROLE", apply);
+    provoke("synchronous_standby_names", "1 (*)")?;
+    // Only the operator knows the names that this fix leaves open.
+    cure(&relay, "`synchronous_standby_names`", |fix| apply(Fix(fix.0.replace('…', "n2"))));
+    let setting = "synchronized_standby_slots";
+    cure(&relay, setting, |fix| fix.apply_to_own_file(&cluster, setting));
+    Ok(())
+}
+
+/// The oldest version needs `wal_level: logical`, and Patroni copies its slots.
+fn without_failover_slots(binary: &Path) -> Result {
+    let cluster = Patroni::start(&variable("POSTGRES_OLDEST_BIN")?, &json!({}))?;
+    let mut relay = Relay::new("relay-fixes-oldest".to_owned(), binary, &cluster, json!({}))?;
+    cure(&relay, "`wal_level`", |fix| {
+        fix.apply(&cluster)?;
+        if fix.0.contains("patronictl restart") {
+            return Ok(());
+        }
+        // "Then restart the server".
+        until("a pending restart", 30, || {
+            let pending = "SELECT pending_restart FROM pg_settings WHERE name = 'wal_level'";
+            ensure(cluster.sql(pending)? == "t", "there is none")
+        })?;
+        cluster.shell("patronictl restart shop --force").map(drop)
+    });
+    until("`init` to succeed", 30, || relay.init(&cluster))?;
+    relay.start()?;
+    let _load = Load::start(cluster.primary().port);
+    cure(&relay, "slots.orders.type", |fix| fix.apply(&cluster));
+    Ok(())
+}
+
+/// Applies the fix of the problem that contains `text`.
+fn cure(relay: &Relay, text: &str, apply: impl FnOnce(Fix) -> Result) {
+    let Some(fix) = expect(&format!("a finding with \"{text}\""), 15, || Fix::find(relay, text))
+    else {
+        return;
+    };
+    if let Err(error) = apply(fix) {
+        return fail(&format!("the fix for \"{text}\" cannot be applied: {error}"));
+    }
+    let is_gone = || {
+        let problems = relay.problems()?;
+        let left = problems.iter().map(ToString::to_string).find(|problem| problem.contains(text));
+        ensure(left.is_none(), left.unwrap_or_default())
+    };
+    if expect(&format!("the fix for \"{text}\" to work"), 45, is_gone).is_some() {
+        note(&format!("the fix for \"{text}\" works"));
+    }
+}

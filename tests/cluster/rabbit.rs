@@ -1,0 +1,123 @@
+//! Three RabbitMQ nodes, a quorum queue with a member on each, and its consumer.
+
+use std::net::TcpStream;
+
+use futures_util::StreamExt;
+use lapin::options::{BasicAckOptions, BasicConsumeOptions, QueueDeclareOptions};
+use lapin::types::{AMQPValue, FieldTable};
+use lapin::{Connection, ConnectionProperties};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::Result;
+use crate::deliveries::{Deliveries, Destination, POLL, Task};
+use crate::options::variable;
+use crate::phases::Brokers;
+use crate::report::until;
+use crate::server::Server;
+use crate::system::{free_port, run, wait};
+
+const QUEUE: &str = "orders";
+
+/// The first node leads the queue and gets the relays' connections. The last, which no phase kills, serves the consumer.
+pub struct Rabbit {
+    nodes: Vec<Server>,
+    urls: Vec<String>,
+    _epmd: Server,
+}
+
+impl Brokers for Rabbit {
+    fn start() -> Result<Self> {
+        let (home, cookie) = (variable("AMQP_HOME")?, uuid::Uuid::new_v4().simple().to_string());
+        let (epmd, epmd_port) = start_epmd(&home)?;
+        let mut cluster = Self { nodes: Vec::new(), urls: Vec::new(), _epmd: epmd };
+        for id in 1..=3 {
+            let (node, port) = (Server::new(format!("rabbit{id}"))?, free_port()?);
+            let environment = format!(
+                "AMQP_HOME='{home}'\nERL_EPMD_PORT={epmd_port}\n\
+                 RABBITMQ_NODENAME=rabbit{id}@localhost\nRABBITMQ_DIST_PORT={}\n\
+                 ERL_FLAGS='+S 2 +sbwt none +sbwtdcpu none +sbwtdio none \
+                 -kernel inet_dist_use_interface {{127,0,0,1}}'\n",
+                free_port()?
+            );
+            let config = format!(
+                "listeners.tcp.1 = 127.0.0.1:{port}\nlog.console = true\n\
+                 log.console.use_colors = off\nlog.file = false\ndisk_free_limit.absolute = 50MB\n"
+            );
+            node.write("run", include_str!("../../dev/lib/rabbitmq-node"), 0o755)?;
+            node.write("node.env", &environment, 0o644)?;
+            node.write("rabbitmq.conf", &config, 0o644)?;
+            node.write("enabled_plugins", "[].\n", 0o644)?;
+            node.write(".erlang.cookie", &cookie, 0o400)?;
+            cluster.nodes.push(node);
+            cluster.urls.push(format!("amqp://guest:guest@127.0.0.1:{port}/%2f"));
+        }
+        cluster.restart(3)?;
+        for node in &cluster.nodes[1..] {
+            for words in ["stop_app", "join_cluster rabbit1@localhost", "start_app"] {
+                run(node.command("./run").arg("rabbitmqctl").args(words.split(' ')))?;
+            }
+        }
+        wait(declare(&cluster.urls[0]))?;
+        Ok(cluster)
+    }
+
+    fn destination(&self) -> Result<Destination> {
+        let deliveries = Deliveries::default();
+        let (url, recorder) = (self.urls[2].clone(), deliveries.clone());
+        let consumer = Task::spawn(async move {
+            loop {
+                // The queue redelivers, in order, what a failed consumer did not acknowledge.
+                consume(&url, &recorder).await.ok();
+                sleep(POLL * 10).await;
+            }
+        });
+        let sink = json!({"rabbitmq": {"url": self.urls, "confirm_timeout": "5s"}});
+        let route = json!({"exchange": "", "routing_key": QUEUE});
+        Ok(Destination { name: "rabbitmq", sink, route, deliveries, _consumer: consumer })
+    }
+
+    fn kill(&mut self, count: usize) {
+        self.nodes[..count].iter_mut().for_each(Server::kill);
+    }
+
+    fn restart(&mut self, count: usize) -> Result {
+        for node in &mut self.nodes[..count] {
+            let mut server = node.command("./run");
+            node.start(server.arg("rabbitmq-server"))?;
+        }
+        self.nodes.iter().try_for_each(|node| node.wait_for_log("Server startup complete"))
+    }
+}
+
+/// Starts a private port mapper, because the one that a node would start outlives it.
+fn start_epmd(home: &str) -> Result<(Server, u16)> {
+    let (mut server, port) = (Server::new("epmd")?, free_port()?);
+    let script = r#"exec "$0"/erlang/erts-*/bin/epmd -address 127.0.0.1 -port "$1""#;
+    let mut epmd = server.command("sh");
+    server.start(epmd.args(["-c", script, home, &port.to_string()]))?;
+    until("epmd to listen", 30, || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
+    Ok((server, port))
+}
+
+async fn declare(url: &str) -> lapin::Result<()> {
+    let connection = Connection::connect(url, ConnectionProperties::default()).await?;
+    let options = QueueDeclareOptions { durable: true, ..Default::default() };
+    let mut arguments = FieldTable::default();
+    arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
+    connection.create_channel().await?.queue_declare(QUEUE.into(), options, arguments).await?;
+    connection.close(200, "done".into()).await
+}
+
+async fn consume(url: &str, deliveries: &Deliveries) -> lapin::Result<()> {
+    let connection = Connection::connect(url, ConnectionProperties::default()).await?;
+    let channel = connection.create_channel().await?;
+    let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
+    let mut consumer = channel.basic_consume(QUEUE.into(), "".into(), options, arguments).await?;
+    while let Some(message) = consumer.next().await {
+        let message = message?;
+        deliveries.record(&message.data);
+        message.ack(BasicAckOptions::default()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! One instance of the binary under test: its file, its commands and its HTTP endpoint.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::patroni::Patroni;
+use crate::report::ensure;
+use crate::server::{LOGS, log_of};
+use crate::system::{Process, RUNTIME, command, free_port, run};
+use crate::{Result, http, sql};
+
+/// `free_port` reserves one port per shard.
+pub const MAX_SHARDS: u16 = 1;
+
+pub struct Relay {
+    pub name: String,
+    binary: PathBuf,
+    file: PathBuf,
+    port: u16,
+    process: Option<Process>,
+}
+
+impl Relay {
+    /// Writes the configuration: the slot `orders` in `cluster`, and the keys of `config`.
+    pub fn new(name: String, binary: &Path, cluster: &Patroni, mut config: Value) -> Result<Self> {
+        let (file, port) = (Path::new(LOGS).join(format!("{name}.yaml")), free_port()?);
+        config["name"] = json!("orders");
+        config["source"] = json!({"postgres": {"url": cluster.relay_url(), "slot": "orders"}});
+        config["http"] = json!({"listen": format!("127.0.0.1:{port}")});
+        fs::write(&file, format!("{config:#}"))?;
+        Ok(Self { name, binary: binary.to_owned(), file, port, process: None })
+    }
+
+    /// The file to which every relay appends its standard output.
+    pub fn output() -> PathBuf {
+        Path::new(LOGS).join("stdout.jsonl")
+    }
+
+    pub fn init(&self, cluster: &Patroni) -> Result {
+        let url = sql::url(cluster.primary().port);
+        run(&mut self.command(&["init", "--create-table", "--url", &url])).map(drop)
+    }
+
+    pub fn start(&mut self) -> Result {
+        let mut shell = command("sh");
+        shell.args(["-c", r#"exec "$@" >>"$0""#]).arg(Self::output());
+        shell.arg(&self.binary).args(["run", "-c"]).arg(&self.file);
+        self.process = Some(Process::start(&mut shell, &log_of(&self.name))?);
+        Ok(())
+    }
+
+    pub fn kill(&mut self) {
+        self.process = None;
+    }
+
+    pub fn stop(&mut self) -> Result {
+        let mut process = self.process.take().ok_or("the relay was not started")?;
+        process.signal(Signal::TERM);
+        let status = process.wait(30_000);
+        ensure(
+            status.is_some_and(|it| it.success()),
+            format!("{} stopped with {status:?}", self.name),
+        )
+    }
+
+    pub fn command(&self, words: &[&str]) -> Command {
+        let mut command = command("timeout");
+        command.arg("90").arg(&self.binary).args(words).arg("-c").arg(&self.file);
+        command
+    }
+
+    /// The warnings and errors of `check`.
+    pub fn problems(&self) -> Result<Vec<Value>> {
+        let output = self.command(&["check", "--json"]).output()?;
+        let findings: Vec<Value> = serde_json::from_slice(&output.stdout)
+            .map_err(|_| format!("`check` printed no findings: {output:?}"))?;
+        Ok(findings.into_iter().filter(|finding| finding["severity"] != "ok").collect())
+    }
+
+    pub fn get(&self, path: &str) -> Result<(u16, String)> {
+        let answer = RUNTIME.block_on(http::get(self.port, path));
+        Ok(answer.ok_or_else(|| format!("{} does not answer {path}", self.name))?)
+    }
+
+    pub fn status(&self) -> Result<Value> {
+        Ok(serde_json::from_str(&self.get("/status")?.1)?)
+    }
+
+    /// Succeeds if the relay is in one of `states`, and `/readyz` agrees.
+    pub fn is_in(&self, states: &[&str]) -> Result {
+        let (status, (code, _)) = (self.status()?, self.get("/readyz")?);
+        let state = status["state"].as_str().unwrap_or_default();
+        let is_ready = ["streaming", "standby"].contains(&state);
+        let actual =
+            format!("{} is {state}, /readyz {code}, reason {}", self.name, status["reason"]);
+        ensure(states.contains(&state) && is_ready == (code == 200), actual)
+    }
+
+    /// The names of the firing alerts whose `field` has this value.
+    pub fn alerts(&self, field: &str, value: &str) -> Result<Vec<String>> {
+        let status = self.status()?;
+        let alerts = status["alerts"].as_array().into_iter().flatten();
+        let alerts = alerts.filter(|alert| alert[field] == value);
+        Ok(alerts.filter_map(|alert| alert["name"].as_str().map(str::to_owned)).collect())
+    }
+
+    pub fn fires(&self, alert: &str) -> Result {
+        ensure(!self.alerts("name", alert)?.is_empty(), format!("{} lacks {alert}", self.name))
+    }
+}
