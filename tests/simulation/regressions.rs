@@ -166,3 +166,17 @@ fn a_healthy_destination_behind_a_full_window_ends_an_outage() {
         replay(&[SmallWindow], &[&outage[..], &rounds, &[ExpectConfirmed]].concat());
     }
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_table_read_ends_although_later_events_fill_the_store() {
+    replay(&[SmallStore], &[
+        Run, Insert(3, 0, Unsendable), AcceptPoison(true), Insert(3, 0, Valid), Run, RunSink(Kafka),
+        Insert(2, 0, Valid), Deny(0), Insert(3, 0, Valid), Run, Wait(60000), RunStore, ReadTable(2),
+    ]);
+    replay(&[SmallStore], &[
+        Insert(4, 3, Poison), AcceptPoison(true), Insert(3, 3, Valid), Run, Insert(3, 3, Valid), Run,
+        Insert(3, 3, Valid), Deny(3), Run, Wait(60000), Run, ReadTable(2), Reconfigure(RemoveRoute(3)),
+        Run, RetryAll, Run, ReadTable(4), Reconfigure(RemoveRoute(3)),
+    ]);
+}

@@ -57,6 +57,10 @@ impl Parking {
                 _ if is_late && !(awake.halts() && awake.is_copied()) => true,
                 // The store cannot drain until the stream has reached its last event, which needs room in the window.
                 Ripe::All if !self.is_abreast => !awake.halts(),
+                // A table read must be confirmed before the stream can reach that event.
+                Ripe::Old if !self.is_abreast && is_full => {
+                    now.duration_since(first.since) >= PATIENCE && !awake.halts()
+                }
                 _ if is_full => false,
                 // Nothing waits for it but the position.
                 _ if first.fate == Fate::Dead => true,
