@@ -196,3 +196,15 @@ source:
     buckets: {pool: [a, b]}
 ---
 source: {postgres: {url: "postgres://relay@127.0.0.1/example", slot: example, shard: {index: 0, of: 2, column: aggregate_id}}}
+---
+source:
+  postgres:
+    url: postgres://relay@127.0.0.1/example
+    slot: example
+    aws_iam: {region: eu-west-1, role_arn: "arn:aws:iam::1:role/a", external_id: secret, session_name: relay}
+sinks:
+  example:
+    kafka:
+      brokers: ["127.0.0.1:9092"]
+      properties: {security.protocol: sasl_ssl, sasl.mechanism: AWS_MSK_IAM}
+      aws_iam: {region: eu-west-1, role_arn: "arn:aws:iam::1:role/a", external_id: secret, session_name: relay}

@@ -94,6 +94,7 @@ impl Servers {
     /// The next server to try; if there is none, why none would do.
     pub fn try_next(&mut self) -> Result<Settings, Failure> {
         let mut server = self.left.pop().ok_or_else(|| self.failure())?;
+        server.password = server.iam_token().or(server.password);
         if server.password.is_none() {
             server.password = passfile::password(&server);
         }

@@ -215,7 +215,7 @@ async fn both_kinds_of_connection_log_in_with_a_token_for_their_server() {
     let settings = Settings::stdout(&database);
     Relay::init(&settings, &database.admin_url());
     let primary = Rds::start(Some(database.cluster().port())).await;
-    let servers = [&primary];
+    let servers = [&scene.rds, &primary];
     let hosts = servers.map(|server| format!("127.0.0.1:{}", server.port));
     let name = database.name();
     let url = format!("postgres://{name}@{}/{name}?sslmode=require", hosts.join(","));
