@@ -40,7 +40,7 @@ pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
     }
     let (settings, mut findings, mut session) = (Settings::of(config)?, Vec::new(), None);
     for shard in config.selected_shards() {
-        let (mut found, connected) = database(&shard, &settings).await?;
+        let (mut found, connected) = Box::pin(database(&shard, &settings)).await?;
         // Most findings are the same for all shards.
         found.retain(|finding| !findings.contains(finding));
         findings.extend(found);

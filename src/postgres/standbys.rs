@@ -100,7 +100,7 @@ async fn copy_on(
                 return Ok(SlotCopy::Missing);
             }
             Err(failure) => {
-                warn!(slot = name, %server, %failure, "cannot drop the former primary's slot")
+                warn!(slot = name, %server, %failure, "cannot drop the former primary's slot");
             }
         }
     }

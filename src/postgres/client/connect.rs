@@ -64,7 +64,7 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
                 return Ok(session.following(settings, &server));
             }
             Some((Err(failure), server)) => {
-                refusal = refusal.or(servers.pass_over(&server, failure).err())
+                refusal = refusal.or(servers.pass_over(&server, failure).err());
             }
             None => {}
         }

@@ -71,7 +71,7 @@ async fn resend_reaches_every_shard(server: Server) {
 
     command(&set.settings, "resend", &["--all"]).unwrap();
     let resent = reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
-    let mut resent: Vec<_> = resent.map(|record| record.text()).collect();
+    let mut resent: Vec<_> = resent.map(crate::support::Record::text).collect();
     resent.sort_unstable();
     assert_eq!(resent, ["{\"n\": 1}", "{\"n\": 2}"]);
 }
