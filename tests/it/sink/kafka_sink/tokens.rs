@@ -96,7 +96,7 @@ async fn a_url_signed_with_aws_credentials_lets_the_relay_in() {
         Program::start_with(&settings, &[], &environment)
     };
     let mut refused = start("wrong");
-    refused.wait_for_log(&["rejected the token"]).await;
+    refused.wait_for_log(&["rejected the IAM identity"]).await;
     refused.kill();
     let mut relay = start("hush");
     relay.wait_state("streaming").await;
