@@ -211,7 +211,8 @@ impl<'a> Core<'a> {
         {
             intake.start_lookahead(cx);
         }
-        parker.set_starved(intake.tick_lookahead(cx));
+        let is_starved = intake.tick_lookahead(cx, parker);
+        parker.set_starved(is_starved);
         false
     }
 

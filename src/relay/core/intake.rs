@@ -50,9 +50,10 @@ impl Intake {
     }
 
     /// Returns whether the lookahead is waiting for memory.
-    pub(super) fn tick_lookahead(&mut self, cx: &Context<'_>) -> bool {
+    pub(super) fn tick_lookahead(&mut self, cx: &mut Context<'_>, parker: &mut Parker) -> bool {
+        let rejected = parker.take_rejected_probes();
         self.lookahead.as_mut().is_some_and(|lookahead| {
-            lookahead.on_tick(cx);
+            lookahead.on_tick(cx, parker, rejected);
             lookahead.is_starved(cx)
         })
     }

@@ -23,17 +23,24 @@ const MAX_PROBES: usize = 64;
 /// Probes per destination and [`PROBE_INTERVAL`]. One is not enough, because the event itself may be rejected.
 const PROBES_PER_TARGET: u8 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// Rejected probes that are kept for a retry. Below [`MAX_PROBES`], so that the retries do not stop reading.
+const MAX_RETRIES: usize = 32;
 /// Bounds the memory for ordering keys to about 4 MiB.
 const MAX_KEYS: usize = 200_000;
 /// A source that sends nothing for this long, with the window's memory in use, is waiting for that memory.
 const STARVED_AFTER: Duration = Duration::from_secs(2);
+
+/// What can fail on its own.
+type Target = (SinkIndex, Destination, Option<Lane>);
 
 #[derive(Debug)]
 pub(super) struct Lookahead {
     /// Keys with an event that was passed over. Without a sink: an event that has no route.
     keys: HashSet<(Option<SinkIndex>, u64)>,
     /// Probes since `counted_since`.
-    targets: HashMap<(SinkIndex, Destination, Option<Lane>), u8>,
+    targets: HashMap<Target, u8>,
+    /// One rejected probe per target. Its key allows no other probe, and the target may have no other key.
+    retries: Vec<(Target, Unsettled)>,
     counted_since: Instant,
     /// Exact after a tick, and an upper bound otherwise.
     probes: usize,
@@ -47,6 +54,7 @@ impl Lookahead {
         Self {
             keys: HashSet::new(),
             targets: HashMap::new(),
+            retries: Vec::new(),
             counted_since: cx.now.instant,
             probes: 0,
             events_left: cx.pipeline.limits.parked.events,
@@ -69,11 +77,34 @@ impl Lookahead {
         self.events_left = 0;
     }
 
-    pub(super) fn on_tick(&mut self, cx: &Context<'_>) {
+    pub(super) fn on_tick(
+        &mut self,
+        cx: &mut Context<'_>,
+        parker: &Parker,
+        rejected: Vec<Unsettled>,
+    ) {
         self.probes = cx.pipeline.dispatch.sinks().map(Outgoing::probes).sum();
+        for probe in rejected {
+            let target = target_of(cx, &probe.event);
+            if self.retries.len() < MAX_RETRIES && self.retries.iter().all(|it| it.0 != target) {
+                self.retries.push((target, probe));
+            }
+        }
+        if self.is_starved(cx) {
+            self.retries.clear();
+        }
         if cx.now.instant >= self.counted_since + PROBE_INTERVAL {
             self.targets.clear();
             self.counted_since = cx.now.instant;
+            for (target, probe) in std::mem::take(&mut self.retries) {
+                if is_unblocked(cx, parker, &probe.event, probe.place)
+                    && self.take_probe(cx, &probe.event)
+                {
+                    cx.send(probe);
+                } else {
+                    self.retries.push((target, probe));
+                }
+            }
         }
     }
 
@@ -89,9 +120,8 @@ impl Lookahead {
         self.read_at = cx.now.instant;
         match routed {
             Routed::Deliver(event) => {
-                let is_first = !self.follows_passed_event(&event)
-                    && parker.blocking_queue(&event, place).is_none()
-                    && cx.resending.held() == 0;
+                let is_first =
+                    !self.follows_passed_event(&event) && is_unblocked(cx, parker, &event, place);
                 self.keys.extend(event.ordering_key.map(|key| (Some(event.sink), key)));
                 if is_first && self.take_probe(cx, &event) {
                     cx.send(Unsettled::new(event, place, None, share.clone()));
@@ -112,12 +142,10 @@ impl Lookahead {
 
     /// Counts a probe to the event's destination, if one is due.
     fn take_probe(&mut self, cx: &mut Context<'_>, event: &RoutedEvent) -> bool {
-        let sink = cx.pipeline.dispatch.sink_mut(event.sink);
-        if sink.is_away() {
+        if cx.pipeline.dispatch.sink_mut(event.sink).is_away() {
             return false;
         }
-        let target = (event.sink, event.destination.clone(), sink.partition(event));
-        let sent = self.targets.entry(target).or_default();
+        let sent = self.targets.entry(target_of(cx, event)).or_default();
         if *sent == PROBES_PER_TARGET {
             return false;
         }
@@ -125,4 +153,14 @@ impl Lookahead {
         self.probes += 1;
         true
     }
+}
+
+fn target_of(cx: &mut Context<'_>, event: &RoutedEvent) -> Target {
+    let partition = cx.pipeline.dispatch.sink_mut(event.sink).partition(event);
+    (event.sink, event.destination.clone(), partition)
+}
+
+/// Whether no event that is parked, or held for a resend, must precede it.
+fn is_unblocked(cx: &Context<'_>, parker: &Parker, event: &RoutedEvent, place: Place) -> bool {
+    parker.blocking_queue(event, place).is_none() && cx.resending.held() == 0
 }

@@ -47,6 +47,8 @@ pub(super) struct Parker {
     may_retry: bool,
     /// As of the last sweep.
     was_outage: bool,
+    /// Probes that failed because of their destination, until the lookahead takes them.
+    rejected_probes: Vec<Unsettled>,
     recovers_until: Option<Instant>,
     is_starved: bool,
     drop_log: LogLimit,
@@ -67,6 +69,7 @@ impl Parker {
             request: None,
             may_retry: true,
             was_outage: false,
+            rejected_probes: Vec::new(),
             recovers_until: None,
             is_starved: false,
             drop_log,

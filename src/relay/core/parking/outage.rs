@@ -10,6 +10,7 @@ use super::Parker;
 use crate::primitives::failure::Failure;
 use crate::relay::core::context::Context;
 use crate::relay::core::dispatch::Outgoing;
+use crate::relay::core::unsettled::Unsettled;
 
 /// Destinations recover moments apart. For this long after an outage, the later ones' events are not parked either.
 const RECOVERY: Duration = Duration::from_secs(5);
@@ -35,6 +36,10 @@ impl Parker {
     /// Whether the lookahead cannot read unless waiting events release their memory.
     pub(in crate::relay::core) fn set_starved(&mut self, is_starved: bool) {
         self.is_starved = is_starved;
+    }
+
+    pub(in crate::relay::core) fn take_rejected_probes(&mut self) -> Vec<Unsettled> {
+        std::mem::take(&mut self.rejected_probes)
     }
 
     /// Retries every destination as soon as an outage ends.

@@ -26,7 +26,7 @@ impl Parker {
         attempts: Option<u32>,
     ) {
         if event.is_probe() {
-            return;
+            return self.rejected_probes.extend((!failure.is_of_event()).then_some(event));
         }
         if let Some(page) = event.again {
             return match failure.is_of_event() {

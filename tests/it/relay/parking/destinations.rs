@@ -18,6 +18,7 @@ on_rabbitmq!(
     a_binding_that_is_missing_holds_up_no_other,
     a_queue_without_a_majority_holds_up_no_other,
     an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts,
+    a_rejected_probe_is_retried,
 );
 
 /// One keeps flowing, the other does not.
@@ -143,6 +144,29 @@ async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
     RabbitReader::new(&rabbit, &[WELL]).await.read_count(1).await;
     rabbit.regain_majority(ILL);
     drains(&mut relay).await;
+}
+
+async fn a_rejected_probe_is_retried(version: RabbitVersion) {
+    let Queues { settings, database, rabbit } =
+        Queues::new(version, "probe", QueueKind::Classic).await;
+    let settings = settings.with("source.postgres.window", json!({"events": 10}));
+    for queue in [ILL, WELL] {
+        rabbit.set_policy(queue, queue, json!({"max-length": 0, "overflow": "reject-publish"}));
+    }
+    let mut relay = Relay::streaming(&settings).await;
+    for n in 0..30 {
+        database.insert(ILL, "a", n).await;
+    }
+    relay.wait_for_log(&["reading ahead"]).await;
+    database.insert(WELL, "b", 30).await;
+    // The probe's own attempts end before the queue recovers.
+    tokio::time::sleep(std::time::Duration::from_secs(35)).await;
+    assert_eq!(relay.state().await.as_deref(), Some("blocked"));
+
+    rabbit.delete_policy(WELL);
+    tokio::time::sleep(std::time::Duration::from_secs(15)).await;
+    relay.wait_state("streaming").await;
+    RabbitReader::new(&rabbit, &[WELL]).await.read_count(1).await;
 }
 
 struct Queues {
