@@ -921,6 +921,30 @@ tests:
       - eval_time: 37m
         alertname: PgoutboxReshardUnfinished
         exp_alerts: []
+  - name: PgoutboxMultiplePrimaries
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_other_primaries{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 1x16 0x20"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: PgoutboxMultiplePrimaries
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: PgoutboxMultiplePrimaries
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: the URL lists more than one primary"
+              description: "Events committed on the other primary are not delivered. Run pgoutbox check to name it."
+              runbook_url: docs/runbooks/multiple-primaries.md
+      - eval_time: 6m
+        alertname: PgoutboxMultiplePrimaries
+        exp_alerts: []
   - name: PgoutboxSlotNotSynchronized
     interval: 15s
     input_series:

@@ -320,6 +320,15 @@ groups:
           summary: "{{ $labels.relay }}: a reshard is unfinished"
           description: "Its unused slots retain WAL. Run pgoutbox reshard again to finish or cancel it."
           runbook_url: docs/runbooks/reshard-unfinished.md
+      - alert: PgoutboxMultiplePrimaries
+        expr: pgoutbox_other_primaries > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: the URL lists more than one primary"
+          description: "Events committed on the other primary are not delivered. Run pgoutbox check to name it."
+          runbook_url: docs/runbooks/multiple-primaries.md
       - alert: PgoutboxSlotNotSynchronized
         expr: pgoutbox_slot_unsynchronized_standbys > 0
         for: 5m

@@ -75,7 +75,7 @@ async fn database(
             SourceMode::Wal => findings.extend(doctor::ask(&context, slot.as_ref()).await),
             SourceMode::Table => {
                 findings.extend(polling::wakeup(&context).await);
-                findings.extend(doctor::other_slots(&context).await);
+                findings.extend(doctor::without_slot(&context).await);
             }
         }
         findings.extend(doctor::in_any_mode(&context).await);

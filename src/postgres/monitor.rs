@@ -211,6 +211,7 @@ impl Monitor {
     async fn count_on(&mut self, job: &Job, failures: &mut u32) -> Result<(), Failure> {
         let (config, source) = (&job.config, &job.config.source);
         let session = connect(&job.settings, &format!("pgoutbox:{} monitor", config.name)).await?;
+        self.standbys_asked = None;
         let renew_at = Instant::now() + renew_after(source.wal_sender_timeout);
         let mut ticks = interval(config.monitor.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -221,8 +222,10 @@ impl Monitor {
                 timeout(PATIENCE, self.tables.look(&session, config, &job.settings.user)).await;
             let silent = |_| Failure::transient("counting unpublished rows: timed out");
             let (gaps, backlog) = counted.map_err(silent)??;
+            let standbys = self.standbys(job, &session, None).await;
             self.reports.send_replace(SlotReport {
                 looked_at,
+                standbys,
                 unsent_events: backlog.map(|it| it.rows),
                 lag_seconds: backlog.and_then(|it| it.oldest_seconds),
                 gaps,
@@ -255,7 +258,7 @@ impl Monitor {
                 report.missing.push(format!("table gaps: {failure}"));
             }
         }
-        report.standbys = self.standbys(job, &looker.session, &report).await;
+        report.standbys = self.standbys(job, &looker.session, report.slot.as_ref()).await;
         report.shards = match set_status(&looker.session, &job.config).await {
             Ok(status) => status,
             Err(_) => self.reports.borrow().shards.clone(),
@@ -268,16 +271,16 @@ impl Monitor {
         &mut self,
         job: &Job,
         session: &SqlSession,
-        report: &SlotReport,
+        slot: Option<&SlotFigures>,
     ) -> Vec<StandbySlot> {
-        let Some(slot) = report.slot.as_ref().filter(|_| job.config.source.slot.is_some()) else {
-            return Vec::new();
-        };
         let is_fresh = |at: Instant| at.elapsed() < job.config.monitor.interval * STANDBY_INTERVALS;
         if self.standbys_asked.is_some_and(is_fresh) {
             return self.reports.borrow().standbys.clone();
         }
         self.standbys_asked = Some(Instant::now());
+        let Some(slot) = slot.filter(|_| job.config.source.slot.is_some()) else {
+            return standbys::other_primaries(session, &job.settings).await.unwrap_or_default();
+        };
         // Only the relay that reads the slot knows that it is usable.
         let repairs = slot.active && job.relay.borrow().state == State::Streaming;
         standbys::ask(session, &job.settings, &slot.name, repairs).await.unwrap_or_default()

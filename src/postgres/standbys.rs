@@ -1,4 +1,4 @@
-//! Asks the other hosts of the connection string whether a promotion would keep the slot.
+//! Asks the other hosts of the connection string whether a promotion would keep the slot, and whether one is a primary too.
 
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 // is not synchronized remains from the server's time as the primary.
 const SERVER: &str = "\
 SELECT system_identifier::text AS system, pg_is_in_recovery() AS is_standby,
+       extract(epoch FROM pg_postmaster_start_time())::text AS started,
        coalesce(current_setting('sync_replication_slots', true) = 'on', false) AS synchronizes,
        CASE WHEN slot IS NULL THEN 'missing'
             WHEN slot -> 'failover' = 'true' AND slot -> 'synced' = 'false' THEN 'stale'
@@ -45,6 +46,8 @@ pub enum SlotCopy {
     Invalid,
     /// The former primary's own slot. It never advances, and blocks synchronization.
     Stale,
+    /// The host is a second primary of this cluster. Events committed there are not read.
+    Primary,
     /// The host does not answer, or is not a standby of this primary.
     Unknown,
 }
@@ -52,6 +55,8 @@ pub enum SlotCopy {
 #[derive(Deserialize)]
 struct ServerRow {
     system: String,
+    /// Tells another server from another address of the same one.
+    started: String,
     is_standby: bool,
     synchronizes: bool,
     copy: SlotCopy,
@@ -69,9 +74,9 @@ pub async fn ask(
     if servers.is_empty() {
         return Ok(Vec::new());
     }
-    let system = &describe(primary, name).await?.system;
+    let primary = &describe(primary, name).await?;
     let ask_one = async |server: &Settings| {
-        let copy = timeout(PATIENCE, copy_on(server, system, name, repairs)).await;
+        let copy = timeout(PATIENCE, copy_on(server, primary, name, repairs)).await;
         let copy = copy.ok().and_then(Result::ok).unwrap_or(SlotCopy::Unknown);
         StandbySlot { server: server.to_string(), copy }
     };
@@ -82,16 +87,30 @@ pub async fn ask(
     Ok(join_all(answers).await)
 }
 
+/// The other hosts that are primaries too, for a source without a slot.
+pub async fn other_primaries(
+    primary: &SqlSession,
+    settings: &Settings,
+) -> Result<Vec<StandbySlot>, Failure> {
+    let mut servers = ask(primary, settings, "", false).await?;
+    servers.retain(|it| it.copy == SlotCopy::Primary);
+    Ok(servers)
+}
+
 async fn copy_on(
     server: &Settings,
-    system: &str,
+    primary: &ServerRow,
     name: &str,
     repairs: bool,
 ) -> Result<SlotCopy, Failure> {
     let session = connect(server, "pgoutbox standby check").await?;
     let found = describe(&session, name).await?;
-    if !found.is_standby || found.system != system {
+    if found.system != primary.system {
         return Ok(SlotCopy::Unknown);
+    }
+    if !found.is_standby {
+        let is_same = found.started == primary.started;
+        return Ok(if is_same { SlotCopy::Unknown } else { SlotCopy::Primary });
     }
     if repairs && found.copy == SlotCopy::Stale && found.synchronizes {
         match slot::drop_slot(&session, name, "pg_is_in_recovery()").await {
@@ -113,10 +132,22 @@ async fn describe(session: &SqlSession, name: &str) -> Result<ServerRow, Failure
 }
 
 impl StandbySlot {
+    /// The problem and its fix, if the host is a second primary. The relay does not choose: the newer timeline may be a
+    /// standby that was promoted for a test.
+    pub fn split_brain(&self) -> Option<(String, String)> {
+        let problem = format!(
+            "`{}` is also a primary; events committed there are not delivered",
+            self.server
+        );
+        let fix =
+            "stop the primary that the application does not write to, or remove it from the URL";
+        (self.copy == SlotCopy::Primary).then(|| (problem, fix.to_owned()))
+    }
+
     /// Why a promotion would not keep the slot `name`, and the fix. `None` if it would, or that is unknown.
     pub fn problem(&self, name: &str) -> Option<(String, String)> {
         let (problem, fix) = match self.copy {
-            SlotCopy::Synchronized | SlotCopy::Unknown => return None,
+            SlotCopy::Synchronized | SlotCopy::Primary | SlotCopy::Unknown => return None,
             SlotCopy::Missing => (
                 "has no copy of it",
                 "set `sync_replication_slots = on` and `hot_standby_feedback = on` there (PostgreSQL 17+), with \

@@ -50,9 +50,10 @@ pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<F
     findings
 }
 
-/// The one of these questions that is also for a relay without a slot.
-pub(super) async fn other_slots(context: &Context<'_>) -> Vec<Finding> {
+/// The questions that also apply to a relay without a slot.
+pub(super) async fn without_slot(context: &Context<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
+    collect(&mut findings, "failover", failover::ask(context, None)).await;
     collect(&mut findings, "other slots", left_behind::ask(context)).await;
     findings
 }

@@ -43,6 +43,8 @@ pub enum AlertMetric {
     SlotActive,
     /// Reachable standbys without a valid copy of the slot.
     SlotUnsynchronizedStandbys,
+    /// Other hosts of the URL that are primaries of the same cluster.
+    OtherPrimaries,
     /// 1 while this relay streams, or another one of its name does.
     RelayActive,
     /// How long no event has been acknowledged although some are waiting; 0 while none is.
@@ -95,7 +97,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 40] = {
+const METRICS: [(AlertMetric, &str, Unit); 41] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -121,6 +123,7 @@ const METRICS: [(AlertMetric, &str, Unit); 40] = {
         (M::SlotWalStatus, "slot_wal_status", Unit::WalStatus),
         (M::SlotActive, "slot_active", Unit::Flag),
         (M::SlotUnsynchronizedStandbys, "slot_unsynchronized_standbys", Unit::Count),
+        (M::OtherPrimaries, "other_primaries", Unit::Count),
         (M::RelayActive, "relay_active", Unit::Flag),
         (M::SecondsSinceDelivery, "seconds_since_delivery", Unit::Seconds),
         (M::SecondsSinceConfirm, "seconds_since_confirm", Unit::Seconds),

@@ -36,7 +36,7 @@ type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u6
 
 /// `deploy/prometheus` has the same rules.
 #[rustfmt::skip]
-const DEFAULTS: [DefaultRule; 33] = {
+const DEFAULTS: [DefaultRule; 34] = {
     use Bound::{Above, Below};
     use Severity::{Critical, Warning};
     [
@@ -71,6 +71,7 @@ const DEFAULTS: [DefaultRule; 33] = {
         ("PgoutboxTransactionHoldsSlot", "transaction-holds-slot", Warning, M::HoldingTransactionSeconds, Above, 30.0 * MINUTE, MINUTE, 0),
         ("PgoutboxMonitorDown", "monitor-down", Warning, M::MonitorUp, Below, 1.0, 1.0, 120),
         ("PgoutboxSlotNotSynchronized", "slot-not-synchronized", Warning, M::SlotUnsynchronizedStandbys, Above, 0.0, 0.0, 300),
+        ("PgoutboxMultiplePrimaries", "multiple-primaries", Critical, M::OtherPrimaries, Above, 0.0, 0.0, 120),
         ("PgoutboxShardInactive", "shard-inactive", Critical, M::InactiveShards, Above, 0.0, 0.0, 120),
         ("PgoutboxReshardUnfinished", "reshard-unfinished", Warning, M::Resharding, Above, 0.0, 0.0, 1800),
     ]

@@ -88,6 +88,11 @@ impl SlotReport {
         self.standbys.iter().filter_map(|standby| standby.problem(name)).collect()
     }
 
+    /// For each other host that is a primary too: the problem and its fix.
+    pub fn other_primaries(&self) -> Vec<(String, String)> {
+        self.standbys.iter().filter_map(StandbySlot::split_brain).collect()
+    }
+
     /// Commits wait for the relay.
     pub fn synchronous(&self) -> Option<Danger> {
         let walsender = self.walsender.as_ref()?;

@@ -103,6 +103,7 @@ impl Readings {
                 flag(monitor?.shards.as_ref().is_some_and(|it| it.resharding_to.is_some()))
             }
             M::SlotUnsynchronizedStandbys => Some(monitor?.unsynchronized().len() as f64),
+            M::OtherPrimaries => Some(monitor?.other_primaries().len() as f64),
             M::MonitorUp if report.failure.is_some() => Some(0.0),
             M::MonitorUp => report.looked_at.map(|_| 1.0),
         }
@@ -276,6 +277,11 @@ impl Readings {
                     causes.collect(),
                     None,
                 )
+            }
+            M::OtherPrimaries => {
+                let causes =
+                    report.other_primaries().into_iter().map(|(problem, fix)| (problem, Some(fix)));
+                (format!("other primaries in the URL: {shown}"), causes.collect(), None)
             }
             M::TableGaps => words_of_gaps(&RankedGaps::all(&report.gaps))?,
             M::ManualTableGaps => words_of_gaps(&RankedGaps::manual(&report.gaps))?,

@@ -36,6 +36,7 @@ pub(super) fn gauges(
             of_server(monitor),
             of_gaps(monitor),
             of_shards(monitor),
+            of_cluster(monitor),
         ]);
     }
     gauges.into_iter().flatten().collect()
@@ -226,6 +227,14 @@ fn of_shards(monitor: &SlotReport) -> Gauges {
         ),
         one("resharding", "1 while a reshard is unfinished", monitor.looked_at.map(|_| resharding)),
     ]
+}
+
+fn of_cluster(monitor: &SlotReport) -> Gauges {
+    vec![one(
+        "other_primaries",
+        "Other hosts of the URL that are primaries of the same cluster",
+        monitor.looked_at.map(|_| monitor.other_primaries().len() as f64),
+    )]
 }
 
 /// A gauge without a label of its own.

@@ -36,13 +36,17 @@ pub(super) async fn ask(
 ) -> Result<Vec<Finding>, Failure> {
     let Context { config, settings, session } = context;
     let (Some(name), Some(slot)) = (&config.source.slot, slot) else {
-        return Ok(Vec::new());
+        let others = standbys::other_primaries(session, settings).await?;
+        return Ok(others.iter().filter_map(split_brain).collect());
     };
     let row = session.query_one("listing standbys", STANDBYS, &[]).await?;
     let (standbys, is_copied): (Vec<String>, bool) = (row.get(1), row.get(2));
     let managed = Managed::find(session).await?;
     let by = managed.as_ref().map(|it| it.by);
     let copies = standbys::ask(session, settings, name, false).await?;
+    if copies.iter().any(|it| it.copy == SlotCopy::Primary) {
+        return Ok(copies.iter().filter_map(split_brain).collect());
+    }
     let is_patroni = by == Some(Manager::Patroni);
     // If no standby can be asked, the only sign is that one holds the catalog back, possibly for another slot.
     let is_copied = match copies.iter().all(|it| it.copy == SlotCopy::Unknown) {
@@ -69,6 +73,10 @@ pub(super) async fn ask(
     let may_be_ahead = slot.failover && synchronized == Some("") && !standbys.is_empty();
     findings.extend(setup.or_else(|| may_be_ahead.then(|| ahead(standbys))));
     Ok(findings)
+}
+
+fn split_brain(server: &StandbySlot) -> Option<Finding> {
+    server.split_brain().map(|(problem, fix)| Finding::warning("server", problem).fix(fix))
 }
 
 fn of_copy(name: &str, standby: &StandbySlot) -> Finding {

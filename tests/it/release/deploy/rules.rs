@@ -116,6 +116,7 @@ fn threshold(rule: &AlertRule) -> String {
         AlertMetric::MissingPartitions => "pgoutbox_missing_partitions > 0".to_owned(),
         AlertMetric::ManualTableGaps => "pgoutbox_manual_table_gaps > 0".to_owned(),
         AlertMetric::SlotUnsynchronizedStandbys => "unsynchronized_standbys > 0".to_owned(),
+        AlertMetric::OtherPrimaries => "pgoutbox_other_primaries > 0".to_owned(),
         AlertMetric::InactiveShards => "(pgoutbox_inactive_shards) > 0".to_owned(),
         // Yes or no.
         _ if sign == '>' && *threshold == 0.0 => "== 1".to_owned(),
