@@ -102,7 +102,8 @@ impl Kafka {
         let client: BaseConsumer = self.client().create()?;
         until("three in-sync replicas", 120, || {
             let metadata = client.fetch_metadata(Some(TOPIC), Duration::from_secs(5))?;
-            let partitions = metadata.topics().iter().flat_map(|topic| topic.partitions());
+            let partitions =
+                metadata.topics().iter().flat_map(rdkafka::metadata::MetadataTopic::partitions);
             let complete = partitions.filter(|partition| partition.isr().len() == 3).count();
             ensure(
                 i32::try_from(complete)? == PARTITIONS,
