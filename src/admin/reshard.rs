@@ -40,7 +40,7 @@ pub struct ReshardPlan<'a> {
     config: &'a Config,
     options: &'a ReshardOptions,
     members: Members,
-    /// The count in force.
+    /// The current shard count.
     pub from: u32,
     /// What would delay the handover now.
     obstacle: Option<String>,

@@ -1,6 +1,6 @@
 //! Where Kafka's tokens come from (SASL OAUTHBEARER).
 //!
-//! The properties are librdkafka's own, but the relay gets the tokens by itself: librdkafka would need libcurl.
+//! The properties are librdkafka's own, but the relay fetches the tokens: librdkafka would need libcurl.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

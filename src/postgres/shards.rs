@@ -1,4 +1,4 @@
-//! Keeps a set of shards whole: every row has exactly one shard, and only one count is in force (docs/scaling.md).
+//! Keeps a set of shards whole: every row has exactly one shard, and only one shard count is active (docs/scaling.md).
 
 mod transition;
 mod handover;

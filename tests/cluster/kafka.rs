@@ -67,7 +67,7 @@ impl Brokers for Kafka {
         let recorder = deliveries.clone();
         let consumer = Task::spawn(async move {
             loop {
-                // An error reports a lost broker, and the client reconnects by itself.
+                // An error reports a lost broker, and the client reconnects automatically.
                 while let Some(Ok(message)) = consumer.poll(Duration::ZERO) {
                     recorder.record(message.payload().unwrap_or_default());
                 }

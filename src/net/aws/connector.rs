@@ -31,7 +31,7 @@ pub(super) struct Connector {
 }
 
 impl Connector {
-    /// Whether the last request failed in a way that may pass by itself.
+    /// Whether the last request had a transient failure.
     pub(super) fn last_was_temporary(&self) -> bool {
         self.last_was_temporary.load(Ordering::Relaxed)
     }
@@ -78,7 +78,7 @@ impl HttpConnector for Connector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         let connector = self.clone();
         HttpConnectorFuture::new(async move {
-            // The SDK may give up waiting.
+            // The SDK may time out.
             connector.last_was_temporary.store(true, Ordering::Relaxed);
             let answer = connector.exchange(request).await;
             let may_pass = may_pass(&answer);

@@ -83,7 +83,7 @@ async fn assume(
     })
 }
 
-/// Without any profile file the SDK ignores `AWS_PROFILE`, and would go on to the instance's role: another identity.
+/// Without any profile file the SDK ignores `AWS_PROFILE`, and would fall back to the instance's role: another identity.
 async fn check_profile() -> Result<(), Failure> {
     let is_set = |name| env::var(name).ok().filter(|value| !value.is_empty());
     let (Some(name), None) = (is_set("AWS_PROFILE"), is_set("AWS_ACCESS_KEY_ID")) else {

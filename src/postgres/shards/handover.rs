@@ -71,7 +71,7 @@ impl<'a> Handover<'a> {
                         "`{slot}` also reads table `{name}`, which this configuration lacks"
                     );
                     return Err(Failure::fixable(message)
-                        .fix("add it, or give up its unpublished rows: `pgoutbox init --prune`"));
+                        .fix("add it, or stop tracking its unpublished rows: `pgoutbox init --prune`"));
                 }
             }
         }
