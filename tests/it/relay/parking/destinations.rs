@@ -164,9 +164,8 @@ async fn a_rejected_probe_is_retried(version: RabbitVersion) {
     assert_eq!(relay.state().await.as_deref(), Some("blocked"));
 
     rabbit.delete_policy(WELL);
-    tokio::time::sleep(std::time::Duration::from_secs(15)).await;
-    relay.wait_state("streaming").await;
     RabbitReader::new(&rabbit, &[WELL]).await.read_count(1).await;
+    relay.wait_state("streaming").await;
 }
 
 struct Queues {
