@@ -70,8 +70,9 @@ impl<'a> Handover<'a> {
                     let message = format!(
                         "`{slot}` also reads table `{name}`, which this configuration lacks"
                     );
-                    return Err(Failure::fixable(message)
-                        .fix("add it, or stop tracking its unpublished rows: `pgoutbox init --prune`"));
+                    return Err(Failure::fixable(message).fix(
+                        "add it, or stop tracking its unpublished rows: `pgoutbox init --prune`",
+                    ));
                 }
             }
         }
