@@ -86,14 +86,7 @@ impl Preflight {
             return Ok(());
         }
         let source = &context.config.source;
-        let members = shards::verify(context.session, source).await;
-        let members = members.and_then(|members| match members.get(source.sharding.own) {
-            None if source.sharding.is_split() && source.slot.is_some() => {
-                Err(shards::no_state(source))
-            }
-            _ => Ok(members),
-        });
-        match members {
+        match shards::verify_member(context.session, source).await {
             Ok(members) => self.members = members,
             Err(failure) => {
                 self.findings.push(Finding::from_failure("shards", &failure));

@@ -45,6 +45,19 @@ pub async fn verify(session: &SqlSession, source: &SourceConfig) -> Result<Membe
     Ok(members)
 }
 
+/// Like [`verify`], for a relay that is about to run: a shard must also have its state.
+pub async fn verify_member(
+    session: &SqlSession,
+    source: &SourceConfig,
+) -> Result<Members, Failure> {
+    let members = verify(session, source).await?;
+    let needs_state = source.sharding.is_split() && source.slot.is_some();
+    if needs_state && members.get(source.sharding.own).is_none() {
+        return Err(no_state(source));
+    }
+    Ok(members)
+}
+
 /// Fails unless the configured count is the stored one, or that of a pending reshard.
 pub async fn verify_count(session: &SqlSession, source: &SourceConfig) -> Result<Members, Failure> {
     let Some(set) = &source.sharding.set else { return Ok(Members::default()) };

@@ -9,13 +9,14 @@ use tracing::{debug, info, warn};
 use super::Postgres;
 use super::source::PostgresSource;
 use super::standby::SLOT_ACTIVE;
-use crate::config::Config;
+use crate::config::{Config, SourceConfig};
 use crate::outbox::Position;
 use crate::postgres::client::{self, SqlSession};
 use crate::postgres::poll::RowMarker;
 use crate::postgres::preflight::Preflight;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::{Identity, slot};
+use crate::postgres::shards;
 use crate::postgres::store::state::Action;
 use crate::postgres::store::{self, Owner, StateFormat, View};
 use crate::postgres::table::{Catalog, Digests};
@@ -90,7 +91,8 @@ impl Postgres {
             report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn).unwrap_or_default(),
         );
         if let Some(slot) = &config.source.slot {
-            note_slot(&session, slot, report, confirmed, wal.server().timeline).await?;
+            note_slot(&session, &config.source, slot, report, confirmed, wal.server().timeline)
+                .await?;
         }
         let confirmed = Position::from(confirmed).max(wal.start);
         let owned = match config.source.slot.is_some() && format != StateFormat::V0 {
@@ -183,6 +185,7 @@ impl Postgres {
 /// Creates the row of a slot that has none, and records a new timeline.
 async fn note_slot(
     session: &SqlSession,
+    source: &SourceConfig,
     slot: &str,
     report: &Preflight,
     position: Lsn,
@@ -190,6 +193,8 @@ async fn note_slot(
 ) -> Result<(), Failure> {
     match report.view.as_ref().map(|view| &view.stored) {
         None => {
+            // A handover may have deleted the state after the preflight checked the set.
+            shards::verify_member(session, source).await?;
             info!(slot, %position, "adopting a slot that pgoutbox did not create");
             store::create_relay(session, slot, position, false).await?;
         }

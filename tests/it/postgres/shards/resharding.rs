@@ -10,6 +10,7 @@ on_postgres!(
     a_pending_reshard_can_be_cancelled,
     the_new_set_stands_by_until_the_old_one_has_caught_up,
     a_table_polled_by_status_column_is_resharded,
+    a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot,
 );
 
 async fn a_dry_run_changes_nothing(server: Server) {
@@ -114,6 +115,34 @@ async fn a_table_polled_by_status_column_is_resharded(server: Server) {
     scene.assert_delivered(&load.stop().await);
     let marked = "SELECT 1 FROM outbox HAVING bool_and(processed_at IS NOT NULL)";
     wait_until("every row to be marked", async || sql.value(marked).await).await;
+}
+
+async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(server: Server) {
+    let scene = Scene::new(server, "wal").await;
+    let (old, name) = (scene.init(1), scene.slot(0, 1));
+    scene.insert(1, 2, 1).await;
+    leave_pending(&scene, &scene.set(2)).await;
+    let mut relay = old.streaming().await.remove(0);
+    // The lock stops the relay after it has checked the shard count, and before it reads its state.
+    let handover = scene.database.connect().await;
+    handover.run("BEGIN; LOCK pg_publication_rel").await;
+    let end = format!(
+        "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '{name}'"
+    );
+    scene.database.sql().run(&end).await;
+    let is_waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
+                      AND application_name = 'pgoutbox check' AND wait_event_type = 'Lock'";
+    wait_until("the preflight", async || scene.database.sql().value(is_waiting).await).await;
+    let switch = format!(
+        "DELETE FROM pgoutbox.relay WHERE slot IN ('{name}', '{name}/state');
+         UPDATE pgoutbox.relay SET resend = jsonb_set(resend, '{{shard,is_pending}}', 'false')
+         WHERE slot LIKE '%/state';
+         COMMIT"
+    );
+    handover.run(&switch).await;
+
+    relay.wait_for_log(&["is relayed by 2 shards"]).await;
+    assert!(!scene.objects().await.contains(&format!("state {name}")), "{}", relay.whole_log());
 }
 
 /// Kills `reshard` while it waits for the old set, which must be stopped and in WAL mode.
