@@ -8,6 +8,7 @@
 
 pub mod yaml;
 mod properties;
+mod summary;
 mod connector;
 mod reference;
 mod needless;
@@ -31,12 +32,25 @@ use crate::config::ConfigError;
 use connector::DebeziumConnector;
 use event_router::EventRouter;
 use source::Slot;
+use summary::Summary;
 use yaml::Mapping;
+
+/// The result of an import.
+#[derive(Debug)]
+pub(crate) struct Imported {
+    /// The configuration.
+    pub(crate) yaml: String,
+    /// For standard error.
+    pub(crate) summary: Summary,
+}
 
 /// The YAML for `text`: a connector as Kafka Connect's REST API or Strimzi has it, or Debezium Server's
 /// `application.properties`. `file` is where it came from, for errors.
-pub(crate) fn debezium(text: &str, file: Option<&Path>) -> Result<String, ConfigError> {
-    let written = DebeziumConnector::parse(text).and_then(|connector| configuration(&connector));
+pub(crate) fn debezium(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError> {
+    let written = DebeziumConnector::parse(text).and_then(|connector| {
+        let yaml = configuration(&connector)?;
+        Ok(Imported { yaml, summary: connector.summary() })
+    });
     written.map_err(|error| error.in_file(file))
 }
 

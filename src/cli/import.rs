@@ -39,8 +39,9 @@ enum OtherRelay {
 pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
     let OtherRelay::Debezium { file } = arguments.from;
     let file = (file != Path::new("-")).then_some(file);
-    let yaml = import::debezium(&read(file.as_deref())?, file.as_deref())?;
-    io::stdout().write_all(yaml.as_bytes()).map_err(unwritable)?;
+    let imported = import::debezium(&read(file.as_deref())?, file.as_deref())?;
+    io::stdout().write_all(imported.yaml.as_bytes()).map_err(unwritable)?;
+    write!(io::stderr(), "{}", imported.summary).map_err(unwritable)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,10 +1,11 @@
 //! A connector's options, whatever form its file has.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use serde::de::IgnoredAny;
 
 use super::properties;
+use super::summary::Summary;
 use crate::config::{ConfigError, Location, Scalar, scalars};
 
 /// Where the options are in a file: Strimzi's KafkaConnector, a connector with its name, Debezium Server,
@@ -50,6 +51,7 @@ impl Setting {
 #[derive(Debug)]
 pub(super) struct DebeziumConnector {
     settings: Vec<Setting>,
+    summary: RefCell<Summary>,
 }
 
 impl DebeziumConnector {
@@ -67,7 +69,22 @@ impl DebeziumConnector {
             return Err(ConfigError::invalid(Location { line: 1, column: 1 }, message));
         };
         let settings = scalars.into_iter().filter_map(|scalar| setting(scalar, place)).collect();
-        Ok(Self { settings })
+        Ok(Self { settings, summary: RefCell::default() })
+    }
+
+    /// Records an assumption that the import made, as full sentences.
+    pub(super) fn assume(&self, text: String) {
+        self.summary.borrow_mut().assume(text);
+    }
+
+    /// Records something that consumers will see differently, as full sentences.
+    pub(super) fn differs(&self, text: String) {
+        self.summary.borrow_mut().differs(text);
+    }
+
+    /// The assumptions and differences recorded so far.
+    pub(super) fn summary(&self) -> Summary {
+        self.summary.borrow().clone()
     }
 
     /// The option, unless it is missing or empty; it counts as read from now on.

@@ -7,7 +7,7 @@ use crate::config::scalars;
 
 pub fn debezium(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
-    let Ok(written) = import(text, None) else { return };
+    let Ok(written) = import(text, None).map(|it| it.yaml) else { return };
     scalars(&written).unwrap_or_else(|error| panic!("{error}:\n{written}"));
     let connector = DebeziumConnector::parse(text).expect("what was read before");
     let password = connector.get("database.password").map_or("", |setting| &setting.value);

@@ -13,7 +13,7 @@ fn folder() -> PathBuf {
 /// The configuration that is made of an example.
 fn imported(name: &str) -> String {
     let text = fs::read_to_string(folder().join(name)).unwrap();
-    debezium(&text, Some(Path::new(name))).unwrap()
+    debezium(&text, Some(Path::new(name))).unwrap().yaml
 }
 
 /// What each example shows.
@@ -75,7 +75,7 @@ fn a_connector_becomes_its_twin() {
     for entry in fs::read_dir(folder.join("debezium")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
-        let yaml = debezium(&fs::read_to_string(&path).unwrap(), Some(&path)).unwrap();
+        let yaml = debezium(&fs::read_to_string(&path).unwrap(), Some(&path)).unwrap().yaml;
         let imported = Config::parse(&yaml, None, &env).map_err(|error| error.to_string());
         let file = folder.join(name).with_extension("yaml");
         let twin = fs::read_to_string(&file).unwrap();
@@ -102,7 +102,7 @@ fn with(options: &[(&str, &str)]) -> Result<String, String> {
     let lines: Vec<String> =
         all.iter().map(|(name, value)| format!("  {name:?}: {value:?}")).collect();
     let text = format!("{{\n{}\n}}\n", lines.join(",\n"));
-    debezium(&text, Some(Path::new("c.json"))).map_err(|error| error.to_string())
+    debezium(&text, Some(Path::new("c.json"))).map(|it| it.yaml).map_err(|error| error.to_string())
 }
 
 #[test]
