@@ -39,6 +39,7 @@ mod table;
 mod table_pattern;
 mod target;
 mod template;
+pub(crate) mod text;
 mod tls;
 mod yaml;
 #[cfg(feature = "internals")]
@@ -148,7 +149,7 @@ impl Config {
 
     /// Reads `path`, with the process's environment. Fails at the first thing that is wrong.
     pub fn load(path: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|error| {
+        let text = text::read(path).map_err(|error| {
             let message = format!("cannot be read: {error}");
             ConfigError::invalid(Location::default(), message).in_file(Some(path))
         })?;
@@ -166,7 +167,7 @@ impl Config {
         file: Option<PathBuf>,
         env: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
-        let mut config = Self::parse_with(text, file, env, &|path| std::fs::read_to_string(path))?;
+        let mut config = Self::parse_with(text, file, env, &text::read_verbatim)?;
         let files: Vec<PathBuf> = config.sinks.iter().flat_map(|(_, sink)| sink.files()).collect();
         for path in files {
             // If it cannot be read, the connection will say so.

@@ -3,7 +3,7 @@
 //! A scalar is expanded once, after the file has been parsed: what goes in is text, cannot add keys,
 //! and is not expanded again. So a secret may hold anything, `${` too.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -11,6 +11,9 @@ use super::field::Field;
 use super::show::Notes;
 use super::template::placeholder;
 use super::{ConfigError, InputFile, TemplatePart};
+
+/// The most bytes that variables and files may add to one configuration.
+const MAX_EXPANDED: usize = 64 << 20;
 
 /// Where expansions come from.
 pub(super) struct Expander<'a> {
@@ -23,6 +26,8 @@ pub(super) struct Expander<'a> {
     pub(super) inputs: RefCell<Vec<InputFile>>,
     /// What was learnt about the values that were read.
     pub(super) notes: Notes,
+    /// Bytes that variables and files have added so far.
+    expanded: Cell<usize>,
 }
 
 impl<'a> Expander<'a> {
@@ -31,7 +36,14 @@ impl<'a> Expander<'a> {
         read: &'a dyn Fn(&Path) -> io::Result<String>,
         base: PathBuf,
     ) -> Self {
-        Self { env, read, base, inputs: RefCell::default(), notes: Notes::default() }
+        Self {
+            env,
+            read,
+            base,
+            inputs: RefCell::default(),
+            notes: Notes::default(),
+            expanded: Cell::new(0),
+        }
     }
 
     /// `text` with the environment put in, to be shown. A file's content is taken for a secret and stays out,
@@ -100,15 +112,28 @@ impl<'a> Expander<'a> {
                 .ok_or_else(|| wrong("`${` has no closing `}`".to_owned()))?;
             rest = tail;
             if let Some(variable) = inner.strip_prefix("env:") {
-                push_literal(&mut parts, &self.variable(variable).map_err(wrong)?);
+                push_literal(&mut parts, &self.counted(self.variable(variable)).map_err(wrong)?);
             } else if let Some(path) = inner.strip_prefix("file:") {
-                push_literal(&mut parts, &self.file(path).map_err(wrong)?);
+                push_literal(&mut parts, &self.counted(self.file(path)).map_err(wrong)?);
             } else {
                 parts.push(placeholder(inner).map_err(wrong)?);
             }
         }
         push_literal(&mut parts, rest);
         Ok(parts)
+    }
+
+    /// The expansion, unless it exceeds what is left of [`MAX_EXPANDED`].
+    fn counted(&self, expansion: Result<String, String>) -> Result<String, String> {
+        let text = expansion?;
+        self.expanded.set(self.expanded.get().saturating_add(text.len()));
+        if self.expanded.get() > MAX_EXPANDED {
+            return Err(format!(
+                "variables and files expand to more than {} MiB",
+                MAX_EXPANDED >> 20
+            ));
+        }
+        Ok(text)
     }
 
     /// `NAME` or `NAME:-default`; as in a shell, the default also replaces an empty variable.

@@ -191,7 +191,7 @@ fn anchors_within_anchors_end_before_memory_does() {
     let anchors: String = (0..200).map(|depth| format!("&a{depth} [")).collect();
     let text = format!("{anchors}{}{}", "x, ".repeat(1000), "]".repeat(200));
     let error = parse(&text).unwrap_err();
-    assert!(error.ends_with("the file has more than 100000 values"), "{error}");
+    assert!(error.ends_with("expand to more than 32 MiB"), "{error}");
 }
 
 #[test]

@@ -18,6 +18,10 @@ use super::{ConfigError, Location};
 /// enough to stop a file made of aliases of aliases.
 const MAX_VALUES: usize = 100_000;
 
+/// The most bytes of text in the tree, counting aliases each time. The path of each value counts too, since it
+/// repeats the keys above it.
+const MAX_BYTES: usize = 32 << 20;
+
 /// Reads one document.
 pub(super) fn parse<'a>(
     text: &'a str,
@@ -25,7 +29,7 @@ pub(super) fn parse<'a>(
 ) -> Result<Field<'a>, ConfigError> {
     let options = granit_parser::options! { emit_comments: false };
     let parser = Parser::new_from_str_with_options(text, options);
-    Builder { text, expander, parser, anchors: HashMap::new(), count: 0 }.document()
+    Builder { text, expander, parser, anchors: HashMap::new(), total: Size::default() }.document()
 }
 
 struct Builder<'a> {
@@ -33,7 +37,7 @@ struct Builder<'a> {
     expander: &'a Expander<'a>,
     parser: Parser<'a, StrInput<'a>>,
     anchors: HashMap<usize, Field<'a>>,
-    count: usize,
+    total: Size,
 }
 
 impl<'a> Builder<'a> {
@@ -66,7 +70,7 @@ impl<'a> Builder<'a> {
         path: String,
         key: Option<Location>,
     ) -> Result<Field<'a>, ConfigError> {
-        self.count(1, span)?;
+        self.total.add(Size { values: 1, bytes: path.len() }, span)?;
         if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema()) {
             let message = format!("unsupported YAML tag `{}`", tag.original());
             let tag_start = span.tag_start.unwrap_or(span.start);
@@ -75,14 +79,16 @@ impl<'a> Builder<'a> {
         let anchor = event.anchor_id();
         let yaml = match event {
             Event::Alias(id) => {
-                let Some(mut field) = self.anchors.get(&id).cloned() else {
+                let Some(anchored) = self.anchors.get(&id) else {
                     return Err(wrong(span, "recursive YAML alias"));
                 };
-                self.count(size(&field), span)?;
+                self.total.add(Size::of(anchored, path.len()), span)?;
+                let mut field = anchored.clone();
                 field.set_path(path);
                 return Ok(Field { key_location: key.unwrap_or(field.location), ..field });
             }
             Event::Scalar(text, style, _, tag) => {
+                self.total.add(Size { values: 0, bytes: text.len() }, span)?;
                 let plain = style == ScalarStyle::Plain && tag.is_none();
                 match &*text {
                     "" | "~" | "null" | "Null" | "NULL" if plain => Yaml::Null,
@@ -97,7 +103,7 @@ impl<'a> Builder<'a> {
         let field = Field { path, key_location: key.unwrap_or(location), location, yaml, expander };
         if let Some(anchor) = anchor {
             // It is kept a second time, with all that is in it.
-            self.count(size(&field), span)?;
+            self.total.add(Size::of(&field, 0), span)?;
             self.anchors.insert(anchor, field.clone());
         }
         Ok(field)
@@ -135,14 +141,6 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn count(&mut self, more: usize, span: &Span) -> Result<(), ConfigError> {
-        self.count = self.count.saturating_add(more);
-        match self.count {
-            ..=MAX_VALUES => Ok(()),
-            _ => Err(wrong(span, format!("the file has more than {MAX_VALUES} values"))),
-        }
-    }
-
     /// Where `text` begins, if it stands in the file as it is, on one line.
     fn verbatim(&self, text: &str, span: &Span) -> Option<Location> {
         let source = self.text.get(span.start.byte_offset()?..)?;
@@ -164,12 +162,44 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// The number of values in `field`, itself included.
-fn size(field: &Field<'_>) -> usize {
-    match &field.yaml {
-        Yaml::Null | Yaml::Scalar { .. } => 1,
-        Yaml::List(items) => 1 + items.iter().map(size).sum::<usize>(),
-        Yaml::Map(entries) => 1 + entries.iter().map(|(_, value)| size(value)).sum::<usize>(),
+/// What a tree of fields holds in memory.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    values: usize,
+    bytes: usize,
+}
+
+impl Size {
+    /// The size of a copy of `field` whose paths are up to `prefix` bytes longer.
+    fn of(field: &Field<'_>, prefix: usize) -> Self {
+        let own = Self { values: 1, bytes: field.path.len().saturating_add(prefix) };
+        let with = |size: Self, inner| size.plus(Self::of(inner, prefix));
+        match &field.yaml {
+            Yaml::Null => own,
+            Yaml::Scalar { text, .. } => own.plus(Self { values: 0, bytes: text.len() }),
+            Yaml::List(items) => items.iter().fold(own, with),
+            Yaml::Map(entries) => entries.iter().map(|(_, value)| value).fold(own, with),
+        }
+    }
+
+    fn plus(self, more: Self) -> Self {
+        let values = self.values.saturating_add(more.values);
+        Self { values, bytes: self.bytes.saturating_add(more.bytes) }
+    }
+
+    /// Fails at `span` if the sum exceeds a limit.
+    fn add(&mut self, more: Self, span: &Span) -> Result<(), ConfigError> {
+        *self = self.plus(more);
+        if self.values > MAX_VALUES {
+            return Err(wrong(span, format!("the file has more than {MAX_VALUES} values")));
+        }
+        if self.bytes > MAX_BYTES {
+            let limit = MAX_BYTES >> 20;
+            let message =
+                format!("the file's aliases and nested keys expand to more than {limit} MiB");
+            return Err(wrong(span, message));
+        }
+        Ok(())
     }
 }
 
@@ -182,5 +212,43 @@ fn location(marker: &Marker) -> Location {
     Location {
         line: u32::try_from(marker.line()).unwrap_or(u32::MAX),
         column: u32::try_from(marker.col()).map_or(u32::MAX, |column| column.saturating_add(1)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::Config;
+
+    fn error(text: &str) -> String {
+        Config::parse(text, None, &|name| (name == "X").then(|| "x".repeat(100_000)))
+            .unwrap_err()
+            .to_string()
+    }
+
+    #[test]
+    fn expansion_is_limited_in_bytes() {
+        let (long, aliases) = ("x".repeat(100_000), "*a,".repeat(1000));
+        for text in [
+            format!("a: &a {long}\nb: [{aliases}]"),
+            format!("a: &a\n  ? {long}\n  : 1\nb: [{aliases}]"),
+            format!("? {long}\n: [{}]", "1,".repeat(1000)),
+            format!("a: &a [{}]\n? {long}\n: *a", "1,".repeat(1000)),
+        ] {
+            assert!(error(&text).ends_with("expand to more than 32 MiB"));
+        }
+        let variables = format!("source: {{postgres: {{url: '{}'}}}}", "${env:X}".repeat(1000));
+        assert!(error(&variables).ends_with("expand to more than 64 MiB"));
+    }
+
+    #[test]
+    fn thousands_of_routes_and_tables_are_within_the_limits() {
+        let mut text = "source:\n  postgres:\n    url: x\n    tables:\n".to_owned();
+        text.extend((0..1000).map(|n| format!("      - table: tenant_{n}.outbox\n")));
+        text.push_str("routes:\n  - match: {event_type: first}\n    headers: &headers\n");
+        text.extend((0..10).map(|n| format!("      header-{n}: {}\n", "x".repeat(200))));
+        let route =
+            |n| format!("  - {{match: {{event_type: e{n}}}, topic: t{n}, headers: *headers}}\n");
+        text.extend((1..2000).map(route));
+        assert_eq!(Config::parse(&text, None, &|_| None).unwrap().routes.len(), 2000);
     }
 }
