@@ -83,6 +83,8 @@ mod delay;
 mod drain;
 #[path = "relay/load.rs"]
 mod load;
+#[path = "relay/many_tables.rs"]
+mod many_tables;
 #[path = "relay/memory.rs"]
 mod memory;
 #[path = "relay/parked_key.rs"]
@@ -149,6 +151,7 @@ fn main() {
         backfill::all(&bench, &mut report).await;
         polling::all(&bench, &mut report).await;
         tenants::all(&bench, &mut report).await;
+        many_tables::all(&bench, &mut report).await;
         memory::all(&bench, &mut report).await;
         rabbitmq::all(&bench, &mut report).await;
         parking::all(&bench, &mut report).await;

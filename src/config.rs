@@ -13,6 +13,7 @@ mod cassandra;
 mod cloudevents;
 mod command;
 mod condition;
+mod converters;
 mod create;
 mod error;
 mod expand;
@@ -71,6 +72,7 @@ pub use cassandra::ReadConsistency;
 pub use cloudevents::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
 pub use command::SecretCommand;
 pub use condition::{Condition, MatchConfig};
+pub use converters::{Converter, ConvertersConfig, Decimals, Expansion, TimePrecision, TypeModes};
 pub use create::{CreateExchanges, CreateTopics};
 pub use error::ConfigError;
 pub(crate) use error::{did_you_mean, nearest};
@@ -295,6 +297,8 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         source,
         sinks,
     };
+    config.source.needs_declarations =
+        config.routes.iter().any(|route| route.message.converters.is_used());
     config.move_port(0);
     config.alerts.rules.retain(|rule| rule.metric.applies(is_cassandra));
     Ok(Config { shown: show::show(root), ..config })

@@ -10,6 +10,7 @@ mod place;
 mod position;
 mod created;
 mod shape;
+mod declaration;
 mod tuple;
 mod logical;
 pub mod pairs;
@@ -20,6 +21,7 @@ use bytes::Bytes;
 
 pub use change::{Column, LogicalMessage, Transaction};
 pub use created::micros as time_micros;
+pub use declaration::Declaration;
 pub use logical::{LogicalMessages, fixed_shape};
 pub use place::Place;
 pub use position::Position;
@@ -68,12 +70,14 @@ impl Role {
 }
 
 /// Where a role's value comes from in one table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RoleSource {
     /// The column at this index of the shape.
     Column(usize),
     /// A value from the configuration that stands in for a missing column.
     Literal(Bytes),
+    /// The configuration says that there is none.
+    Null,
     Missing,
 }
 
@@ -90,6 +94,8 @@ pub struct Shape {
     pub roles: [RoleSource; 5],
     /// The column that says when a row was written.
     pub created_at: Option<usize>,
+    /// One for each column, or none if the catalog was not consulted.
+    pub declarations: Vec<Declaration>,
 }
 
 impl Shape {
@@ -132,7 +138,7 @@ impl OutboxEvent {
     pub fn text(&self, role: Role) -> Option<&[u8]> {
         match self.shape.role(role) {
             RoleSource::Literal(text) => Some(text),
-            RoleSource::Missing => None,
+            RoleSource::Null | RoleSource::Missing => None,
             RoleSource::Column(index) => match self.tuple.value(*index)? {
                 Value::Text(text) => Some(text),
                 Value::Null | Value::Unchanged | Value::Omitted(_) => None,
@@ -166,6 +172,8 @@ pub mod types {
     /// `char(n)`.
     pub const BPCHAR: u32 = 1042;
     pub const VARCHAR: u32 = 1043;
+    pub const DATE: u32 = 1082;
+    pub const TIME: u32 = 1083;
     pub const TIMESTAMP: u32 = 1114;
     pub const TIMESTAMPTZ: u32 = 1184;
     pub const NUMERIC: u32 = 1700;
@@ -184,6 +192,11 @@ pub mod types {
             "float4" => Some(FLOAT4),
             "float8" => Some(FLOAT8),
             "bpchar" => Some(BPCHAR),
+            "text" => Some(TEXT),
+            "varchar" => Some(VARCHAR),
+            "uuid" => Some(UUID),
+            "date" => Some(DATE),
+            "time" => Some(TIME),
             "timestamp" => Some(TIMESTAMP),
             "timestamptz" => Some(TIMESTAMPTZ),
             "numeric" => Some(NUMERIC),

@@ -4,7 +4,7 @@
 //! and its transaction alone.
 //!
 //! ```text
-//!  RouteConfig ── bind, once for each shape of row ──▶ Route
+//!  RouteConfig ── bind, once for each table layout ──▶ Route
 //!                                                        │ one walk over the row
 //!                          OutboxEvent ──────────────────▼──▶ RoutedEvent
 //! ```
@@ -13,11 +13,13 @@
 //! costs counted references into the row and no allocation.
 
 mod cloudevents;
+mod connect;
 mod event;
 mod filter;
 mod json;
 mod message;
-mod members;
+mod headers_from;
+mod member;
 mod obstacle;
 mod ordering;
 mod route;
@@ -36,6 +38,6 @@ mod tests;
 pub use dead_letter::TARGET;
 pub use event::{CONTENT_TYPE, Content, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex};
 pub use obstacle::UNMATCHED;
-pub use ordering::{KeyColumns, ordering_hash};
+pub use ordering::{KeyColumns, KeyPart, ordering_hash};
 pub use resent::{RESENT, ResendTarget};
 pub use router::{EventPlace, Placed, Routed, Router, Undeliverable};

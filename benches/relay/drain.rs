@@ -35,7 +35,7 @@ pub(crate) enum Place {
 pub(crate) struct Run {
     pub(crate) rows_a_second: f64,
     /// CPU seconds of the reader, of its connection to the server, of the broker.
-    cpu: [f64; 3],
+    pub(crate) cpu: [f64; 3],
     pub(crate) peak_memory: f64,
 }
 

@@ -1,13 +1,14 @@
-//! What a route's messages hold besides key and headers: `timestamp`, `partition`, `value`,
-//! `empty_payload` and `cloudevents`.
+//! What a route's messages hold besides key and headers: `timestamp`, `partition`, `payload`, `value`,
+//! `empty_payload`, `cloudevents` and `converters`.
 
 use super::cloudevents::{self, CloudEventsConfig, CloudEventsMode};
+use super::converters::{self, ConvertersConfig};
 use super::field::{Field, Fields};
-use super::{ConfigError, SinkConfig, TemplateText};
+use super::{ConfigError, SinkConfig, TemplatePart, TemplateText};
 
 /// The keys of a route that are read here.
-pub(super) const KEYS: [&str; 5] =
-    ["timestamp", "partition", "value", "empty_payload", "cloudevents"];
+pub(super) const KEYS: [&str; 7] =
+    ["timestamp", "partition", "payload", "value", "empty_payload", "cloudevents", "converters"];
 
 /// By default the payload as it is, with the time of its commit.
 #[derive(Clone, Debug, Default)]
@@ -15,11 +16,14 @@ pub struct MessageConfig {
     pub timestamp: TimestampConfig,
     /// Kafka: the column that has the partition.
     pub partition: Option<TemplateText>,
+    /// One placeholder that replaces the payload column.
+    pub payload: Option<TemplateText>,
     /// What is sent in place of the payload.
     pub value: Option<JsonConfig>,
     /// There is no value where the payload is NULL or blank.
     pub makes_tombstones: bool,
     pub cloudevents: Option<CloudEventsConfig>,
+    pub converters: ConvertersConfig,
 }
 
 /// Where a message's time comes from.
@@ -59,6 +63,7 @@ impl MessageConfig {
     /// Every template in it.
     pub(super) fn templates(&self) -> Vec<&TemplateText> {
         let mut templates: Vec<&TemplateText> = self.partition.iter().collect();
+        templates.extend(self.payload.iter().chain(&self.converters.schema_name));
         if let TimestampConfig::Column { column, .. } = &self.timestamp {
             templates.push(column);
         }
@@ -83,13 +88,32 @@ pub(super) fn message(
     sink: &SinkConfig,
 ) -> Result<MessageConfig, ConfigError> {
     let empty = [("keep", false), ("tombstone", true)];
-    Ok(MessageConfig {
+    let message = MessageConfig {
+        payload: fields.read("payload", payload)?,
+        converters: fields.read("converters", converters::converters)?.unwrap_or_default(),
         timestamp: fields.read_or("timestamp", "commit", timestamp)?,
         partition: fields.read("partition", Field::column)?,
         value: fields.read("value", json)?,
         makes_tombstones: fields.read_or("empty_payload", "keep", |field| field.choice(&empty))?,
         cloudevents: fields.read("cloudevents", |field| cloudevents::cloudevents(field, sink))?,
-    })
+    };
+    if message.payload.is_some() && message.value.is_some() {
+        let must = "cannot be combined with `value`: use its placeholder there";
+        return Err(fields.need("payload")?.invalid(must));
+    }
+    if message.is_structured() && message.converters.value.is_some() {
+        let must = "cannot have a `value` converter with `cloudevents: {mode: structured}`";
+        return Err(fields.need("converters")?.invalid(must));
+    }
+    Ok(message)
+}
+
+fn payload(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
+    let template = field.template()?;
+    match &*template.parts {
+        [TemplatePart::Placeholder(..)] => Ok(template),
+        _ => Err(field.invalid("must be one placeholder, as in `${content.body}`")),
+    }
 }
 
 fn timestamp(field: &Field<'_>) -> Result<TimestampConfig, ConfigError> {

@@ -68,6 +68,8 @@ pub struct SourceConfig {
     pub gather: Duration,
     /// `wal_sender_timeout` for our own session; `None` leaves the server's.
     pub wal_sender_timeout: Option<Duration>,
+    /// A route has converters, so shapes must carry their column declarations.
+    pub needs_declarations: bool,
 }
 
 /// Where events are read.
@@ -118,6 +120,7 @@ fn of_cassandra(fields: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
         messages: Vec::new(),
         gather: Duration::ZERO,
         wal_sender_timeout: None,
+        needs_declarations: false,
     })
 }
 
@@ -149,6 +152,7 @@ fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
     let publication = fields.read_or("publication", "pgoutbox", publication)?;
     let sharding = shard::of_postgres(&fields)?;
     let source = SourceConfig {
+        needs_declarations: false,
         sharding: Sharding { set: slot.clone(), publication: publication.clone(), ..sharding },
         cassandra: None,
         url: fields.need("url")?.filled_text().map(Secret::new)?,

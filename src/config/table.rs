@@ -106,6 +106,8 @@ pub enum ColumnConfig {
     Name(String),
     /// `{value: …}`: a constant in place of a column.
     Value(String),
+    /// `null`: the table has no such column, and the role is NULL.
+    Null,
 }
 
 impl Default for TableConfig {
@@ -214,6 +216,8 @@ pub(super) fn columns(field: &Field<'_>) -> Result<BTreeMap<String, ColumnConfig
                 return Err(column.invalid("must be a column, not a constant"));
             }
             ColumnConfig::Value(column.fields(&["value"])?.need("value")?.text()?)
+        } else if column.is_null() && !matches!(role, "id" | "payload") {
+            ColumnConfig::Null
         } else {
             ColumnConfig::Name(column.filled_text()?)
         };

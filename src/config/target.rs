@@ -8,7 +8,7 @@ use super::{ConfigError, Rename, SinkConfig, TemplateText};
 #[derive(Clone, Debug)]
 pub enum TargetConfig {
     /// Kafka, and the sinks that show what Kafka would get.
-    Topic { topic: TemplateText, key: TemplateText },
+    Topic { topic: TemplateText, key: Option<TemplateText> },
     /// RabbitMQ; the empty exchange is the default exchange.
     Exchange { exchange: TemplateText, routing_key: TemplateText },
     /// `drop: true`: nobody wants these events.
@@ -30,7 +30,9 @@ impl TargetConfig {
     /// Every template in it, and whether that decides where an event goes.
     pub(super) fn templates(&self) -> Vec<(&TemplateText, bool)> {
         match self {
-            Self::Topic { topic, key } => vec![(topic, true), (key, false)],
+            Self::Topic { topic, key } => {
+                [(topic, true)].into_iter().chain(key.iter().map(|key| (key, false))).collect()
+            }
             Self::Exchange { exchange, routing_key } => vec![(exchange, true), (routing_key, true)],
             Self::Nowhere => Vec::new(),
         }
@@ -49,7 +51,7 @@ pub(super) fn target(
             refuse(fields, &["exchange", "routing_key"], of, "`topic` and `key`")?;
             let topic = fields.read_or("topic", default, name)?;
             topic.check_topic()?;
-            let key = fields.read_or("key", "${aggregate_id}", Field::template)?;
+            let key = fields.read_or("key", "${aggregate_id}", key)?;
             Ok(TargetConfig::Topic { topic, key })
         }
         SinkConfig::RabbitMq(_) => {
@@ -97,6 +99,11 @@ fn exchange_target(
         return Err(fields.need("exchange")?.invalid(must));
     }
     Ok(TargetConfig::Exchange { exchange, routing_key })
+}
+
+/// `null` sends events without a key.
+fn key(field: &Field<'_>) -> Result<Option<TemplateText>, ConfigError> {
+    (!field.is_null()).then(|| field.template()).transpose()
 }
 
 /// A template, or what a regular expression makes of one.

@@ -75,6 +75,14 @@ impl Filter {
 }
 
 impl TemplateText {
+    /// `${name}`.
+    pub fn placeholder(name: &str) -> Self {
+        Self {
+            parts: vec![TemplatePart::Placeholder(name.to_owned(), Vec::new())],
+            ..Self::default()
+        }
+    }
+
     /// The text, if it is the same for every event.
     pub fn literal(&self) -> Option<String> {
         let parts = self.parts.iter().map(|part| match part {

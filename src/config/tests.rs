@@ -38,6 +38,7 @@ fn an_url_alone_is_a_whole_configuration() {
     let headers: Vec<&str> = route.headers.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(headers, ["id", "eventType"]);
     let TargetConfig::Topic { topic, key } = &route.target else { panic!("a topic") };
+    let key = key.as_ref().unwrap();
     assert_eq!((topic.parts.len(), key.parts.len()), (2, 1));
     assert_eq!(config.on_unmatched, OnUnmatched::Park);
     assert!(matches!(route.refused, Refused::Park));

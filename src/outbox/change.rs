@@ -23,7 +23,7 @@ impl Transaction {
 }
 
 /// One column of a table; its type is a `pg_type.oid`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Column {
     pub name: String,
     pub type_oid: u32,

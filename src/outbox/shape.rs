@@ -29,12 +29,13 @@ impl Shape {
                 RoleSource::Literal(Bytes::copy_from_slice(value.as_bytes()))
             }
             Some(ColumnConfig::Name(name)) => position(&columns, &[name]),
+            Some(ColumnConfig::Null) => RoleSource::Null,
             None => position(&columns, &role.default_columns()),
         };
         let roles = Role::ALL.map(source);
         let created_at = super::created::column(&columns);
         let (schema, table) = (config.schema.clone(), config.table.clone());
-        Self { schema, table, columns, roles, created_at }
+        Self { schema, table, columns, roles, created_at, declarations: Vec::new() }
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::event::{Headers, RouteIndex, RoutedEvent};
 use super::row::Row;
 use super::target::{Names, Target};
-use crate::config::TargetConfig;
+use crate::config::{ConvertersConfig, TargetConfig};
 use crate::primitives::failure::Failure;
 
 /// The header that says where a dead letter should have gone.
@@ -24,7 +24,7 @@ pub(super) fn dead_letter(
     attempts: u32,
 ) -> Option<RoutedEvent> {
     let row = Row::new(&event.event, &event.transaction);
-    let target = Target::bind(config, &event.event.shape)?;
+    let target = Target::bind(config, &ConvertersConfig::default(), &event.event.shape)?;
     let destination = target.destination(&row, names).ok()?;
     let told = [
         ("pgoutbox-reason", Some(failure.to_string())),

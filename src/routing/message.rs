@@ -3,12 +3,13 @@
 use bytes::Bytes;
 
 use super::cloudevents::{CloudEvents, Data};
+use super::connect::Encoder;
 use super::event::{Content, Headers};
 use super::json::Json;
 use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource};
 use super::time::Time;
-use crate::config::MessageConfig;
+use crate::config::{Converter, Filter, JsonConfig, MessageConfig, TemplateText};
 use crate::outbox::{Role, Shape, Transaction, types};
 
 /// A route's messages for rows of one shape.
@@ -17,8 +18,12 @@ pub(super) struct MessageParts {
     payload: ValueSource,
     /// What the payload is.
     content: Content,
+    /// The value is JSON, whatever the payload is.
+    is_json: bool,
     /// In place of the payload.
     value: Option<Json>,
+    /// Replaces both, if the value has a converter.
+    converted: Option<Encoder>,
     makes_tombstones: bool,
     time: Time,
     partition: Option<ValueSource>,
@@ -36,7 +41,15 @@ pub(super) struct Made {
 impl MessageParts {
     /// `headers` is how many the route has without those that are added here.
     pub(super) fn bind(config: &MessageConfig, shape: &Shape, headers: u8) -> Self {
-        let content = match ValueSource::of(Role::Payload.name(), shape) {
+        let column = || TemplateText::placeholder(Role::Payload.name());
+        let template = config.payload.clone().unwrap_or_else(column);
+        let payload = template.parts.first().map(|part| ValueSource::of_part(part, shape));
+        let payload = payload.unwrap_or(ValueSource::Null(Role::Payload));
+        let value = config.value.clone().unwrap_or(JsonConfig::Value(template));
+        let content = match &payload {
+            ValueSource::Filtered(_, filters) if filters.last() == Some(&Filter::Json) => {
+                Content::Json
+            }
             ValueSource::Column { type_oid: types::JSON | types::JSONB, .. } => Content::Json,
             ValueSource::Column { type_oid: types::BYTEA | types::BYTES, .. } => Content::Binary,
             _ => Content::Text,
@@ -45,8 +58,11 @@ impl MessageParts {
         let partition = partition.map(|part| ValueSource::of_part(part, shape));
         let cloudevents = config.cloudevents.as_ref();
         Self {
-            payload: ValueSource::payload(shape),
+            payload: payload.into_payload(),
             content,
+            is_json: config.value.is_some()
+                || config.converters.value.is_some_and(Converter::is_json),
+            converted: Encoder::bind_value(&value, &config.converters, shape),
             value: config.value.as_ref().map(|value| Json::bind(value, shape)),
             makes_tombstones: config.makes_tombstones,
             time: Time::bind(&config.timestamp, shape),
@@ -65,7 +81,7 @@ impl MessageParts {
     ) -> Result<Made, Obstacle> {
         let timestamp_micros = self.time.micros(row, transaction)?;
         let micros = timestamp_micros.unwrap_or(transaction.commit_time_micros);
-        let content = if self.value.is_some() { Content::Json } else { self.content };
+        let content = if self.is_json { Content::Json } else { self.content };
         if let Some(cloudevents) = &self.cloudevents {
             cloudevents.add_headers(row, micros, content, headers)?;
         }
@@ -80,6 +96,9 @@ impl MessageParts {
     fn value(&self, row: &Row<'_>, micros: i64) -> Result<Option<Bytes>, Obstacle> {
         if self.makes_tombstones && self.has_blank_payload(row)? {
             return Ok(None);
+        }
+        if let Some(converted) = &self.converted {
+            return converted.encode(row);
         }
         let json = match (&self.cloudevents, &self.value) {
             (Some(cloudevents), value) if cloudevents.is_structured() => {

@@ -34,6 +34,8 @@ pub(super) enum Obstacle {
     NotHex(String),
     /// A value that a filter, named second, cannot take.
     Unfiltered(String, &'static str),
+    /// A value that its Kafka Connect type cannot represent.
+    Unconverted(String),
     /// A column for `headers_from` with something else in it.
     NotHeaders(String),
     /// A text that should be JSON.
@@ -99,6 +101,11 @@ impl Obstacle {
                 Some(format!(
                     "remove `|{filter}` from `{column}` in the route, or route the event elsewhere"
                 )),
+            ),
+            Self::Unconverted(column) => (
+                "unconverted",
+                format!("`{column}` has a value that its Kafka Connect type cannot represent"),
+                Some(format!("send the column as text, with `${{{column}|text}}` in the route")),
             ),
             Self::NotHeaders(column) => (
                 "not_headers",

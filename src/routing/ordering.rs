@@ -32,7 +32,12 @@ impl Ordering {
     pub(super) fn new(shape: &Shape, order_by: &[String]) -> Self {
         let role = |role: Role, makes_key| {
             let source = Some(ValueSource::of(role.name(), shape));
-            (source.filter(|source| !matches!(source, ValueSource::Missing(_))), makes_key)
+            (
+                source.filter(|source| {
+                    !matches!(source, ValueSource::Missing(_) | ValueSource::Null(_))
+                }),
+                makes_key,
+            )
         };
         let column = |name: &String| (Some(ValueSource::of(name, shape)), true);
         let parts = match order_by {
@@ -60,16 +65,22 @@ impl Ordering {
     pub(super) fn columns(&self) -> KeyColumns {
         let (mut parts, mut needed) = (Vec::new(), Some(Vec::new()));
         for (source, makes_key) in &self.parts {
-            let column = source.as_ref().map(ValueSource::column);
-            parts.extend(column.flatten());
-            match column {
-                Some(Some(column)) if *makes_key => {
-                    needed.iter_mut().for_each(|it| it.push(column));
+            let part = match source {
+                None | Some(ValueSource::Null(_)) => continue,
+                Some(ValueSource::Column { index, .. }) => {
+                    KeyPart { column: *index, path: Vec::new() }
+                }
+                Some(ValueSource::JsonMember(index, path)) => {
+                    KeyPart { column: *index, path: path.clone() }
                 }
                 // A constant.
-                Some(None) if *makes_key => needed = None,
-                _ => {}
-            }
+                Some(_) => {
+                    needed = needed.filter(|_| !makes_key);
+                    continue;
+                }
+            };
+            needed.iter_mut().filter(|_| *makes_key).for_each(|it| it.push(part.clone()));
+            parts.push(part);
         }
         KeyColumns { parts, needed }
     }
@@ -86,12 +97,40 @@ impl Ordering {
     }
 }
 
-/// The columns that an ordering key is made from, by their indexes.
+/// The columns that an ordering key is made from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyColumns {
-    pub parts: Vec<usize>,
+    pub parts: Vec<KeyPart>,
     /// A row has no ordering key if all of these are NULL; `None` if every row has one.
-    pub needed: Option<Vec<usize>>,
+    pub needed: Option<Vec<KeyPart>>,
+}
+
+/// A column by its index, or the member at `path` of its JSON.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyPart {
+    pub column: usize,
+    pub path: Vec<String>,
+}
+
+impl KeyColumns {
+    /// A text for the column at `index` that gives a row the key whose parts are `values`.
+    pub fn value(&self, index: usize, values: &[Option<String>]) -> Option<String> {
+        let parts = self.parts.iter().zip(values).filter(|(part, _)| part.column == index);
+        let mut object = serde_json::Value::Null;
+        for (part, value) in parts {
+            if part.path.is_empty() {
+                return value.clone();
+            }
+            let member = part.path.iter().try_fold(&mut object, |parent, name| {
+                if parent.is_null() {
+                    *parent = serde_json::Map::new().into();
+                }
+                Some(parent.as_object_mut()?.entry(name).or_insert(serde_json::Value::Null))
+            });
+            *member? = value.clone().into();
+        }
+        (!object.is_null()).then(|| object.to_string())
+    }
 }
 
 /// [`RoutedEvent::ordering_key`](super::RoutedEvent::ordering_key) of events of this table whose ordering key has

@@ -6,14 +6,15 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::cloudevents::CloudEvents;
+use super::connect::Encoder;
 use super::message::MessageParts;
 use super::obstacle::Obstacle;
-use super::row::{Row, ValueSource, table_name};
+use super::row::{Row, ValueSource};
 use super::target::Target;
 use super::template::Template;
-use super::{Content, Headers, RouteIndex, SinkIndex, members};
-use crate::config::{Location, MatchConfig, RouteConfig};
-use crate::outbox::{Shape, types};
+use super::{Content, Headers, RouteIndex, SinkIndex, headers_from};
+use crate::config::{Filter, Location, MatchConfig, RouteConfig, TemplateText};
+use crate::outbox::{Role, Shape, types};
 
 #[derive(Debug)]
 pub(super) struct Route {
@@ -23,7 +24,9 @@ pub(super) struct Route {
     /// `None` where its events are dropped.
     pub(super) target: Option<Target>,
     header_names: Arc<[Box<str>]>,
-    headers: Vec<(u8, Template)>,
+    headers: Vec<Header>,
+    /// The event ID as its header has it.
+    pub(super) header_id: Encoder,
     headers_from: Option<ValueSource>,
     /// The indexes of the default headers, which a row's own pairs replace.
     defaults: Vec<u8>,
@@ -34,12 +37,18 @@ pub(super) struct Route {
     prefix: Bytes,
 }
 
+#[derive(Debug)]
+struct Header {
+    /// Index of its name.
+    index: u8,
+    value: Encoder,
+    /// Set for a trace context. The header is omitted if this is empty: tracing libraries take that for a broken context.
+    trace: Option<Template>,
+}
+
 impl Route {
-    /// `None` if it takes no event of the shape's table.
-    pub(super) fn bind(index: RouteIndex, config: &RouteConfig, shape: &Shape) -> Option<Self> {
-        if !config.takes_table(&table_name(shape)) {
-            return None;
-        }
+    /// `config` must accept the shape's table. The result does not depend on the table's name.
+    pub(super) fn bind(index: RouteIndex, config: &RouteConfig, shape: &Shape) -> Self {
         let conditions = config.matches.iter().filter(|condition| !condition.is_for_table());
         let conditions = conditions.map(|it| {
             let source = ValueSource::of(&it.column, shape);
@@ -51,22 +60,31 @@ impl Route {
             }
         });
         let headers = (0..=u8::MAX).zip(&config.headers);
-        let headers = headers.map(|(index, (_, text))| (index, Template::bind(text, shape)));
+        let converters = &config.message.converters;
+        let headers = headers.filter_map(|(index, (_, text))| {
+            // A row can be older than a column that only a header shows.
+            let template = Some(Template::bind(text, shape)).filter(|it| !it.lacks_a_column())?;
+            let trace = (template.last_filter() == Some(Filter::Traceparent)).then_some(template);
+            let value = Encoder::bind(text, converters.headers, converters, shape);
+            Some(Header { index, value, trace })
+        });
         let headers_from = config.headers_from.as_ref().and_then(|column| column.parts.first());
         let headers_from = headers_from.map(|part| ValueSource::of_part(part, shape));
+        let id = TemplateText::placeholder(Role::Id.name());
+        let id_converter = converters.headers.filter(|_| config.id_header() != Some("ce_id"));
         let own_headers = u8::try_from(config.headers.len()).unwrap_or(u8::MAX);
         let message = MessageParts::bind(&config.message, shape, own_headers);
         let names = config.headers.iter().map(|(name, _)| name.as_str().into());
         let more_names = message.cloudevents.iter().flat_map(CloudEvents::header_names);
-        Some(Self {
+        Self {
             index,
             conditions: conditions.collect(),
             // The configuration has no more sinks than a byte can number.
             sink: SinkIndex(u8::try_from(config.sink).unwrap_or(u8::MAX)),
-            target: Target::bind(&config.target, shape),
+            target: Target::bind(&config.target, converters, shape),
             header_names: names.chain(more_names).collect(),
-            // A row can be older than a column that only a header shows.
-            headers: headers.filter(|(_, header)| !header.lacks_a_column()).collect(),
+            headers: headers.collect(),
+            header_id: Encoder::bind(&id, id_converter, converters, shape),
             headers_from: headers_from.filter(|column| !column.is_missing()),
             defaults: (0..=u8::MAX)
                 .zip(&config.headers)
@@ -77,7 +95,7 @@ impl Route {
             source_headers: shape.column_of_type(types::SOURCE_HEADERS),
             message,
             prefix: config.schema.as_ref().map(|schema| schema.prefix.clone()).unwrap_or_default(),
-        })
+        }
     }
 
     /// Whether it takes `row`; the column `settled` is known to meet its conditions. A NULL meets none.
@@ -114,23 +132,23 @@ impl Route {
 
     pub(super) fn headers(&self, row: &Row<'_>) -> Result<Headers, Obstacle> {
         let mut values = SmallVec::new();
-        for (index, template) in &self.headers {
-            let value = template.share(row)?;
-            // Tracing libraries take an empty context for a broken one.
-            if template.is_trace() && value.as_ref().is_none_or(Bytes::is_empty) {
+        for Header { index, value, trace } in &self.headers {
+            if let Some(trace) = trace
+                && trace.share(row)?.as_ref().is_none_or(Bytes::is_empty)
+            {
                 continue;
             }
-            values.push((*index, value));
+            values.push((*index, value.encode(row)?));
         }
         let mut headers = Headers { names: Arc::clone(&self.header_names), values };
         if let Some(index) = self.source_headers {
-            members::add_pairs(row, index, &[], &mut headers)?;
+            headers_from::add_pairs(row, index, &[], &mut headers)?;
         }
         match &self.headers_from {
             Some(ValueSource::Column { index, type_oid: types::PAIRS }) => {
-                members::add_pairs(row, *index, &self.defaults, &mut headers)?;
+                headers_from::add_pairs(row, *index, &self.defaults, &mut headers)?;
             }
-            Some(column) => members::add(row, column, &mut headers)?,
+            Some(column) => headers_from::add(row, column, &mut headers)?,
             None => {}
         }
         Ok(headers)

@@ -1,5 +1,6 @@
 //! The routes, and what they make of an event.
 
+mod plans;
 mod placed;
 
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -9,13 +10,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::placed::{EventPlace, Placed};
+use self::plans::{Plan, Plans};
 use super::dead_letter::dead_letter;
 use super::event::{Destination, RouteIndex, RoutedEvent, SinkIndex};
 use super::message::Made;
 use super::obstacle::Obstacle;
-use super::ordering::{KeyColumns, Ordering};
+use super::ordering::KeyColumns;
 use super::route::Route;
-use super::routes::Routes;
 use super::row::{Row, ValueSource, subject, table_name};
 use super::target::Names;
 use super::time;
@@ -23,11 +24,8 @@ use crate::config::{
     ColumnConfig, Config, ConfigError, Location, OnUnmatched, Refused, RouteConfig, SourceConfig,
     TableConfig, TimestampConfig, did_you_mean, nearest,
 };
-use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, types};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
 use crate::primitives::failure::Failure;
-
-/// Shapes whose plan is kept: a table has a new one only when it is altered, or after a reconnect.
-const MAX_PLANS: usize = 64;
 
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly every one is the large one")]
@@ -77,19 +75,8 @@ pub struct Router {
     on_unmatched: OnUnmatched,
     /// For events that no route takes.
     unmatched: Refused,
-    plans: Vec<Plan>,
+    plans: Plans,
     names: Names,
-}
-
-/// All that is known of rows of one shape.
-#[derive(Debug)]
-struct Plan {
-    /// Held, so that no other shape can have its address.
-    shape: Arc<Shape>,
-    routes: Routes,
-    ordering: Ordering,
-    /// The [`types::DEFECT`] column.
-    defect: Option<usize>,
 }
 
 impl Router {
@@ -104,25 +91,23 @@ impl Router {
                 // What has no route although unmatched events are dropped could not be read: it may be wanted.
                 OnUnmatched::Park | OnUnmatched::Drop => Refused::Park,
             },
-            plans: Vec::new(),
+            plans: Plans::default(),
             names: Names::default(),
         }
     }
 
     pub fn route(&mut self, event: OutboxEvent, transaction: &Transaction) -> Routed {
-        let mut plan = self.take_plan(&event.shape);
+        let mut plan = self.plans.of(&event.shape, &self.routes, &self.source);
+        let (names, max_size) = (&mut self.names, self.source.max_event_size);
         let row = Row::new(&event, transaction);
-        let made = self.make(&mut plan, &row, *transaction);
+        let made = make(&mut plan, &row, self.on_unmatched, names);
         let made = match (made, row.omitted()) {
             (Ok(Continue(complete)), None) => Continue(complete),
             (Ok(Break(unwanted)), _) => Break(unwanted(event.clone())),
-            (Ok(Continue(_)) | Err(Obstacle::TooLarge { .. }), Some(too_large)) => {
-                Break(self.refuse(&mut plan, &row, &too_large, event.clone()))
-            }
-            (Err(obstacle), _) => Break(self.refuse(&mut plan, &row, &obstacle, event.clone())),
+            (Ok(Continue(_)) | Err(Obstacle::TooLarge { .. }), Some(obstacle))
+            | (Err(obstacle), _) => Break(refuse(&mut plan, &row, &obstacle, max_size, names)),
         };
         drop(row);
-        self.plans.push(plan);
         match made {
             Continue(complete) => Routed::Deliver(complete(event)),
             Break(other) => other,
@@ -161,115 +146,14 @@ impl Router {
         event: &OutboxEvent,
         transaction: &Transaction,
     ) -> Option<Vec<Option<Bytes>>> {
-        let plan = self.take_plan(&event.shape);
+        let plan = self.plans.of(&event.shape, &self.routes, &self.source);
         let parts = plan.ordering.parts(&Row::new(event, transaction)).unwrap_or_default();
-        self.plans.push(plan);
         if parts.is_none() && is_unread(&event.shape) { Some(Vec::new()) } else { parts }
     }
 
     /// Where the ordering key of rows of this shape is.
     pub fn key_columns(&mut self, shape: &Arc<Shape>) -> KeyColumns {
-        let plan = self.take_plan(shape);
-        let columns = plan.ordering.columns();
-        self.plans.push(plan);
-        columns
-    }
-
-    /// Everything but the event itself, which `row` borrows; or what an event comes to that nobody wants.
-    fn make(
-        &mut self,
-        plan: &mut Plan,
-        row: &Row<'_>,
-        transaction: Transaction,
-    ) -> Result<ControlFlow<Unwanted, impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, Obstacle>
-    {
-        // First, because a route could drop the row for lack of a value that cannot be read.
-        plan.defect.map_or(Ok(()), |index| row.check_defect(index))?;
-        // An event that nobody wants need not have anything.
-        let taker = match plan.routes.first(row) {
-            Ok(Some(Route { target: None, .. })) => return Ok(Break(Routed::Dropped)),
-            Ok(None) if self.on_unmatched == OnUnmatched::Drop => {
-                return Ok(Break(Routed::Unmatched));
-            }
-            Ok(taker) => taker.ok_or(Obstacle::NoRoute),
-            Err(obstacle) => Err(obstacle),
-        };
-        let Some(id) = row.id() else { return Err(row.omitted().unwrap_or(Obstacle::NoId)) };
-        if *plan.shape.role(Role::Payload) == RoleSource::Missing {
-            return Err(row.omitted().unwrap_or(Obstacle::NoPayload));
-        }
-        let route = taker?;
-        let Some(target) = &route.target else { return Ok(Break(Routed::Dropped)) };
-        let (index, sink) = (route.index, route.sink);
-        let destination = target.destination(row, &mut self.names)?;
-        let key = target.key(row)?;
-        let mut headers = route.headers(row)?;
-        let Made { value, content, timestamp_micros, partition } =
-            route.message.make(row, &transaction, &mut headers)?;
-        let (value, content) = route.framed(value, content);
-        let ordering_key = plan.ordering.of(row)?;
-        Ok(Continue(move |event| RoutedEvent {
-            id,
-            route: index,
-            sink,
-            destination,
-            key,
-            value,
-            content,
-            headers,
-            timestamp_micros,
-            partition,
-            event,
-            transaction,
-            ordering_key,
-        }))
-    }
-
-    fn refuse(
-        &mut self,
-        plan: &mut Plan,
-        row: &Row<'_>,
-        obstacle: &Obstacle,
-        event: OutboxEvent,
-    ) -> Routed {
-        let shape = &event.shape;
-        let (word, reason) = obstacle.explain(shape, self.source.max_event_size);
-        let ordering_key = plan.ordering.of(row).unwrap_or_default();
-        let route = plan.routes.first(row).ok().flatten();
-        let target = route.and_then(|route| route.target.as_ref());
-        let destination = target.and_then(|it| it.destination(row, &mut self.names).ok());
-        Routed::Undeliverable(Undeliverable {
-            id: String::from_utf8_lossy(&row.id().unwrap_or_default()).into_owned(),
-            reason,
-            word,
-            route: route.map(|route| route.index),
-            sink: route.map(|route| route.sink),
-            destination: destination.as_ref().map(Destination::name).unwrap_or_default().into(),
-            ordering_key,
-            is_unread: ordering_key.is_none() && is_unread(shape),
-            event,
-        })
-    }
-
-    /// The plan for rows of `shape`, which is put back after use.
-    fn take_plan(&mut self, shape: &Arc<Shape>) -> Plan {
-        // The plan that was put back last is the likeliest.
-        let known = self.plans.iter().rposition(|plan| Arc::ptr_eq(&plan.shape, shape));
-        if let Some(index) = known {
-            return self.plans.swap_remove(index);
-        }
-        if self.plans.len() >= MAX_PLANS {
-            self.plans.clear();
-        }
-        let order_by = self.table(shape).map_or(&[][..], |table| &table.order_by);
-        let routes = (0..u16::MAX).map(RouteIndex).zip(&self.routes);
-        let routes = routes.filter_map(|(index, route)| Route::bind(index, route, shape));
-        Plan {
-            shape: Arc::clone(shape),
-            routes: Routes::new(routes.collect()),
-            ordering: Ordering::new(shape, order_by),
-            defect: shape.column_of_type(types::DEFECT),
-        }
+        self.plans.of(shape, &self.routes, &self.source).ordering.columns()
     }
 
     /// The columns that events of the shape's table are made from: what a publication must publish.
@@ -289,7 +173,7 @@ impl Router {
         let roles = self.table(shape).into_iter().flat_map(|table| table.columns.values());
         let columns = roles.filter_map(|column| match column {
             ColumnConfig::Name(name) => Some((name.as_str(), Location::default())),
-            ColumnConfig::Value(_) => None,
+            ColumnConfig::Value(_) | ColumnConfig::Null => None,
         });
         let missing = columns.filter(|(name, _)| shape.column(name).is_none());
         let is_missing =
@@ -300,7 +184,18 @@ impl Router {
         };
         let known = shape.columns.iter().map(|column| column.name.as_str());
         let meant = did_you_mean(nearest(column, known));
-        let message = format!("{} has no column `{column}`{meant}", subject(shape));
+        let fix = match (column, location == Location::default()) {
+            ("aggregate_id", true) => {
+                ": map the key's column with `columns: {aggregate_id: NAME}`, or send events \
+                 without a key with `columns: {aggregate_id: null}`"
+            }
+            ("aggregate_type", true) => {
+                ": map its column with `columns: {aggregate_type: NAME}`, or name the destination \
+                 in a route"
+            }
+            _ => "",
+        };
+        let message = format!("{} has no column `{column}`{fix}{meant}", subject(shape));
         Err(ConfigError::invalid(location, message).in_file(self.file.as_deref()))
     }
 
@@ -340,6 +235,82 @@ impl Router {
     }
 }
 
+/// Everything but the event itself, which `row` borrows; or what an event comes to that nobody wants.
+fn make(
+    plan: &mut Plan<'_>,
+    row: &Row<'_>,
+    on_unmatched: OnUnmatched,
+    names: &mut Names,
+) -> Result<ControlFlow<Unwanted, impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, Obstacle> {
+    // First, because a route could drop the row for lack of a value that cannot be read.
+    plan.defect.map_or(Ok(()), |index| row.check_defect(index))?;
+    // An event that nobody wants need not have anything.
+    let taker = match plan.routes.first(row) {
+        Ok(Some(Route { target: None, .. })) => return Ok(Break(Routed::Dropped)),
+        Ok(None) if on_unmatched == OnUnmatched::Drop => {
+            return Ok(Break(Routed::Unmatched));
+        }
+        Ok(taker) => taker.ok_or(Obstacle::NoRoute),
+        Err(obstacle) => Err(obstacle),
+    };
+    let Some(id) = row.id() else { return Err(row.omitted().unwrap_or(Obstacle::NoId)) };
+    if *row.event.shape.role(Role::Payload) == RoleSource::Missing {
+        return Err(row.omitted().unwrap_or(Obstacle::NoPayload));
+    }
+    let route = taker?;
+    let Some(target) = &route.target else { return Ok(Break(Routed::Dropped)) };
+    let (index, sink, transaction) = (route.index, route.sink, *row.transaction);
+    let destination = target.destination(row, names)?;
+    let key = target.key(row)?;
+    let mut headers = route.headers(row)?;
+    let Made { value, content, timestamp_micros, partition } =
+        route.message.make(row, &transaction, &mut headers)?;
+    let (value, content) = route.framed(value, content);
+    let ordering_key = plan.ordering.of(row)?;
+    Ok(Continue(move |event| RoutedEvent {
+        id,
+        route: index,
+        sink,
+        destination,
+        key,
+        value,
+        content,
+        headers,
+        timestamp_micros,
+        partition,
+        event,
+        transaction,
+        ordering_key,
+    }))
+}
+
+fn refuse(
+    plan: &mut Plan<'_>,
+    row: &Row<'_>,
+    obstacle: &Obstacle,
+    max_event_size: usize,
+    names: &mut Names,
+) -> Routed {
+    let event = row.event.clone();
+    let shape = &event.shape;
+    let (word, reason) = obstacle.explain(shape, max_event_size);
+    let ordering_key = plan.ordering.of(row).unwrap_or_default();
+    let route = plan.routes.first(row).ok().flatten();
+    let target = route.and_then(|route| route.target.as_ref());
+    let destination = target.and_then(|it| it.destination(row, names).ok());
+    Routed::Undeliverable(Undeliverable {
+        id: String::from_utf8_lossy(&row.id().unwrap_or_default()).into_owned(),
+        reason,
+        word,
+        route: route.map(|route| route.index),
+        sink: route.map(|route| route.sink),
+        destination: destination.as_ref().map(Destination::name).unwrap_or_default().into(),
+        ordering_key,
+        is_unread: ordering_key.is_none() && is_unread(shape),
+        event,
+    })
+}
+
 /// Whether events of the shape are logical messages whose content cannot be read.
 fn is_unread(shape: &Shape) -> bool {
     *shape.role(Role::Payload) == RoleSource::Missing
@@ -349,7 +320,7 @@ fn is_unread(shape: &Shape) -> bool {
 fn columns<'a>(shape: &Shape, names: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for name in names {
-        let ValueSource::Column { index, .. } = ValueSource::of(name, shape) else { continue };
+        let Some(index) = ValueSource::of(name, shape).base_column() else { continue };
         let column = shape.columns.get(index).map(|column| &column.name);
         found.extend(column.filter(|name| !found.contains(name)).cloned());
     }

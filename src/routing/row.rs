@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::filter;
 use super::obstacle::Obstacle;
+use super::{filter, member};
 use crate::config::{Filter, TemplatePart};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Value, pairs, types};
 use crate::primitives::timestamp::Timestamp;
@@ -22,8 +22,13 @@ pub(super) enum ValueSource {
     },
     /// The value of this name in the [`types::PAIRS`] column at this index.
     Member(usize, String),
+    /// The member at this path in the JSON text of the column at this index.
+    JsonMember(usize, Vec<String>),
     /// Always the same.
     Constant(Bytes),
+    /// A role that the configuration sets to `null`.
+    Null(Role),
+    Table,
     Lsn,
     CommitTime,
     Xid,
@@ -51,18 +56,21 @@ impl ValueSource {
             "@lsn" => Self::Lsn,
             "@commit_time" => Self::CommitTime,
             "@xid" => Self::Xid,
-            "@table" => Self::Constant(table_name(shape).into()),
+            "@table" => Self::Table,
             _ => Self::of(name, shape),
         }
     }
 
-    /// What `name` means in rows of `shape`: a role first, else a column by its exact name.
+    /// What `name` means in rows of `shape`: a role first, else a column by its exact name. A name in double
+    /// quotes is never a role.
     pub(super) fn of(name: &str, shape: &Shape) -> Self {
         let role = Role::ALL.into_iter().find(|role| role.name() == name);
-        match role.map(|role| shape.role(role)) {
-            Some(RoleSource::Column(index)) => Self::at(*index, shape),
-            Some(RoleSource::Literal(value)) => Self::Constant(value.clone()),
-            Some(RoleSource::Missing) | None => match shape.column(name) {
+        let quoted = || shape.column(name.strip_prefix('"')?.strip_suffix('"')?);
+        match role.map(|role| (role, shape.role(role))) {
+            Some((_, RoleSource::Column(index))) => Self::at(*index, shape),
+            Some((_, RoleSource::Literal(value))) => Self::Constant(value.clone()),
+            Some((role, RoleSource::Null)) => Self::Null(role),
+            Some((_, RoleSource::Missing)) | None => match shape.column(name).or_else(quoted) {
                 Some(index) => Self::at(index, shape),
                 None => Self::member(name, shape).unwrap_or_else(|| Self::Missing(name.into())),
             },
@@ -72,9 +80,16 @@ impl ValueSource {
     /// `column.name`.
     fn member(path: &str, shape: &Shape) -> Option<Self> {
         let (column, name) = path.split_once('.')?;
-        let index = shape.column(column)?;
-        (shape.columns.get(index)?.type_oid == types::PAIRS)
-            .then(|| Self::Member(index, name.into()))
+        match Self::of(column, shape) {
+            Self::Column { index, type_oid: types::PAIRS } => {
+                Some(Self::Member(index, name.into()))
+            }
+            Self::Column {
+                index,
+                type_oid: types::JSON | types::JSONB | types::TEXT | types::VARCHAR,
+            } => Some(Self::JsonMember(index, name.split('.').map(str::to_owned).collect())),
+            _ => None,
+        }
     }
 
     fn at(index: usize, shape: &Shape) -> Self {
@@ -95,9 +110,14 @@ impl ValueSource {
         if let Self::Column { index, .. } = self { Some(*index) } else { None }
     }
 
+    /// The index of the column that it is, or is a member of.
+    pub(super) fn base_column(&self) -> Option<usize> {
+        if let Self::JsonMember(index, _) = self { Some(*index) } else { self.column() }
+    }
+
     /// The payload: opaque, so its text stays as it is. Only a bytea is its bytes.
-    pub(super) fn payload(shape: &Shape) -> Self {
-        match Self::of(Role::Payload.name(), shape) {
+    pub(super) fn into_payload(self) -> Self {
+        match self {
             Self::Column { index, type_oid } if type_oid != types::BYTEA => {
                 Self::Column { index, type_oid: 0 }
             }
@@ -108,8 +128,8 @@ impl ValueSource {
 
 /// A row and its transaction, ready to be read.
 pub(super) struct Row<'e> {
-    event: &'e OutboxEvent,
-    transaction: &'e Transaction,
+    pub(super) event: &'e OutboxEvent,
+    pub(super) transaction: &'e Transaction,
     values: SmallVec<[Value<'e>; 16]>,
 }
 
@@ -152,6 +172,13 @@ impl<'e> Row<'e> {
                 let found = self.pairs(*index)?.into_iter().find(|(other, _)| other == name);
                 return Ok(found.and_then(|(_, value)| value).map(Cow::Borrowed));
             }
+            ValueSource::JsonMember(index, path) => {
+                let Some(json) = self.column(*index)? else { return Ok(None) };
+                let not_json = |_| Obstacle::NotJson(self.column_name(*index));
+                return member::at(json, path).map_err(not_json);
+            }
+            ValueSource::Null(_) => return Ok(None),
+            ValueSource::Table => table_name(&self.event.shape),
             ValueSource::Column { index, .. } => {
                 return Ok(self.column(*index)?.map(Cow::Borrowed));
             }
@@ -224,7 +251,7 @@ impl<'e> Row<'e> {
                 self.column(*index).ok()?.map(|text| self.event.tuple.share(text))
             }
             RoleSource::Literal(value) => Some(value.clone()),
-            RoleSource::Missing => None,
+            RoleSource::Null | RoleSource::Missing => None,
         }
     }
 
@@ -233,6 +260,10 @@ impl<'e> Row<'e> {
         match source {
             ValueSource::Column { index, .. } => self.column_name(*index),
             ValueSource::Member(index, name) => format!("{}.{name}", self.column_name(*index)),
+            ValueSource::JsonMember(index, path) => {
+                format!("{}.{}", self.column_name(*index), path.join("."))
+            }
+            ValueSource::Null(role) => role.name().to_owned(),
             ValueSource::Filtered(source, _) => self.name(source),
             // Never NULL, or never found.
             _ => String::new(),
@@ -256,7 +287,8 @@ impl<'e> Row<'e> {
         defect.map_or(Ok(()), |defect| Err(Obstacle::Malformed(defect)))
     }
 
-    fn column(&self, index: usize) -> Result<Option<&'e [u8]>, Obstacle> {
+    /// The text of the column at `index`, exactly as PostgreSQL sent it.
+    pub(super) fn column(&self, index: usize) -> Result<Option<&'e [u8]>, Obstacle> {
         match self.values.get(index) {
             Some(Value::Text(text)) => Ok(Some(text)),
             Some(Value::Null) => Ok(None),

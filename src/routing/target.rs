@@ -6,10 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Destination;
+use super::connect::Encoder;
 use super::obstacle::Obstacle;
 use super::row::Row;
 use super::template::Template;
-use crate::config::{MAX_AMQP_NAME, Rename, TargetConfig, TemplateText, is_topic};
+use crate::config::{
+    ConvertersConfig, MAX_AMQP_NAME, Rename, TargetConfig, TemplateText, is_topic,
+};
 use crate::outbox::Shape;
 
 /// Names of one alphabet that are kept. When there are more, all are forgotten: a route that makes
@@ -19,17 +22,21 @@ const MAX_CACHED: usize = 4096;
 /// A route's target for rows of one shape.
 #[derive(Debug)]
 pub(super) enum Target {
-    Topic { topic: Name, key: Template },
+    Topic { topic: Name, key: Option<Encoder> },
     Exchange { exchange: Name, routing_key: Name },
 }
 
 impl Target {
     /// `None` for a route that drops its events.
-    pub(super) fn bind(config: &TargetConfig, shape: &Shape) -> Option<Self> {
+    pub(super) fn bind(
+        config: &TargetConfig,
+        converters: &ConvertersConfig,
+        shape: &Shape,
+    ) -> Option<Self> {
         match config {
             TargetConfig::Topic { topic, key } => Some(Self::Topic {
                 topic: Name::bind(NameOf::Topic, topic, shape),
-                key: Template::bind(key, shape),
+                key: key.as_ref().map(|key| Encoder::bind(key, converters.key, converters, shape)),
             }),
             TargetConfig::Exchange { exchange, routing_key } => Some(Self::Exchange {
                 exchange: Name::bind(NameOf::Exchange, exchange, shape),
@@ -56,8 +63,8 @@ impl Target {
     /// The message key; an exchange's messages have none.
     pub(super) fn key(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
         match self {
-            Self::Topic { key, .. } => key.share(row),
-            Self::Exchange { .. } => Ok(None),
+            Self::Topic { key: Some(key), .. } => key.encode(row),
+            Self::Topic { key: None, .. } | Self::Exchange { .. } => Ok(None),
         }
     }
 }

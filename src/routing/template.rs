@@ -45,10 +45,15 @@ impl Template {
         Ok(())
     }
 
-    /// Whether it gives a trace context.
-    pub(super) fn is_trace(&self) -> bool {
-        let is_last = |filters: &[Filter]| filters.last() == Some(&Filter::Traceparent);
-        matches!(&*self.0, [ValueSource::Filtered(_, filters)] if is_last(filters))
+    /// Its only part, if it has exactly one.
+    pub(super) fn only(&self) -> Option<&ValueSource> {
+        if let [source] = &*self.0 { Some(source) } else { None }
+    }
+
+    /// The last filter of its only part.
+    pub(super) fn last_filter(&self) -> Option<Filter> {
+        let Some(ValueSource::Filtered(_, filters)) = self.only() else { return None };
+        filters.last().copied()
     }
 
     /// Whether rows of the shape lack a column that it names.

@@ -473,9 +473,9 @@ fn a_column_that_the_table_lacks_is_named_with_its_place_and_the_nearest() {
 #[test]
 fn a_role_that_the_defaults_need_must_have_its_column() {
     let error = router("").check_columns(&named(&["id", "payload", "aggregate_id"])).unwrap_err();
-    insta::assert_snapshot!(error, @"pgoutbox.yaml: table `public.outbox` has no column `aggregate_type`");
+    insta::assert_snapshot!(error, @"pgoutbox.yaml: table `public.outbox` has no column `aggregate_type`: map its column with `columns: {aggregate_type: NAME}`, or name the destination in a route");
     let error = router("").check_columns(&named(&["id", "payload", "aggregate_type"])).unwrap_err();
-    insta::assert_snapshot!(error, @"pgoutbox.yaml: table `public.outbox` has no column `aggregate_id`");
+    insta::assert_snapshot!(error, @"pgoutbox.yaml: table `public.outbox` has no column `aggregate_id`: map the key's column with `columns: {aggregate_id: NAME}`, or send events without a key with `columns: {aggregate_id: null}`");
 }
 
 #[test]

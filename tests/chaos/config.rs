@@ -39,6 +39,10 @@ impl Walk<'_> {
         route["sink"] = json!(sink(relay.sink));
         route["match"] = json!({"event_type": {"regex": format!("({types})-[0-9]+")}});
         route["headers"] = json!({"relay": index.to_string()});
+        // This leaves the records unchanged, but makes the relay look up column declarations.
+        if (index + self.generation as usize).is_multiple_of(2) {
+            route["converters"] = json!({"headers": "simple"});
+        }
         json!({
             "name": format!("r{index}"),
             "source": {"postgres": source},

@@ -43,6 +43,12 @@ routes:
     partition: a
     refused: dead_letter
     dead_letter: {topic: dead}
+  - match: {example: converted}
+    key: null
+    payload: ${payload.a}
+    converters:
+      {key: json, value: json_with_schema, headers: simple, expand_payload: true, keep_nulls: true, keep_empty_arrays: true,
+       time_precision: connect, decimals: string, schema_name: a}
   - match: {example: c}
     cloudevents: {mode: binary, source: a, type: b, subject: c, datacontenttype: text/plain, dataschema: d, extensions: {example: e}}
   - match: {example: d}

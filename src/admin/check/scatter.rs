@@ -73,7 +73,9 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
             );
             findings.push(Finding::warning(subject, message).fix(fix));
         }
-    } else if let Some(name) = route.unsteady(key, message_key) {
+    } else if let Some(name) = message_key.as_ref().and_then(|it| route.unsteady(key, it))
+        && let Some(message_key) = message_key
+    {
         let message = format!(
             "the message key `{}` depends on `{name}`, which is not part of the ordering key \
              ({key}): events with the same ordering key may go to several partitions, with no \

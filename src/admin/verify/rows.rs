@@ -285,7 +285,7 @@ fn id_column(table: &Table) -> Option<(String, u32)> {
         RoleSource::Column(index) => {
             table.shape.columns.get(*index).map(|column| (column.name.clone(), column.type_oid))
         }
-        RoleSource::Literal(_) | RoleSource::Missing => None,
+        RoleSource::Literal(_) | RoleSource::Null | RoleSource::Missing => None,
     }
 }
 

@@ -19,7 +19,7 @@ use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::{KeyColumns, Router, ordering_hash};
+use crate::routing::{KeyColumns, KeyPart, Router, ordering_hash};
 
 /// Keys that are found at once, and about the most rows.
 pub const KEYS: usize = 5000;
@@ -111,7 +111,9 @@ impl ResendTable {
         let column = |index: &usize| {
             escape_identifier(shape.columns.get(*index).map_or("", |column| &column.name))
         };
-        let columns = |indexes: &[usize]| indexes.iter().map(column).collect::<Vec<_>>().join(", ");
+        let columns = |parts: &[KeyPart]| {
+            parts.iter().map(|it| key_part(shape, it)).collect::<Vec<_>>().join(", ")
+        };
         let id = match shape.role(Role::Id) {
             RoleSource::Column(index) => text(&column(index)),
             _ => role(shape, Role::Id),
@@ -134,7 +136,7 @@ impl ResendTable {
         let place = order.map(|order| format!("{}::bigint", escape_identifier(order)));
         let place = place.or_else(|| time.as_ref().map(micros));
         let parts: Vec<_> =
-            key_columns.parts.iter().map(|index| format!("{}::text", column(index))).collect();
+            key_columns.parts.iter().map(|it| format!("{}::text", key_part(shape, it))).collect();
         Self {
             has_order: place.is_some(),
             has_time: time.is_some(),
@@ -193,9 +195,8 @@ impl ResendTable {
                 format!("({condition}) AND {key} > {last} OR {rest}")
             }
         };
-        let column = |index: &usize| self.table.shape.columns.get(*index);
-        let parts = self.key_columns.parts.iter().filter_map(column);
-        let parts: Vec<_> = parts.map(|column| text(&escape_identifier(&column.name))).collect();
+        let parts = self.key_columns.parts.iter();
+        let parts: Vec<_> = parts.map(|part| text(&key_part(&self.table.shape, part))).collect();
         let sql = format!(
             "SELECT key, min(place) AS first, min(parts) AS parts
              FROM (SELECT {key} AS key, {place} AS place, ARRAY[{}]::text[] AS parts
@@ -214,12 +215,10 @@ impl ResendTable {
         FoundKey { key, first, parts }: FoundKey,
     ) -> ResendKey {
         let shape = &self.table.shape;
-        let value = |index| {
-            let part = self.key_columns.parts.iter().position(|part| *part == index)?;
-            parts.get(part)?.as_deref()
-        };
-        let values = (0..shape.columns.len())
-            .map(|index| value(index).map_or(Value::Null, |text| Value::Text(text.as_bytes())));
+        let texts: Vec<_> =
+            (0..shape.columns.len()).map(|index| self.key_columns.value(index, &parts)).collect();
+        let values =
+            texts.iter().map(|it| it.as_ref().map_or(Value::Null, |it| Value::Text(it.as_bytes())));
         let event = OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) };
         let parts = router.key_parts(&event, &Transaction::default());
         let ordering_key = parts.map(|parts| ordering_hash(&shape.schema, &shape.table, &parts));
@@ -274,6 +273,16 @@ impl ResendTable {
     }
 }
 
+fn key_part(shape: &Shape, KeyPart { column, path }: &KeyPart) -> String {
+    let column = escape_identifier(shape.columns.get(*column).map_or("", |it| &it.name));
+    if path.is_empty() {
+        return column;
+    }
+    // Unlike `#>>`, this never takes a name for an array index.
+    let members: String = path.iter().map(|name| format!(" -> {}::text", literal(name))).collect();
+    format!("(({column}::json{members}) #>> '{{}}')")
+}
+
 /// A column's value as pgoutput sends it: that is not always what a cast gives.
 fn text(column: &str) -> String {
     format!("CASE num_nulls({column}) WHEN 0 THEN concat({column}) END")
@@ -287,7 +296,7 @@ fn role(shape: &Shape, role: Role) -> String {
             format!("{}::text", escape_identifier(name))
         }
         RoleSource::Literal(value) => literal(&String::from_utf8_lossy(value)),
-        RoleSource::Missing => "NULL::text".to_owned(),
+        RoleSource::Null | RoleSource::Missing => "NULL::text".to_owned(),
     }
 }
 

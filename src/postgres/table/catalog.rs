@@ -104,6 +104,18 @@ impl Catalog {
         Ok(Self::read(session, &source, Vec::new()).await?.tables.into_values().next())
     }
 
+    /// `shape` with the current declarations of its table. It has none if the table was dropped.
+    pub async fn declare(
+        session: &SqlSession,
+        source: &SourceConfig,
+        shape: &Shape,
+    ) -> Result<Arc<Shape>, Failure> {
+        let (schema, table) = (shape.schema.clone(), shape.table.clone());
+        let name = TableConfig { schema, table, ..TableConfig::default() };
+        let current = Self::table(session, source, &name).await?;
+        Ok(Arc::new(shape.clone().declared_as(current.as_ref().map_or(shape, |it| &it.shape))))
+    }
+
     /// Whether it must be read again.
     pub async fn is_stale(
         &self,
@@ -175,7 +187,10 @@ impl Described {
         let first = |is_it: fn(&TableColumn) -> bool| {
             columns.iter().find(|it| is_it(it)).map(|it| it.name.clone())
         };
-        let shape = Arc::new(Shape::of(&config, columns.iter().map(column).collect()));
+        let shape = Arc::new(Shape {
+            declarations: columns.iter().map(TableColumn::declaration).collect(),
+            ..Shape::of(&config, columns.iter().map(column).collect())
+        });
         let sharding = &source.sharding;
         let shard_key =
             sharding.is_split().then(|| ShardKey::of(sharding, &config, &shape, &columns));

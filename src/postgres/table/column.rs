@@ -3,7 +3,7 @@
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
-use crate::outbox::types;
+use crate::outbox::{Declaration, types};
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
@@ -36,9 +36,25 @@ pub(super) struct TableColumn {
     default: Option<String>,
     /// `pg_type.typcategory`.
     pub(super) category: char,
+    modifier: Option<i32>,
+    /// It is an identity or generated column.
+    is_computed: bool,
+    labels: Option<Vec<String>>,
 }
 
 impl TableColumn {
+    pub(super) fn declaration(&self) -> Declaration {
+        // Without the sequence's name, the tables of all tenants have equal declarations.
+        let default =
+            if self.is_sequence() { Some("nextval()".to_owned()) } else { self.default.clone() };
+        Declaration {
+            modifier: self.modifier.and_then(|it| it.try_into().ok()),
+            is_required: !self.is_nullable,
+            default: default.filter(|_| !self.is_computed),
+            labels: self.labels.clone(),
+        }
+    }
+
     /// Whether it is an identity or serial column.
     pub(super) fn is_sequence(&self) -> bool {
         self.category == 'N' && self.default.as_ref().is_some_and(|it| it.starts_with("nextval("))

@@ -26,6 +26,8 @@ SELECT class.oid::bigint, wanted.is_configured,
            SELECT json_build_object(
                'name', attname, 'number', attnum, 'own_type', atttypid::text, 'is_short', attlen > 0, 'is_nullable', NOT attnotnull,
                'category', type.typcategory, 'is_custom', type.typtype = 'd' OR attcollation >= 16384,
+               'modifier', nullif(atttypmod, -1), 'is_computed', attidentity <> '' OR attgenerated <> '',
+               'labels', CASE WHEN type.typtype = 'e' THEN ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = type.oid ORDER BY enumsortorder) END,
                -- pgoutput reports the base type of a domain.
                'type_oid', CASE WHEN type.typtype <> 'd' THEN type.oid::bigint ELSE (
                    WITH RECURSIVE base AS (

@@ -32,7 +32,7 @@ impl ShardKey {
             let role = Role::ALL.into_iter().find(|role| role.name() == name);
             match role.map(|role| shape.role(role)) {
                 Some(RoleSource::Column(index)) => Some(*index),
-                Some(RoleSource::Literal(_)) => None,
+                Some(RoleSource::Literal(_) | RoleSource::Null) => None,
                 Some(RoleSource::Missing) | None => shape.column(name),
             }
         };

@@ -21,6 +21,8 @@ use crate::primitives::failure::Failure;
 pub(super) enum TableKind {
     /// Events of a configured table.
     Outbox(Arc<Shape>),
+    /// The same, but converters need the declarations of its columns first.
+    Undeclared(Arc<Shape>),
     /// Of a configured table, but no events can be made of them.
     Unusable(Failure),
     /// Of a table that is published and not configured.
@@ -84,6 +86,9 @@ impl Relations {
                         type_oid: self.domains.get(&type_oid).copied().unwrap_or(type_oid),
                     });
                 match Shape::resolve(table, columns.collect()) {
+                    Ok(shape) if self.subscription.source.needs_declarations => {
+                        TableKind::Undeclared(Arc::new(shape))
+                    }
                     Ok(shape) => TableKind::Outbox(Arc::new(shape)),
                     Err(failure) => TableKind::Unusable(failure),
                 }
@@ -94,6 +99,11 @@ impl Relations {
             Some(table) => self.configured.insert(relation.id, table),
             None => self.configured.remove(&relation.id),
         };
+    }
+
+    /// Completes a [`TableKind::Undeclared`].
+    pub(super) fn declare(&mut self, id: u32, shape: Arc<Shape>) {
+        self.known.insert(id, TableKind::Outbox(shape));
     }
 
     /// What the catalogue says of a [`TableKind::Stranger`].

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Plan, Router, columns};
+use super::{Router, columns};
 use crate::config::{OnUnmatched, RouteConfig};
 use crate::outbox::{OutboxEvent, Role, Shape, Transaction};
 use crate::routing::obstacle::Obstacle;
-use crate::routing::row::{Row, ValueSource};
+use crate::routing::row::Row;
 use crate::routing::{Destination, RouteIndex, SinkIndex};
 
 #[derive(Debug)]
@@ -37,23 +37,20 @@ pub struct EventPlace {
 impl Router {
     /// Of `event`, only the [`Router::placing_columns`] need to be there.
     pub fn place(&mut self, event: &OutboxEvent, transaction: &Transaction) -> Placed {
-        let mut plan = self.take_plan(&event.shape);
-        let placed = self.placed(&mut plan, &Row::new(event, transaction));
-        self.plans.push(plan);
-        placed.unwrap_or(Placed::Nowhere)
+        self.placed(&Row::new(event, transaction)).unwrap_or(Placed::Nowhere)
     }
 
-    fn placed(&mut self, plan: &mut Plan, row: &Row<'_>) -> Result<Placed, Obstacle> {
+    fn placed(&mut self, row: &Row<'_>) -> Result<Placed, Obstacle> {
+        let plan = self.plans.of(&row.event.shape, &self.routes, &self.source);
         let route = match plan.routes.first(row)? {
             Some(route) => route,
             None if self.on_unmatched == OnUnmatched::Drop => return Ok(Placed::Dropped),
             None => return Ok(Placed::Nowhere),
         };
         let Some(target) = &route.target else { return Ok(Placed::Dropped) };
-        let id = ValueSource::of(Role::Id.name(), &plan.shape);
         Ok(Placed::At(EventPlace {
             id: row.id().ok_or(Obstacle::NoId)?,
-            header_id: row.share(&id)?.ok_or(Obstacle::NoId)?,
+            header_id: route.header_id.encode(row)?.ok_or(Obstacle::NoId)?,
             route: route.index,
             sink: route.sink,
             destination: target.destination(row, &mut self.names)?,

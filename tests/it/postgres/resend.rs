@@ -2,6 +2,7 @@
 
 mod chosen;
 mod names;
+mod members;
 mod killed;
 mod memory;
 

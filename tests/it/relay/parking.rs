@@ -12,6 +12,7 @@ mod brokers;
 mod restarts;
 mod rerouting;
 mod marks;
+mod converters;
 #[cfg(feature = "sabotage")]
 mod crashes;
 

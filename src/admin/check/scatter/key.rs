@@ -44,7 +44,7 @@ impl<'a> OrderingKey<'a> {
         let role = Role::ALL.into_iter().find(|role| role.name() == name).or_else(|| {
             Role::ALL.into_iter().find(|role| match configured(*role) {
                 Some(ColumnConfig::Name(column)) => column == name,
-                Some(ColumnConfig::Value(_)) => false,
+                Some(ColumnConfig::Value(_) | ColumnConfig::Null) => false,
                 None => role.default_columns().contains(&name),
             })
         });

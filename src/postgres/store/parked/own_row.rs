@@ -122,7 +122,7 @@ async fn own_row(
     let shape = &event.shape;
     let column_of = |role: Role| match shape.role(role) {
         RoleSource::Column(index) => shape.columns.get(*index).map(|column| column.name.clone()),
-        RoleSource::Literal(_) | RoleSource::Missing => None,
+        RoleSource::Literal(_) | RoleSource::Null | RoleSource::Missing => None,
     };
     let Some(id_column) = column_of(Role::Id).filter(|_| !shape.schema.is_empty()) else {
         return Ok(None);

@@ -13,6 +13,7 @@ use super::write::columns;
 use crate::config::SourceConfig;
 use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedTotals, ParkedUnit};
@@ -154,7 +155,31 @@ pub async fn load(
             None => pages.push(ParkedPage { first, events: vec![event], next }),
         }
     }
+    if source.needs_declarations {
+        declare(session, source, &mut pages).await?;
+    }
     Ok(with_gone(firsts, pages))
+}
+
+/// Gives the events their tables' column declarations, so that converters encode them like live events.
+async fn declare(
+    session: &SqlSession,
+    source: &SourceConfig,
+    pages: &mut [ParkedPage],
+) -> Result<(), Failure> {
+    let mut known: Vec<(Arc<Shape>, Arc<Shape>)> = Vec::new();
+    let events: Vec<_> = pages.iter_mut().flat_map(|page| &mut page.events).collect();
+    for ParkedEvent { event, .. } in events {
+        event.shape = match known.iter().find(|(stored, _)| Arc::ptr_eq(stored, &event.shape)) {
+            Some((_, declared)) => Arc::clone(declared),
+            None => {
+                let declared = Catalog::declare(session, source, &event.shape).await?;
+                known.push((Arc::clone(&event.shape), Arc::clone(&declared)));
+                declared
+            }
+        };
+    }
+    Ok(())
 }
 
 /// Finds the events first, without their values: only those that fit are read.
@@ -280,7 +305,7 @@ fn shape(
         Some(config) => Shape::of(&config, columns),
         None => {
             let roles = [const { RoleSource::Missing }; 5];
-            Shape { schema, table, columns, roles, created_at: None }
+            Shape { schema, table, columns, roles, created_at: None, declarations: Vec::new() }
         }
     });
     shapes.push(Arc::clone(&shape));

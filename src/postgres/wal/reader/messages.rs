@@ -11,11 +11,12 @@ use tracing::warn;
 use super::super::relation::{TableKind, table_name};
 use super::{Open, Reader};
 use crate::config::{OnOperation, Operation};
-use crate::outbox::{LogicalMessage, OutboxEvent, Position, Transaction, Tuple};
+use crate::outbox::{LogicalMessage, OutboxEvent, Position, Shape, Transaction, Tuple};
 use crate::postgres::pgoutput::{Message, Relation};
 use crate::postgres::replication::publication::{self, Stranger};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::Stored;
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::lsn::Lsn;
@@ -72,6 +73,11 @@ impl Reader {
     fn insert(&mut self, relation_id: u32, columns: u16, row: Bytes) -> Result<(), Failure> {
         let shape = match self.relations.get(relation_id) {
             Some(TableKind::Outbox(shape)) => Arc::clone(shape),
+            Some(TableKind::Undeclared(shape)) => {
+                let shape = self.declare(shape)?;
+                self.relations.declare(relation_id, Arc::clone(&shape));
+                shape
+            }
             Some(TableKind::Other) => return Ok(()),
             Some(TableKind::Stranger(relation)) => {
                 let relation = relation.clone();
@@ -166,6 +172,23 @@ impl Reader {
             }
             Ok(stranger)
         };
+        self.look_up(&name, asked)
+    }
+
+    /// Waits for the declarations of the table's columns. This happens once for each Relation message.
+    fn declare(&self, shape: &Shape) -> Result<Arc<Shape>, Failure> {
+        let name = TableName { schema: shape.schema.clone(), table: shape.table.clone() };
+        self.look_up(&name, async {
+            let session = self.subscription.connect().await?;
+            Catalog::declare(&session, &self.subscription.source, shape).await
+        })
+    }
+
+    fn look_up<T>(
+        &self,
+        name: &TableName,
+        asked: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
         let asked = async { tokio::time::timeout(ASKING, asked).await };
         self.channels.runtime.block_on(asked).unwrap_or_else(|_| {
             Err(Failure::transient(format!("timed out looking up table `{name}`")))

@@ -8,6 +8,7 @@ use crate::outbox::{Column, RoleSource, Shape, Tuple, Value};
 fn event(id: &str) -> OutboxEvent {
     let column = |name: &str| Column { name: name.to_owned(), type_oid: 25 };
     let shape = Shape {
+        declarations: Vec::new(),
         schema: "public".to_owned(),
         table: "outbox".to_owned(),
         columns: vec![column("id"), column("payload")],

@@ -304,6 +304,7 @@ pub(crate) fn event(topic: &Topic, key: &str, value: Vec<u8>) -> RoutedEvent {
         },
         event: OutboxEvent {
             shape: Arc::new(Shape {
+                declarations: Vec::new(),
                 schema: String::new(),
                 table: String::new(),
                 columns: Vec::new(),

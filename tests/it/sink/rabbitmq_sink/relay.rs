@@ -322,6 +322,7 @@ pub(crate) fn event(
         },
         event: OutboxEvent {
             shape: Arc::new(Shape {
+                declarations: Vec::new(),
                 schema: String::new(),
                 table: String::new(),
                 columns: Vec::new(),

@@ -1,0 +1,63 @@
+//! The relay's CPU per event with 1,000 tables and 200 routes, relative to one table and one route.
+
+use serde_json::{Value, json};
+
+use crate::drain::{self, Place, Run, Socket, Target};
+use crate::load::{Bench, PAYLOAD, Workload, create_table};
+use crate::report::{Report, median};
+use crate::run::Runs;
+
+const TABLES: u64 = 1000;
+const ROUTES: u64 = 200;
+
+pub(crate) async fn all(bench: &Bench, report: &mut Report) {
+    if !report.wants_some("tables") {
+        return;
+    }
+    let cases = [(write(bench, "one", 1).await, 1), (write(bench, "many", TABLES).await, ROUTES)];
+    let mut runs = [Runs::none(), Runs::none()];
+    for _ in 0..bench.runs {
+        for ((workload, routes), runs) in cases.iter().zip(&mut runs) {
+            let route =
+                |n| json!({"match": {"event_type": format!("Type{n}")}, "topic": format!("t{n}")});
+            let routes: Value = (1..*routes).map(route).chain([json!({"topic": "t0"})]).collect();
+            let settings = drain::settings(bench, workload, Socket::Tcp, Target::Null)
+                .with("source.postgres.tables", json!([format!("{}.outbox_*", workload.table)]))
+                .with("routes", routes);
+            runs.measure(&settings, async |it| {
+                drain::relay(bench, workload, it, Place::Slot).await
+            })
+            .await;
+        }
+    }
+    let micros = |run: &Run| run.cpu[0] * 1e6 / bench.rows as f64;
+    let [one, many] = &runs;
+    report.runs("tables/1/cpu", "µs/event", None, one, micros);
+    let reference = median(one.new.iter().map(micros).collect());
+    report.runs(&format!("tables/{TABLES}/cpu"), "µs/event", Some(reference), many, micros);
+}
+
+/// Fills the tables of a new schema in rotation, so that consecutive events differ in table and type.
+async fn write(bench: &Bench, schema: &str, tables: u64) -> Workload {
+    let sql = bench.database.sql();
+    sql.run(&format!("CREATE SCHEMA {schema}")).await;
+    for n in 0..tables {
+        sql.run(&create_table(&format!("{schema}.outbox_{n}"))).await;
+    }
+    let publication = format!("CREATE PUBLICATION {schema} FOR TABLES IN SCHEMA {schema}");
+    sql.run(&format!("{publication} WITH (publish = 'insert')")).await;
+    sql.run(&format!("SELECT pg_create_logical_replication_slot('{schema}', 'pgoutput')")).await;
+    sql.run(&format!(
+        "DO $$ BEGIN FOR n IN 1..{} LOOP
+           EXECUTE format($insert$INSERT INTO {schema}.outbox_%s SELECT gen_random_uuid(), 'bench',
+             (n %% 10000)::text, 'Type' || n %% {ROUTES}, {PAYLOAD} FROM (SELECT $1) AS given (n)$insert$,
+             n % {tables}) USING n;
+           IF n % 10 = 0 THEN COMMIT; END IF;
+         END LOOP; END $$",
+        bench.rows
+    ))
+    .await;
+    let end = sql.value("SELECT pg_current_wal_insert_lsn()").await.unwrap();
+    let name = || schema.to_owned();
+    Workload { size: 10, table: name(), publication: name(), slot: name(), end }
+}

@@ -1,0 +1,151 @@
+//! One column value as a Kafka Connect value, and its encodings.
+
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use num_bigint::BigInt;
+
+use super::java::{float, write_string};
+use super::types::{ConnectType, Unit};
+use crate::config::Converter;
+use crate::outbox::time_micros;
+
+const MICROS_PER_DAY: i64 = 86_400_000_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Datum<'a> {
+    /// A string in JSON.
+    Text(Cow<'a, str>),
+    /// A number or boolean, which is the same in JSON and as text.
+    Bare(Cow<'a, str>),
+    Bytes(Cow<'a, [u8]>),
+    /// A logical type whose JSON differs from its text.
+    Logical {
+        json: String,
+        text: String,
+    },
+}
+
+impl<'a> Datum<'a> {
+    /// Converts PostgreSQL's text. `None` if the type cannot represent it, such as an infinite `timestamp`.
+    pub(super) fn parse(kind: &ConnectType, text: &'a str) -> Option<Self> {
+        // PostgreSQL and Java spell `NaN` and `Infinity` alike, and Jackson quotes them.
+        let is_finite = text.ends_with(|c: char| c.is_ascii_digit());
+        Some(match kind {
+            ConnectType::Boolean => {
+                Self::Bare(if text.starts_with('t') { "true" } else { "false" }.into())
+            }
+            ConnectType::Integer(_) => Self::Bare(text.parse::<i64>().ok().map(|_| text)?.into()),
+            ConnectType::Float if is_finite => Self::Bare(float(text.parse::<f32>().ok()?).into()),
+            ConnectType::Double if is_finite => {
+                Self::Bare(float(text.parse::<f64>().ok().filter(|it| it.is_finite())?).into())
+            }
+            ConnectType::Decimal { scale, .. } => {
+                let json = format!("\"{}\"", unscaled(text, *scale)?);
+                Self::Logical { json, text: text.to_owned() }
+            }
+            ConnectType::VariableDecimal => {
+                let fraction = text.split_once('.').map_or("", |(_, it)| it).trim_end_matches('0');
+                let scale = i32::try_from(fraction.len()).ok()?;
+                let json = format!(r#"{{"scale":{scale},"value":"{}"}}"#, unscaled(text, scale)?);
+                Self::Logical { json, text: text.to_owned() }
+            }
+            ConnectType::ZonedTimestamp(digits) => match text.strip_suffix("+00") {
+                Some(time) => Self::Text(iso_8601(time, *digits).into()),
+                None => Self::Text(text.into()),
+            },
+            ConnectType::Timestamp(unit) => Self::time(time_micros(text.as_bytes())?, *unit, text),
+            ConnectType::Time(unit) => {
+                Self::time(time_micros(format!("1970-01-01 {text}").as_bytes())?, *unit, text)
+            }
+            ConnectType::Date(unit) => {
+                let micros = time_micros(format!("{text} 00:00:00").as_bytes())?;
+                let days = (micros / MICROS_PER_DAY).to_string();
+                match unit {
+                    Unit::Connect => Self::Logical { json: days, text: text.to_owned() },
+                    Unit::Millis | Unit::Micros => Self::Bare(days.into()),
+                }
+            }
+            _ => Self::Text(text.into()),
+        })
+    }
+
+    fn time(micros: i64, unit: Unit, text: &str) -> Self {
+        let millis = || micros.div_euclid(1000).to_string();
+        match unit {
+            Unit::Micros => Self::Bare(micros.to_string().into()),
+            Unit::Millis => Self::Bare(millis().into()),
+            Unit::Connect => Self::Logical { json: millis(), text: iso_8601(text, 3) },
+        }
+    }
+
+    pub(super) fn write_json(&self, into: &mut String) {
+        match self {
+            Self::Text(text) => write_string(text, into),
+            Self::Bare(json) => into.push_str(json),
+            Self::Logical { json, .. } => into.push_str(json),
+            Self::Bytes(bytes) => write_string(&STANDARD.encode(bytes), into),
+        }
+    }
+
+    /// The output of StringConverter or SimpleHeaderConverter.
+    ///
+    /// Where StringConverter would print a Java object's name, this is the value itself.
+    pub(super) fn into_text(self, converter: Converter) -> Cow<'a, [u8]> {
+        let is_simple = converter == Converter::Simple;
+        match self {
+            Self::Text(Cow::Borrowed(text)) | Self::Bare(Cow::Borrowed(text)) => {
+                text.as_bytes().into()
+            }
+            Self::Text(Cow::Owned(text)) | Self::Bare(Cow::Owned(text)) => text.into_bytes().into(),
+            Self::Logical { json, .. } if is_simple && json.starts_with('{') => {
+                json.into_bytes().into()
+            }
+            Self::Logical { text, .. } => text.into_bytes().into(),
+            Self::Bytes(bytes) if is_simple => STANDARD.encode(bytes).into_bytes().into(),
+            Self::Bytes(bytes) => bytes,
+        }
+    }
+}
+
+/// `2026-01-02 03:04:05.6` becomes `2026-01-02T03:04:05.600Z`, with exactly `digits` fractional digits.
+fn iso_8601(time: &str, digits: usize) -> String {
+    let (seconds, fraction) = time.split_once('.').unwrap_or((time, ""));
+    let point = if digits > 0 { "." } else { "" };
+    format!("{}{point}{fraction:0<digits$.digits$}Z", seconds.replace(' ', "T"))
+}
+
+/// `number` × 10^`scale` in two's complement and Base64. `None` if that is not an integer.
+fn unscaled(number: &str, scale: i32) -> Option<String> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: BigInt = format!("{whole}{fraction}").parse().ok()?;
+    let shift = scale.checked_sub(i32::try_from(fraction.len()).ok()?)?;
+    let factor = BigInt::from(10).pow(shift.unsigned_abs());
+    let value = match shift {
+        0.. => digits * factor,
+        _ if &digits % &factor == BigInt::ZERO => digits / factor,
+        _ => return None,
+    };
+    Some(STANDARD.encode(value.to_signed_bytes_be()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decimal_is_never_rounded_to_its_scale() {
+        assert_eq!(unscaled("1.2", 2).as_deref(), Some("eA=="));
+        assert_eq!(unscaled("1200", -2).as_deref(), Some("DA=="));
+        assert_eq!(unscaled("1.234", 2), None);
+    }
+
+    #[test]
+    fn a_value_outside_the_type_is_refused() {
+        let decimal = ConnectType::Decimal { precision: 5, scale: 2 };
+        assert_eq!(Datum::parse(&decimal, "NaN"), None);
+        assert_eq!(Datum::parse(&ConnectType::Timestamp(Unit::Micros), "infinity"), None);
+        assert_eq!(Datum::parse(&ConnectType::Date(Unit::Micros), "0044-03-15 BC"), None);
+    }
+}

@@ -1,0 +1,68 @@
+//! Strings and numbers as Java and Jackson write them.
+
+use std::fmt::{LowerExp, Write as _};
+
+/// Appends a JSON string. Jackson's escapes have uppercase digits, and cover characters outside the Basic Multilingual Plane.
+pub(super) fn write_string(text: &str, into: &mut String) {
+    into.push('"');
+    for c in text.chars() {
+        match c {
+            '"' => into.push_str("\\\""),
+            '\\' => into.push_str("\\\\"),
+            '\n' => into.push_str("\\n"),
+            '\r' => into.push_str("\\r"),
+            '\t' => into.push_str("\\t"),
+            '\u{8}' => into.push_str("\\b"),
+            '\u{c}' => into.push_str("\\f"),
+            ' '..='\u{ffff}' => into.push(c),
+            _ => {
+                for unit in c.encode_utf16(&mut [0; 2]) {
+                    write!(into, "\\u{unit:04X}").ok();
+                }
+            }
+        }
+    }
+    into.push('"');
+}
+
+/// `Double.toString` or `Float.toString` of a finite number: plain from 0.001 up to 10,000,000, otherwise scientific.
+pub(super) fn float(number: impl LowerExp + ToString) -> String {
+    let scientific = format!("{number:e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let with_point =
+        |text: &str| if text.contains('.') { text.to_owned() } else { format!("{text}.0") };
+    match exponent.parse() {
+        Ok(-3..=6_i32) => with_point(&number.to_string()),
+        _ => format!("{}E{exponent}", with_point(mantissa)),
+    }
+}
+
+/// A JSON number as Java writes its `double`, or `None` if that would lose digits.
+pub(super) fn exact_double(number: &str) -> Option<String> {
+    let digits = |text: &str| {
+        let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
+    };
+    let written = float(number.parse::<f64>().ok().filter(|it| it.is_finite())?);
+    (digits(&written) == digits(number)).then_some(written)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn floats_switch_notation_where_java_does() {
+        let numbers = [0.0, 0.001, 0.00099, 9_999_999.0, 1e7, -1.25e300];
+        let written = ["0.0", "0.001", "9.9E-4", "9999999.0", "1.0E7", "-1.25E300"];
+        assert_eq!(numbers.map(|it: f64| float(it)), written);
+    }
+
+    #[test]
+    fn a_number_is_rewritten_only_without_loss() {
+        assert_eq!(exact_double("10.50").as_deref(), Some("10.5"));
+        for lossy in ["0.1234567890123456789", "18446744073709551623", "1e400", "1e-400"] {
+            assert_eq!(exact_double(lossy), None, "{lossy}");
+        }
+    }
+}

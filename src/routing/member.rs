@@ -1,0 +1,46 @@
+//! `${column.member}`: a member of a column that holds a JSON object.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+
+use serde_json::value::RawValue;
+
+/// The member at `path`: a string's text, or the JSON of any other value. A missing member or `null` gives `None`.
+///
+/// This agrees with PostgreSQL's `#>>` for objects, which `resend` relies on. Fails if `json` is not JSON.
+pub(super) fn at<'j>(json: &'j [u8], path: &[String]) -> serde_json::Result<Option<Cow<'j, [u8]>>> {
+    let mut value: &RawValue = serde_json::from_slice(json)?;
+    for name in path {
+        if !value.get().starts_with('{') {
+            return Ok(None);
+        }
+        let members: HashMap<String, &RawValue> = serde_json::from_str(value.get())?;
+        let Some(member) = members.get(name) else { return Ok(None) };
+        value = member;
+    }
+    Ok(match value.get() {
+        "null" => None,
+        text if text.starts_with('"') => {
+            Some(serde_json::from_str::<String>(text)?.into_bytes().into())
+        }
+        other => Some(other.as_bytes().into()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_string_is_unquoted_and_other_values_are_unchanged() {
+        let json = br#" {"a": {"s": "x\"y", "n": 1.10, "o": {"k": [1, 2]}, "z": null}}"#;
+        let get = |path: &str| {
+            let path: Vec<String> = path.split('.').map(str::to_owned).collect();
+            at(json, &path).unwrap().map(|it| String::from_utf8(it.into_owned()).unwrap())
+        };
+        let found = ["a.s", "a.n", "a.o"].map(|path| get(path).unwrap());
+        assert_eq!(found, ["x\"y", "1.10", r#"{"k": [1, 2]}"#]);
+        assert_eq!(["a.z", "a.absent", "a.s.deeper"].map(get), [None, None, None]);
+        assert!(at(b"plain text", &["a".to_owned()]).is_err());
+    }
+}

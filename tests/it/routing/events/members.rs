@@ -1,0 +1,35 @@
+//! Events without a key, and members of a JSON column.
+
+use serde_json::json;
+
+use super::Scene;
+use crate::support::Server;
+
+on_postgres!(a_table_without_an_aggregate_sends_a_member_without_a_key);
+
+async fn a_table_without_an_aggregate_sends_a_member_without_a_key(server: Server) {
+    let tables = "CREATE TABLE notices (id int PRIMARY KEY, content text)";
+    let scene = Scene::start(server, tables, |settings, topics| {
+        let columns = json!({"payload": "content", "aggregate_id": null});
+        let route = json!({
+            "topic": topics.name("notices"),
+            "payload": "${content.body}",
+            "headers": {"kind": "${content.meta.kind}"},
+        });
+        settings
+            .with(
+                "source.postgres.tables",
+                json!([{"table": "public.notices", "columns": columns}]),
+            )
+            .with("routes", json!([route]))
+    })
+    .await;
+    scene.topics.create("notices", 1, 1, &[]).await;
+    let insert = r#"INSERT INTO notices VALUES (1, 'not JSON'), (2, '{"meta": {"kind": "a"}, "body": {"n": 1.10}}')"#;
+    let records = scene.records(insert, 1).await;
+    assert_eq!(records[0].key, None);
+    assert_eq!(records[0].value.as_deref(), Some(&br#"{"n": 1.10}"#[..]));
+    assert_eq!(records[0].header("kind"), Some("a"));
+    let mut relay = scene.relay;
+    relay.wait_status("the invalid row to be parked", |it| it["parked"]["events"] == 1).await;
+}
