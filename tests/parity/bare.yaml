@@ -8,4 +8,5 @@ differences:
   - why: >-
       Those headers tell of the process that sent the record, with another run id after each restart. No
       consumer needs them, and an event that is sent again must be the same to the byte.
+    reported: __debezium.context
     ours: {headers: [[id, 00000000-0000-4000-8000-000000000001]]}

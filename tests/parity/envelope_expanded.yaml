@@ -8,6 +8,3 @@ tables:
   - ALTER TABLE outbox ADD deleted bool
 rows:
   - INSERT INTO outbox VALUES (id(1), 'Order', 'k', 'OrderPlaced', '{"a":1}', false)
-differences:
-  - why: The payload is as PostgreSQL prints it, and nobody has parsed and written it again.
-    ours: {value: '{"payload":{"a": 1},"eventType":"OrderPlaced","deleted":false}'}

@@ -5,4 +5,5 @@ rows:
   - INSERT INTO outbox VALUES (id(1), 'Order', 'k', 'OrderPlaced', '{"a":1}')
 differences:
   - why: Debezium sends what Java prints of a struct, which nothing can read; ours is JSON.
+    reported: StringConverter writes `Struct{…}`
     ours: {value: '{"payload":"{\"a\": 1}","eventType":"OrderPlaced"}'}

@@ -7,7 +7,3 @@ rows:
   - |
     INSERT INTO outbox VALUES (id(1), 'Order', 'k', 'OrderPlaced', '{"a":1,"s":"x","t":true,"o":{"k":[{"x":1},{"x":2}]}}'),
       (id(2), 'Order', 'k', 'OrderPlaced', '{}')
-differences:
-  - why: The payload is as PostgreSQL prints it, and nobody has parsed and written it again.
-    ids: [1]
-    ours: {value: '{"a": 1, "o": {"k": [{"x": 1}, {"x": 2}]}, "s": "x", "t": true}'}

@@ -5,6 +5,3 @@ connector:
   transforms.outbox.table.expand.json.payload: "true"
 rows:
   - INSERT INTO outbox VALUES (id(1), 'Order', 'k', 'OrderPlaced', '[{"a":1},{"a":2}]')
-differences:
-  - why: An array is JSON as well; Debezium sends it as a string, so that consumers find both.
-    ours: {value: '[{"a": 1}, {"a": 2}]'}

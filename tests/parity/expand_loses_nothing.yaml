@@ -12,15 +12,11 @@ rows:
       (id(3), 'Order', 'k', 'OrderPlaced', '{"mixed":[1,2.5,"x"]}'),
       (id(4), 'Order', 'k', 'OrderPlaced', '{"o":[{"x":1},{"y":2}]}')
 differences:
-  - why: Nulls and empty arrays are part of the payload.
-    ids: [1]
-    ours: {value: '{"a":1,"n":null,"l":[]}'}
-  - why: Numbers keep all of their digits.
+  - why: A number keeps the digits that a double cannot hold.
+    reported: numbers are never rounded
     ids: [2]
-    ours: {value: '{"f":1.50,"e":1e300,"d":0.1234567890123456789}'}
-  - why: An array may have values of several types; Debezium sends such a payload as a string.
-    ids: [3]
-    ours: {value: '{"mixed":[1,2.5,"x"]}'}
+    ours: {value: '{"f":1.5,"e":1.0E300,"d":0.1234567890123456789}'}
   - why: Nothing is added that the application did not write.
+    reported: not padded
     ids: [4]
     ours: {value: '{"o":[{"x":1},{"y":2}]}'}

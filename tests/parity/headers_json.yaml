@@ -5,6 +5,3 @@ connector:
   transforms.outbox.table.fields.additional.placement: type:header:eventType
 rows:
   - INSERT INTO outbox VALUES (id(1), 'Order', 'k', 'OrderPlaced', '{"a":1}')
-differences:
-  - why: Headers are plain text, which a consumer need not parse.
-    ours: {headers: [[id, 00000000-0000-4000-8000-000000000001], [eventType, OrderPlaced]]}

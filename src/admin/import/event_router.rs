@@ -43,7 +43,7 @@ pub(super) struct EventRouter<'a> {
     connector: &'a DebeziumConnector,
     /// What its options begin with: `transforms.outbox.`.
     prefix: String,
-    /// Columns of roles that would not be found by their names.
+    /// The columns of roles, unless they have the role's name.
     pub(super) columns: Vec<(Role, String)>,
     pub(super) placements: Vec<Placement>,
     /// Whether logical messages are events.
@@ -112,31 +112,31 @@ impl<'a> EventRouter<'a> {
         option.strip_prefix(&self.prefix)
     }
 
-    /// The column as a template; `None` if its name means another one here.
-    pub(super) fn template(&self, column: &str) -> Option<String> {
+    /// How a route refers to the column: in quotes if a role of that name is mapped to another column.
+    pub(super) fn name(&self, column: &str) -> String {
         let is_taken = |(role, of): &(Role, String)| role.name() == column && of != column;
-        (!self.columns.iter().any(is_taken)).then(|| format!("${{{column}}}"))
+        if self.columns.iter().any(is_taken) { format!("\"{column}\"") } else { column.to_owned() }
     }
 
-    /// The role's value as a template, under the name of its column if that is another one.
+    pub(super) fn template(&self, column: &str) -> String {
+        format!("${{{}}}", self.name(column))
+    }
+
+    /// The role's value as a template, under the name of its column if that is not a default one.
     pub(super) fn template_of(&self, role: Role) -> String {
-        let column = self.columns.iter().find(|(known, _)| *known == role);
-        let template = column.and_then(|(_, column)| self.template(column));
-        template.unwrap_or_else(|| format!("${{{}}}", role.name()))
+        let is_own = |(known, column): &&(Role, String)| {
+            *known == role && !role.default_columns().contains(&column.as_str())
+        };
+        let column = self.columns.iter().find(is_own).map(|(_, column)| self.template(column));
+        column.unwrap_or_else(|| format!("${{{}}}", role.name()))
     }
 
-    /// Whether `column` is the one of `role`.
-    pub(super) fn is_of(&self, role: Role, column: &str) -> bool {
-        match self.columns.iter().find(|(known, _)| *known == role) {
-            Some((_, of)) => of == column,
-            None => role.default_columns().contains(&column),
-        }
-    }
-
+    /// Debezium's default columns are named too, because a table may also have one with the role's name.
     fn columns(&self) -> Vec<(Role, String)> {
         let named = COLUMNS.iter().filter_map(|(role, options)| {
-            let column = self.first(options)?.value.trim();
-            (!role.default_columns().contains(&column)).then(|| (*role, column.to_owned()))
+            let [own, debezium] = role.default_columns();
+            let column = self.first(options).map_or(debezium, |setting| setting.value.trim());
+            (column != own).then(|| (*role, column.to_owned()))
         });
         named.collect()
     }

@@ -6,6 +6,12 @@ mod case;
 mod stage;
 mod relays;
 
+use std::fs;
+use std::process::Command;
+
+use serde_json::json;
+use tempfile::NamedTempFile;
+
 use case::Case;
 use record::Outcome;
 use stage::Stage;
@@ -27,6 +33,20 @@ async fn a_polled_table_gives_the_same_records() {
     let stage = Stage::without_wal(Server::Oldest).await;
     let sent = stage.play(&cases, relays::pgoutbox).await;
     assert_no_surprises(&cases, &sent);
+}
+
+#[test]
+fn the_import_reports_every_difference() {
+    let unreported = |case: &Case| {
+        let database =
+            json!({"database.hostname": "db", "database.user": "u", "database.dbname": "d"});
+        let file = NamedTempFile::new().unwrap();
+        fs::write(&file, case.connector(database).to_string()).unwrap();
+        let mut import = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+        let output = import.args(["import", "debezium"]).arg(file.path()).output().unwrap();
+        case.unreported(&String::from_utf8(output.stderr).unwrap())
+    };
+    assert_eq!(Case::all().iter().flat_map(unreported).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -41,6 +41,9 @@ pub(super) struct Case {
 #[serde(deny_unknown_fields)]
 struct Difference {
     why: String,
+    /// Part of the import's summary that announces it.
+    #[serde(default)]
+    reported: Option<String>,
     /// Which records; all where none are named.
     #[serde(default)]
     ids: Vec<u64>,
@@ -69,7 +72,7 @@ impl Case {
 
     /// Those whose records come from a polled table too; but for a soak, a few that have most of what there is.
     pub(super) fn polled() -> Vec<Self> {
-        let few = ["article", "header_types", "payload_bytea"];
+        let few = ["article", "typed_headers_schema", "payload_bytea"];
         let mut cases = Self::all();
         cases.retain(|case| case.only_wal.is_none() && (is_soak() || few.contains(&&*case.name)));
         for case in &mut cases {
@@ -117,6 +120,16 @@ impl Case {
         })
     }
 
+    /// The differences that `summary` does not announce. Records that only pgoutbox sends need no announcement.
+    pub(super) fn unreported(&self, summary: &str) -> Vec<String> {
+        let summary = summary.split_whitespace().collect::<Vec<_>>().join(" ");
+        let is_unreported = |it: &&Difference| {
+            it.more.is_empty() && it.reported.as_ref().is_none_or(|text| !summary.contains(text))
+        };
+        let unreported = self.differences.iter().filter(is_unreported);
+        unreported.map(|it| format!("{}: {}", self.name, it.why)).collect()
+    }
+
     /// Keeps what Debezium has sent.
     pub(super) fn record(&self, sent: &Outcome) {
         let records = sent.records.iter().map(|record| serde_json::to_string(record).unwrap());
@@ -154,7 +167,7 @@ impl Case {
     fn expected(&self, recorded: &[Sent]) -> (Vec<Sent>, Vec<String>) {
         let mut records = recorded.to_vec();
         let mut idle = Vec::new();
-        for Difference { why, ids, ours, more, less } in &self.differences {
+        for Difference { why, ids, ours, more, less, .. } in &self.differences {
             let before = records.clone();
             records.retain(|record| !less.contains(&record.id));
             for record in records.iter_mut().filter(|it| ids.is_empty() || ids.contains(&it.id)) {

@@ -1,0 +1,7 @@
+# A key of type integer through StringConverter.
+tables:
+  - ALTER TABLE outbox ALTER aggregateid TYPE bigint USING 0, ALTER aggregateid SET NOT NULL
+rows:
+  - |
+    INSERT INTO outbox VALUES (id(1), 'Order', 41, 'OrderPlaced', '{"a":1}'),
+      (id(2), 'Order', -9007199254740993, 'OrderPlaced', '{"a":1}')

@@ -1,0 +1,10 @@
+# A key of type uuid through JsonConverter without schemas.
+connector:
+  key.converter: org.apache.kafka.connect.json.JsonConverter
+  key.converter.schemas.enable: "false"
+tables:
+  - ALTER TABLE outbox ALTER aggregateid TYPE uuid USING aggregateid::uuid, ALTER aggregateid SET NOT NULL
+rows:
+  - |
+    INSERT INTO outbox VALUES (id(1), 'Order', id(7), 'OrderPlaced', '{"a":1}'),
+      (id(2), 'Order', id(8), 'OrderPlaced', '{"a":1}')
