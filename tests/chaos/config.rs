@@ -40,7 +40,7 @@ impl Walk<'_> {
         route["match"] = json!({"event_type": {"regex": format!("({types})-[0-9]+")}});
         route["headers"] = json!({"relay": index.to_string()});
         // This leaves the records unchanged, but makes the relay look up column declarations.
-        if (index + self.generation as usize).is_multiple_of(2) {
+        if (index + self.generation).is_multiple_of(2) {
             route["converters"] = json!({"headers": "simple"});
         }
         json!({

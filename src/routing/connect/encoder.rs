@@ -20,10 +20,10 @@ pub(in crate::routing) enum Encoder {
 }
 
 #[derive(Debug)]
-pub(in crate::routing) struct Node(Content);
+pub(in crate::routing) struct Node(Tree);
 
 #[derive(Debug)]
-enum Content {
+enum Tree {
     Field(Box<Field>),
     /// An envelope, with the name of its schema.
     Struct(Vec<(String, Self)>, Option<Template>),
@@ -37,7 +37,7 @@ impl Encoder {
         config: &ConvertersConfig,
         shape: &Shape,
     ) -> Self {
-        let field = || Node(Content::Field(Field::bind(text, shape, config).into()));
+        let field = || Node(Tree::Field(Field::bind(text, shape, config).into()));
         match converter {
             Some(converter) => Self::Converted(converter, field()),
             None => Self::Plain(Template::bind(text, shape)),
@@ -53,18 +53,17 @@ impl Encoder {
         let is_single = matches!(value, JsonConfig::Value(_));
         let converter = config.value.filter(|it| it.is_json() || is_single)?;
         let name = config.schema_name.as_ref().map(|name| Template::bind(name, shape));
-        Some(Self::Converted(converter, Node(Content::bind(value, name, config, shape))))
+        Some(Self::Converted(converter, Node(Tree::bind(value, name, config, shape))))
     }
 
     /// `None` is a null key, value or header.
     pub(in crate::routing) fn encode(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
         match self {
             Self::Plain(template) => template.share(row),
-            Self::Converted(converter, Node(Content::Field(field))) if !converter.is_json() => {
-                field.with_datum(row, |datum| {
+            Self::Converted(converter, Node(Tree::Field(field))) if !converter.is_json() => field
+                .with_datum(row, |datum| {
                     datum.map(|it| it.into_text(*converter).into_owned().into())
-                })
-            }
+                }),
             Self::Converted(Converter::JsonWithSchema, Node(content)) => {
                 let (mut json, mut document) = (String::new(), r#"{"schema":{"#.to_owned());
                 content.write(row, &mut json, Some(&mut document))?;
@@ -80,7 +79,7 @@ impl Encoder {
     }
 }
 
-impl Content {
+impl Tree {
     fn bind(
         value: &JsonConfig,
         name: Option<Template>,
