@@ -231,7 +231,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 
 /// A duration on the command line.
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).ok_or("expected an integer with a unit, such as `90s` or `2m`")
+    parse_duration(text).ok_or("expected a number with a unit, such as `90s` or `2m`")
 }
 
 /// Where a listener is reached from its own machine.

@@ -77,7 +77,7 @@ pub use create::{CreateExchanges, CreateTopics};
 pub use error::ConfigError;
 pub(crate) use error::{did_you_mean, nearest};
 use expand::Expander;
-pub(crate) use expand::without_newline;
+pub(crate) use expand::{literal, without_newline};
 use field::Field;
 pub use input::InputFile;
 pub use kafka_token::{KafkaTokens, OidcClient, TokenSource};

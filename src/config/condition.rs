@@ -27,10 +27,11 @@ pub enum MatchConfig {
 }
 
 impl MatchConfig {
-    /// The same for a boolean column, where `t` and `f` are deprecated spellings of `true` and `false`.
+    /// The same for a boolean column, where `True` is `true`, and `t` and `f` are deprecated spellings.
     pub fn for_boolean(&self) -> Self {
         let is_accepted = |(short, long): &(&str, &str)| {
-            self.accepts(short.as_bytes()) || self.accepts(long.as_bytes())
+            let is_listed = matches!(self, Self::Texts(texts) if texts.iter().any(|it| it.eq_ignore_ascii_case(long)));
+            is_listed || self.accepts(short.as_bytes()) || self.accepts(long.as_bytes())
         };
         let accepted = [("f", "false"), ("t", "true")].into_iter().filter(is_accepted);
         Self::Texts(accepted.map(|(_, long)| long.to_owned()).collect())
@@ -83,4 +84,15 @@ fn accepts(value: &Field<'_>) -> Result<MatchConfig, ConfigError> {
     }
     texts.sort_unstable();
     Ok(MatchConfig::Texts(texts))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_boolean_column_matches_in_any_case() {
+        let accepts = MatchConfig::Texts(vec!["True".to_owned()]).for_boolean();
+        assert!(accepts.accepts(b"true") && !accepts.accepts(b"false"));
+    }
 }

@@ -64,12 +64,15 @@ impl<'a> Expander<'a> {
     /// The field's text with everything put in.
     pub(super) fn text(&self, field: &Field<'_>) -> Result<String, ConfigError> {
         // The name is not repeated: it may be a piece of a secret.
-        let refuse = |_: &str| {
-            Err("only `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` are allowed here; \
-                 use one of them to supply a value that contains a literal `${`"
-                .to_owned())
+        let dollar = |name: &str| match name {
+            "$" => Ok(TemplatePart::Literal("$".to_owned())),
+            _ => Err(
+                "only `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` are allowed here; \
+                 write a literal `${` as `${$}{`"
+                    .to_owned(),
+            ),
         };
-        match self.parts(field, "$", refuse)?.pop() {
+        match self.parts(field, "$", dollar)?.pop() {
             Some(TemplatePart::Literal(text)) => Ok(text),
             Some(TemplatePart::Placeholder(..)) | None => Ok(String::new()),
         }
@@ -116,7 +119,10 @@ impl<'a> Expander<'a> {
             } else if let Some(path) = inner.strip_prefix("file:") {
                 push_literal(&mut parts, &self.counted(self.file(path)).map_err(wrong)?);
             } else {
-                parts.push(placeholder(inner).map_err(wrong)?);
+                match placeholder(inner).map_err(wrong)? {
+                    TemplatePart::Literal(text) => push_literal(&mut parts, &text),
+                    part => parts.push(part),
+                }
             }
         }
         push_literal(&mut parts, rest);
@@ -162,6 +168,11 @@ impl<'a> Expander<'a> {
         // A secret that has not been written yet, for example: it must not pass for an empty password.
         if text.is_empty() { Err(format!("file `{path}` is empty")) } else { Ok(text.to_owned()) }
     }
+}
+
+/// How a value that is not a template must be written to be read as `text`.
+pub(crate) fn literal(text: &str) -> String {
+    text.replace("${", "${$}{")
 }
 
 /// A file's text without the newline that editors end it with.
@@ -222,6 +233,13 @@ mod tests {
         assert_eq!(expand("${env:UNSET:-localhost:9092}").unwrap(), "localhost:9092");
         assert_eq!(expand("${env:EMPTY:-x}").unwrap(), "x");
         assert_eq!(expand("<${env:EMPTY}>${env:UNSET:-}").unwrap(), "<>");
+    }
+
+    #[test]
+    fn a_literal_is_read_back_unchanged() {
+        for text in ["a${env:SECRET}", "$${$}{${", "${x}$"] {
+            assert_eq!(expand(&literal(text)).unwrap(), text);
+        }
     }
 
     #[test]

@@ -192,12 +192,11 @@ impl<'a> Field<'a> {
         self.parsed("must be a positive integer", count)
     }
 
-    /// The value as one of a few words. Tools that read YAML 1.1, such as Helm, rewrite `on` and `off` as `true` and `false`.
+    /// The value as one of a few words. Every spelling of a [`switch`] stands for the others.
     pub(super) fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, ConfigError> {
         let text = self.text()?;
-        let is_meant = |word: &str| {
-            word == text || matches!((word, &*text), ("on", "true") | ("off", "false"))
-        };
+        let is_meant =
+            |word: &str| word == text || switch(word).is_some_and(|it| switch(&text) == Some(it));
         if let Some((_, choice)) = choices.iter().find(|(word, _)| is_meant(word)) {
             return Ok(*choice);
         }
@@ -315,6 +314,15 @@ impl<'a> Fields<'a> {
         }
         self.field.expander.notes.lacking(self.field, key, default);
         read(&self.field.default(key, default)?)
+    }
+}
+
+/// A boolean of YAML 1.1. Tools such as Helm rewrite one spelling as another.
+pub(super) fn switch(text: &str) -> Option<bool> {
+    match &*text.to_ascii_lowercase() {
+        "true" | "yes" | "on" => Some(true),
+        "false" | "no" | "off" => Some(false),
+        _ => None,
     }
 }
 

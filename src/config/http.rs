@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::field::Field;
+use super::field::{Field, switch};
 use super::{ConfigError, Location, Secret};
 
 /// The address at which probes and Prometheus reach a pod. The Helm chart sets it.
@@ -39,9 +39,17 @@ pub(super) fn pod_ip(field: &Field<'_>) -> Result<Option<IpAddr>, ConfigError> {
 
 fn listen(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigError> {
     let must = "must be `off` or an address and port, as in `127.0.0.1:7432`";
-    field.parsed(must, |text| match text {
-        "off" | "false" => Some(None),
-        address => address.parse().ok().map(Some),
+    let any = if pod_ip(field)?.is_some_and(|ip| ip.is_ipv6()) { "[::]" } else { "0.0.0.0" };
+    field.parsed(must, |text| {
+        if switch(text) == Some(false) {
+            return Some(None);
+        }
+        let address = match text.rsplit_once(':')? {
+            ("", port) => format!("{any}:{port}"),
+            (host, port) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
+            _ => text.to_owned(),
+        };
+        address.parse().ok().map(Some)
     })
 }
 
@@ -78,5 +86,28 @@ mod tests {
         assert_eq!(listen("http: 127.0.0.1:80", "fd00::7").unwrap().unwrap(), "127.0.0.1:80");
         assert_eq!(listen("http: false", "fd00::7").unwrap(), None);
         assert!(listen("", "pod").unwrap_err().to_string().contains("must be an IP address"));
+    }
+
+    #[test]
+    fn an_address_can_be_localhost_or_only_a_port() {
+        let listen =
+            |text: &str| read(&format!("http:\n  listen: {text}")).map(|it| it.http_listen);
+        assert_eq!(listen("localhost:9100").unwrap(), "127.0.0.1:9100".parse().ok());
+        assert_eq!(listen(":9100").unwrap(), "0.0.0.0:9100".parse().ok());
+        assert_eq!(listen("False").unwrap(), None);
+        for wrong in ["9100", "example.com:9100", "localhost", "on"] {
+            assert!(listen(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_boolean_has_the_spellings_of_yaml() {
+        let shows = |text: &str| read(&format!("http: {{token: t, show_payloads: {text}}}"));
+        for (text, value) in
+            [("True", true), ("yes", true), ("ON", true), ("FALSE", false), ("no", false)]
+        {
+            assert_eq!(shows(text).unwrap().http_payloads, value, "{text}");
+        }
+        assert!(shows("maybe").is_err());
     }
 }

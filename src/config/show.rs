@@ -108,8 +108,10 @@ fn is_reference(text: &str) -> bool {
 
 /// A URL's password ends at the last `@`, whatever is in it. One among `key=value` pairs may end anywhere.
 fn without_password(text: &str) -> String {
-    let lower = text.to_ascii_lowercase();
-    if lower.contains("password") && lower.contains('=') {
+    // .NET also calls it `Pwd` or `Psw`, and allows spaces in keywords.
+    let lower = text.split_whitespace().collect::<String>().to_ascii_lowercase();
+    let is_short = |part: &str| part.starts_with("pwd=") || part.starts_with("psw=");
+    if lower.contains("password") && lower.contains('=') || lower.split(';').any(is_short) {
         return HIDDEN.to_owned();
     }
     let parts = text.split_once("://").and_then(|(scheme, rest)| {

@@ -363,7 +363,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ),
         (
             with("    publication: a${b}\n", ""),
-            "4:19: only `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` are allowed here; use one of them to supply a value that contains a literal `${`",
+            "4:19: only `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` are allowed here; write a literal `${` as `${$}{`",
         ),
         (with("    publication: a${b\n", ""), "4:19: `${` has no closing `}`"),
         (routes("  - topic: a.${}"), "8:14: `${}` has no column name"),

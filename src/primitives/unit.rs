@@ -3,24 +3,72 @@
 
 use std::time::Duration;
 
-/// `250ms`, `30s`, `5m`, `1h`, `3d`: a whole number and its unit.
+/// The names of each unit, and its milliseconds, in descending order.
+const TIME_UNITS: [(&str, u64); 5] = [
+    ("d day days", 86_400_000),
+    ("h hr hour hours", 3_600_000),
+    ("m min mins minute minutes", 60_000),
+    ("s sec secs second seconds", 1000),
+    ("ms", 1),
+];
+
+/// In lowercase. `M` alone is left out: it is decimal in Kubernetes and binary in Java.
+const SIZE_UNITS: [(&str, u64); 9] = [
+    ("b", 1),
+    ("kb", 1000),
+    ("mb", 1_000_000),
+    ("gb", 1_000_000_000),
+    ("tb", 1_000_000_000_000),
+    ("kib ki", 1 << 10),
+    ("mib mi", 1 << 20),
+    ("gib gi", 1 << 30),
+    ("tib ti", 1 << 40),
+];
+
+/// `250ms`, `1min`, `1.5h`, `1m30s`: numbers with units, from the largest to the smallest.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-    parse(text, &units).map(Duration::from_millis)
+    let (mut units, mut millis, mut rest) = (TIME_UNITS.iter(), 0_u64, text);
+    loop {
+        let (number, tail) = leading(rest, is_numeric);
+        let (unit, tail) = leading(tail, |c| c.is_ascii_alphabetic());
+        let (_, size) = units.find(|(names, _)| names.split(' ').any(|name| name == unit))?;
+        millis = millis.checked_add(scaled(number, *size)?)?;
+        if tail.is_empty() {
+            return Some(Duration::from_millis(millis));
+        }
+        rest = tail;
+    }
 }
 
-/// `8MiB`, `16MB`, `1GiB`: a whole number of bytes, or of a unit.
+/// `8MiB`, `8Mi`, `16MB`, `1.5GiB`, or a number of bytes. Units are case-insensitive.
 pub fn parse_bytes(text: &str) -> Option<usize> {
-    let decimal = [("kB", 1000), ("KB", 1000), ("MB", 1_000_000), ("GB", 1_000_000_000)];
-    let binary = [("", 1), ("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
-    parse(text, &decimal).or_else(|| parse(text, &binary))?.try_into().ok()
+    let (number, unit) = leading(text, is_numeric);
+    let unit = if unit.is_empty() { "b" } else { unit };
+    let is_named = |names: &str| names.split(' ').any(|name| name.eq_ignore_ascii_case(unit));
+    let (_, size) = SIZE_UNITS.iter().find(|(names, _)| is_named(names))?;
+    scaled(number, *size)?.try_into().ok()
 }
 
-fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let (_, size) = units.iter().find(|(name, _)| *name == unit.trim_start())?;
-    number.parse::<u64>().ok()?.checked_mul(*size)
+fn is_numeric(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
+}
+
+/// The leading characters that are `wanted`, and the rest without its leading spaces.
+fn leading(text: &str, wanted: impl Fn(char) -> bool) -> (&str, &str) {
+    let (head, tail) = text.split_at(text.find(|c| !wanted(c)).unwrap_or(text.len()));
+    (head, tail.trim_start())
+}
+
+/// `number` times `size`, rounded down. It has at most two decimals, because `1.000` may mean a thousand.
+fn scaled(number: &str, size: u64) -> Option<u64> {
+    let (whole, hundredths) = match number.split_once('.') {
+        None => (number, 0),
+        Some((whole, part)) if size > 1 && (1..=2).contains(&part.len()) => {
+            (whole, format!("{part:0<2}").parse::<u64>().ok()?)
+        }
+        Some(_) => return None,
+    };
+    whole.parse::<u64>().ok()?.checked_mul(size)?.checked_add(size * hundredths / 100)
 }
 
 /// The byte that two hexadecimal digits stand for.
@@ -76,7 +124,11 @@ mod tests {
         assert_eq!(parse_duration("30s"), Some(Duration::from_secs(30)));
         assert_eq!(parse_duration("5m"), Some(Duration::from_secs(300)));
         assert_eq!(parse_duration("3d"), Some(Duration::from_secs(259_200)));
-        for wrong in ["30", "s", "-1s", "1.5s", "30 sec", "99999999999999999999s", ""] {
+        for text in ["1m30s", "1min 30s", "1.5m", "90 seconds", "0h1m29s1000ms"] {
+            assert_eq!(parse_duration(text), Some(Duration::from_secs(90)), "{text}");
+        }
+        let ambiguous = ["1m30", "30s1m", "1m1m", "1M", "1.000s", "1,5s", "0.5ms", "1..5s"];
+        for wrong in ["30", "s", "-1s", "99999999999999999999s", ""].iter().chain(&ambiguous) {
             assert_eq!(parse_duration(wrong), None, "{wrong}");
         }
     }
@@ -87,8 +139,12 @@ mod tests {
         assert_eq!(parse_bytes("16MB"), Some(16_000_000));
         assert_eq!(parse_bytes("1 GiB"), Some(1 << 30));
         assert_eq!(parse_bytes("1048576"), Some(1 << 20));
+        assert_eq!(parse_bytes("8Mi"), Some(8 << 20));
+        assert_eq!(parse_bytes("16mb"), Some(16_000_000));
+        assert_eq!(parse_bytes("1.5Gi"), Some(3 << 29));
+        assert_eq!(parse_bytes("0.05kB"), Some(50));
         for wrong in
-            ["8M", "MiB", "-1", "1.5MiB", "99999999999999999999", "18446744073709551615GiB"]
+            ["8M", "MiB", "-1", "1.5", "1.000MB", "99999999999999999999", "18446744073709551615GiB"]
         {
             assert_eq!(parse_bytes(wrong), None, "{wrong}");
         }

@@ -145,3 +145,18 @@ alerts:
         assert!(!config.shown.contains("hush"), "{}", config.shown);
     }
 }
+
+#[test]
+fn passwords_in_other_drivers_connection_strings_are_hidden() {
+    for url in [
+        "Host=db;Username=relay;Password=hush",
+        "Host=db; PWD = hush;Username=relay",
+        "Psw=hush;Host=db",
+        "jdbc:postgresql://db/shop?user=relay&password=hush",
+        "postgresql+psycopg://relay:hush@db/shop",
+    ] {
+        let text = format!("source: {{postgres: {{url: '{url}'}}}}");
+        let shown = crate::config::Config::parse(&text, None, &|_| None).unwrap().shown;
+        assert!(!shown.contains("hush"), "{shown}");
+    }
+}

@@ -1,11 +1,24 @@
-//! A connection string as keys and values, whatever they mean.
+//! A connection string as libpq's keys and values.
 //!
-//! Both of libpq's forms (PostgreSQL manual, "Connection Strings"): `postgres://user@host/db?key=value`
-//! and `host=… user=…`. Nothing that could be part of a password is ever quoted in an error: a
+//! Reads both of libpq's forms (PostgreSQL manual, "Connection Strings") and translates those of other drivers.
+//! Nothing that could be part of a password is ever quoted in an error: a
 //! password with an unescaped `/`, `@` or blank ends up in other parts of the string.
 
+mod keywords;
+mod prisma;
+pub(super) mod url;
+mod jdbc;
+mod npgsql;
+mod sqlalchemy;
+
+#[cfg(test)]
+mod tests;
+
 use super::settings::is_key;
-use crate::config::{PercentError, percent_decode};
+use crate::config::PercentError;
+
+/// A later pair of the same key overrides an earlier one.
+type Pairs = Vec<(String, String)>;
 
 /// What is wrong with the string; the text never holds a part of it that may be secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,204 +43,75 @@ pub(super) enum ConninfoError {
     NoEquals,
     #[error("unterminated quoted value")]
     Quote,
+    #[error(
+        "unsupported URL scheme; use `postgres://`, `postgresql://`, `postgresql+DRIVER://` or \
+         `jdbc:postgresql://`"
+    )]
+    Scheme,
+    #[error("unknown keyword `{0}` in a .NET connection string")]
+    Keyword(String),
+    #[error(
+        "a .NET connection string has a part that is not a known `Keyword=value`; enclose a \
+         password that contains a semicolon in double quotes"
+    )]
+    Semicolon,
+    /// Another driver's parameter has a value that cannot be honored.
+    #[error("{0}")]
+    Value(&'static str),
 }
 
-/// Splits `text` into (key, value); a later pair of the same key overrides an earlier one.
-pub(super) fn pairs(text: &str) -> Result<Vec<(String, String)>, ConninfoError> {
-    let url = ["postgres://", "postgresql://"].iter().find_map(|scheme| text.strip_prefix(scheme));
-    match url {
-        Some(rest) => url_pairs(rest),
-        None => keyword_pairs(text),
+pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
+    if let Some(rest) = text.strip_prefix("jdbc:postgresql:") {
+        return jdbc::pairs(rest);
+    }
+    let is_scheme = |text: &str| !text.contains('=');
+    match text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)) {
+        Some(("postgres" | "postgresql", rest)) => url::pairs(rest),
+        Some((scheme, rest)) if scheme.starts_with("postgresql+") => sqlalchemy::pairs(rest),
+        Some(_) => Err(ConninfoError::Scheme),
+        None => match keywords::pairs(text) {
+            Ok(pairs) if is_libpq(&pairs) => Ok(pairs),
+            _ if npgsql::has_host(text) => npgsql::pairs(text),
+            pairs => pairs,
+        },
     }
 }
 
-fn url_pairs(rest: &str) -> Result<Vec<(String, String)>, ConninfoError> {
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (authority, dbname) = rest.split_once('/').unwrap_or((rest, ""));
-    if dbname.contains('@') || query.contains('@') && !query.split('&').all(is_parameter) {
-        return Err(ConninfoError::Authority);
-    }
-    let mut pairs = Vec::new();
-    let mut put = |key: &str, value: &str| -> Result<(), ConninfoError> {
-        if !value.is_empty() {
-            pairs.push((key.to_owned(), percent_decode(value)?));
-        }
-        Ok(())
+/// The first key that libpq does not know, unless it may be part of a password with an unescaped separator.
+pub(super) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> {
+    let at = pairs.iter().position(|(key, _)| !is_key(key))?;
+    let (before, [(key, _), ..]) = pairs.split_at(at) else { return None };
+    let follows_secret = before.last().is_some_and(|(key, _)| is_secret(key));
+    // In `postgres://relay:12?ab=c`, all that follows the colon may be a password.
+    let is_complete = ["user", "dbname"].iter().any(|key| last(pairs, key).is_some());
+    (is_complete && !follows_secret && is_name(key)).then_some(key)
+}
+
+/// Whether libpq could connect with these. `host=db; port=5432` has its syntax, but is meant for .NET.
+fn is_libpq(pairs: &Pairs) -> bool {
+    let is_valid = |(key, value): &(String, String)| {
+        is_key(key) && !(matches!(&**key, "host" | "port") && value.contains(';'))
     };
-    let host = match authority.rsplit_once('@') {
-        Some((login, host)) => {
-            let (user, password) = login.split_once(':').unwrap_or((login, ""));
-            put("user", user)?;
-            put("password", password)?;
-            host
-        }
-        None => authority,
-    };
-    let servers = host.split(',').map(host_and_port).collect::<Result<Vec<_>, _>>()?;
-    let (hosts, ports): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
-    put("host", &hosts.join(","))?;
-    if ports.iter().any(|port| !port.is_empty()) {
-        put("port", &ports.join(","))?;
-    }
-    put("dbname", dbname)?;
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (key, value) = pair.split_once('=').ok_or(ConninfoError::NoEquals)?;
-        put(&percent_decode(key)?, value)?;
-    }
-    Ok(with_jdbc_ssl(pairs))
+    last(pairs, "host").is_some() && pairs.iter().all(is_valid)
 }
 
-/// Whether `text` is `key=value` with a key of libpq. An `@` among such parameters is taken for part of a value, and
-/// not for the end of a password that contains `?`.
-pub(super) fn is_parameter(text: &str) -> bool {
-    text.split_once('=').is_some_and(|(key, _)| is_key(key) || key == "ssl")
+fn is_secret(key: &str) -> bool {
+    matches!(key, "password" | "sslpassword")
 }
 
-/// libpq reads JDBC's `ssl=true` as `sslmode=require`. Here it does not weaken a stricter mode before it.
-fn with_jdbc_ssl(pairs: Vec<(String, String)>) -> Vec<(String, String)> {
-    let mut mode = "require".to_owned();
-    let translate = |(key, value): (String, String)| match (&*key, &*value) {
-        ("ssl", "true") => ("sslmode".to_owned(), mode.clone()),
-        ("sslmode", "verify-ca" | "verify-full") => {
-            mode.clone_from(&value);
-            (key, value)
-        }
-        _ => (key, value),
-    };
-    pairs.into_iter().map(translate).collect()
+fn is_name(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | ' ');
+    (1..=40).contains(&text.len()) && text.chars().all(is_allowed)
 }
 
-/// `host:port`, `[::1]:port`, or either part alone.
-fn host_and_port(text: &str) -> Result<(&str, &str), ConninfoError> {
-    if let Some(rest) = text.strip_prefix('[') {
-        let (host, rest) = rest.split_once(']').ok_or(ConninfoError::Bracket)?;
-        return Ok((host, rest.strip_prefix(':').unwrap_or(rest)));
-    }
-    let (host, port) = text.split_once(':').unwrap_or((text, ""));
-    if port.contains(':') { Err(ConninfoError::Colons) } else { Ok((host, port)) }
+/// The value of `key` that is in effect.
+fn last<'a>(pairs: &'a [(String, String)], key: &str) -> Option<&'a str> {
+    pairs.iter().rfind(|(known, _)| known == key).map(|(_, value)| value.as_str())
 }
 
-/// `key = value` with blanks between; `'…'` around a value with blanks; `\` before `'` and `\`.
-fn keyword_pairs(text: &str) -> Result<Vec<(String, String)>, ConninfoError> {
-    let mut pairs = Vec::new();
-    let mut rest = text.trim_start();
-    while !rest.is_empty() {
-        let (key, tail) = rest.split_once('=').ok_or(ConninfoError::NoEquals)?;
-        let key = key.trim_end();
-        if key.is_empty() || key.contains(char::is_whitespace) {
-            return Err(ConninfoError::NoEquals);
-        }
-        let (value, tail) = keyword_value(tail.trim_start())?;
-        pairs.push((key.to_owned(), value));
-        rest = tail.trim_start();
-    }
-    Ok(pairs)
-}
-
-/// One value and what follows it.
-fn keyword_value(text: &str) -> Result<(String, &str), ConninfoError> {
-    let (quoted, body) = match text.strip_prefix('\'') {
-        Some(body) => (true, body),
-        None => (false, text),
-    };
-    let mut value = String::new();
-    let mut chars = body.char_indices();
-    while let Some((index, char)) = chars.next() {
-        match char {
-            '\\' => value.extend(chars.next().map(|(_, char)| char)),
-            '\'' if quoted => return Ok((value, body.get(index + 1..).unwrap_or(""))),
-            char if char.is_whitespace() && !quoted => {
-                return Ok((value, body.get(index..).unwrap_or("")));
-            }
-            char => value.push(char),
-        }
-    }
-    if quoted { Err(ConninfoError::Quote) } else { Ok((value, "")) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[track_caller]
-    fn check(text: &str, expected: &[(&str, &str)]) {
-        let pairs = pairs(text).unwrap();
-        let pairs: Vec<_> = pairs.iter().map(|(key, value)| (&**key, &**value)).collect();
-        assert_eq!(pairs, expected, "{text}");
-    }
-
-    #[test]
-    fn a_url_is_taken_apart() {
-        check(
-            "postgresql://re%20lay:p%40ss%3Aw%2Frd%3F%23%2525%20%24%C3%A9@db:5433/shop?sslmode=require",
-            &[
-                ("user", "re lay"),
-                ("password", "p@ss:w/rd?#%25 $é"),
-                ("host", "db"),
-                ("port", "5433"),
-                ("dbname", "shop"),
-                ("sslmode", "require"),
-            ],
-        );
-        check("postgres://[::1]:5433/a", &[("host", "::1"), ("port", "5433"), ("dbname", "a")]);
-        check("postgres://", &[]);
-    }
-
-    #[test]
-    fn a_parameter_may_contain_an_at_sign() {
-        check(
-            "postgres://h/d?user=me@corp",
-            &[("host", "h"), ("dbname", "d"), ("user", "me@corp")],
-        );
-    }
-
-    #[test]
-    fn ssl_true_requires_tls_and_weakens_nothing() {
-        check("postgres://?ssl=true", &[("sslmode", "require")]);
-        check("postgres://?sslmode=verify-full&ssl=true", &[("sslmode", "verify-full"); 2]);
-    }
-
-    #[test]
-    fn a_url_may_name_several_servers() {
-        check("postgres://a,b/d", &[("host", "a,b"), ("dbname", "d")]);
-        check(
-            "postgres://a:1,[::1]:2,c/d",
-            &[("host", "a,::1,c"), ("port", "1,2,"), ("dbname", "d")],
-        );
-    }
-
-    #[test]
-    fn a_socket_directory_fits_into_a_url_in_two_ways() {
-        check("postgres://%2Fvar%2Frun/app", &[("host", "/var/run"), ("dbname", "app")]);
-        check("postgres:///app?host=/var/run", &[("dbname", "app"), ("host", "/var/run")]);
-    }
-
-    #[test]
-    fn keys_and_values_need_no_escaping_but_quotes() {
-        check(
-            r"host = /tmp user=a password='it\'s \\ a = b' dbname=''",
-            &[("host", "/tmp"), ("user", "a"), ("password", r"it's \ a = b"), ("dbname", "")],
-        );
-        check("user=a  password=p@ss:w/rd?#%25", &[("user", "a"), ("password", "p@ss:w/rd?#%25")]);
-    }
-
-    #[test]
-    fn broken_strings_are_refused_without_their_text() {
-        for (text, error) in [
-            ("postgres://u:hush%2@h/d", ConninfoError::Percent(PercentError::Digits)),
-            ("postgres://u:hush%zz@h/d", ConninfoError::Percent(PercentError::Digits)),
-            ("postgres://u:%ff@h/d", ConninfoError::Percent(PercentError::Utf8)),
-            ("postgres://u:12/hush@h/d", ConninfoError::Authority),
-            ("postgres://u:12?hush@h/d", ConninfoError::Authority),
-            ("postgres://u:12/a?hush=1@h/d", ConninfoError::Authority),
-            ("postgres://u@[::1/d", ConninfoError::Bracket),
-            ("postgres://u@::1/d", ConninfoError::Colons),
-            ("postgres://u@h/d?hush", ConninfoError::NoEquals),
-            ("user=a password=two hush", ConninfoError::NoEquals),
-            ("user=a password='hush", ConninfoError::Quote),
-        ] {
-            assert_eq!(pairs(text), Err(error.clone()), "{text}");
-            assert!(!error.to_string().contains("hush"));
-        }
-    }
+/// The same, after which `pairs` no longer have the key.
+fn remove(pairs: &mut Pairs, key: &str) -> Option<String> {
+    let value = last(pairs, key).map(str::to_owned);
+    pairs.retain(|(known, _)| known != key);
+    value
 }

@@ -49,9 +49,7 @@ fn value(text: &str) -> Option<Duration> {
     match text.parse() {
         Ok(0) => Some(UNLIMITED),
         Ok(millis) => Some(Duration::from_millis(millis).min(UNLIMITED)),
-        Err(_) => {
-            parse_duration(text.strip_suffix("in").unwrap_or(text)).map(|it| it.min(UNLIMITED))
-        }
+        Err(_) => parse_duration(text).map(|it| it.min(UNLIMITED)),
     }
 }
 

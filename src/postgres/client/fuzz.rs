@@ -5,6 +5,7 @@ use std::slice;
 
 use tokio::time::Instant;
 
+use super::conninfo::url::is_parameter;
 use super::settings::Settings;
 use super::{conninfo, defaults, passfile};
 use crate::primitives::failure::Failure;
@@ -44,7 +45,8 @@ fn hides_password(text: &str) {
     let (before, after) = text.split_at(middle);
     let url = format!("postgres://relay:{before}hush{after}@db/shop");
     // With `?user=` or the like in the password, this is a valid URL that means something else.
-    if url.split_once('?').is_some_and(|(_, query)| query.split('&').all(conninfo::is_parameter)) {
+    let is_known = |it: &str| it.split_once('=').is_some_and(|(key, _)| is_parameter(key));
+    if url.split_once('?').is_some_and(|(_, query)| query.split('&').all(is_known)) {
         return;
     }
     let shown = match parse(&url) {

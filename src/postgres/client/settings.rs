@@ -72,7 +72,7 @@ impl Settings {
         Ok(Self { may_be_pooled, password_source, ..settings })
     }
 
-    /// Reads a URL or a key=value string; `password`, if given, replaces the string's own.
+    /// Reads a connection string of libpq or another driver; `password`, if given, replaces the string's own.
     ///
     /// A failure is of class `Configuration`, and names the key at fault but never any part of the string
     /// that may be secret.
@@ -92,6 +92,9 @@ impl Settings {
     ) -> Result<Self, Failure> {
         let own = conninfo::pairs(text)
             .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
+        if let Some(key) = conninfo::printable_unknown_key(&own) {
+            return Err(keys::unknown(key, true));
+        }
         let values: BTreeMap<_, _> = defaults::complete(own, environment)?.into_iter().collect();
         values.iter().try_for_each(|(key, value)| keys::check(key, value))?;
         // As in libpq, an empty value is none.

@@ -38,7 +38,7 @@ pub(in crate::postgres::client) fn is_key(key: &str) -> bool {
 /// Refuses what the relay would otherwise ignore. As in libpq, an empty value is none.
 pub(super) fn check(key: &str, value: &str) -> Result<(), Failure> {
     if !is_key(key) {
-        return Err(unknown(key));
+        return Err(unknown(key, false));
     }
     if value.is_empty() || lists(HONORED, key) {
         return Ok(());
@@ -60,14 +60,15 @@ fn lists(keys: &str, key: &str) -> bool {
     keys.split_whitespace().any(|it| it == key)
 }
 
-fn unknown(key: &str) -> Failure {
+/// Unless it `is_printable` or resembles a known one, the key may be a stray part of a password.
+pub(super) fn unknown(key: &str, is_printable: bool) -> Failure {
     let keys: Vec<_> = HONORED.split_whitespace().collect();
+    let named = Failure::configuration(format!("unknown key `{key}` in the connection string"));
     match nearest(key, keys.iter().copied()) {
-        Some(known) => {
-            let message = format!("unknown key `{key}` in the connection string");
-            Failure::configuration(message).fix(format!("did you mean `{known}`?"))
+        Some(known) => named.fix(format!("did you mean `{known}`?")),
+        None if is_printable => {
+            named.fix(format!("remove it; supported keys: {}", keys.join(", ")))
         }
-        // It may be a stray part of a password, and is not repeated.
         None => Failure::configuration("the connection string has an unknown key").fix(format!(
             "supported keys: {}; enclose values that contain spaces in single quotes",
             keys.join(", ")

@@ -1,0 +1,41 @@
+//! libpq's `host=db user=relay`.
+
+use super::{ConninfoError, Pairs};
+
+/// `key = value` with blanks between; `'…'` around a value with blanks; `\` before `'` and `\`.
+pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
+    let mut pairs = Vec::new();
+    let mut rest = text.trim_start();
+    while !rest.is_empty() {
+        let (key, tail) = rest.split_once('=').ok_or(ConninfoError::NoEquals)?;
+        let key = key.trim_end();
+        if key.is_empty() || key.contains(char::is_whitespace) {
+            return Err(ConninfoError::NoEquals);
+        }
+        let (value, tail) = value(tail.trim_start())?;
+        pairs.push((key.to_owned(), value));
+        rest = tail.trim_start();
+    }
+    Ok(pairs)
+}
+
+/// One value and what follows it.
+fn value(text: &str) -> Result<(String, &str), ConninfoError> {
+    let (quoted, body) = match text.strip_prefix('\'') {
+        Some(body) => (true, body),
+        None => (false, text),
+    };
+    let mut value = String::new();
+    let mut chars = body.char_indices();
+    while let Some((index, char)) = chars.next() {
+        match char {
+            '\\' => value.extend(chars.next().map(|(_, char)| char)),
+            '\'' if quoted => return Ok((value, body.get(index + 1..).unwrap_or(""))),
+            char if char.is_whitespace() && !quoted => {
+                return Ok((value, body.get(index..).unwrap_or("")));
+            }
+            char => value.push(char),
+        }
+    }
+    if quoted { Err(ConninfoError::Quote) } else { Ok((value, "")) }
+}

@@ -1,0 +1,162 @@
+//! .NET connection strings, `Host=db;Username=relay`, with the meaning that Npgsql 8 gives their keywords.
+
+use std::net::Ipv6Addr;
+
+use super::{ConninfoError, Pairs, is_name, is_secret, last, remove, url};
+
+/// Npgsql's keywords, in lowercase and without spaces, and libpq's key. `trust` is resolved here.
+const KEYWORDS: [(&str, &str); 21] = [
+    ("host server", "host"),
+    ("port", "port"),
+    ("database db", "dbname"),
+    ("username userid user uid", "user"),
+    ("password pwd psw", "password"),
+    ("passfile", "passfile"),
+    ("applicationname", "application_name"),
+    ("options", "options"),
+    ("timeout", "connect_timeout"),
+    ("clientencoding", "client_encoding"),
+    ("targetsessionattributes", "target_session_attrs"),
+    ("sslmode", "sslmode"),
+    ("trustservercertificate", "trust"),
+    ("rootcertificate", "sslrootcert"),
+    ("sslcertificate clientcertificate", "sslcert"),
+    ("sslkey clientcertificatekey", "sslkey"),
+    ("sslpassword", "sslpassword"),
+    ("sslnegotiation", "sslnegotiation"),
+    ("channelbinding", "channel_binding"),
+    ("gssencryptionmode", "gssencmode"),
+    ("requireauth", "require_auth"),
+];
+
+/// They tune the driver, and affect neither the server that is reached nor the connection's security.
+const IGNORED: &str = "\
+    arraynullabilitymode autoprepareminusages cancellationtimeout commandtimeout connectionidlelifetime \
+    connectionlifetime connectionpruninginterval efadmindatabase eftemplatedatabase encoding enlist \
+    hostrecheckseconds includeerrordetail includerealm internalcommandtimeout keepalive kerberosservicename \
+    loadbalancehosts loadtablecomposites logparameters maxautoprepare maximumpoolsize maxpoolsize \
+    minimumpoolsize minpoolsize multiplexing noresetonclose persistsecurityinfo pooling readbuffersize \
+    searchpath servercompatibilitymode socketreceivebuffersize socketsendbuffersize tcpkeepalive \
+    tcpkeepaliveinterval tcpkeepalivetime timezone writebuffersize";
+
+/// Security features that the relay lacks, accepted only if they are off.
+const UNSUPPORTED: [(&str, &str); 2] = [
+    ("integratedsecurity", "`Integrated Security` is not supported; use a password or certificate"),
+    (
+        "checkcertificaterevocation",
+        "`Check Certificate Revocation` is not supported; use a PostgreSQL URL with `sslcrl`",
+    ),
+];
+
+/// Whether `text` names a host between semicolons.
+pub(super) fn has_host(text: &str) -> bool {
+    let is_host = |(keyword, value): (&str, &str)| {
+        key(&folded(keyword)) == Some("host") && !value.contains('=')
+    };
+    text.contains(';') && text.split(';').filter_map(|it| it.split_once('=')).any(is_host)
+}
+
+pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
+    let (mut pairs, mut follows_secret) = (Pairs::new(), false);
+    for (keyword, value) in entries(text)? {
+        let name = folded(keyword);
+        if let Some(key) = key(&name) {
+            pairs.extend((!value.is_empty()).then(|| (key.to_owned(), translated(key, &value))));
+        } else if let Some((_, message)) = UNSUPPORTED.iter().find(|(it, _)| *it == name) {
+            if !is_false(&value) {
+                return Err(ConninfoError::Value(message));
+            }
+        } else if !IGNORED.split_whitespace().any(|it| it == name) {
+            return Err(match follows_secret || !is_name(keyword) {
+                true => ConninfoError::Semicolon,
+                false => ConninfoError::Keyword(keyword.to_owned()),
+            });
+        }
+        follows_secret = key(&name).is_some_and(is_secret);
+    }
+    // Before version 8, this asked for verification.
+    let distrusts = remove(&mut pairs, "trust").is_some_and(|it| is_false(&it));
+    if distrusts && last(&pairs, "sslmode") == Some("require") {
+        pairs.push(("sslmode".to_owned(), "verify-full".to_owned()));
+    }
+    with_ports(pairs)
+}
+
+fn key(name: &str) -> Option<&'static str> {
+    let is_listed = |names: &str| names.split(' ').any(|it| it == name);
+    KEYWORDS.iter().find(|(names, _)| is_listed(names)).map(|(_, key)| *key)
+}
+
+fn folded(keyword: &str) -> String {
+    keyword.split_whitespace().collect::<String>().to_ascii_lowercase()
+}
+
+fn is_false(value: &str) -> bool {
+    ["false", "no"].iter().any(|it| it.eq_ignore_ascii_case(value))
+}
+
+/// Npgsql's enumerations are in PascalCase, and case-insensitive.
+fn translated(key: &str, value: &str) -> String {
+    let lower = value.to_ascii_lowercase();
+    match key {
+        "sslmode" => lower.replace('-', "").replace("verify", "verify-"),
+        "target_session_attrs" => {
+            lower.replace('-', "").replace("read", "read-").replace("prefer", "prefer-")
+        }
+        "require_auth" => folded(value).replace("scramsha256", "scram-sha-256"),
+        "sslnegotiation" | "channel_binding" | "gssencmode" => lower,
+        _ => value.to_owned(),
+    }
+}
+
+/// Each host may have its own port, which overrides `Port`.
+fn with_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
+    let Some(hosts) = remove(&mut pairs, "host") else { return Ok(pairs) };
+    let server = |text| match str::parse::<Ipv6Addr>(text) {
+        Ok(_) => Ok((text, "")),
+        Err(_) => url::host_and_port(text),
+    };
+    let servers = hosts.split(',').map(str::trim).map(server).collect::<Result<Vec<_>, _>>()?;
+    let (hosts, ports): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
+    if ports.iter().any(|port| !port.is_empty()) {
+        let common = remove(&mut pairs, "port").unwrap_or_default();
+        let ports: Vec<_> =
+            ports.iter().map(|it| if it.is_empty() { &*common } else { it }).collect();
+        pairs.push(("port".to_owned(), ports.join(",")));
+    }
+    pairs.push(("host".to_owned(), hosts.join(",")));
+    Ok(pairs)
+}
+
+/// ADO.NET's syntax: `keyword=value` between semicolons, where surrounding spaces do not count.
+fn entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
+    let (mut entries, mut rest) = (Vec::new(), text);
+    loop {
+        rest = rest.trim_start_matches(|c: char| c == ';' || c.is_whitespace());
+        if rest.is_empty() {
+            return Ok(entries);
+        }
+        let (keyword, tail) = rest.split_once('=').ok_or(ConninfoError::Semicolon)?;
+        let (value, tail) = value(tail.trim_start())?;
+        entries.push((keyword.trim_end(), value));
+        rest = tail;
+    }
+}
+
+/// One value and what follows it. Between `"` or `'`, that quote is doubled.
+fn value(text: &str) -> Result<(String, &str), ConninfoError> {
+    let Some(quote) = text.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
+        let (value, tail) = text.split_once(';').unwrap_or((text, ""));
+        return Ok((value.trim_end().to_owned(), tail));
+    };
+    let (mut parts, mut rest) = (Vec::new(), text);
+    while let Some(body) = rest.strip_prefix(quote) {
+        let (part, tail) = body.split_once(quote).ok_or(ConninfoError::Quote)?;
+        parts.push(part);
+        rest = tail;
+    }
+    match rest.trim_start().chars().next() {
+        None | Some(';') => Ok((parts.join(&quote.to_string()), rest)),
+        Some(_) => Err(ConninfoError::Semicolon),
+    }
+}
