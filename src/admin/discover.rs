@@ -1,11 +1,19 @@
 //! Inspects a database for `run --url` and `init --example`, which have no configuration file.
 
+mod frameworks;
+mod guess;
+
+pub use self::guess::{Guess, has_default_columns};
 use crate::config::SourceMode;
+use crate::outbox::Role;
 use crate::postgres::client::{self, Settings, SqlSession};
 use crate::postgres::discovery::{self, FoundOutbox, FoundServer};
 use crate::postgres::preflight::{Level, suitable_server};
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
+
+/// The roles that the default route needs.
+pub const STANDARD: [Role; 4] = [Role::Id, Role::AggregateType, Role::AggregateId, Role::Payload];
 
 /// Read-only access to the catalog of a server that supports at least polling.
 pub struct Catalog {
@@ -34,12 +42,13 @@ impl Catalog {
         discovery::free_slot(&self.session, dbname).await
     }
 
+    /// The tables that are most likely outboxes; the usual one comes first.
     pub async fn outboxes(&self) -> Result<Vec<FoundOutbox>, Failure> {
-        discovery::outboxes(&self.session).await
+        discovery::candidates(&self.session, &guess::telling_columns()).await.map(guess::likeliest)
     }
 
-    pub async fn columns(&self, table: &str) -> Result<Vec<String>, Failure> {
-        discovery::columns(&self.session, table).await
+    pub async fn named(&self, table: &str) -> Result<Vec<FoundOutbox>, Failure> {
+        discovery::named(&self.session, table).await
     }
 
     pub async fn publication(&self, table: &TableName) -> Result<Option<String>, Failure> {

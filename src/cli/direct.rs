@@ -3,6 +3,8 @@
 //! Both are the same text, made from the options and from what the database has. `run --url` reads it as if it had
 //! been a file, so that nothing behind the configuration knows the difference.
 
+mod mapping;
+mod table;
 mod file;
 mod url;
 
@@ -11,16 +13,15 @@ use std::mem;
 use std::time::Duration;
 
 use clap::Args;
-use postgres_protocol::escape::escape_identifier;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use self::table::Layout;
 use self::url::BareUrl;
 use crate::admin::discover::Catalog;
 use crate::config::{Config, Secret, SourceMode};
 use crate::postgres::client::Settings;
-use crate::postgres::discovery::{FoundOutbox, FoundServer};
-use crate::postgres::replication::quote::TableName;
+use crate::postgres::discovery::FoundServer;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape_lines;
 use crate::primitives::unit::counted;
@@ -38,7 +39,7 @@ pub(super) struct DirectArgs {
     /// Send events to this RabbitMQ broker, creating missing exchanges with one queue each
     #[arg(long, value_name = "URL", requires = "direct", value_parser = secret)]
     rabbitmq: Option<Secret>,
-    /// Outbox table, as `schema.table` [default: detected from its columns]
+    /// Outbox table, as `schema.table` [default: detected from its name or columns]
     #[arg(long, value_name = "TABLE", requires = "direct")]
     table: Option<String>,
     /// Use a persistent replication slot, which retains events written while the relay is stopped
@@ -67,15 +68,12 @@ pub(super) struct Direct {
     unreadable: Option<Failure>,
     /// As a file names it.
     table: String,
-    /// Empty if `--table` says which, or if it is still to be made.
+    /// Empty if the table was not found.
     columns: Vec<String>,
     publication: String,
     /// For a file: a name that no slot has.
     slot: String,
-    /// There is no outbox table.
-    pub(super) lacks_table: bool,
-    /// There is the usual one, but its columns have other names.
-    is_strange: bool,
+    layout: Layout,
 }
 
 impl DirectArgs {
@@ -89,7 +87,11 @@ impl DirectArgs {
 
 impl Direct {
     /// Looks at the database behind `url`.
-    pub(super) async fn find(options: DirectArgs, url: &Secret) -> Result<Self, Failure> {
+    pub(super) async fn find(
+        options: DirectArgs,
+        url: &Secret,
+        creates_table: bool,
+    ) -> Result<Self, Failure> {
         let options = options.completed();
         let settings = Settings::parse(url.expose(), None)?;
         let database = BareUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
@@ -109,51 +111,10 @@ impl Direct {
             table: "public.outbox".to_owned(),
             columns: Vec::new(),
             publication: "pgoutbox".to_owned(),
-            lacks_table: false,
-            is_strange: false,
+            layout: Layout::Missing,
         };
-        match direct.options.table.clone() {
-            Some(table) => direct.table = table,
-            None => direct.find_table(&catalog).await?,
-        }
+        direct.find_table(&catalog, creates_table).await?;
         Ok(direct)
-    }
-
-    async fn find_table(&mut self, catalog: &Catalog) -> Result<(), Failure> {
-        let found = catalog.outboxes().await?;
-        let is_usual = |it: &FoundOutbox| it.name.to_string() == "public.outbox";
-        let outbox = match &found[..] {
-            [] => {
-                self.columns = catalog.columns(&self.table).await?;
-                self.is_strange = !self.columns.is_empty();
-                self.lacks_table = !self.is_strange;
-                return Ok(());
-            }
-            [outbox, others @ ..] if others.is_empty() || is_usual(outbox) => outbox,
-            several => {
-                let names: Vec<String> =
-                    several.iter().map(|it| format!("`{}`", it.name)).collect();
-                let message = format!("found several possible outbox tables: {}", names.join(", "));
-                let table = several.first().map(|it| configured(&it.name)).unwrap_or_default();
-                let fix = self.run_command(&["--table", &table]);
-                return Err(Failure::configuration(message).fix(format!("choose one: `{fix}`")));
-            }
-        };
-        if !is_usual(outbox) {
-            say(
-                "found",
-                &format!(
-                    "table {}, detected from its columns: {}",
-                    outbox.name,
-                    outbox.columns.join(", ")
-                ),
-            );
-        }
-        if let Some(publication) = catalog.publication(&outbox.name).await? {
-            self.publication = publication;
-        }
-        (self.table, self.columns) = (configured(&outbox.name), outbox.columns.clone());
-        Ok(())
     }
 
     /// The configuration to run with. Asks for what the options leave open, if there is somebody to ask.
@@ -166,25 +127,7 @@ impl Direct {
             }
             self.options.poll = true;
         }
-        if self.is_strange {
-            let (table, columns) = (&self.table, self.columns.join("`, `"));
-            let file = self.example_command();
-            return Err(Failure::fixable(format!(
-                "table `{table}` does not have the standard outbox columns; it has `{columns}`"
-            ))
-            .fix(format!("map the columns in a configuration file: `{file}`")));
-        }
-        if self.lacks_table && !creates_table {
-            let message = format!("database `{}` has no outbox table", self.dbname);
-            if !asked(&format!("{message}.\nCreate `{}`?", self.table)) {
-                let create = self.run_command(&["--create-table"]);
-                let file = self.example_command();
-                return Err(Failure::fixable(message).fix(format!(
-                    "create one with `{create}`; for an existing table with other column names, \
-                     map them in a configuration file: `{file}`"
-                )));
-            }
-        }
+        self.accept_table(creates_table)?;
         self.config()
     }
 
@@ -209,7 +152,7 @@ impl Direct {
         }];
         let page = config.http_listen.map(|address| format!("web UI: http://{address}"));
         lines.extend(page);
-        if self.lacks_table {
+        if self.lacks_table() {
             lines.push(format!(
                 "to try it: INSERT INTO {table} (aggregate_type, aggregate_id, event_type, payload) \
                  VALUES ('order', 'ord-17', 'OrderPaid', '{{\"cents\": 4200}}')"
@@ -241,16 +184,6 @@ impl Direct {
         }));
         text
     }
-}
-
-/// The name as `tables` in a file has it.
-fn configured(name: &TableName) -> String {
-    let is_plain = |c: char| c == '_' || (c.is_alphanumeric() && !c.is_uppercase());
-    let part = |part: &str| match part.chars().all(is_plain) {
-        true => part.to_owned(),
-        false => escape_identifier(part),
-    };
-    format!("{}.{}", part(&name.schema), part(&name.table))
 }
 
 /// Whether the user agrees; not without somebody to ask.

@@ -133,7 +133,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::SUCCESS);
     }
     if let (true, Some(url)) = (example, &setup.url) {
-        let found = runtime()?.block_on(Direct::find(direct, url))?;
+        let found = runtime()?.block_on(Direct::find(direct, url, setup.create_table))?;
         write(&mut out, &found.file())?;
         return Ok(ExitCode::SUCCESS);
     }

@@ -76,11 +76,11 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
         let setup = InitOptions { create_table, timeout: INIT_TIMEOUT, ..InitOptions::default() };
         return start(config, options, init.then_some(setup), None);
     };
-    let mut direct = runtime()?.block_on(Direct::find(direct, &url))?;
+    let mut direct = runtime()?.block_on(Direct::find(direct, &url, create_table))?;
     let config = direct.decide(create_table)?;
     // Its publication is only read: whose it is does not matter.
     let setup = InitOptions {
-        create_table: create_table || direct.lacks_table,
+        create_table: create_table || direct.lacks_table(),
         share_publication: true,
         is_brief: true,
         timeout: INIT_TIMEOUT,

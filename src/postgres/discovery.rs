@@ -2,7 +2,6 @@
 
 use serde::Deserialize;
 
-use crate::outbox::Role;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
@@ -11,23 +10,30 @@ const SERVER: &str = "\
 SELECT current_setting('server_version'), current_setting('wal_level'),
        (SELECT version FROM pg_stat_ssl WHERE pid = pg_backend_pid())";
 
-// An outbox has a column for each role, under one of the names that need no configuration: $1 has these, with
-// blanks between those of one role. The usual table comes first.
-const OUTBOXES: &str = "\
+// The usual table comes first.
+const TABLES: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table, columns.names AS columns
 FROM pg_class AS class
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 CROSS JOIN LATERAL (
-    SELECT array_agg(attname::text ORDER BY attnum) AS names
+    SELECT coalesce(array_agg(attname::text ORDER BY attnum), '{}') AS names
     FROM pg_attribute
     WHERE attrelid = class.oid AND attnum > 0 AND NOT attisdropped) AS columns
 WHERE class.relkind IN ('r', 'p')
-  AND class.relpersistence = 'p'
-  AND NOT class.relispartition
-  AND schema.nspname !~ '^(pg_.*|information_schema|pgoutbox)$'
-  AND (SELECT bool_and(string_to_array(role, ' ') && columns.names)
-       FROM unnest($1::text[]) AS role)
+  AND ($condition)
 ORDER BY (schema.nspname, class.relname) <> ('public', 'outbox'), schema.nspname, class.relname";
+
+// Names are compared in lowercase and without underscores.
+const CANDIDATE: &str = "\
+class.relpersistence = 'p'
+AND NOT class.relispartition
+AND schema.nspname !~ '^(pg_.*|information_schema|pgoutbox)$'
+AND (replace(class.relname, '_', '') ILIKE '%outbox%'
+     OR EXISTS (SELECT FROM unnest(columns.names) AS name
+                WHERE lower(replace(name, '_', '') COLLATE \"C\") = ANY ($1::text[])))";
+
+const NAMED: &str =
+    "replace(schema.nspname || '.' || class.relname, '\"', '') = replace($1, '\"', '')";
 
 // One that has the table and nothing else.
 const PUBLICATION: &str = "\
@@ -39,13 +45,6 @@ ORDER BY pubname <> 'pgoutbox', pubname";
 
 const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots";
 
-// None if there is no such table.
-const COLUMNS: &str = "\
-SELECT attname::text
-FROM pg_attribute
-WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped
-ORDER BY attnum";
-
 /// The server behind a URL.
 #[derive(Debug)]
 pub struct FoundServer {
@@ -55,7 +54,7 @@ pub struct FoundServer {
     pub tls: Option<String>,
 }
 
-/// A table that has an outbox's columns.
+/// A table that may be an outbox.
 #[derive(Clone, Debug, Deserialize)]
 pub struct FoundOutbox {
     #[serde(flatten)]
@@ -63,16 +62,32 @@ pub struct FoundOutbox {
     pub columns: Vec<String>,
 }
 
+impl FoundOutbox {
+    /// Whether it is the table that a configuration names by default.
+    pub fn is_usual(&self) -> bool {
+        self.name.schema == "public" && self.name.table == "outbox"
+    }
+}
+
 pub async fn server(session: &SqlSession) -> Result<FoundServer, Failure> {
     let row = session.query_one("reading the server's version", SERVER, &[]).await?;
     Ok(FoundServer { version: row.get(0), wal_level: row.get(1), tls: row.get(2) })
 }
 
-pub async fn outboxes(session: &SqlSession) -> Result<Vec<FoundOutbox>, Failure> {
-    // Without a type an event still has its place.
-    let roles = Role::ALL.into_iter().filter(|role| *role != Role::EventType);
-    let roles: Vec<String> = roles.map(|role| role.default_columns().join(" ")).collect();
-    session.read("looking for an outbox table", OUTBOXES, &[&roles]).await
+/// The tables that are named like an outbox, or have one of `columns`.
+pub async fn candidates(
+    session: &SqlSession,
+    columns: &[&str],
+) -> Result<Vec<FoundOutbox>, Failure> {
+    let sql = TABLES.replace("$condition", CANDIDATE);
+    session.read("looking for an outbox table", &sql, &[&columns]).await
+}
+
+/// The tables with exactly this `schema.table`, whether or not it is quoted.
+pub async fn named(session: &SqlSession, name: &str) -> Result<Vec<FoundOutbox>, Failure> {
+    session
+        .read("reading the table's columns", &TABLES.replace("$condition", NAMED), &[&name])
+        .await
 }
 
 /// A publication that can be read as it is.
@@ -83,12 +98,6 @@ pub async fn publication(
     let TableName { schema, table } = table;
     let found = session.query("looking for a publication", PUBLICATION, &[schema, table]).await?;
     Ok(found.first().map(|row| row.get(0)))
-}
-
-/// The columns of the table with this name in SQL.
-pub async fn columns(session: &SqlSession, table: &str) -> Result<Vec<String>, Failure> {
-    let found = session.query("reading the table's columns", COLUMNS, &[&table]).await?;
-    Ok(found.iter().map(|row| row.get(0)).collect())
 }
 
 /// `pgoutbox`, or a longer name if a slot of the server has that one: their names are not a database's own.

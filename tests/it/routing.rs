@@ -3,3 +3,4 @@
 pub(crate) mod events;
 pub(crate) mod schema;
 pub(crate) mod parity;
+pub(crate) mod frameworks;

@@ -1,8 +1,9 @@
 //! The configuration as a file for people, and the commands that do the same.
 
-use super::Direct;
+use super::table::{Layout, PROCESSED_AT};
+use super::{Direct, mapping};
 use crate::admin::import::yaml::{Mapping, Node, comment, render};
-use crate::config::{Config, SourceMode};
+use crate::config::{Config, SourceMode, literal};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
@@ -31,42 +32,49 @@ impl Direct {
         let (version, level, place) = (&server.version, &server.wal_level, &self.place);
         let found = format!("PostgreSQL {version} at {place}: wal_level {level}, {tls}.");
         let commands =
-            COMMANDS.replace("$more", if self.lacks_table { " --create-table" } else { "" });
+            COMMANDS.replace("$more", if self.lacks_table() { " --create-table" } else { "" });
         comment(0, &found).trim_end().to_owned() + &commands + &self.content(Some(KAFKA))
     }
 
     /// `kafka` is where events go if the options name no broker; without it that is standard output.
     fn content(&self, kafka: Option<&str>) -> String {
         let source = render(&Mapping::of("source", Mapping::of("postgres", self.postgres())));
-        let (sink, route) = match (&self.rabbitmq, self.options.kafka.as_deref().or(kafka)) {
-            (Some(url), _) => {
-                let mut rabbitmq = Mapping::default();
-                rabbitmq.set("url", &*url.url);
-                if url.password.is_some() {
-                    rabbitmq.set("password", format!("${{env:{}}}", url.variable));
-                }
-                let note = "Creates missing exchanges, each with a queue of the same name.";
-                let queues = Mapping::of("${exchange}", "#");
-                rabbitmq.noted(vec![note.to_owned()], "create", Mapping::of("queues", queues));
-                let route = Mapping::of("exchange", "outbox.event.${aggregate_type}");
-                (Mapping::of("rabbitmq", rabbitmq), route)
+        let sink = self.sink(kafka);
+        let route = match &self.layout {
+            Layout::Guessed(guess) => mapping::route(guess, self.rabbitmq.is_none()),
+            _ if sink.is_none() => return source,
+            _ if self.rabbitmq.is_some() => {
+                Mapping::of("exchange", "outbox.event.${aggregate_type}")
             }
-            (None, Some(brokers)) => {
-                let mut kafka = Mapping::default();
-                kafka.set("brokers", brokers);
-                let note = "Creates missing topics with the broker defaults.";
-                kafka.noted(vec![note.to_owned()], "create_topics", Mapping::default());
+            _ => {
                 let mut route = Mapping::of("topic", "outbox.event.${aggregate_type}");
                 route.set("key", "${aggregate_id}");
-                (Mapping::of("kafka", kafka), route)
+                route
             }
-            (None, None) => return source,
         };
-        let sinks = render(&Mapping::of("sinks", Mapping::of("events", sink)));
+        let sinks = sink.map(|sink| render(&Mapping::of("sinks", Mapping::of("events", sink))));
         let mut routes = Mapping::default();
         let note = "Routes map events to destinations. See docs/routing.md.".to_owned();
         routes.noted(vec![note], "routes", vec![Node::from(route)]);
-        [source, sinks, render(&routes)].join("\n")
+        [source, sinks.unwrap_or_default(), render(&routes)].join("\n")
+    }
+
+    fn sink(&self, kafka: Option<&str>) -> Option<Mapping> {
+        let mut sink = Mapping::default();
+        let Some(url) = &self.rabbitmq else {
+            sink.set("brokers", self.options.kafka.as_deref().or(kafka)?);
+            let note = "Creates missing topics with the broker defaults.";
+            sink.noted(vec![note.to_owned()], "create_topics", Mapping::default());
+            return Some(Mapping::of("kafka", sink));
+        };
+        sink.set("url", &*url.url);
+        if url.password.is_some() {
+            sink.set("password", format!("${{env:{}}}", url.variable));
+        }
+        let note = "Creates missing exchanges, each with a queue of the same name.";
+        let queues = Mapping::of("${exchange}", "#");
+        sink.noted(vec![note.to_owned()], "create", Mapping::of("queues", queues));
+        Some(Mapping::of("rabbitmq", sink))
     }
 
     fn postgres(&self) -> Mapping {
@@ -92,21 +100,37 @@ impl Direct {
             notes.push(note.to_owned());
         }
         postgres.noted(notes, "slot", options.slot.as_ref().unwrap_or(&self.slot).as_str());
-        postgres.set("publication", &*self.publication);
-        let note = match &self.columns[..] {
-            _ if self.lacks_table => Some(NO_TABLE.to_owned()),
-            columns if self.is_strange => Some(format!(
-                "The table has the columns {}. Map them to their roles, for example:\n\
-                 - {{table: {}, columns: {{aggregate_id: key, payload: body}}}}",
-                columns.join(", "),
-                self.table
-            )),
-            [] => None,
-            columns => Some(format!("Columns: {}.", columns.join(", "))),
-        };
-        let tables = vec![Node::from(&*self.table)];
-        postgres.noted(note.into_iter().collect(), "tables", tables);
+        postgres.set("publication", literal(&self.publication));
+        let (notes, table) = self.table_entry();
+        postgres.noted(notes, "tables", vec![table]);
         postgres
+    }
+
+    /// The entry of `tables`, and the comments above it.
+    fn table_entry(&self) -> (Vec<String>, Node) {
+        let (name, columns) = (literal(&self.table), self.columns.join(", "));
+        let note = match &self.layout {
+            // As it was typed, which may be with a variable.
+            Layout::Unknown => return (Vec::new(), Node::from(&*self.table)),
+            Layout::Missing => NO_TABLE.to_owned(),
+            Layout::Standard => format!("Columns: {columns}."),
+            Layout::Unmapped => format!(
+                "The table has the columns {columns}. Map them to their roles, for example:\n\
+                 - {{table: {name}, columns: {{aggregate_id: key, payload: body}}}}"
+            ),
+            Layout::Guessed(guess) => {
+                let mut notes = vec![
+                    format!("The table has the columns {columns}."),
+                    "The mapping and the route are guessed from these names. Review them; see docs/frameworks.md.".to_owned(),
+                    mapping::caveat(guess).to_owned(),
+                ];
+                notes.extend(self.would_mark().then(|| {
+                    format!("Polling may use `{PROCESSED_AT}` as the status column and update it. See docs/polling.md.")
+                }));
+                return (notes, mapping::table(guess, &name).into());
+            }
+        };
+        (vec![note], name.into())
     }
 
     /// What is to run. Without `--slot` its slot goes with it.

@@ -12,6 +12,9 @@ on_postgres!(
     a_terminal_is_asked_and_shows_events_to_people,
     an_example_passes_check_once_the_broker_has_its_address,
     an_outbox_with_columns_of_its_own_is_named_with_them,
+    a_guessed_mapping_is_shown_and_runs_only_with_consent,
+    a_guessed_table_is_not_polled_through_its_status_column,
+    other_drivers_connection_strings_connect,
 );
 
 /// Debezium's names, and not where an outbox usually is.
@@ -115,6 +118,57 @@ async fn an_outbox_with_columns_of_its_own_is_named_with_them(server: Server) {
     assert!(command.wait_exit().await.success());
     let text = command.whole_log();
     assert!(text.contains("# The table has the columns id, topic, body."), "{text}");
+}
+
+const GUESSED: &str = r#"CREATE TABLE "LoanOutbox"
+    ("Id" int PRIMARY KEY, "Type" text, "Content" text, processed_at timestamptz)"#;
+
+async fn a_guessed_mapping_is_shown_and_runs_only_with_consent(server: Server) {
+    let database = Database::create(server, "direct").await;
+    database.sql().run(GUESSED).await;
+    let mut relay = Relay::typed(&format!("pgoutbox run --url '{}'", database.admin_url()));
+    assert_eq!(relay.wait_exit().await.code(), Some(1));
+    let log = relay.whole_log();
+    assert!(log.contains("id = Id, event_type = Type, payload = Content"), "{log}");
+    let publications = database.sql().value("SELECT count(*) FROM pg_publication").await;
+    assert_eq!(publications.as_deref(), Some("0"));
+    let fix = typed(&log).into_iter().find(|it| it.contains("--table")).expect(&log);
+    let mut relay = Relay::typed(&with_password(&fix, &database));
+    relay.wait_for_log(&["reading", "temporary slot"]).await;
+    database.sql().run(r#"INSERT INTO "LoanOutbox" VALUES (1, 'Lent', '{}')"#).await;
+    let [event] = &relay.wait_printed(1).await[..] else { panic!("{}", relay.log()) };
+    assert_eq!(event["event_type"], "Lent");
+}
+
+async fn a_guessed_table_is_not_polled_through_its_status_column(server: Server) {
+    let database = Database::create(server, "direct").await;
+    database.sql().run(GUESSED).await;
+    let options = format!("--url '{}' --table LoanOutbox --poll", database.admin_url());
+    let mut relay = Relay::typed(&format!("pgoutbox run {options}"));
+    relay.wait_for_log(&["polling may update `processed_at`"]).await;
+    assert_eq!(relay.wait_exit().await.code(), Some(1));
+    let mut command = Relay::typed(&format!("pgoutbox init --example {options}"));
+    command.wait_for_log(&["# Polling may use `processed_at` as the status column"]).await;
+}
+
+async fn other_drivers_connection_strings_connect(server: Server) {
+    let database = Database::create(server, "direct").await;
+    let url = database.admin_url();
+    let (login, place) = url.split_once("://").unwrap().1.split_once('@').unwrap();
+    let (user, password) = login.split_once(':').unwrap();
+    let (host, name) = (place.split_once('/').unwrap().0, database.name());
+    for text in [
+        format!("jdbc:postgresql://{host}/{name}?user={user}&password={password}&currentSchema=a"),
+        format!("postgresql+psycopg://{login}@{host}/{name}"),
+        format!("postgresql://{login}@{host}/{name}?schema=public&connection_limit=5"),
+        format!("Host={host};Database={name};User ID={user};Pwd={password};Pooling=true"),
+    ] {
+        let mut command = Relay::typed(&format!("pgoutbox init --example --url '{text}'"));
+        assert!(command.wait_exit().await.success(), "{}", command.log());
+        let file = command.whole_log();
+        assert!(file.contains(&format!("url: postgres://{user}@{host}/{name}\n")), "{file}");
+        assert!(file.contains("password: ${env:PGPASSWORD}"), "{file}");
+    }
 }
 
 /// Most servers that nobody has set up for it.

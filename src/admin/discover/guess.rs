@@ -1,0 +1,166 @@
+//! Guesses from a table's column names how its rows become events.
+//!
+//! A guess is only ever written out as explicit settings, so it cannot change what a configuration file means. It
+//! includes neither a status column nor retention.
+
+use super::frameworks::{FRAMEWORKS, Framework};
+use crate::outbox::Role;
+use crate::postgres::discovery::FoundOutbox;
+
+/// The names of a column that holds the destination, the likeliest first.
+const TOPICS: &str = "topic topicname kafkatopic destination";
+
+#[derive(Debug)]
+pub struct Guess {
+    pub framework: Option<&'static Framework>,
+    /// Each role that has a column; always the ID and the payload.
+    pub roles: Vec<(Role, String)>,
+    /// A template for the topic or exchange.
+    pub topic: String,
+    /// A member of a JSON column that takes the place of the aggregate ID.
+    pub key: Option<&'static str>,
+}
+
+impl Guess {
+    /// `None` if no column looks like an ID, or none like a payload.
+    pub fn of(table: &FoundOutbox) -> Option<Self> {
+        let framework = FRAMEWORKS.iter().find(|it| is_table_of(it, table));
+        let column = |role: Role| {
+            let known = framework.and_then(|it| it.roles.iter().find(|(it, _)| *it == role));
+            let found = match known {
+                Some((_, name)) => first(table, name),
+                None => exact(table, role).or_else(|| first(table, names(role))),
+            };
+            Some((role, found?.to_owned()))
+        };
+        let roles: Vec<_> = Role::ALL.into_iter().filter_map(column).collect();
+        let has = |role: Role| roles.iter().any(|(it, _)| *it == role);
+        if !has(Role::Id) || !has(Role::Payload) {
+            return None;
+        }
+        let topic = match (framework.and_then(|it| it.topic), first(table, TOPICS)) {
+            (Some(topic), _) => topic.to_owned(),
+            (None, Some(column)) => format!("${{{column}}}"),
+            _ if has(Role::AggregateType) => "outbox.event.${aggregate_type}".to_owned(),
+            _ => {
+                let legal = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+                format!("outbox.event.{}", table.name.table.chars().map(legal).collect::<String>())
+            }
+        };
+        Some(Self { framework, roles, topic, key: framework.and_then(|it| it.key) })
+    }
+
+    pub fn column(&self, role: Role) -> Option<&str> {
+        self.roles.iter().find(|(it, _)| *it == role).map(|(_, column)| column.as_str())
+    }
+}
+
+/// Whether each of `roles` has a column that needs no mapping.
+pub fn has_default_columns(table: &FoundOutbox, roles: &[Role]) -> bool {
+    roles.iter().all(|role| exact(table, *role).is_some())
+}
+
+/// The tables that may be outboxes, from the likeliest class that has any.
+pub(super) fn likeliest(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
+    let has_standard = tables.iter().any(|it| has_default_columns(it, &super::STANDARD));
+    let has_mappable = tables.iter().any(is_mappable);
+    let is_likeliest = |it: &FoundOutbox| match (has_standard, has_mappable) {
+        (true, _) => has_default_columns(it, &super::STANDARD),
+        (_, true) => is_mappable(it) || it.is_usual(),
+        _ => is_named_outbox(it),
+    };
+    tables.into_iter().filter(is_likeliest).collect()
+}
+
+/// Every table that [`likeliest`] can choose has one of these columns, unless it is named like an outbox.
+pub(super) fn telling_columns() -> Vec<&'static str> {
+    let of_frameworks = FRAMEWORKS.iter().filter_map(|it| it.signature.first().copied());
+    of_frameworks.chain(["aggregateid"]).collect()
+}
+
+fn is_mappable(table: &FoundOutbox) -> bool {
+    let has_role = |role: &Role| first(table, &folded(role.name())).is_some();
+    let is_outbox = is_named_outbox(table) || super::STANDARD.iter().all(has_role);
+    Guess::of(table).is_some_and(|guess| is_outbox || guess.framework.is_some())
+}
+
+fn is_named_outbox(table: &FoundOutbox) -> bool {
+    folded(&table.name.table).contains("outbox")
+}
+
+fn is_table_of(framework: &Framework, table: &FoundOutbox) -> bool {
+    let mut columns = framework.signature.iter().chain(framework.roles.iter().map(|(_, it)| it));
+    framework.table.is_none_or(|name| name == folded(&table.name.table))
+        && columns.all(|name| first(table, name).is_some())
+}
+
+/// The likeliest first.
+const fn names(role: Role) -> &'static str {
+    match role {
+        Role::Id => "id eventid messageid uuid",
+        Role::AggregateType => "aggregatetype aggregatename entitytype",
+        Role::AggregateId => "aggregateid messagekey partitionkey eventkey key entityid",
+        Role::EventType => "eventtype type eventname messagetype",
+        Role::Payload => {
+            "payload body content data eventdata eventpayload payloadjson message value"
+        }
+    }
+}
+
+/// The column that has the role without configuration.
+fn exact(table: &FoundOutbox, role: Role) -> Option<&str> {
+    role.default_columns().into_iter().find(|name| table.columns.iter().any(|it| it == name))
+}
+
+/// The column with the first of `names` that the table has.
+fn first<'a>(table: &'a FoundOutbox, names: &str) -> Option<&'a str> {
+    let column = |name: &str| table.columns.iter().find(|it| folded(it) == name);
+    names.split(' ').find_map(column).map(String::as_str)
+}
+
+fn folded(name: &str) -> String {
+    name.replace('_', "").to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::postgres::replication::quote::TableName;
+
+    fn table(name: &str, columns: &str) -> FoundOutbox {
+        let name = TableName { schema: "public".to_owned(), table: name.to_owned() };
+        FoundOutbox { name, columns: columns.split(' ').map(str::to_owned).collect() }
+    }
+
+    fn chosen(tables: &[&FoundOutbox]) -> Vec<String> {
+        let tables = tables.iter().copied().cloned().collect();
+        likeliest(tables).into_iter().map(|it| it.name.table).collect()
+    }
+
+    #[test]
+    fn the_likeliest_class_of_tables_wins() {
+        let standard = table("events", "id aggregatetype aggregateid payload");
+        let camel = table("Events", "Id AggregateType aggregateId Payload");
+        let named = table("OutboxMessages", "Id Type Content");
+        let state = table("OutboxState", "OutboxId LockId");
+        let other = table("received", "Id Name Content Retries StatusName");
+        assert_eq!(chosen(&[&camel, &standard, &named]), ["events"]);
+        assert_eq!(chosen(&[&camel, &named, &state, &other]), ["Events", "OutboxMessages"]);
+        assert_eq!(chosen(&[&state, &other]), ["OutboxState"]);
+    }
+
+    #[test]
+    fn a_column_with_a_default_name_keeps_its_role() {
+        let guess = Guess::of(&table("outbox", "Id id EventType type body payload")).unwrap();
+        let columns: Vec<_> = guess.roles.iter().map(|(_, column)| column).collect();
+        assert_eq!(columns, ["id", "type", "payload"]);
+    }
+
+    #[test]
+    fn the_topic_is_a_column_or_derived_from_the_table() {
+        let topic = |name, columns| Guess::of(&table(name, columns)).unwrap().topic;
+        assert_eq!(topic("outbox", "id Topic_Name aggregate_type body"), "${Topic_Name}");
+        assert_eq!(topic("outbox", "id AggregateType body"), "outbox.event.${aggregate_type}");
+        assert_eq!(topic("a ${b}", "id body"), "outbox.event.a___b_");
+    }
+}

@@ -1,0 +1,117 @@
+//! Other frameworks' tables: the mappings of `docs/frameworks.md`, and those that `init --example` guesses.
+
+mod cases;
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use self::cases::Case;
+use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers};
+
+const PAGE: &str = include_str!("../../../docs/frameworks.md");
+
+macro_rules! frameworks {
+    ($($name:ident: $case:ident),*) => {
+        $(#[tokio::test(flavor = "multi_thread")]
+        async fn $name() {
+            the_documented_mapping_gives_the_record(&cases::$case).await;
+            the_guessed_mapping_gives_the_value(&cases::$case).await;
+        })*
+
+        #[test]
+        fn every_documented_mapping_is_tested() {
+            assert_eq!(PAGE.matches("```yaml").count(), [$(&cases::$case),*].len());
+        }
+    };
+}
+
+frameworks!(
+    prisma_is_relayed: PRISMA,
+    ef_core_is_relayed: EF_CORE,
+    django_is_relayed: DJANGO,
+    rails_is_relayed: RAILS,
+    spring_modulith_is_relayed: SPRING_MODULITH,
+    mass_transit_is_relayed: MASS_TRANSIT,
+    cap_is_relayed: CAP,
+    eventuate_tram_is_relayed: EVENTUATE_TRAM,
+    watermill_is_relayed: WATERMILL
+);
+
+async fn the_documented_mapping_gives_the_record(case: &Case) {
+    let (_, section) = PAGE.split_once(&format!("\n## {}\n", case.section)).unwrap();
+    let yaml = section.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0;
+    let database = database(case.tables).await;
+    let records = relayed(&database, yaml, &case.rows()).await;
+    let [record] = &records[..] else { panic!("{records:?}") };
+    assert_eq!(record.topic, case.topic);
+    assert_eq!(record.key.as_deref(), Some(case.key.as_bytes()));
+    assert_eq!(record.text(), case.value);
+    for (name, value) in case.headers {
+        assert_eq!(record.header(name), Some(*value), "{name}");
+    }
+}
+
+async fn the_guessed_mapping_gives_the_value(case: &Case) {
+    let database = database(case.tables).await;
+    let yaml = example(&database, &[]);
+    // Only the manual's route can make a topic of a Ruby module.
+    let records = relayed(&database, &yaml, &case.rows().replace("Billing::", "")).await;
+    for record in records {
+        assert_eq!(record.key.as_deref(), case.guessed_key.map(str::as_bytes), "{yaml}");
+        assert_eq!(record.text(), case.value, "{yaml}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_named_table_is_mapped_whatever_its_name_contains() {
+    let database =
+        database(r#"CREATE TABLE "Log ${env:HOME}" ("EventId" int, "Key" text, "Body" text)"#)
+            .await;
+    let yaml = example(&database, &["--table", "Log ${env:HOME}"]);
+    let records =
+        relayed(&database, &yaml, r#"INSERT INTO "Log ${env:HOME}" VALUES (1, 'k', 'b')"#).await;
+    let [record] = &records[..] else { panic!("{records:?}") };
+    assert_eq!((record.key.as_deref(), record.text()), (Some(&b"k"[..]), "b"));
+}
+
+async fn database(tables: &str) -> Database {
+    let database = Database::create(Server::Newest, "frameworks").await;
+    database.sql().run(tables).await;
+    database
+}
+
+fn example(database: &Database, arguments: &[&str]) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+    command.args(["init", "--example", "--url", &database.relay_url()]).args(arguments);
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Runs the tables and routes of `yaml` on the test's servers. Its topics get a prefix, which the records lack.
+async fn relayed(database: &Database, yaml: &str, rows: &str) -> Vec<Record> {
+    let topics = Topics::new(&kafka_brokers(), "frameworks");
+    let mut file: Value = serde_saphyr::from_str(yaml).unwrap();
+    for route in file["routes"].as_array_mut().unwrap() {
+        let Some(topic) = route.get_mut("topic") else { continue };
+        let name = if topic.is_object() { &mut topic["replace"] } else { topic };
+        *name = json!(topics.name(name.as_str().unwrap()));
+    }
+    let tables = file["source"]["postgres"]["tables"].take();
+    assert!(tables[0].get("mark").is_none() && tables[0].get("retention").is_none(), "{yaml}");
+    let settings = Settings::new(database, &topics)
+        .with("source.postgres.tables", tables)
+        .with("routes", file["routes"].take());
+    Relay::init(&settings, &database.admin_url());
+    let _relay = Relay::streaming(&settings).await;
+    database.sql().run(rows).await;
+    database.wait_confirmed(database.wal_end().await).await;
+    let mut reader = Reader::new(&topics);
+    reader.read_count(1);
+    let mut records = reader.read_to_end().to_vec();
+    for record in &mut records {
+        record.topic = record.topic.replacen(topics.prefix(), "", 1);
+    }
+    records
+}
