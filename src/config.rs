@@ -30,6 +30,7 @@ mod password;
 mod pattern;
 mod percent;
 mod rabbitmq;
+mod regexes;
 mod route;
 mod schema;
 mod scalars;

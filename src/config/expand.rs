@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::field::Field;
+use super::regexes::Regexes;
 use super::show::Notes;
 use super::template::placeholder;
 use super::{ConfigError, InputFile, TemplatePart};
@@ -26,6 +27,7 @@ pub(super) struct Expander<'a> {
     pub(super) inputs: RefCell<Vec<InputFile>>,
     /// What was learnt about the values that were read.
     pub(super) notes: Notes,
+    pub(super) regexes: Regexes,
     /// Bytes that variables and files have added so far.
     expanded: Cell<usize>,
 }
@@ -42,6 +44,7 @@ impl<'a> Expander<'a> {
             base,
             inputs: RefCell::default(),
             notes: Notes::default(),
+            regexes: Regexes::default(),
             expanded: Cell::new(0),
         }
     }

@@ -188,7 +188,10 @@ impl<'a> Field<'a> {
     }
 
     pub(super) fn count(&self) -> Result<usize, ConfigError> {
-        let count = |text: &str| text.parse().ok().filter(|count| *count > 0);
+        // JSON encoders may write a whole number as `15000.0`.
+        let count = |text: &str| {
+            text.strip_suffix(".0").unwrap_or(text).parse().ok().filter(|count| *count > 0)
+        };
         self.parsed("must be a positive integer", count)
     }
 
@@ -197,7 +200,10 @@ impl<'a> Field<'a> {
         let text = self.text()?;
         let is_meant =
             |word: &str| word == text || switch(word).is_some_and(|it| switch(&text) == Some(it));
-        if let Some((_, choice)) = choices.iter().find(|(word, _)| is_meant(word)) {
+        if let Some((word, choice)) = choices.iter().find(|(word, _)| is_meant(word)) {
+            if *word != text {
+                self.expander.notes.spelling(self, word);
+            }
             return Ok(*choice);
         }
         let words = || choices.iter().map(|(word, _)| *word);

@@ -108,6 +108,7 @@ mod tests {
         {
             assert_eq!(shows(text).unwrap().http_payloads, value, "{text}");
         }
+        assert!(shows("YES").unwrap().shown.contains("show_payloads: true\n"));
         assert!(shows("maybe").is_err());
     }
 }

@@ -22,13 +22,19 @@ const UNSUPPORTED: [(&str, &str, &str); 4] = [
 
 /// The expression, for texts that it matches as a whole, and for the first part that it finds in one.
 pub(super) fn regex(field: &Field<'_>) -> Result<[Regex; 2], ConfigError> {
-    compile(&field.text()?).map_err(|wrong| field.invalid(&wrong))
+    field.expander.regexes.get(field.text()?).map_err(|wrong| field.invalid(&wrong))
 }
 
 /// The same for `pattern`, or what is wrong with it.
 pub(crate) fn compile(pattern: &str) -> Result<[Regex; 2], String> {
-    // Alone first: unbalanced brackets must not balance against ours.
-    let part = Regex::new(pattern);
+    with_whole(pattern, Regex::new(pattern))
+}
+
+/// `part` is `pattern` compiled alone, so that unbalanced brackets cannot balance against ours.
+pub(super) fn with_whole(
+    pattern: &str,
+    part: Result<Regex, regex::Error>,
+) -> Result<[Regex; 2], String> {
     let both = part.and_then(|part| Ok([Regex::new(&format!(r"\A(?:{pattern})\z"))?, part]));
     both.map_err(|error| {
         let text = error.to_string();

@@ -22,6 +22,8 @@ pub(super) struct Notes {
     defaults: RefCell<HashMap<String, Vec<(String, &'static str)>>>,
     /// Secrets, each with what may be shown of it.
     secrets: RefCell<HashMap<String, String>>,
+    /// The usual spelling of a value that was written in another one.
+    spellings: RefCell<HashMap<String, String>>,
 }
 
 impl Notes {
@@ -36,6 +38,10 @@ impl Notes {
         if of_map.iter().all(|(known, _)| known != key) {
             of_map.push((key.to_owned(), yaml));
         }
+    }
+
+    pub(super) fn spelling(&self, field: &Field<'_>, word: &str) {
+        self.spellings.borrow_mut().insert(field.path.clone(), word.to_owned());
     }
 
     /// Hides all of `field`, but for what is `harmless`.
@@ -92,6 +98,9 @@ fn scalar<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
 }
 
 fn shown_text(field: &Field<'_>, written: &str) -> String {
+    if let Some(word) = field.expander.notes.spellings.borrow().get(&field.path) {
+        return word.clone();
+    }
     match field.expander.notes.secrets.borrow().get(&field.path) {
         // It says where the secret is, and nothing of it.
         Some(_) if is_reference(written) => written.to_owned(),

@@ -158,6 +158,12 @@ impl<'a> Builder<'a> {
         if line.is_some_and(|line| line.contains("${")) {
             message.push_str(" (inside `[…]` and `{…}`, put `\"…\"` around `${…}`)");
         }
+        // Web pages and word processors insert these; the parser may notice only on the next line.
+        let mut near =
+            (1..).zip(self.text.lines()).skip(error.marker().line().saturating_sub(2)).take(2);
+        if let Some((number, _)) = near.find(|(_, line)| line.contains('\u{a0}')) {
+            message.push_str(&format!(" (line {number} has a no-break space, U+00A0)"));
+        }
         ConfigError::invalid(location(error.marker()), message)
     }
 }
@@ -238,6 +244,13 @@ mod tests {
         }
         let variables = format!("source: {{postgres: {{url: '{}'}}}}", "${env:X}".repeat(1000));
         assert!(error(&variables).ends_with("expand to more than 64 MiB"));
+    }
+
+    #[test]
+    fn a_no_break_space_is_named() {
+        assert!(
+            error("name:\u{a0}a\nsource: b").ends_with("(line 1 has a no-break space, U+00A0)")
+        );
     }
 
     #[test]
