@@ -56,11 +56,7 @@ pub(super) const FRAMEWORKS: [Framework; 5] = [
         roles: &[(Role::Id, "id"), (Role::EventType, "name"), (Role::Payload, "content")],
         key: Some("Content.Headers.cap-kafka-key"),
         topic: Some("${event_type}"),
-        route: &[
-            ("payload", "${Content.Value}"),
-            ("headers.cap-msg-id", "${id}"),
-            ("headers.cap-msg-name", "${event_type}"),
-        ],
+        route: &[("payload", "${Content.Value}"), ("headers_from", "Content.Headers")],
         caveat: "CAP publishes the messages too, unless its transport is replaced. Delayed messages \
                  are sent immediately.",
     },
@@ -71,7 +67,7 @@ pub(super) const FRAMEWORKS: [Framework; 5] = [
         roles: &[(Role::Id, "id"), (Role::Payload, "payload")],
         key: Some("headers.PARTITION_ID"),
         topic: Some("${destination}"),
-        route: &[("value.payload", "${payload|text}"), ("value.headers", "${headers|json}")],
+        route: &[("value.headers", "${headers|json}"), ("value.payload", "${payload|text}")],
         caveat: "Stop the Eventuate CDC service, or it publishes the messages too.",
     },
     Framework {

@@ -18,7 +18,7 @@ use super::settings::is_key;
 use crate::config::PercentError;
 
 /// A later pair of the same key overrides an earlier one.
-type Pairs = Vec<(String, String)>;
+pub(super) type Pairs = Vec<(String, String)>;
 
 /// What is wrong with the string; the text never holds a part of it that may be secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::{fs, io};
 
+use super::conninfo::Pairs;
 use crate::primitives::failure::Failure;
 
 /// libpq's variables for the keys that the relay honors, and for those that it must refuse rather than ignore: they
@@ -39,8 +40,6 @@ const VARIABLES: [(&str, &str); 29] = [
     ("PGMINPROTOCOLVERSION", "min_protocol_version"),
     ("PGHOSTADDR", "hostaddr"),
 ];
-
-type Pairs = Vec<(String, String)>;
 
 /// `own`, the pairs of a connection string, behind the ones that they override: those of the environment, and of
 /// the service that is named.

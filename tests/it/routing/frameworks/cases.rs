@@ -135,7 +135,7 @@ pub(super) const EVENTUATE_TRAM: Case = Case {
         '{"cents":42}')"#,
     topic: "com.example.Order",
     key: "17",
-    value: r#"{"payload":"{\"cents\":42}","headers":{"ID":"m1","PARTITION_ID":"17"}}"#,
+    value: r#"{"headers":{"ID":"m1","PARTITION_ID":"17"},"payload":"{\"cents\":42}"}"#,
     headers: &[("id", "m1")],
     guessed_key: Some("17"),
 };
