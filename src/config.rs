@@ -92,7 +92,9 @@ pub(crate) use pattern::compile as compile_regex;
 pub(crate) use percent::{PercentError, percent_decode};
 pub use rabbitmq::{ManagementConfig, RabbitMqConfig, Sasl};
 pub use route::RouteConfig;
-pub(crate) use scalars::{Scalar, scalars};
+#[cfg(any(test, feature = "internals"))]
+pub(crate) use scalars::scalars;
+pub(crate) use scalars::{Branch, Scalar, Tree, documents};
 pub use schema::SchemaConfig;
 pub use shard::{MAX_SHARDS, Shard, Sharding};
 pub use sink::{KafkaConfig, SinkConfig};
@@ -201,6 +203,13 @@ impl Config {
 pub struct Location {
     pub line: u32,
     pub column: u32,
+}
+
+impl Location {
+    /// The place in a file of this place in a text that begins on `line` of the file.
+    fn below(self, line: u32) -> Self {
+        Self { line: self.line.saturating_add(line.saturating_sub(1)), ..self }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,15 +7,24 @@
 //! reason why nothing of it is needed; whatever is left then is unknown, and said to be.
 
 pub mod yaml;
-mod properties;
 mod summary;
-mod connector;
 mod reference;
+mod options;
+mod worker;
+mod form;
+mod class;
+mod choice;
+mod connector;
+mod request;
 mod needless;
 mod event_router;
 mod topic;
 mod converter;
+mod names;
+mod table_list;
 mod tables;
+mod masks;
+mod database;
 mod source;
 mod kafka;
 mod rabbitmq;
@@ -26,11 +35,11 @@ pub mod fuzz;
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
-
 use crate::config::ConfigError;
+pub(crate) use class::Converter;
 use connector::DebeziumConnector;
 use event_router::EventRouter;
+pub(crate) use request::{ImportRequest, Input};
 use source::Slot;
 use summary::Summary;
 use yaml::Mapping;
@@ -44,24 +53,24 @@ pub(crate) struct Imported {
     pub(crate) summary: Summary,
 }
 
-/// The YAML for `text`: a connector as Kafka Connect's REST API or Strimzi has it, or Debezium Server's
-/// `application.properties`. `file` is where it came from, for errors.
-pub(crate) fn debezium(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError> {
-    let written = DebeziumConnector::parse(text).and_then(|connector| {
-        let yaml = configuration(&connector)?;
-        Ok(Imported { yaml, summary: connector.summary() })
-    });
-    written.map_err(|error| error.in_file(file))
+/// The configuration for the connector in the request's input.
+pub(crate) fn debezium(request: &ImportRequest<'_>) -> Result<Imported, ConfigError> {
+    let connector = request.connector()?;
+    let yaml = configuration(&connector).map_err(|error| error.in_file(request.input.file))?;
+    let mut summary = connector.summary();
+    summary.require_variables(&yaml);
+    Ok(Imported { yaml, summary })
 }
 
 fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
     let router = EventRouter::of(connector)?;
     let tables = tables::tables(connector, &router)?;
+    masks::refuse(connector, &router, &tables)?;
     let slot = Slot::of(connector, &tables.others);
     let (is_kafka, sink) = match connector.get("sink.type") {
         None => (true, kafka::sink(connector)?),
         Some(kind) if kind.value == "kafka" => (true, kafka::sink(connector)?),
-        Some(kind) if kind.value == "rabbitmq" => (false, rabbitmq::sink(connector)),
+        Some(kind) if kind.value == "rabbitmq" => (false, rabbitmq::sink(connector)?),
         Some(kind) => {
             let must =
                 format!("is `{}`: pgoutbox supports only `kafka` and `rabbitmq`", kind.value);
@@ -73,7 +82,7 @@ fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
     if let Some(name) = name(connector) {
         file.set("name", name);
     }
-    let postgres = source::postgres(connector, &router, &tables, &slot);
+    let postgres = source::postgres(connector, &router, &tables, &slot)?;
     file.set("source", Mapping::of("postgres", postgres));
     file.set("sinks", Mapping::of("events", sink));
     // Without `routes`, everything goes where EventRouter sends it by default.
@@ -103,8 +112,10 @@ fn foot(connector: &DebeziumConnector, router: &EventRouter<'_>) -> String {
 /// Ours must be plain, and fit into `application_name`.
 fn name(connector: &DebeziumConnector) -> Option<String> {
     let prefix = || connector.first(&["topic.prefix", "database.server.name"]);
-    let name = connector.get("name").or_else(prefix)?;
+    // A variable is of no use here.
+    let mut names = [connector.get("name"), prefix()].into_iter().flatten();
+    let name = names.find_map(|name| reference::defaults(&name.value))?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-    let plain = name.value.chars().map(|c| if is_plain(c) { c } else { '-' });
+    let plain = name.chars().map(|c| if is_plain(c) { c } else { '-' });
     Some(plain.take(54).collect())
 }

@@ -1,19 +1,22 @@
 //! `pgoutbox import`: a configuration from that of another relay, on standard output.
 
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
 use super::unwritable;
-use crate::admin::import;
+use crate::admin::import::{self, Converter, ImportRequest, Input};
+use crate::config::text::{self, TextError};
 use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Examples:
-  pgoutbox import debezium connector.json > orders.yaml
-  pgoutbox import debezium application.properties > orders.yaml
+  pgoutbox import debezium connector.json --worker connect-distributed.properties > orders.yaml
+  pgoutbox import debezium register.sh --key-converter string --value-converter json > orders.yaml
+  pgoutbox import debezium compose.yaml --connector orders > orders.yaml
   curl -s localhost:8083/connectors/orders | pgoutbox import debezium - > orders.yaml";
 
 #[derive(Debug, Args)]
@@ -27,32 +30,77 @@ pub(super) struct ImportArgs {
 enum OtherRelay {
     /// Convert a Debezium connector that uses the outbox EventRouter
     ///
-    /// Prints a configuration that keeps the record format where possible and explains differences in comments.
-    /// Passwords are not copied.
+    /// Prints a configuration that keeps the record format where possible. Assumptions and differences for
+    /// consumers are listed on standard error. Passwords are not copied, and scripts are not executed.
     #[command(after_help = EXAMPLES)]
-    Debezium {
-        /// Connector JSON, Strimzi YAML or Debezium Server application.properties; `-` reads standard input
-        file: PathBuf,
-    },
+    Debezium(DebeziumArgs),
+}
+
+#[derive(Debug, Args)]
+struct DebeziumArgs {
+    /// Connector as JSON, YAML, properties, environment variables, a script or ksqlDB SQL; `-` reads standard input
+    file: PathBuf,
+    /// Connector to import from a file with several, by name or number
+    #[arg(long, value_name = "NAME")]
+    connector: Option<String>,
+    /// Kafka Connect worker's properties, environment variables, compose file or Strimzi KafkaConnect
+    #[arg(long, value_name = "FILE")]
+    worker: Option<PathBuf>,
+    /// Worker's key converter: string, json, json-with-schema, bytes, avro, protobuf or a class
+    #[arg(long, value_name = "CONVERTER", value_parser = Converter::parse)]
+    key_converter: Option<Converter>,
+    /// Worker's value converter, with the same values
+    #[arg(long, value_name = "CONVERTER", value_parser = Converter::parse)]
+    value_converter: Option<Converter>,
+    /// Worker's header converter, with the same values or `simple`
+    #[arg(long, value_name = "CONVERTER", value_parser = Converter::parse)]
+    header_converter: Option<Converter>,
+    /// Set a connector option, or remove it with an empty value; repeatable
+    #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
+    set: Vec<(String, String)>,
 }
 
 pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
-    let OtherRelay::Debezium { file } = arguments.from;
-    let file = (file != Path::new("-")).then_some(file);
-    let imported = import::debezium(&read(file.as_deref())?, file.as_deref())?;
+    let OtherRelay::Debezium(arguments) = arguments.from;
+    let (file, worker_file) = (named(&arguments.file), arguments.worker.as_deref().map(named));
+    if file.is_none() && worker_file == Some(None) {
+        return Err(Failure::configuration("only one of the files can be standard input"));
+    }
+    let (text, worker) = (read(file)?, worker_file.map(read).transpose()?);
+    let imported = import::debezium(&ImportRequest {
+        input: Input { text: &text, file },
+        connector: arguments.connector.as_deref(),
+        worker: worker.as_deref().map(|text| Input { text, file: worker_file.flatten() }),
+        converters: [
+            arguments.key_converter,
+            arguments.value_converter,
+            arguments.header_converter,
+        ],
+        overrides: &arguments.set,
+    })?;
     io::stdout().write_all(imported.yaml.as_bytes()).map_err(unwritable)?;
-    write!(io::stderr(), "{}", imported.summary).map_err(unwritable)?;
+    io::stderr().write_all(imported.summary.to_string().as_bytes()).map_err(unwritable)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// The file, or standard input.
+fn assignment(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected `NAME=VALUE`")?;
+    Ok((name.trim().to_owned(), value.to_owned()))
+}
+
+/// `None` is standard input.
+fn named(file: &Path) -> Option<&Path> {
+    (file != Path::new("-")).then_some(file)
+}
+
 fn read(file: Option<&Path>) -> Result<String, Failure> {
-    let (name, text) = match file {
-        Some(file) => (file.display().to_string(), std::fs::read_to_string(file)),
-        None => {
-            let mut text = String::new();
-            ("standard input".to_owned(), io::stdin().read_to_string(&mut text).map(|_| text))
+    let (name, bytes) = match file {
+        Some(file) => {
+            let bytes = File::open(file).map_err(TextError::from).and_then(text::read_bytes);
+            (file.display().to_string(), bytes)
         }
+        None => ("standard input".to_owned(), text::read_bytes(io::stdin())),
     };
+    let text = bytes.and_then(|bytes| text::decode_or_latin1(&bytes));
     text.map_err(|error| Failure::configuration(format!("cannot read `{name}`")).cause(error))
 }

@@ -44,6 +44,12 @@ impl ConfigError {
         Self::invalid(location, format!("unknown {what} `{name}`{meant}"))
     }
 
+    /// For a mistake in a text that begins on `line` of its file.
+    #[must_use]
+    pub(crate) fn below(self, line: u32) -> Self {
+        Self { location: self.location.below(line), ..self }
+    }
+
     #[must_use]
     pub(crate) fn in_file(mut self, file: Option<&Path>) -> Self {
         self.file = file.map(Path::to_owned);

@@ -57,7 +57,6 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, TextError> {
 }
 
 /// Like [`decode`], but reads a file that is not Unicode as Latin-1, the encoding of Java's properties files.
-#[cfg_attr(not(test), allow(dead_code))]
 pub(crate) fn decode_or_latin1(bytes: &[u8]) -> Result<String, TextError> {
     match decode(bytes) {
         Err(TextError::Invalid { encoding: "UTF-8", .. })

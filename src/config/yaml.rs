@@ -27,9 +27,16 @@ pub(super) fn parse<'a>(
     text: &'a str,
     expander: &'a Expander<'a>,
 ) -> Result<Field<'a>, ConfigError> {
-    let options = granit_parser::options! { emit_comments: false };
-    let parser = Parser::new_from_str_with_options(text, options);
-    Builder { text, expander, parser, anchors: HashMap::new(), total: Size::default() }.document()
+    let root = Builder::new(text, expander, false).documents()?.pop();
+    Ok(root.unwrap_or_else(|| Field::empty(expander)))
+}
+
+/// Reads another program's file, which may have several documents, tags and repeated keys.
+pub(super) fn parse_foreign<'a>(
+    text: &'a str,
+    expander: &'a Expander<'a>,
+) -> Result<Vec<Field<'a>>, ConfigError> {
+    Builder::new(text, expander, true).documents()
 }
 
 struct Builder<'a> {
@@ -38,23 +45,30 @@ struct Builder<'a> {
     parser: Parser<'a, StrInput<'a>>,
     anchors: HashMap<usize, Field<'a>>,
     total: Size,
+    is_foreign: bool,
 }
 
 impl<'a> Builder<'a> {
-    fn document(mut self) -> Result<Field<'a>, ConfigError> {
-        let mut root = None;
+    fn new(text: &'a str, expander: &'a Expander<'a>, is_foreign: bool) -> Self {
+        let options = granit_parser::options! { emit_comments: false };
+        let parser = Parser::new_from_str_with_options(text, options);
+        Self { text, expander, parser, anchors: HashMap::new(), total: Size::default(), is_foreign }
+    }
+
+    fn documents(mut self) -> Result<Vec<Field<'a>>, ConfigError> {
+        let mut roots = Vec::new();
         loop {
             let (event, span) = self.next()?;
             match event {
                 Event::StreamEnd => break,
                 Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
-                _ if root.is_some() => {
+                _ if !roots.is_empty() && !self.is_foreign => {
                     return Err(wrong(&span, "the file must contain only one YAML document"));
                 }
-                event => root = Some(self.field(event, &span, String::new(), None)?),
+                event => roots.push(self.field(event, &span, String::new(), None)?),
             }
         }
-        Ok(root.unwrap_or_else(|| Field::empty(self.expander)))
+        Ok(roots)
     }
 
     fn next(&mut self) -> Result<(Event<'a>, Span), ConfigError> {
@@ -71,7 +85,8 @@ impl<'a> Builder<'a> {
         key: Option<Location>,
     ) -> Result<Field<'a>, ConfigError> {
         self.total.add(Size { values: 1, bytes: path.len() }, span)?;
-        if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema()) {
+        if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema() && !self.is_foreign)
+        {
             let message = format!("unsupported YAML tag `{}`", tag.original());
             let tag_start = span.tag_start.unwrap_or(span.start);
             return Err(ConfigError::invalid(location(&tag_start), message));
@@ -131,7 +146,9 @@ impl<'a> Builder<'a> {
                 Event::Scalar(key, ..) => (key.into_owned(), location(&span.start)),
                 _ => return Err(wrong(&span, "a key must be a plain name")),
             };
-            if let Some(line) = lines.insert(key.clone(), location.line) {
+            if let Some(line) = lines.insert(key.clone(), location.line)
+                && !self.is_foreign
+            {
                 let message = format!("duplicate key `{key}`, first defined on line {line}");
                 return Err(ConfigError::invalid(location, message));
             }

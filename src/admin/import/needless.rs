@@ -5,11 +5,12 @@ use super::event_router::EventRouter;
 
 /// Why there is none, and for which options; a `*` at the end stands for anything. The first that fits
 /// counts. Those without a reason are not worth a line.
-const REASONS: [(&str, &str); 17] = [
+const REASONS: [(&str, &str); 19] = [
     (
         "",
-        "tasks.* config.* consumer.* admin.* predicate* negate producer.* key.* value.* header.* format.* \
-         table.field.event.type table.ignore.builtin database.tcpKeepAlive include.schema.changes",
+        "tasks.* config.* consumer.* admin.* predicate* negate key.* value.* header.* format.* \
+         table.field.event.type table.ignore.builtin database.history.* after.state.only \
+         database.tcpKeepAlive include.schema.changes",
     ),
     (
         "the slot retains everything that Debezium has not confirmed",
@@ -55,7 +56,7 @@ const REASONS: [(&str, &str); 17] = [
     ("the writer's trace context is propagated, and no span is added", "tracing.*"),
     (
         "only inserts into the outbox are events, and each becomes one record",
-        "tombstones.on.delete skipped.operations column.* message.* \
+        "tombstones.on.delete skipped.operations message.* \
          skip.messages.without.change table.exclude.list table.blacklist schema.* \
          replica.identity.autoset.values guardrail.*",
     ),
@@ -70,16 +71,29 @@ const REASONS: [(&str, &str); 17] = [
          database.initial.statements",
     ),
     (
-        "not imported; see docs/connection-strings.md for client certificates and authentication",
-        "database.sslcert database.sslkey database.sslpassword database.sslfactory \
-         database.connection.factory.class",
+        "the relay sets acknowledgements, retries and size limits itself; see docs/kafka.md",
+        "producer.override.acks producer.override.enable.idempotence producer.override.retries \
+         producer.override.max.* producer.override.delivery.timeout.ms \
+         producer.override.request.timeout.ms producer.override.buffer.memory sink.kafka.producer.acks \
+         sink.kafka.wait.*",
+    ),
+    (
+        "Kafka Connect ignores these in a connector; producer settings begin with `producer.override.`",
+        "bootstrap.servers internal.key.converter* internal.value.converter*",
     ),
     (
         "pgoutbox has its own commands, logs, metrics and alerts",
         "signal.* notification.* custom.* statistics.metrics.enabled internal.advanced.metrics.enable \
          internal.offset.activity.monitor.interval.ms openlineage.* quarkus.* api.enabled",
     ),
-    ("messages are always persistent and use publisher confirms", "sink.*"),
+    (
+        "messages are always persistent and use publisher confirms",
+        "sink.rabbitmq.deliveryMode sink.rabbitmq.routingKeyDurable",
+    ),
+    (
+        "not imported; see docs/configuration.md for the connection's settings",
+        "sink.* producer.* driver.* kafka.*",
+    ),
 ];
 
 /// A comment for each reason that applies, and one for options that are unknown.

@@ -1,56 +1,170 @@
 //! The sink `rabbitmq`, from that of Debezium Server, and where its events go.
 
-use super::connector::DebeziumConnector;
-use super::reference::{plain, secret};
-use super::source::encoded;
+use super::connector::{DebeziumConnector, Setting};
+use super::reference::{Ours, in_url, plain, secret, template};
 use super::yaml::{Mapping, Node};
+use crate::config::{ConfigError, percent_decode};
 
 const PREFIX: &str = "sink.rabbitmq.";
 
-pub(super) fn sink(connector: &DebeziumConnector) -> Mapping {
-    let mut notes = Vec::new();
-    let mut part = |option: &str, variable: &str, default: &str| {
-        let Some(setting) = connector.get(&format!("{PREFIX}connection.{option}")) else {
-            return default.to_owned();
-        };
-        let mut ours = plain(&setting.value, variable);
-        notes.append(&mut ours.notes);
-        ours.text
-    };
-    let (host, port) = (part("host", "AMQP_HOST", "localhost"), part("port", "AMQP_PORT", "5672"));
-    let vhost = encoded(&part("virtual.host", "AMQP_VHOST", "/")).replace('/', "%2F");
-    let username = part("username", "AMQP_USERNAME", "guest");
+/// What `connection.uri` says. As in the Java client, separate options take precedence.
+#[derive(Default)]
+struct Uri<'a> {
+    is_tls: bool,
+    username: Option<String>,
+    password: Option<&'a str>,
+    host: Option<&'a str>,
+    port: Option<&'a str>,
+    vhost: Option<String>,
+}
+
+pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError> {
+    let get = |option: &str| connector.get(&format!("{PREFIX}connection.{option}"));
+    let text = |option: &str| get(option).map(|setting| setting.value.as_str());
+    let wants_tls = get("ssl.enabled").is_some_and(Setting::is_true);
     let mut rabbitmq = Mapping::default();
-    rabbitmq.noted(notes, "url", format!("amqp://{host}:{port}/{vhost}"));
-    if username != "guest" {
-        rabbitmq.set("username", username);
+    let uri = match get("uri") {
+        Some(setting) if !setting.value.starts_with("amqp") => {
+            if wants_tls || ["host", "port", "virtual.host"].into_iter().any(|it| get(it).is_some())
+            {
+                let must = "depends on a variable, and other options change it: pass its value \
+                            with `--set sink.rabbitmq.connection.uri=VALUE`";
+                return Err(setting.invalid(must));
+            }
+            let url = secret(&setting.value, "AMQP_URL");
+            rabbitmq.noted(url.notes, "url", url.text);
+            Uri::default()
+        }
+        setting => setting.map(|it| Uri::parse(it, connector)).transpose()?.unwrap_or_default(),
+    };
+    let is_tls = wants_tls || uri.is_tls;
+    if rabbitmq.is_empty() {
+        let (scheme, port) = if is_tls { ("amqps", "5671") } else { ("amqp", "5672") };
+        let parts = [
+            in_url(text("host").or(uri.host).unwrap_or("localhost"), "AMQP_HOST", ":[]"),
+            in_url(text("port").or(uri.port).unwrap_or(port), "AMQP_PORT", ""),
+            in_url(text("virtual.host").or(uri.vhost.as_deref()).unwrap_or("/"), "AMQP_VHOST", ""),
+        ];
+        let notes = parts.iter().flat_map(|part| part.notes.clone()).collect();
+        let [host, port, vhost] = parts.map(|part| part.text);
+        rabbitmq.noted(notes, "url", format!("{scheme}://{host}:{port}/{vhost}"));
     }
-    if let Some(password) = connector.get(&format!("{PREFIX}connection.password")) {
-        let password = secret(&password.value, "AMQP_PASSWORD");
+    if let Some(username) = text("username").or(uri.username.as_deref()) {
+        let username = plain(username, "AMQP_USERNAME");
+        rabbitmq.noted(username.notes, "username", username.text);
+    }
+    if let Some(password) = text("password").or(uri.password) {
+        let password = secret(password, "AMQP_PASSWORD");
         rabbitmq.noted(password.notes, "password", password.text);
     }
-    if let Some(timeout) = connector.get(&format!("{PREFIX}ackTimeout")) {
-        rabbitmq.set("confirm_timeout", format!("{}ms", timeout.value));
+    if is_tls {
+        set_tls(&mut rabbitmq, connector);
     }
-    Mapping::of("rabbitmq", rabbitmq)
+    if let Some(timeout) = connector.get(&format!("{PREFIX}ackTimeout")) {
+        let timeout = plain(&timeout.value, "AMQP_CONFIRM_TIMEOUT_MS");
+        rabbitmq.noted(timeout.notes, "confirm_timeout", format!("{}ms", timeout.text));
+    }
+    if connector.get(&format!("{PREFIX}autoCreateRoutingKey")).is_some_and(Setting::is_true) {
+        connector.differs(
+            "No queue is created for a new routing key (`autoCreateRoutingKey`). Declare queues \
+             with the sink's `create`."
+                .to_owned(),
+        );
+    }
+    Ok(Mapping::of("rabbitmq", rabbitmq))
+}
+
+impl<'a> Uri<'a> {
+    fn parse(setting: &'a Setting, connector: &DebeziumConnector) -> Result<Self, ConfigError> {
+        // The URI can hold a password, so no part of it is repeated.
+        let wrong = || setting.invalid("is not a valid AMQP URI");
+        let decoded = |text: &str| percent_decode(text).ok().ok_or_else(wrong);
+        let (scheme, rest) = setting.value.split_once("://").ok_or_else(wrong)?;
+        let (login, rest) = rest.rsplit_once('@').map_or((None, rest), |(a, b)| (Some(a), b));
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        if !query.is_empty() {
+            connector.assume(format!("The parameters in `{}` are not needed.", setting.written));
+        }
+        let (place, vhost) = split_outside_braces(rest, '/');
+        let (host, port) = split_outside_braces(place, ':');
+        let (username, password) = login.map(|login| split_outside_braces(login, ':')).unzip();
+        Ok(Self {
+            is_tls: scheme.eq_ignore_ascii_case("amqps"),
+            username: username.map(decoded).transpose()?,
+            password: password.flatten(),
+            host: Some(host).filter(|host| !host.is_empty()),
+            port,
+            vhost: vhost.filter(|vhost| !vhost.is_empty()).map(decoded).transpose()?,
+        })
+    }
+}
+
+/// Splits at the first `separator` that is not within a reference or an IPv6 address.
+fn split_outside_braces(text: &str, separator: char) -> (&str, Option<&str>) {
+    let mut is_within = false;
+    let parts = text.split_once(|c| {
+        is_within = matches!(c, '{' | '[') || (is_within && !matches!(c, '}' | ']'));
+        c == separator && !is_within
+    });
+    parts.map_or((text, None), |(before, after)| (before, Some(after)))
+}
+
+/// The Java client reads stores; we read PEM files.
+fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
+    let stores = [
+        ("trust", &[("ca_file", "rabbitmq-ca.pem")][..]),
+        ("key", &[("cert_file", "rabbitmq.pem"), ("key_file", "rabbitmq.key")]),
+    ];
+    let (mut tls, mut notes) = (Mapping::default(), Vec::new());
+    for (kind, files) in stores {
+        let option = format!("{PREFIX}connection.ssl.{kind}.store");
+        let Some(store) = connector.get(&option) else { continue };
+        connector.below(&option);
+        files.iter().for_each(|(key, file)| tls.set(key, format!("/etc/pgoutbox/{file}")));
+        notes.push(format!(
+            "The Java store `{}` must be exported as PEM to the files in `tls`.",
+            store.value
+        ));
+    }
+    notes.iter().for_each(|note| connector.assume(note.clone()));
+    if !tls.is_empty() {
+        rabbitmq.noted(notes, "tls", tls);
+    }
+    connector.assume(
+        "RabbitMQ's certificate is valid for its host name. Unlike Debezium Server, pgoutbox \
+         always verifies it; set `tls.ca_file` for a private CA."
+            .to_owned(),
+    );
 }
 
 /// `exchange` and `routing_key`. Without an exchange of its own, Debezium Server takes the topic's name;
 /// `None` is the default one.
 pub(super) fn destination(connector: &DebeziumConnector, topic: Option<Node>, route: &mut Mapping) {
     let get = |option: &str| connector.get(&format!("{PREFIX}{option}"));
-    let routing_key = match get("routingKey.source").map(|source| source.value.to_ascii_lowercase())
-    {
-        Some(source) if source == "topic" => {
-            Some(topic.clone().unwrap_or_else(|| "outbox.event.${aggregate_type}".into()))
-        }
-        Some(source) if source == "key" => Some("${aggregate_id}".into()),
-        _ => get("routingKey").map(|key| key.value.as_str().into()),
+    let fixed = |option: &str, variable: &str| {
+        get(option)
+            .map(|it| template(&it.value, variable))
+            .map(|Ours { text, notes }| (notes, text.into()))
     };
-    if let Some(exchange) = get("exchange").map(|it| it.value.as_str().into()).or(topic) {
-        route.set("exchange", exchange);
+    let mut source = get("routingKey.source").map(|source| source.value.to_ascii_lowercase());
+    if get("routingKeyFromTopicName").is_some_and(Setting::is_true) && source.is_none() {
+        connector.assume(
+            "The routing key is the topic name. Recent versions of Debezium Server ignore \
+             `routingKeyFromTopicName`; for those, pass `--set sink.rabbitmq.routingKey.source=static`."
+                .to_owned(),
+        );
+        source = Some("topic".to_owned());
     }
-    if let Some(routing_key) = routing_key {
-        route.set("routing_key", routing_key);
+    let default_topic = || "outbox.event.${aggregate_type}".into();
+    let routing_key = match source.as_deref() {
+        Some("topic") => Some((Vec::new(), topic.clone().unwrap_or_else(default_topic))),
+        Some("key") => Some((Vec::new(), "${aggregate_id}".into())),
+        _ => fixed("routingKey", "AMQP_ROUTING_KEY"),
+    };
+    let exchange = fixed("exchange", "AMQP_EXCHANGE").or(topic.map(|topic| (Vec::new(), topic)));
+    for (key, value) in [("exchange", exchange), ("routing_key", routing_key)] {
+        if let Some((notes, value)) = value {
+            route.noted(notes, key, value);
+        }
     }
 }

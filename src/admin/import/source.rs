@@ -1,10 +1,16 @@
 //! `source.postgres`: the database, the slot and the tables.
 
 use super::connector::{DebeziumConnector, Setting};
+use super::database;
 use super::event_router::EventRouter;
+use super::names::{MAX_NAMES, names};
 use super::reference::{Ours, plain, secret};
+use super::table_list::unlisted;
 use super::tables::Tables;
+use super::topic::topic;
 use super::yaml::{Mapping, Node};
+use crate::config::ConfigError;
+use crate::outbox::Role;
 
 /// The plugin that pgoutbox reads. Debezium's default is another one.
 const PLUGIN: &str = "pgoutput";
@@ -70,18 +76,17 @@ pub(super) fn postgres(
     router: &EventRouter<'_>,
     tables: &Tables,
     slot: &Slot,
-) -> Mapping {
+) -> Result<Mapping, ConfigError> {
     let mut postgres = Mapping::default();
-    let url = url(connector);
+    let url = database::url(connector);
     postgres.noted(url.notes, "url", url.text);
     if let Some(password) = connector.get("database.password") {
         let password = secret(&password.value, "PGPASSWORD");
         postgres.noted(password.notes, "password", password.text);
     }
     postgres.noted(slot.name.notes.clone(), "slot", slot.name.text.as_str());
+    let publication = connector.get("publication.name").map(|it| plain(&it.value, "PUBLICATION"));
     if slot.obstacle.is_none() {
-        let publication =
-            connector.get("publication.name").map(|it| plain(&it.value, "PUBLICATION"));
         let default = || Ours { text: "dbz_publication".to_owned(), notes: vec![] };
         let publication = publication.unwrap_or_else(default);
         postgres.noted(publication.notes, "publication", publication.text);
@@ -90,24 +95,65 @@ pub(super) fn postgres(
     if origin.is_some_and(|params| params.value.split(';').any(|param| param == "origin=none")) {
         postgres.set("origin", "none");
     }
-    set_tables(&mut postgres, connector, router, tables);
+    let is_by_key = orders_by_key(connector, router)?;
+    set_tables(&mut postgres, connector, router, tables, is_by_key);
     if router.takes_messages {
-        set_messages(&mut postgres, connector);
+        set_messages(&mut postgres, connector, router, is_by_key)?;
     }
-    postgres
+    Ok(postgres)
+}
+
+/// Whether events with one message key need one ordering key. The default ordering key includes the routing
+/// column, which is right only if that names a kind of aggregate with a destination of its own.
+fn orders_by_key(
+    connector: &DebeziumConnector,
+    router: &EventRouter<'_>,
+) -> Result<bool, ConfigError> {
+    let column = router.get("route.by.field").map(|it| it.value.to_lowercase()).unwrap_or_default();
+    let is_event_type = ["type", "event"].iter().any(|word| column.contains(word))
+        && !["aggregate", "entity", "topic"].iter().any(|word| column.contains(word));
+    let has_one_exchange = connector.get("sink.rabbitmq.exchange").is_some();
+    Ok(is_event_type || has_one_exchange || !topic(router)?.is_one_per_value)
 }
 
 /// Logical messages; Debezium takes those of every prefix unless it is told.
-fn set_messages(postgres: &mut Mapping, connector: &DebeziumConnector) {
-    let message = |prefix: &str| Node::Map(Mapping::of("prefix", prefix));
+fn set_messages(
+    postgres: &mut Mapping,
+    connector: &DebeziumConnector,
+    router: &EventRouter<'_>,
+    is_by_key: bool,
+) -> Result<(), ConfigError> {
+    let message = |prefix: &String| {
+        let mut message = fields(router, is_by_key);
+        message.first("prefix", prefix.as_str());
+        Node::Map(message)
+    };
+    let (mut prefixes, mut notes) = (Vec::new(), Vec::new());
     match connector.get("message.prefix.include.list") {
-        Some(list) => postgres.set("messages", list.items().map(message).collect::<Vec<Node>>()),
+        Some(list) => {
+            for item in list.items() {
+                let found = names(item).map_err(|why| unlisted(list, item, &why))?.names;
+                if prefixes.len() > MAX_NAMES || found.iter().any(|it| it.contains(['*', '$'])) {
+                    let must = format!("must list prefixes instead of the pattern `{item}`");
+                    return Err(list.invalid(&must));
+                }
+                prefixes.extend(found);
+            }
+        }
         None => {
-            let note =
-                "Check this prefix: the connector accepts messages with any prefix.".to_owned();
-            postgres.noted(vec![note], "messages", vec![message("outbox")]);
+            prefixes.push("outbox".to_owned());
+            notes.push(
+                "Check this prefix: the connector accepts messages with any prefix.".to_owned(),
+            );
+            connector.assume(
+                "Logical messages have the prefix `outbox`. Others are not delivered: list all \
+                 prefixes with `--set message.prefix.include.list=…`."
+                    .to_owned(),
+            );
         }
     }
+    postgres.noted(notes, "messages", prefixes.iter().map(message).collect::<Vec<Node>>());
+    Ok(())
 }
 
 /// The tables, unless they are what they would be anyway.
@@ -116,86 +162,51 @@ fn set_tables(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     tables: &Tables,
+    is_by_key: bool,
 ) {
     let mut notes = Vec::new();
-    let mut names = tables.outbox.clone();
-    if names.is_empty() && router.takes_messages {
-        postgres.set("tables", Vec::new());
-        return;
-    }
-    if names.is_empty() {
-        let schema = connector.first(&["schema.include.list", "schema.whitelist"]);
-        let schema = schema.map_or("public", |list| list.value.trim());
-        names.push(format!("{schema}.outbox"));
+    if tables.is_guessed {
         notes.push(
             "Check this table name: the connector does not specify the outbox table.".to_owned(),
         );
-    } else if names.iter().any(|name| name.contains('"')) {
-        notes.push(
-            "Table names are case-insensitive in Debezium but case-sensitive in pgoutbox."
-                .to_owned(),
-        );
+    } else if let Some(name) = tables.outbox.iter().find(|name| name.contains('"')) {
+        connector.assume(format!(
+            "The table `{name}` was created with exactly this case. Debezium ignores case; \
+             `pgoutbox init` reports a table that differs only in case."
+        ));
     }
-    let items: Vec<Node> = names.iter().map(|name| table(name, router)).collect();
+    let mut like = fields(router, is_by_key);
+    let on_update = router.first(&["table.op.invalid.behavior", "debezium.op.invalid.behavior"]);
+    if let Some(setting) = on_update {
+        let policy = if setting.value.eq_ignore_ascii_case("fatal") { "halt" } else { "warn" };
+        like.set("on_update", policy);
+    }
+    let table = |name: &String| {
+        if like.is_empty() {
+            return name.as_str().into();
+        }
+        let mut table = like.clone();
+        table.first("table", name.as_str());
+        table.into()
+    };
+    let items: Vec<Node> = tables.outbox.iter().map(table).collect();
     let is_default = matches!(&*items, [Node::Text(name)] if name == "public.outbox");
     if !is_default || !notes.is_empty() {
         postgres.noted(notes, "tables", items);
     }
 }
 
-fn table(name: &str, router: &EventRouter<'_>) -> Node {
-    let mut table = Mapping::default();
-    let mut columns = Mapping::default();
+/// What tables and logical messages have in common.
+fn fields(router: &EventRouter<'_>, is_by_key: bool) -> Mapping {
+    let (mut fields, mut columns) = (Mapping::default(), Mapping::default());
     for (role, column) in &router.columns {
         columns.set(role.name(), column.as_str());
     }
     if !columns.is_empty() {
-        table.set("columns", columns);
+        fields.set("columns", columns);
     }
-    let on_update = router.first(&["table.op.invalid.behavior", "debezium.op.invalid.behavior"]);
-    if let Some(setting) = on_update {
-        let policy = if setting.value.eq_ignore_ascii_case("fatal") { "halt" } else { "warn" };
-        table.set("on_update", policy);
+    if is_by_key {
+        fields.set("order_by", vec![Node::from(Role::AggregateId.name())]);
     }
-    if table.is_empty() {
-        return name.into();
-    }
-    table.first("table", name);
-    table.into()
-}
-
-/// `postgres://USER@HOST:PORT/DATABASE`, without the password.
-fn url(connector: &DebeziumConnector) -> Ours {
-    let mut notes = Vec::new();
-    let mut part = |option: &str, variable: &str, default: &str| {
-        let Some(setting) = connector.get(option) else { return default.to_owned() };
-        let mut ours = plain(&setting.value, variable);
-        notes.append(&mut ours.notes);
-        if ours.text.contains("${") { ours.text } else { encoded(&ours.text) }
-    };
-    let user = part("database.user", "PGUSER", "postgres");
-    let host = part("database.hostname", "PGHOST", "localhost");
-    let port = part("database.port", "PGPORT", "5432");
-    let database = part("database.dbname", "PGDATABASE", "postgres");
-    let mode = part("database.sslmode", "PGSSLMODE", "prefer");
-    let root = part("database.sslrootcert", "PGSSLROOTCERT", "");
-    let mut text = format!("postgres://{user}@{host}:{port}/{database}");
-    // `allow` is not supported, and does less.
-    if !matches!(&*mode, "prefer" | "allow") {
-        text.push_str(&format!("?sslmode={mode}"));
-        if !root.is_empty() {
-            text.push_str(&format!("&sslrootcert={root}"));
-        }
-    }
-    Ours { text, notes }
-}
-
-/// Percent-encoded (RFC 3986, section 2.1) but for what needs that nowhere in a URL.
-pub(super) fn encoded(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:[]/".contains(&byte);
-    let encode = |byte: u8| match plain(byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    fields
 }

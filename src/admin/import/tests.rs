@@ -3,9 +3,51 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+mod forms;
+mod options;
+mod workers;
+
 use super::*;
 use crate::config::ColumnConfig;
 use crate::config::{Config, SinkConfig, TokenSource};
+
+/// The import of `text` without flags.
+fn debezium(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError> {
+    super::debezium(&ImportRequest { input: Input { text, file }, ..ImportRequest::default() })
+}
+
+/// The options of a small connector.
+const BASE: [(&str, &str); 9] = [
+    ("connector.class", "io.debezium.connector.postgresql.PostgresConnector"),
+    ("database.hostname", "db"),
+    ("database.user", "relay"),
+    ("database.dbname", "shop"),
+    ("topic.prefix", "shop"),
+    ("plugin.name", "pgoutput"),
+    ("table.include.list", "shop.events"),
+    ("transforms", "outbox"),
+    ("transforms.outbox.type", "io.debezium.transforms.outbox.EventRouter"),
+];
+
+/// [`BASE`] and `more`, each option as `line` writes it.
+fn written(more: &[(&str, &str)], separator: &str, line: impl Fn(&str, &str) -> String) -> String {
+    let lines: Vec<_> = BASE.iter().chain(more).map(|(name, value)| line(name, value)).collect();
+    lines.join(separator)
+}
+
+fn json(more: &[(&str, &str)]) -> String {
+    format!("{{{}}}", written(more, ",\n", |name, value| format!("{name:?}: {value:?}")))
+}
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "no {part:?} in:\n{text}");
+}
+
+/// The error that `text` is refused with.
+fn refusal(text: &str) -> String {
+    debezium(text, None).unwrap_err().to_string()
+}
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/admin/import/examples")
@@ -138,14 +180,14 @@ fn a_broken_connector_gets_one_error_with_its_place() {
         (replacement, "x.${routeByValue}"),
         (placement, "type:headr:eventType"),
         (placement, "type"),
-        ("table.include.list", "public.out[bB]ox"),
+        ("table.include.list", "outbox"),
         ("sink.type", "kinesis"),
         ("producer.override.sasl.mechanism", "GSSAPI"),
     ];
     errors.extend(wrong.map(|option| with(&[option]).unwrap_err()));
     insta::assert_snapshot!(errors.join("\n"), @r"
     c.json:3:3: not valid JSON: expected `,` or `}`
-    c.json:1:1: `connector.class` is missing: this is not a Debezium configuration
+    c.json: `connector.class` is missing: this is not a Debezium configuration
     c.json:4:22: `connector.class` is `io.debezium.connector.mysql.MySqlConnector`: only the PostgreSQL connector `io.debezium.connector.postgresql.PostgresConnector` is supported
     c.json:4:17: `transforms` has no `io.debezium.transforms.outbox.EventRouter`: the connector does general change data capture (CDC), but pgoutbox publishes only outbox events
     c.json:5:42: `transforms.outbox.route.topic.regex` uses lookahead or lookbehind, which is not supported: match the events to exclude in an earlier route
@@ -153,7 +195,7 @@ fn a_broken_connector_gets_one_error_with_its_place() {
     c.json:5:48: unknown group in `transforms.outbox.route.topic.replacement`: `routeByValue`, did you mean `routedByValue`?
     c.json:5:58: unknown placement in `transforms.outbox.table.fields.additional.placement`: `headr`, did you mean `header`?
     c.json:5:58: `transforms.outbox.table.fields.additional.placement` must list entries such as `type:header:eventType`, not `type`
-    c.json:5:25: `table.include.list` must name the outbox tables, as in `public.outbox`, instead of the pattern `public.out[bB]ox`
+    c.json:5:25: `table.include.list` has `outbox`, which cannot be converted to names such as `public.outbox`: list the names with `--set table.include.list=…`
     c.json:5:16: `sink.type` is `kinesis`: pgoutbox supports only `kafka` and `rabbitmq`
     c.json:5:39: `producer.override.sasl.mechanism` is `GSSAPI`: pgoutbox supports PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, AWS_MSK_IAM
     ");

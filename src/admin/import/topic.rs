@@ -16,6 +16,8 @@ pub(super) struct TopicOf {
     pub(super) name: Option<Node>,
     /// Whether the aggregate type is a part of it.
     pub(super) depends_on_type: bool,
+    /// Whether different values of the routing column always give different names.
+    pub(super) is_one_per_value: bool,
 }
 
 /// A part of the replacement.
@@ -43,19 +45,39 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<TopicOf, ConfigError> {
             return Err(setting.unknown("group", name, &known));
         }
     }
+    if let Some(setting) = replacement.filter(|setting| setting.value.contains("{{")) {
+        let must = format!("is a template: pass its value with `--set {}=VALUE`", setting.name);
+        return Err(setting.invalid(&must));
+    }
     let depends_on_type =
         parts.iter().any(|part| matches!(part, NamePart::Group(name) if is_group(name)));
     let name = match regex.filter(|setting| !takes_everything(&setting.value)) {
-        None => template(&parts, &groups, &source),
+        None => template(&parts, &groups, &|_| source.clone()),
         Some(setting) => {
             let mut name = Mapping::default();
             name.set("regex", setting.value.as_str());
-            name.set("replace", replacement.map_or(REPLACEMENT, |it| &it.value).replace("$$", "$"));
-            return Ok(TopicOf { name: Some(name.into()), depends_on_type });
+            name.set("replace", template(&parts, &groups, &group_reference));
+            return Ok(TopicOf {
+                name: Some(name.into()),
+                depends_on_type,
+                is_one_per_value: false,
+            });
         }
     };
     let is_default = name == format!("outbox.event.{source}");
-    Ok(TopicOf { name: (!is_default).then(|| name.into()), depends_on_type })
+    Ok(TopicOf {
+        name: (!is_default).then(|| name.into()),
+        depends_on_type,
+        is_one_per_value: depends_on_type,
+    })
+}
+
+/// As Java writes it in a replacement.
+fn group_reference(group: &str) -> String {
+    match group.starts_with(|c: char| c.is_ascii_digit()) {
+        true => format!("${group}"),
+        false => format!("${{{group}}}"),
+    }
 }
 
 /// Whether it puts the whole value into its only group, as the default does.
@@ -84,9 +106,15 @@ fn parts(replacement: &str) -> Vec<NamePart> {
         let (before, from) = rest.split_at(at);
         text.push_str(before.trim_end_matches('\\'));
         let after = from.trim_start_matches('$');
-        let digits = after.find(|c: char| !c.is_ascii_digit()).unwrap_or(after.len()).min(1);
+        // One digit is a group; a bare name is a variable of envsubst or Compose.
+        let length = match after.starts_with(|c: char| c.is_ascii_digit()) {
+            true => 1,
+            false => {
+                after.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(after.len())
+            }
+        };
         let braced = after.strip_prefix('{').and_then(|inner| inner.split_once('}'));
-        let (group, tail) = braced.unwrap_or_else(|| after.split_at(digits));
+        let (group, tail) = braced.unwrap_or_else(|| after.split_at(length));
         if !group.is_empty() {
             parts.extend([
                 NamePart::Text(std::mem::take(&mut text)),
@@ -100,10 +128,10 @@ fn parts(replacement: &str) -> Vec<NamePart> {
     parts
 }
 
-fn template(parts: &[NamePart], groups: &[String], source: &str) -> String {
+fn template(parts: &[NamePart], groups: &[String], group: &dyn Fn(&str) -> String) -> String {
     let text = |part: &NamePart| match part {
         NamePart::Text(text) => text.clone(),
-        NamePart::Group(name) if groups.contains(name) => source.to_owned(),
+        NamePart::Group(name) if groups.contains(name) => group(name),
         NamePart::Group(name) => reference::ours(name).unwrap_or_default(),
     };
     parts.iter().map(text).collect()

@@ -2,16 +2,15 @@
 
 use crate::config::{Location, Scalar};
 
-/// Whether `text` looks like it: in YAML and JSON, no `=` comes before the first `:`.
-pub(super) fn is_properties(text: &str) -> bool {
-    let first = text.lines().map(str::trim_start).find(|line| !is_comment(line));
-    first.and_then(|line| line.chars().find(|c| matches!(c, '=' | ':' | '{')).map(|c| c == '='))
-        == Some(true)
+/// Whether a file whose first entry is on the line `first` looks like it.
+pub(super) fn is_properties(first: &str) -> bool {
+    first.chars().find(|c| matches!(c, '=' | ':' | '{' | '(')) == Some('=')
 }
 
-pub(super) fn parse(text: &str) -> Vec<Scalar> {
+/// `text` begins on `line` of its file.
+pub(super) fn parse(text: &str, line: u32) -> Vec<Scalar> {
     let mut found = Vec::new();
-    let mut lines = (1..).zip(text.lines());
+    let mut lines = (line..).zip(text.lines());
     while let Some((number, first)) = lines.next() {
         if is_comment(first.trim_start()) {
             continue;
@@ -89,21 +88,20 @@ mod tests {
     #[test]
     fn java_s_own_rules_hold() {
         let text = "# a comment\n\n a.b = 1\\\n   2 \\u00e9 \n! another\nc\\=d: e:f=g\nh\n";
-        assert!(is_properties(text));
-        let found: Vec<_> = parse(text).into_iter().map(|it| (it.path, it.text)).collect();
+        let found: Vec<_> = parse(text, 1).into_iter().map(|it| (it.path, it.text)).collect();
         let expected = [("a.b", "12 \u{e9} "), ("c=d", "e:f=g"), ("h", "")];
         assert_eq!(found, expected.map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
 
     #[test]
     fn a_value_is_found_at_its_place() {
-        let [_, slot] = &*parse("x=1\nslot.name = orders") else { panic!("two") };
+        let [_, slot] = &*parse("x=1\nslot.name = orders", 1) else { panic!("two") };
         assert_eq!(slot.location, Location { line: 2, column: 13 });
     }
 
     #[test]
     fn yaml_and_json_are_something_else() {
-        assert!(!is_properties("# a=b\nkind: KafkaConnector"));
+        assert!(!is_properties("kind: KafkaConnector"));
         assert!(!is_properties("{\"a\": \"b=c\"}"));
         assert!(!is_properties(""));
     }

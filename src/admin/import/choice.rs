@@ -1,0 +1,149 @@
+//! Chooses the connector and the worker among those of a file.
+
+use std::collections::HashMap;
+
+use super::class;
+use super::form::{Candidate, Contents, NOWHERE};
+use super::options::{CLASS, Options};
+use super::worker::Worker;
+use crate::config::ConfigError;
+
+/// The most connectors that an error lists.
+const MAX_LISTED: usize = 20;
+
+const EXPORT: &str = "import the output of `curl HOST:8083/connectors/NAME`";
+
+/// The connector that is `wanted`, by name or number; otherwise the only outbox connector for PostgreSQL.
+pub(super) fn connector(
+    found: &mut Contents,
+    text: &str,
+    wanted: Option<&str>,
+) -> Result<Candidate, ConfigError> {
+    let mut all = distinct(std::mem::take(&mut found.connectors));
+    if all.is_empty() {
+        let unreadable = found.unreadable.drain(..).next();
+        return Err(unreadable.unwrap_or_else(|| missing(found, text)));
+    }
+    let fits = |(index, candidate): &(usize, &Candidate)| match wanted {
+        Some(wanted) => name(candidate) == Some(wanted) || wanted.parse() == Ok(index + 1),
+        None => all.len() == 1 || class::is_outbox(&candidate.options),
+    };
+    let fitting: Vec<usize> = all.iter().enumerate().filter(fits).map(|(index, _)| index).collect();
+    let [index] = fitting[..] else { return Err(ambiguous(&all, wanted, fitting.len())) };
+    let (count, mut chosen) = (all.len(), all.swap_remove(index));
+    if wanted.is_none() {
+        if count > 1 {
+            chosen.assumptions.push(format!(
+                "`{}` was imported: it is the only PostgreSQL outbox connector of the file's {count}.",
+                name(&chosen).unwrap_or("unnamed")
+            ));
+        }
+        let skipped = found.unreadable.iter().take(MAX_LISTED);
+        chosen
+            .assumptions
+            .extend(skipped.map(|it| format!("A part of the file was skipped: {it}.")));
+    }
+    Ok(chosen)
+}
+
+/// The worker of a connector in `cluster`; `None` if the file has none.
+pub(super) fn worker(
+    mut all: Vec<Worker>,
+    cluster: Option<&str>,
+) -> Result<Option<Worker>, ConfigError> {
+    if cluster.is_some() {
+        all.retain(|worker| worker.name.is_none() || worker.name.as_deref() == cluster);
+    }
+    // Workers of one cluster differ in their addresses, which no connector inherits.
+    let inherited = |worker: &Worker| {
+        let mut options = Options::default();
+        worker.bequeath(&mut options);
+        options
+    };
+    let Some(last) = all.pop() else { return Ok(None) };
+    let settings = inherited(&last);
+    if all.iter().any(|other| inherited(other).essence() != settings.essence()) {
+        let message = "the file has several Kafka Connect workers with different settings: pass \
+                       a file with only the connector's worker to `--worker`";
+        return Err(ConfigError::invalid(NOWHERE, message));
+    }
+    Ok(Some(last))
+}
+
+/// Without repetitions: a script often has a connector once to create it and once to update it.
+fn distinct(all: Vec<Candidate>) -> Vec<Candidate> {
+    let mut order: Vec<(usize, &Candidate)> = all.iter().enumerate().collect();
+    order.sort_by_key(|(_, candidate)| name(candidate).is_none());
+    let mut names: HashMap<_, Vec<Option<&str>>> = HashMap::new();
+    let mut kept = Vec::new();
+    for (index, candidate) in order {
+        let known = names.entry(candidate.options.essence()).or_default();
+        if known.is_empty() || (name(candidate).is_some() && !known.contains(&name(candidate))) {
+            known.push(name(candidate));
+            kept.push(index);
+        }
+    }
+    let all = all.into_iter().enumerate();
+    all.filter(|(index, _)| kept.contains(index)).map(|(_, candidate)| candidate).collect()
+}
+
+fn name(candidate: &Candidate) -> Option<&str> {
+    candidate.options.value("name")
+}
+
+fn ambiguous(all: &[Candidate], wanted: Option<&str>, fitting: usize) -> ConfigError {
+    let cause = match (wanted, fitting) {
+        (Some(wanted), 0) => format!("the file has no connector `{wanted}`"),
+        (Some(wanted), _) => format!("the file has {fitting} connectors named `{wanted}`"),
+        (None, 0) => {
+            format!("none of the {} connectors is a PostgreSQL outbox connector", all.len())
+        }
+        (None, _) => format!("the file has {fitting} PostgreSQL outbox connectors"),
+    };
+    let entry = |(index, candidate): (usize, &Candidate)| {
+        let class = candidate.options.value(CLASS).and_then(|class| class.rsplit('.').next());
+        let kind = if class::is_outbox(&candidate.options) { Some("outbox") } else { class };
+        let name = name(candidate).map_or_else(|| "unnamed".to_owned(), |it| format!("`{it}`"));
+        format!("{} {name} ({})", index + 1, kind.unwrap_or("no class"))
+    };
+    let mut entries: Vec<String> = all.iter().enumerate().take(MAX_LISTED).map(entry).collect();
+    if all.len() > MAX_LISTED {
+        entries.push(format!("and {} more", all.len() - MAX_LISTED));
+    }
+    let entries = entries.join(", ");
+    ConfigError::invalid(
+        NOWHERE,
+        format!("{cause}; pass a name or number to `--connector`: {entries}"),
+    )
+}
+
+/// Why a readable file has no connector.
+fn missing(found: &Contents, text: &str) -> ConfigError {
+    let mut mentions = text.lines().filter(|line| line.contains(CLASS)).peekable();
+    let is_commented = mentions.peek().is_some()
+        && mentions.all(|line| line.trim_start().starts_with(['#', ';', '!']));
+    let cause = if text.trim().is_empty() {
+        "the input is empty".to_owned()
+    } else if text.contains("\"error_code\"") {
+        format!("this is an error response of Kafka Connect: {EXPORT}")
+    } else if text.contains("\"worker_id\"") || text.trim_start().starts_with("[\"") {
+        format!("this response has connector names or states, but no options: {EXPORT}")
+    } else if is_commented {
+        format!("`{CLASS}` is commented out")
+    } else if text.contains(CLASS) || text.contains("PostgresConnector") {
+        format!(
+            "the connector is in a form that cannot be read, such as source code or Terraform: {EXPORT}"
+        )
+    } else if !found.workers.is_empty() {
+        "the file has a Kafka Connect worker but no connector: pass it to `--worker`, and import \
+         the connector's file"
+            .to_owned()
+    } else if !found.overrides.is_empty() {
+        "`debezium.source.connector.class` is missing: import Debezium Server's \
+         `application.properties`, and pass this file's settings to `--set`"
+            .to_owned()
+    } else {
+        format!("`{CLASS}` is missing: this is not a Debezium configuration")
+    };
+    ConfigError::invalid(NOWHERE, cause)
+}

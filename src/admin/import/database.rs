@@ -1,0 +1,84 @@
+//! `source.postgres.url`, from the connector's JDBC settings.
+
+use super::connector::{DebeziumConnector, Setting};
+use super::reference::{Ours, in_url, secret, variable_for};
+
+/// The JDBC driver's parameters that libpq has too, with libpq's names.
+const PARAMETERS: [(&str, &str); 5] = [
+    ("sslrootcert", "sslrootcert"),
+    ("sslcert", "sslcert"),
+    ("sslkey", "sslkey"),
+    ("channelBinding", "channel_binding"),
+    ("sslNegotiation", "sslnegotiation"),
+];
+
+/// `postgres://USER@HOST:PORT/DATABASE?…`, without the password.
+pub(super) fn url(connector: &DebeziumConnector) -> Ours {
+    let mut notes = Vec::new();
+    let mut part = |option: &str, variable: &str, default: &str| {
+        let Some(setting) = connector.get(option) else {
+            if option != "database.port" {
+                connector
+                    .assume(format!("`{option}` is not set. The URL has `{default}` instead."));
+            }
+            return default.to_owned();
+        };
+        let mut ours =
+            in_url(&setting.value, variable, if variable == "PGHOST" { ":[]," } else { "" });
+        notes.append(&mut ours.notes);
+        ours.text
+    };
+    let user = part("database.user", "PGUSER", "postgres");
+    let host = part("database.hostname", "PGHOST", "localhost");
+    let port = part("database.port", "PGPORT", "5432");
+    let database = part("database.dbname", "PGDATABASE", "postgres");
+    let mut text = format!("postgres://{user}@{host}:{port}/{database}");
+    for (index, (name, mut value)) in parameters(connector).into_iter().enumerate() {
+        text.push_str(&format!("{}{name}={}", if index == 0 { '?' } else { '&' }, value.text));
+        notes.append(&mut value.notes);
+    }
+    for option in ["database.sslfactory", "database.connection.factory.class"] {
+        if connector.get(option).is_some() {
+            connector.assume(format!(
+                "`{option}` names a Java class and was not imported. See \
+                 docs/connection-strings.md for certificates and authentication."
+            ));
+        }
+    }
+    Ours { text, notes }
+}
+
+fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, Ours)> {
+    // Debezium passes options with either prefix to the driver.
+    let get =
+        |name: &str| connector.first(&[&format!("database.{name}"), &format!("driver.{name}")]);
+    let wants_tls = get("ssl").is_some_and(Setting::is_true);
+    let mode = get("sslmode").map(|it| it.value.as_str()).or(wants_tls.then_some("verify-full"));
+    let mode = mode.filter(|mode| !mode.eq_ignore_ascii_case("prefer"));
+    let mut parameters = Vec::new();
+    if let Some(mode) = mode {
+        let mode = if mode.contains('$') { mode.to_owned() } else { mode.to_ascii_lowercase() };
+        parameters.push(("sslmode", in_url(&mode, "PGSSLMODE", "")));
+    }
+    for (java, ours) in PARAMETERS {
+        let Some(setting) = get(java) else { continue };
+        // The driver ignores it in these modes, whereas libpq would verify the server.
+        if java == "sslrootcert" && mode.is_none_or(|mode| mode == "allow") {
+            continue;
+        }
+        let mut value = in_url(&setting.value, &variable_for("PG", ours).replacen('_', "", 1), "/");
+        if java == "sslkey" && [".p12", ".pfx"].iter().any(|end| setting.value.ends_with(end)) {
+            let note = "`database.sslkey` is a PKCS#12 file. Export its key and certificate as \
+                        PEM, and set `sslkey` and `sslcert` in the URL.";
+            connector.assume(note.to_owned());
+            value.notes.push(note.to_owned());
+        }
+        parameters.push((ours, value));
+    }
+    if let Some(setting) = get("sslpassword") {
+        let mut value = secret(&setting.value, "PGSSLPASSWORD");
+        value.notes.push("The value of `sslpassword` must be percent-encoded.".to_owned());
+        parameters.push(("sslpassword", value));
+    }
+    parameters
+}

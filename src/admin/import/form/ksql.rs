@@ -1,0 +1,75 @@
+//! ksqlDB's `CREATE SOURCE CONNECTOR name WITH ('option' = 'value', …);`
+
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use super::{Contents, line_after, pattern};
+use crate::admin::import::options::{Options, Setting};
+use crate::config::{ConfigError, Location, Scalar};
+
+static START: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(concat!(
+        r"(?im-u)^[ \t]*CREATE\s+SOURCE\s+CONNECTOR\s+(?:IF\s+NOT\s+EXISTS\s+)?",
+        r#"[`"']?([\w.-]+)[`"']?\s+WITH\s*\("#
+    ))
+});
+
+/// Blanks, commas and comments.
+static GAP: LazyLock<Regex> = LazyLock::new(|| pattern(r"^(?:[ \t\n,]|--.*|/\*(?s:.*?)\*/)*"));
+
+static ENTRY: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"^[`"']?([A-Za-z0-9_.-]+)[`"']?[ \t\n]*=[ \t\n]*('(?:[^']|'')*'|"[^"]*"|[A-Za-z0-9_.-]+)"#,
+    )
+});
+
+pub(super) fn is_ksql(text: &str) -> bool {
+    START.is_match(text)
+}
+
+pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
+    let mut cursor = Cursor { rest: text, line };
+    while let Some([name]) = cursor.take(&START) {
+        let mut settings = vec![Setting::implied("name", name)];
+        loop {
+            cursor.take::<0>(&GAP);
+            if cursor.rest.starts_with(')') {
+                break;
+            }
+            let location = Location { line: cursor.line, column: 1 };
+            let Some([name, value]) = cursor.take(&ENTRY) else {
+                let message = "not a valid ksqlDB statement: expected `'option' = 'value'` or `)`";
+                return Err(ConfigError::invalid(location, message));
+            };
+            let scalar = Scalar { path: name.to_owned(), text: unquoted(value), location };
+            settings.push(Setting::of(name, &scalar));
+            found.count(1)?;
+        }
+        found.connector(Options::of(settings)?);
+        found.count(1)?;
+    }
+    Ok(())
+}
+
+struct Cursor<'a> {
+    rest: &'a str,
+    line: u32,
+}
+
+impl<'a> Cursor<'a> {
+    /// Moves past the next match, and returns its groups.
+    fn take<const N: usize>(&mut self, regex: &Regex) -> Option<[&'a str; N]> {
+        let captures = regex.captures(self.rest)?;
+        let (read, rest) = self.rest.split_at(captures.get(0)?.end());
+        (self.rest, self.line) = (rest, line_after(read, self.line));
+        Some(captures.extract().1)
+    }
+}
+
+fn unquoted(value: &str) -> String {
+    match value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')) {
+        Some(text) => text.replace("''", "'"),
+        None => value.trim_matches('"').to_owned(),
+    }
+}

@@ -1,0 +1,141 @@
+//! SASL, from the producer's JAAS configuration.
+
+use super::Producer;
+use crate::admin::import::connector::Setting;
+use crate::admin::import::reference::{plain, secret};
+use crate::admin::import::yaml::Mapping;
+use crate::config::ConfigError;
+
+const MECHANISMS: [&str; 5] =
+    ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM"];
+
+/// Kafka's property for the endpoint that gives tokens; librdkafka has the same.
+const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
+
+/// Amazon's class for IAM logins with the mechanism OAUTHBEARER.
+const IAM_HANDLER: &str = "IAMOAuthBearerLoginCallbackHandler";
+
+pub(super) fn set(
+    producer: Producer<'_>,
+    kafka: &mut Mapping,
+    properties: &mut Mapping,
+) -> Result<(), ConfigError> {
+    let jaas = producer.get("sasl.jaas.config").map_or("", |setting| &setting.value);
+    let handler = producer.get("sasl.login.callback.handler.class");
+    producer.get("sasl.client.callback.handler.class");
+    let Some(mechanism) = producer.get("sasl.mechanism") else {
+        let uses_sasl = |it: &&Setting| it.value.to_ascii_uppercase().starts_with("SASL");
+        return producer.get("security.protocol").filter(uses_sasl).map_or(Ok(()), |protocol| {
+            Err(protocol.invalid("uses SASL without `sasl.mechanism`, which means GSSAPI: pgoutbox does not support it"))
+        });
+    };
+    if !MECHANISMS.contains(&&*mechanism.value) {
+        let must = format!("is `{}`: pgoutbox supports {}", mechanism.value, MECHANISMS.join(", "));
+        return Err(mechanism.invalid(&must));
+    }
+    if mechanism.value == "AWS_MSK_IAM" || handler.is_some_and(|it| it.value.contains(IAM_HANDLER))
+    {
+        properties.noted(aws_notes(jaas), "sasl.mechanism", "AWS_MSK_IAM");
+        aws_role(kafka, jaas);
+        return Ok(());
+    }
+    properties.set("sasl.mechanism", mechanism.value.as_str());
+    match (mechanism.value.as_str(), producer.get(TOKEN_URL)) {
+        ("OAUTHBEARER", Some(url)) => client(properties, url, jaas),
+        ("OAUTHBEARER", None) => {
+            let note =
+                "Set a command that prints a token; the connector uses a Java class for this.";
+            kafka.noted(vec![note.to_owned()], "token_command", "kafka-token");
+        }
+        _ => password(properties, jaas),
+    }
+    Ok(())
+}
+
+/// What `… required name="value" …;` says. The quotes can be single ones, or missing.
+fn part<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
+    let mut rest = jaas;
+    while let Some((before, after)) = rest.split_once('=') {
+        let after = after.trim_start();
+        let (value, tail) = match after.chars().next() {
+            Some(quote @ ('"' | '\'')) => {
+                let mut is_escaped = false;
+                after.get(1..)?.split_once(|c| {
+                    let ends = c == quote && !is_escaped;
+                    is_escaped = c == '\\' && !is_escaped;
+                    ends
+                })?
+            }
+            _ => after.split_once([' ', '\n', ';']).unwrap_or((after, "")),
+        };
+        if before.split_whitespace().next_back() == Some(name) {
+            return Some(value).filter(|value| !value.starts_with('\\'));
+        }
+        rest = tail;
+    }
+    None
+}
+
+/// `… required clientId="relay" clientSecret="…" scope="…" extension_NAME="…";`
+fn client(properties: &mut Mapping, url: &Setting, jaas: &str) {
+    properties.set("sasl.oauthbearer.method", "oidc");
+    let url = plain(&url.value, "KAFKA_TOKEN_URL");
+    properties.noted(url.notes, TOKEN_URL, url.text);
+    let id = plain(part(jaas, "clientId").unwrap_or("${env:KAFKA_CLIENT_ID}"), "KAFKA_CLIENT_ID");
+    properties.noted(id.notes, "sasl.oauthbearer.client.id", id.text);
+    let password = secret(part(jaas, "clientSecret").unwrap_or_default(), "KAFKA_CLIENT_SECRET");
+    properties.noted(password.notes, "sasl.oauthbearer.client.secret", password.text);
+    if let Some(scope) = part(jaas, "scope") {
+        let scope = plain(scope, "KAFKA_SCOPE");
+        properties.noted(scope.notes, "sasl.oauthbearer.scope", scope.text);
+    }
+    let extensions = jaas.split("extension_").skip(1).filter_map(|rest| {
+        let (name, rest) = rest.split_once("=\"")?;
+        Some(format!("{name}={}", rest.split_once('"')?.0))
+    });
+    let extensions: Vec<String> = extensions.collect();
+    if !extensions.is_empty() {
+        let extensions = plain(&extensions.join(","), "KAFKA_EXTENSIONS");
+        properties.noted(extensions.notes, "sasl.oauthbearer.extensions", extensions.text);
+    }
+}
+
+/// `… required awsRoleArn="…" awsRoleExternalId="…" awsRoleSessionName="…";`
+fn aws_role(kafka: &mut Mapping, jaas: &str) {
+    let Some(arn) = part(jaas, "awsRoleArn") else { return };
+    let mut iam = Mapping::default();
+    let arn = plain(arn, "KAFKA_ROLE_ARN");
+    iam.noted(arn.notes, "role_arn", arn.text);
+    if let Some(id) = part(jaas, "awsRoleExternalId") {
+        let id = secret(id, "KAFKA_ROLE_EXTERNAL_ID");
+        iam.noted(id.notes, "external_id", id.text);
+    }
+    if let Some(name) = part(jaas, "awsRoleSessionName") {
+        let name = plain(name, "KAFKA_ROLE_SESSION_NAME");
+        iam.noted(name.notes, "session_name", name.text);
+    }
+    kafka.set("aws_iam", iam);
+}
+
+/// The options of Amazon's login module that choose an identity, and that the environment must supply instead.
+fn aws_notes(jaas: &str) -> Vec<String> {
+    let notes = [
+        ("awsProfileName", "Set `AWS_PROFILE` to the connector's `awsProfileName`."),
+        (
+            "awsRoleAccessKeyId",
+            "Set `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` to the connector's access key.",
+        ),
+        ("awsRoleArn", "Set `aws_iam.role_arn` to the connector's `awsRoleArn`."),
+    ];
+    let is_left =
+        |name: &str| jaas.contains(name) && (name != "awsRoleArn" || part(jaas, name).is_none());
+    notes.into_iter().filter(|(name, _)| is_left(name)).map(|(_, note)| note.to_owned()).collect()
+}
+
+/// `… required username="relay" password="…";`
+fn password(properties: &mut Mapping, jaas: &str) {
+    let user = plain(part(jaas, "username").unwrap_or("${env:KAFKA_USERNAME}"), "KAFKA_USERNAME");
+    properties.noted(user.notes, "sasl.username", user.text);
+    let password = secret(part(jaas, "password").unwrap_or_default(), "KAFKA_PASSWORD");
+    properties.noted(password.notes, "sasl.password", password.text);
+}

@@ -1,0 +1,119 @@
+//! The names that one of Debezium's regular expressions stands for.
+
+use regex_syntax::ParserBuilder;
+use regex_syntax::hir::{Class, Hir, HirKind, Repetition};
+
+/// The most names that one option may expand to.
+pub(super) const MAX_NAMES: usize = 4_096;
+
+/// The longest regular expression, and the longest name, in bytes.
+const MAX_LENGTH: usize = 16 << 10;
+const MAX_NAME: usize = 512;
+
+/// A class of more characters, such as all digits, becomes `*`.
+const MAX_CLASS: usize = 9;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Unlisted {
+    TooMany,
+    /// Invalid, or beyond what names with `*` can express.
+    Unsupported,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Names {
+    /// `*` stands for any characters. An unescaped dot is taken for a dot.
+    pub(super) names: Vec<String>,
+    /// Whether a `*` matches more than the expression does, as for `\d+`.
+    pub(super) is_widened: bool,
+}
+
+pub(super) fn names(regex: &str) -> Result<Names, Unlisted> {
+    if regex.len() > MAX_LENGTH {
+        return Err(Unlisted::TooMany);
+    }
+    // Debezium ignores case anyway. Java's `\d` and `\w` are ASCII.
+    let regex = regex.replace("(?i)", "").replace(r"\d", "[0-9]").replace(r"\w", "[0-9A-Za-z_]");
+    let mut parser = ParserBuilder::new().nest_limit(32).build();
+    let hir = parser.parse(&regex).map_err(|_| Unlisted::Unsupported)?;
+    let mut expander = Expander { is_widened: false, budget: MAX_NAMES * 64 };
+    let names = expander.expand(&hir)?;
+    Ok(Names { names, is_widened: expander.is_widened })
+}
+
+struct Expander {
+    is_widened: bool,
+    /// How many more partial names may be built.
+    budget: usize,
+}
+
+impl Expander {
+    fn expand(&mut self, hir: &Hir) -> Result<Vec<String>, Unlisted> {
+        match hir.kind() {
+            HirKind::Empty | HirKind::Look(_) => Ok(vec![String::new()]),
+            HirKind::Literal(literal) => match String::from_utf8_lossy(&literal.0) {
+                text if text.contains('*') => Err(Unlisted::Unsupported),
+                text => Ok(vec![text.into_owned()]),
+            },
+            HirKind::Class(class) => Ok(self.class(class)),
+            HirKind::Capture(capture) => self.expand(&capture.sub),
+            HirKind::Repetition(Repetition { max: Some(1), sub, .. }) => {
+                Ok([vec![String::new()], self.expand(sub)?].concat())
+            }
+            HirKind::Repetition(Repetition { sub, max, .. }) => {
+                let is_any = matches!(sub.kind(), HirKind::Class(class) if is_open(class));
+                self.is_widened |= !is_any || max.is_some();
+                Ok(vec!["*".to_owned()])
+            }
+            HirKind::Alternation(parts) => parts.iter().try_fold(Vec::new(), |mut all, part| {
+                all.extend(self.expand(part)?);
+                if all.len() > MAX_NAMES { Err(Unlisted::TooMany) } else { Ok(all) }
+            }),
+            HirKind::Concat(parts) => parts.iter().try_fold(vec![String::new()], |heads, part| {
+                let tails = self.expand(part)?;
+                self.product(&heads, &tails)
+            }),
+        }
+    }
+
+    fn product(&mut self, heads: &[String], tails: &[String]) -> Result<Vec<String>, Unlisted> {
+        let count = heads.len().saturating_mul(tails.len());
+        let longest = |texts: &[String]| texts.iter().map(String::len).max().unwrap_or(0);
+        self.budget = self.budget.checked_sub(count).ok_or(Unlisted::TooMany)?;
+        if count > MAX_NAMES || longest(heads) + longest(tails) > MAX_NAME {
+            return Err(Unlisted::TooMany);
+        }
+        Ok(heads
+            .iter()
+            .flat_map(|head| tails.iter().map(move |tail| head.clone() + tail))
+            .collect())
+    }
+
+    fn class(&mut self, class: &Class) -> Vec<String> {
+        let members = members(class);
+        if is_open(class) && contains(class, '.') {
+            vec![".".to_owned()]
+        } else if members.len() > MAX_CLASS {
+            self.is_widened = true;
+            vec!["*".to_owned()]
+        } else {
+            members.iter().map(char::to_string).collect()
+        }
+    }
+}
+
+/// Up to one more than [`MAX_CLASS`].
+fn members(class: &Class) -> Vec<char> {
+    let Class::Unicode(class) = class else { return Vec::new() };
+    class.iter().flat_map(|range| range.start()..=range.end()).take(MAX_CLASS + 1).collect()
+}
+
+/// Whether it is `.` or a negated class, such as `[^.]`.
+fn is_open(class: &Class) -> bool {
+    contains(class, char::MAX)
+}
+
+fn contains(class: &Class, c: char) -> bool {
+    let Class::Unicode(class) = class else { return false };
+    class.iter().any(|range| (range.start()..=range.end()).contains(&c))
+}

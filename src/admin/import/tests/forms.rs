@@ -1,0 +1,196 @@
+//! One connector in every form, files with several, and files with none.
+
+use super::*;
+
+fn yaml(indent: usize) -> String {
+    written(&[], "\n", |name, value| format!("{:indent$}{name}: {value}", ""))
+}
+
+fn indented(text: &str, indent: usize) -> String {
+    text.lines().map(|line| format!("{:indent$}{line}\n", "")).collect()
+}
+
+fn variable(name: &str) -> String {
+    let prefix = if name.starts_with("transforms") { "DEBEZIUM" } else { "DEBEZIUM_SOURCE" };
+    reference::variable_for(prefix, name)
+}
+
+/// What the import takes for the connector's option.
+fn option(text: &str, name: &str) -> String {
+    let request = ImportRequest { input: Input { text, file: None }, ..ImportRequest::default() };
+    let connector = request.connector().unwrap_or_else(|error| panic!("{error}\n{text}"));
+    connector.get(name).map(|it| it.value.clone()).unwrap_or_default()
+}
+
+#[test]
+fn every_form_gives_the_same_configuration() {
+    let json = json(&[]);
+    let named = format!(r#"{{"name": "shop", "config": {json}}}"#);
+    let strimzi = format!(
+        "kind: KafkaConnector\nmetadata: {{name: shop}}\nspec:\n  class: PostgresConnector\n  config:\n{}",
+        yaml(4)
+    );
+    let properties = written(&[], "\n", |name, value| format!("{name} = {value} "));
+    let variables = |line: &dyn Fn(String, &str) -> String| {
+        written(&[], "\n", |name, value| line(variable(name), value))
+    };
+    let script = format!("curl -X POST host/connectors \\\n  --data-raw '{named}' # it's sent\n");
+    let forms = [
+        named.replace('\n', "\r\n\t"),
+        format!(r#"{{"shop": {{"status": {{}}, "info": {named}}}}}"#),
+        format!("[{named}] // one\n{named}"),
+        script.clone(),
+        format!("#!/bin/sh\ncurl -d\"{}\" host", named.replace('"', "\\\"")),
+        format!("curl -d @- host/connectors/shop/config <<-'END'\n{json}\n\tEND\necho 'done'"),
+        format!("C=$(cat <<E\n{named}\nE\n)\nwget --post-data=\"$C\" host"),
+        format!("C='{json}'\ncurl -d \"{{\\\"name\\\": \\\"shop\\\", \\\"config\\\": $C}}\" host"),
+        format!("curl -d $'{}' host", named.replace('\n', "\\n")),
+        format!("# Setup\n\nRun:\n\n```sh\n{script}```\n"),
+        format!("### Create\nPOST http://host/connectors\nAccept: */*\n\n{named}\n###\nGET /"),
+        format!("kind: Secret\ndata: !Ref x\n---\n{strimzi}\n---\n"),
+        format!("kind: List\nitems:\n  -\n{}", indented(&strimzi, 4)),
+        format!("kind: ConfigMap\ndata:\n  c.properties: |\n{}", indented(&properties, 4)),
+        format!(
+            "services:\n  init:\n    command:\n      - -c\n      - |\n{}",
+            indented(&script, 8)
+        ),
+        format!(
+            "x: &x\n{}\n  plugin.name: a\nconfig: {{<<: *x, plugin.name: pgoutput, connector.class: Postgres}}",
+            yaml(2)
+                .replace("connector.class", "name")
+                .replace(BASE[0].1, "shop")
+                .replace("  plugin.name: pgoutput\n", "")
+        ),
+        variables(&|name, value| format!("export {name}=\"{value}\"")),
+        format!(
+            "docker run \\\n{}\n debezium/server",
+            variables(&|name, value| format!("-e {name}={value} \\"))
+        ),
+        format!(
+            "services:\n  a:\n    environment:\n{}",
+            variables(&|name, value| format!("      - {name}={value}"))
+        ),
+        format!(
+            "env:\n{}",
+            variables(&|name, value| format!("  - {{name: {name}, value: {value}}}"))
+        ),
+        format!(
+            "-- Orders\ncreate source connector `shop` with (\n{}\n);",
+            written(&[], ", -- x\n", |name, value| format!("\"{name}\" = '{value}'"))
+        ),
+    ];
+    let expected = debezium(&json, None).unwrap().yaml;
+    assert_has(&expected, "tables: [shop.events]");
+    for form in forms {
+        let imported = debezium(&form, None).unwrap_or_else(|error| panic!("{error}\n{form}"));
+        assert_eq!(imported.yaml, expected, "{form}");
+    }
+}
+
+#[test]
+fn a_script_s_variables_follow_the_shell() {
+    for (before, value, expected) in [
+        ("", "$host", "${env:host}"),
+        ("H=a", "${H}.b", "a.b"),
+        ("H=\"${H:-a}\"", "$H", "${env:H:-a}"),
+        ("if x; then H=a; else H=b; fi", "$H", "${env:H}"),
+        ("H=$(hostname)", "$H", "${env:H}"),
+        ("H=a", "\\${H}", "${H}"),
+        ("", "$(rm x)", "${shell}"),
+    ] {
+        let json = json(&[("slot.name", "X")]).replace("\"X\"", &format!("\"{value}\""));
+        let script = format!("#!/bin/sh\n{before}\ncurl -d @- host <<E\n{json}\nE\n");
+        assert_eq!(option(&script, "slot.name"), expected, "{before} {value}");
+    }
+}
+
+#[test]
+fn debezium_server_s_environment_overrides_its_properties() {
+    let properties = written(&[("sink.type", "rabbitmq")], "\n", |name, value| {
+        format!("    debezium.{}{name}={value}", if name.contains("sink") { "" } else { "source." })
+    });
+    let text = format!(
+        "data:\n  application.properties: |\n{properties}\n---\nenv:\n  \
+         - {{name: DEBEZIUM_SINK_RABBITMQ_ROUTINGKEY, value: $(KEY).a}}\n  \
+         - {{name: DEBEZIUM_SOURCE_DATABASE_USER, valueFrom: {{secretKeyRef: {{}}}}}}"
+    );
+    assert_eq!(option(&text, "sink.rabbitmq.routingKey"), "${env:KEY}.a");
+    assert_eq!(option(&text, "database.user"), "${env:DEBEZIUM_SOURCE_DATABASE_USER}");
+}
+
+#[test]
+fn the_debezium_operator_s_resource_is_read() {
+    let text = "kind: DebeziumServer\nspec:\n  sink: {type: kafka, config: {producer.bootstrap.servers: k:1}}\n  \
+                source: {class: PostgresConnector, config: {}}\n  \
+                transforms: [{type: EventRouter, config: {route.by.field: kind}}]";
+    let yaml = debezium(text, None).unwrap().yaml;
+    assert_has(&yaml, "brokers: k:1");
+    assert_has(&yaml, "aggregate_type: kind");
+}
+
+#[test]
+fn one_of_several_connectors_must_be_chosen() {
+    let [a, b] = ["a", "b"].map(|name| json(&[("name", name), ("slot.name", name)]));
+    let sink = r#"{"name": "s", "connector.class": "x.JdbcSinkConnector"}"#;
+    let text = format!("[{sink}, {a}, {b}]");
+    assert_eq!(
+        refusal(&text),
+        "the file has 2 PostgreSQL outbox connectors; pass a name or number to `--connector`: \
+         1 `s` (JdbcSinkConnector), 2 `a` (outbox), 3 `b` (outbox)"
+    );
+    let chosen = |name| {
+        let input = Input { text: &text, file: None };
+        super::super::debezium(&ImportRequest {
+            input,
+            connector: Some(name),
+            ..ImportRequest::default()
+        })
+    };
+    assert_has(&chosen("b").unwrap().yaml, "slot: b\n");
+    assert_has(&chosen("2").unwrap().yaml, "slot: a\n");
+    assert_has(&chosen("c").unwrap_err().to_string(), "no connector `c`");
+    let only =
+        debezium(&format!("curl -d '{sink}'\ncurl -d '{a}'\ncurl -d '[{b},'"), None).unwrap();
+    assert_has(&only.summary.to_string(), "`a` was imported");
+    assert_has(&only.summary.to_string(), "was skipped: 23:");
+}
+
+#[test]
+fn a_file_without_a_connector_gets_its_cause() {
+    for (text, cause) in [
+        ("", "is empty"),
+        (
+            "#!/bin/sh\ncurl -d @c.json host/connectors",
+            "2:1: the script reads the connector from `c.json`",
+        ),
+        ("#!/bin/sh\n\ncurl -d '{\"connector.class\": 1 2}'", "3:23: not valid JSON"),
+        ("[\"orders\"]", "names or states, but no options"),
+        ("{\"error_code\": 404}", "error response"),
+        ("spec:\n  {{- if .Values.a }}\n  class: x\n", "helm template"),
+        ("class A {\n  put(\"connector.class\", x);\n}", "source code"),
+        ("; connector.class=x", "commented out"),
+        ("key.converter=a.B", "pass it to `--worker`"),
+        ("CREATE SOURCE CONNECTOR a WITH (\n'a' 'b')", "2:1: not a valid ksqlDB statement"),
+    ] {
+        assert_has(&refusal(text), cause);
+    }
+}
+
+#[test]
+fn expansion_is_limited() {
+    let doubling: String = (1..60).map(|n| format!("V{n}=$V{0}$V{0}\n", n - 1)).collect();
+    let options: String = (0..1001).map(|n| format!("o{n}=1\n")).collect();
+    let tables = format!("s.t{}", "(a|b)".repeat(26));
+    for (text, limit) in [
+        (format!("#!/bin/sh\nV0=x\n{doubling}"), "too complex"),
+        (format!("#!/bin/sh\n{}", "$(".repeat(100_000)), "too complex"),
+        (format!("connector.class=x\n{options}"), "1000 options"),
+        (format!("[{}1]", r#"{"connector.class": "x"},"#.repeat(1001)), "1000 connectors"),
+        (json(&[("table.include.list", &tables)]), "4096 names"),
+        (json(&[("slot.name", &"a".repeat(300_000))]), "256 KiB"),
+        (json(&[("predicates.p.pattern", &"(a)".repeat(2000))]), "4 KiB"),
+        (json(&[("transforms", &"a,".repeat(101))]), "100 entries"),
+    ] {
+        assert_has(&refusal(&text), limit);
+    }
+}

@@ -1,0 +1,140 @@
+//! Options that decide which events are delivered, in which order, and how safely.
+
+use super::*;
+
+const LIST: &str = "table.include.list";
+const ROUTER: &str = "transforms.outbox.";
+
+/// The YAML, which must load, and then the summary.
+fn output(more: &[(&str, &str)]) -> String {
+    let Imported { yaml, summary } = debezium(&json(more), None).unwrap();
+    Config::parse(&yaml, None, &env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
+    format!("{yaml}{summary}")
+}
+
+fn tables(more: &[(&str, &str)]) -> Vec<String> {
+    let text = json(more);
+    let request =
+        ImportRequest { input: Input { text: &text, file: None }, ..ImportRequest::default() };
+    let connector = request.connector().unwrap();
+    output(more);
+    tables::tables(&connector, &EventRouter::of(&connector).unwrap()).unwrap().outbox
+}
+
+#[test]
+fn patterns_become_names() {
+    for (list, names) in [
+        (r"^public\.outbox$, public.outbox", "public.outbox"),
+        (r"tenant_.*\.outbox", "tenant_*.outbox"),
+        (r"t\d+\.outbox", "t*.outbox"),
+        ("(a|b).(x|y)", "a.x a.y b.x b.y"),
+        ("a.x|b.y(_z)?", "a.x b.y b.y_z"),
+        ("public.OutboxEvent", "public.\"OutboxEvent\""),
+        ("public.[oO]utbox", "public.outbox"),
+        (r"Tenant_.*\.outbox", "*enant_*.outbox"),
+        ("loans.outbox,fees.*", "loans.outbox fees*.*"),
+        (".*outbox", "*.*outbox"),
+        (r"${SCHEMA:-a}\.outbox", "${env:SCHEMA:-a}.outbox"),
+    ] {
+        assert_eq!(tables(&[(LIST, list)]).join(" "), names, "{list}");
+    }
+}
+
+#[test]
+fn only_a_heartbeat_table_is_left_out() {
+    let list = (LIST, "a.outbox,a.outbox_heartbeat,a.signal,signal.x");
+    let query = "UPDATE a.outbox_heartbeat SET at = now(); DELETE FROM a.outbox";
+    let more = [list, ("heartbeat.action.query", query), ("signal.data.collection", "a.signal")];
+    assert_eq!(tables(&more), ["a.outbox", "signal.x"]);
+    assert_has(&output(&more), "`a.outbox_heartbeat` holds only");
+}
+
+#[test]
+fn a_predicate_selects_from_a_pattern_or_the_import_is_refused() {
+    let with = |list, pattern| {
+        [(LIST, list), ("transforms.outbox.predicate", "p"), ("predicates.p.pattern", pattern)]
+    };
+    assert_eq!(tables(&with(r"a\..*", r"shop\.(a|b)\.outbox")), ["a.outbox"]);
+    assert_eq!(tables(&with("", r".*\.a\.events")), ["a.events"]);
+    assert_has(&refusal(&json(&with(r"a\..*", ".*outbox.*"))), "may select only some tables");
+    assert_has(&refusal(&json(&with("a.b", "other"))), "no table whose changes reach");
+}
+
+#[test]
+fn the_last_of_two_values_wins() {
+    let more = [(LIST, "a.x"), (LIST, "a.x,b.x")];
+    let properties = written(&more, "\n", |name, value| format!("{name}={value}"));
+    assert_has(&debezium(&properties, None).unwrap().yaml, "tables: [a.x, b.x]");
+    assert_has(&output(&more), "tables: [a.x, b.x]");
+    assert_has(&output(&more), "`table.include.list` is set more than once");
+}
+
+#[test]
+fn events_with_one_message_key_keep_their_order() {
+    for (option, value, is_by_key) in [
+        ("route.topic.replacement", "all", true),
+        ("route.topic.regex", "(?<routedByValue>[a-z]+)_.*", true),
+        ("route.by.field", "event_type", true),
+        ("route.by.field", "aggregate_type", false),
+    ] {
+        let yaml = output(&[(&format!("{ROUTER}{option}"), value)]);
+        assert_eq!(yaml.contains("order_by: [aggregate_id]"), is_by_key, "{yaml}");
+    }
+}
+
+#[test]
+fn a_masked_column_is_never_published() {
+    let placed = ("transforms.outbox.table.fields.additional.placement", "email:header");
+    let hash = "column.mask.hash.SHA-256.with.salt.hush";
+    for hiding in [
+        (hash, "shop.events.EMAIL"),
+        ("column.truncate.to.9.chars", "a.b.c, .*payload"),
+        ("column.exclude.list", ".*email"),
+        ("column.include.list", ".*id,.*payload"),
+    ] {
+        let error = refusal(&json(&[placed, hiding]));
+        assert!(error.contains("would publish unchanged") && !error.contains("hush"), "{error}");
+    }
+    assert!(!output(&[placed, (hash, "shop.customers.email")]).contains("hush"));
+}
+
+#[test]
+fn options_are_carried_over_or_reported() {
+    let rabbit = ("sink.type", "rabbitmq");
+    let uri = "sink.rabbitmq.connection.uri";
+    let cases: [(&[(&str, &str)], &str); 11] = [
+        (
+            &[
+                ("database.sslcert", "/a b"),
+                ("database.sslkey", "k"),
+                ("database.sslpassword", "hush"),
+            ],
+            "/shop?sslcert=/a%20b&sslkey=k&sslpassword=${env:PGSSLPASSWORD}\n",
+        ),
+        (&[("driver.ssl", "true")], "/shop?sslmode=verify-full\n"),
+        (&[("transforms.outbox.route.topic.replacement", "${S:-a}.$1")], "topic: ${env:S:-a}.${"),
+        (&[("plugin.name", "${PLUGIN:-pgoutput}")], "slot: debezium\n"),
+        (&[("producer.override.partitioner.class", "a.B")], "- Keys move to other partitions"),
+        (
+            &[("producer.override.ssl.provider", "a")],
+            "producer.override.ssl.provider: not imported",
+        ),
+        (&[rabbit, ("sink.rabbitmq.connection.ssl.enabled", "true")], "amqps://localhost:5671/%2F"),
+        (
+            &[rabbit, (uri, "amqps://a%40b:hush@mq/x%2Fy")],
+            "url: amqps://mq:5671/x%2Fy\n      username: a@b",
+        ),
+        (
+            &[rabbit, (uri, "amqp://${H:mq}:1"), ("sink.rabbitmq.connection.virtual.host", "${V}")],
+            "amqp://${env:H:-mq}:1/${env:V}",
+        ),
+        (&[rabbit, ("sink.rabbitmq.exchange", "${E}")], "exchange: ${env:E}"),
+        (&[rabbit, ("sink.rabbitmq.routingKey", "$${id}")], "routing_key: $${id}"),
+    ];
+    for (options, part) in cases {
+        let output = output(options);
+        assert_has(&output, part);
+        assert!(!output.contains("hush"), "{output}");
+    }
+    assert_has(&refusal(&json(&[("value.converter", "${C}")])), "--set value.converter=VALUE");
+}

@@ -1,0 +1,105 @@
+//! What a connector inherits from its worker and from flags.
+
+use super::*;
+
+const STRING: &str = "org.apache.kafka.connect.storage.StringConverter";
+const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
+
+fn request<'a>(text: &'a str, worker: &'a str) -> ImportRequest<'a> {
+    let worker = Some(Input { text: worker, file: None }).filter(|_| !worker.is_empty());
+    ImportRequest { input: Input { text, file: None }, worker, ..ImportRequest::default() }
+}
+
+/// The key's and the value's class, each with its `schemas.enable`.
+fn converters(request: &ImportRequest<'_>) -> [String; 4] {
+    let connector = request.connector().unwrap();
+    [
+        "key.converter",
+        "key.converter.schemas.enable",
+        "value.converter",
+        "value.converter.schemas.enable",
+    ]
+    .map(|name| connector.get(name).map(|it| it.value.clone()).unwrap_or_default())
+}
+
+#[test]
+fn converter_options_come_from_where_the_class_is_set() {
+    let worker = format!(
+        "key.converter={JSON}\nkey.converter.schemas.enable=true\n\
+         value.converter={STRING}\nvalue.converter.schemas.enable=false"
+    );
+    let text = json(&[("key.converter.schemas.enable", "false"), ("value.converter", "Json")]);
+    let mut request = request(&text, &worker);
+    assert_eq!(converters(&request), [JSON, "true", JSON, ""]);
+    let summary = request.connector().unwrap().summary().to_string();
+    assert_has(&summary, "`key.converter.schemas.enable` is ignored");
+
+    request.converters = ["json", "string", "simple"].map(|name| Converter::parse(name).ok());
+    assert_eq!(converters(&request), [JSON, "false", JSON, ""]);
+    let overrides = [("value.converter".to_owned(), STRING.to_owned())];
+    request.overrides = &overrides;
+    assert_eq!(converters(&request), [JSON, "false", STRING, ""]);
+}
+
+#[test]
+fn each_image_has_its_own_variables_and_defaults() {
+    let compose = |image: &str| {
+        format!(
+            "services:\n  connect:\n    image: {image}\n    environment:\n      \
+             CONNECT_KEY_CONVERTER: {STRING}\n      CONNECT_KEY_CONVERTER_SCHEMAS_ENABLE: false\n      \
+             VALUE_CONVERTER: {STRING}\n      VALUE_CONVERTER_SCHEMAS_ENABLE: false"
+        )
+    };
+    let of = |worker: &str| converters(&request(&json(&[]), worker));
+    assert_eq!(of(&compose("quay.io/debezium/connect:3.0")), [JSON, "false", STRING, ""]);
+    assert_eq!(of(&compose("confluentinc/cp-kafka-connect")), [STRING, "false", "", ""]);
+    assert_eq!(of("kind: KafkaConnect\nspec: {replicas: 1}"), [JSON, "", JSON, ""]);
+}
+
+#[test]
+fn the_producer_s_settings_are_inherited_without_secrets() {
+    let worker = "key.converter=a\nbootstrap.servers=SASL_SSL://k:1, l:2\nsasl.mechanism=GSSAPI\n\
+        producer.security.protocol=SASL_SSL\nproducer.sasl.mechanism=PLAIN\nproducer.linger.ms=1\n\
+        producer.sasl.jaas.config=x required password = 'a username=hush' username=relay;\n\
+        producer.ssl.keystore.key=hush\nproducer.ssl.truststore.type=PEM\n\
+        producer.ssl.truststore.location=/ca.pem";
+    let text = json(&[("producer.override.linger.ms", "7")]);
+    let imported = super::super::debezium(&request(&text, worker)).unwrap();
+    assert!(!format!("{imported:?}").contains("hush"));
+    assert_has(&imported.summary.to_string(), "to set: KAFKA_KEY_PEM, KAFKA_PASSWORD\n");
+    let config = Config::parse(&imported.yaml, None, &env).unwrap();
+    let SinkConfig::Kafka(kafka) = &config.sinks[0].1 else { panic!("{}", imported.yaml) };
+    assert_eq!(kafka.brokers, ["k:1", "l:2"]);
+    let names = ["linger.ms", "sasl.mechanism", "sasl.username", "ssl.ca.location"];
+    assert_eq!(
+        names.map(|name| kafka.properties[name].expose()),
+        ["7", "PLAIN", "relay", "/ca.pem"]
+    );
+}
+
+#[test]
+fn a_strimzi_connector_has_the_worker_of_its_label() {
+    let worker = |name: &str| {
+        format!(
+            "kind: KafkaConnect\nmetadata: {{name: {name}}}\nspec:\n  bootstrapServers: {name}:9093\n  \
+             tls: {{}}\n  authentication: {{type: scram-sha-512, username: {name}}}\n---\n"
+        )
+    };
+    let text = |labels: &str| {
+        let spec =
+            format!("{{class: PostgresConnector, config: {}}}", json(&[]).replace('\n', " "));
+        format!("{}{}metadata: {{labels: {{{labels}}}}}\nspec: {spec}", worker("a"), worker("b"))
+    };
+    let yaml = debezium(&text("strimzi.io/cluster: a"), None).unwrap().yaml;
+    for part in ["brokers: a:9093", "SASL_SSL", "SCRAM-SHA-512", "sasl.username: a"] {
+        assert_has(&yaml, part);
+    }
+    assert_has(&refusal(&text("")), "several Kafka Connect workers");
+}
+
+#[test]
+fn confluent_cloud_s_formats_are_converters() {
+    let text = json(&[("connector.class", "PostgresCdcSourceV2"), ("output.key.format", "STRING")]);
+    assert_eq!(converters(&request(&text, "")), [STRING, "", JSON, "false"]);
+    assert_has(&debezium(&text, None).unwrap().yaml, "security.protocol: SASL_SSL");
+}

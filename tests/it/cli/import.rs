@@ -1,0 +1,37 @@
+//! `pgoutbox import debezium`: its flags, and what goes to which stream.
+
+use std::fs;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+const CONNECTOR: &str = r#"{"name": "NAME", "config": {"connector.class": "PostgresConnector",
+  "database.password": "hush", "plugin.name": "pgoutput", "transforms": "t", "transforms.t.type": "EventRouter"}}"#;
+
+#[test]
+fn flags_choose_and_complete_a_connector() {
+    let dir = TempDir::new().unwrap();
+    let script = ["a", "b"].map(|name| format!("curl -d '{}' host\n", CONNECTOR.replace("NAME", name)));
+    fs::write(dir.path().join("register.sh"), format!("touch ran\n{}", script.concat())).unwrap();
+    fs::write(dir.path().join("worker.env"), "CONNECT_BOOTSTRAP_SERVERS=worker:9092").unwrap();
+    let import = |flags: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+        command.current_dir(dir.path()).args(["import", "debezium", "register.sh"]);
+        let output = command.args(flags.split_whitespace()).output().unwrap();
+        let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        (output.status.code(), out, err)
+    };
+
+    let (code, out, err) = import("");
+    assert_eq!((code, &*out), (Some(2), ""));
+    assert!(err.contains("`--connector`: 1 `a` (outbox), 2 `b` (outbox)"), "{err}");
+
+    let (code, out, err) =
+        import("--connector b --worker worker.env --key-converter string --set slot.name=old");
+    assert_eq!(code, Some(0), "{err}");
+    for part in ["name: b\n", "slot: old\n", "worker:9092"] {
+        assert!(out.contains(part), "{out}");
+    }
+    assert!(err.contains("to set: PGPASSWORD") && err.contains("`public.outbox`"), "{err}");
+    assert!(!(out + &err).contains("hush") && !dir.path().join("ran").exists());
+}
