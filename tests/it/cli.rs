@@ -1,4 +1,5 @@
 //! Commands for interactive use.
 
 pub(crate) mod direct;
+mod import;
 pub(crate) mod tail;

@@ -8,6 +8,7 @@ mod role;
 mod wal;
 mod failover;
 mod table;
+mod unread;
 mod left_behind;
 mod clock;
 mod origin;
@@ -43,6 +44,7 @@ pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<F
     collect(&mut findings, "volume of WAL", wal::volume(context)).await;
     collect(&mut findings, "failover", failover::ask(context, slot)).await;
     collect(&mut findings, "tables", table::ask(context)).await;
+    collect(&mut findings, "other tables", unread::ask(context)).await;
     collect(&mut findings, "marks", polling::marks(context)).await;
     collect(&mut findings, "partitioning", partition_key::ask(context)).await;
     collect(&mut findings, "other slots", left_behind::ask(context)).await;

@@ -146,7 +146,7 @@ impl Init<'_> {
             }
             let renamed = relays::renamed(session, &name).await?;
             if renamed.is_some() || !self.options.create_table {
-                return Err(publication::no_table(&name, renamed));
+                return Err(relays::missing_table(session, &name).await?);
             }
             let is_partitioned = self.options.partitioned;
             if is_partitioned {

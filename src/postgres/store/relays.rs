@@ -67,7 +67,22 @@ pub fn mark_conflict(
 
 /// The failure for a configured table that does not exist, with its new name if a relay has read it.
 pub async fn missing_table(session: &SqlSession, name: &TableName) -> Result<Failure, Failure> {
-    Ok(publication::no_table(name, renamed(session, name).await?))
+    const OTHER_CASE: &str = "\
+        SELECT format('%I.%I', nspname, relname)
+        FROM pg_class JOIN pg_namespace AS schema ON schema.oid = relnamespace
+        WHERE lower(nspname) = lower($1::text) AND lower(relname) = lower($2::text)
+          AND relkind IN ('r', 'p') LIMIT 1";
+    if let Some(now) = renamed(session, name).await? {
+        return Ok(publication::no_table(name, Some(now)));
+    }
+    let similar = session
+        .query_opt("looking for the table", OTHER_CASE, &[&name.schema, &name.table])
+        .await?;
+    Ok(match similar.map(|row| row.get::<_, String>(0)) {
+        Some(similar) => Failure::fixable(format!("table `{name}` does not exist"))
+            .fix(format!("names are case-sensitive: list `{similar}` in `source.postgres.tables`")),
+        None => publication::no_table(name, None),
+    })
 }
 
 /// The current name of the table that a relay has read as `name`.

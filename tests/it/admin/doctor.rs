@@ -18,6 +18,7 @@ mod partitions;
 mod postgres;
 mod rabbitmq;
 mod routes;
+mod unread;
 
 on_postgres!(a_healthy_relay_to_kafka_hears_nothing);
 on_rabbitmq!(a_healthy_relay_to_rabbitmq_hears_nothing);
