@@ -11,7 +11,8 @@ const CONNECTOR: &str = r#"{"name": "NAME", "config": {"connector.class": "Postg
 #[test]
 fn flags_choose_and_complete_a_connector() {
     let dir = TempDir::new().unwrap();
-    let script = ["a", "b"].map(|name| format!("curl -d '{}' host\n", CONNECTOR.replace("NAME", name)));
+    let script =
+        ["a", "b"].map(|name| format!("curl -d '{}' host\n", CONNECTOR.replace("NAME", name)));
     fs::write(dir.path().join("register.sh"), format!("touch ran\n{}", script.concat())).unwrap();
     fs::write(dir.path().join("worker.env"), "CONNECT_BOOTSTRAP_SERVERS=worker:9092").unwrap();
     let import = |flags: &str| {

@@ -21,11 +21,15 @@ const MIXED_CASE: [&str; 8] = [
     "channelBinding",
 ];
 
+const PROFILE: &str = "%prod.";
+
 /// A properties file, a `.env` file or the output of `env`.
 pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
     found.count(text.lines().count())?;
     let variables = variables(text, line);
-    let properties = properties::parse(text, line);
+    let mut properties = properties::parse(text, line);
+    // Debezium Server runs with this Quarkus profile, whose entries take precedence.
+    properties.sort_by_key(|entry| entry.path.starts_with(PROFILE));
     let is_environment = variables.len() * 2 > properties.len();
     classify(found, if is_environment { &variables } else { &properties }, None)
 }
@@ -85,7 +89,7 @@ fn unquoted(value: &str) -> String {
 /// The option that a variable stands for in MicroProfile Config; an option's own name stays.
 fn dotted(name: &str) -> String {
     if name.contains(|c: char| c.is_ascii_lowercase()) {
-        return name.to_owned();
+        return name.trim_start_matches(PROFILE).to_owned();
     }
     let lower = name.to_ascii_lowercase();
     let words = lower.split('_').map(|word| {

@@ -110,11 +110,13 @@ fn debezium_server_s_environment_overrides_its_properties() {
         format!("    debezium.{}{name}={value}", if name.contains("sink") { "" } else { "source." })
     });
     let text = format!(
-        "data:\n  application.properties: |\n{properties}\n---\nenv:\n  \
+        "data:\n  application.properties: |\n    %prod.debezium.source.topic.prefix=p\n\
+         \x20   %dev.debezium.source.topic.prefix=d\n{properties}\n---\nenv:\n  \
          - {{name: DEBEZIUM_SINK_RABBITMQ_ROUTINGKEY, value: $(KEY).a}}\n  \
          - {{name: DEBEZIUM_SOURCE_DATABASE_USER, valueFrom: {{secretKeyRef: {{}}}}}}"
     );
     assert_eq!(option(&text, "sink.rabbitmq.routingKey"), "${env:KEY}.a");
+    assert_eq!(option(&text, "topic.prefix"), "p");
     assert_eq!(option(&text, "database.user"), "${env:DEBEZIUM_SOURCE_DATABASE_USER}");
 }
 

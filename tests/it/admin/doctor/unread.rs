@@ -29,6 +29,6 @@ async fn a_table_that_differs_only_in_case_is_suggested(server: Server) {
     let database = Database::create(server, "other_case").await;
     database.sql().run(&format!("CREATE TABLE \"OutBox\" {COLUMNS}")).await;
     let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
-    let fix = check(&settings).await.fix("error", &["`public.outbox` does not exist"]);
+    let fix = check(&settings).await.fix("error", &["`public.outbox`", "does not exist"]);
     assert!(fix.contains("`public.\"OutBox\"`"), "{fix}");
 }
