@@ -36,7 +36,7 @@ pub mod fuzz;
 mod tests;
 
 use crate::config::ConfigError;
-pub(crate) use class::Converter;
+pub(crate) use class::ConverterChoice;
 use connector::DebeziumConnector;
 use event_router::EventRouter;
 pub(crate) use request::{ImportRequest, Input};

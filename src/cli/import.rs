@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::unwritable;
-use crate::admin::import::{self, Converter, ImportRequest, Input};
+use crate::admin::import::{self, ConverterChoice, ImportRequest, Input};
 use crate::config::text::{self, TextError};
 use crate::primitives::failure::Failure;
 
@@ -47,14 +47,14 @@ struct DebeziumArgs {
     #[arg(long, value_name = "FILE")]
     worker: Option<PathBuf>,
     /// Worker's key converter: string, json, json-with-schema, bytes, avro, protobuf or a class
-    #[arg(long, value_name = "CONVERTER", value_parser = Converter::parse)]
-    key_converter: Option<Converter>,
+    #[arg(long, value_name = "CONVERTER", value_parser = ConverterChoice::parse)]
+    key_converter: Option<ConverterChoice>,
     /// Worker's value converter, with the same values
-    #[arg(long, value_name = "CONVERTER", value_parser = Converter::parse)]
-    value_converter: Option<Converter>,
+    #[arg(long, value_name = "CONVERTER", value_parser = ConverterChoice::parse)]
+    value_converter: Option<ConverterChoice>,
     /// Worker's header converter, with the same values or `simple`
-    #[arg(long, value_name = "CONVERTER", value_parser = Converter::parse)]
-    header_converter: Option<Converter>,
+    #[arg(long, value_name = "CONVERTER", value_parser = ConverterChoice::parse)]
+    header_converter: Option<ConverterChoice>,
     /// Set a connector option, or remove it with an empty value; repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
     set: Vec<(String, String)>,

@@ -26,12 +26,12 @@ const SHORT: [(&str, &str, Option<&str>); 8] = [
 
 /// A converter as a flag names it.
 #[derive(Clone, Debug)]
-pub(crate) struct Converter {
+pub(crate) struct ConverterChoice {
     class: String,
     has_schemas: Option<&'static str>,
 }
 
-impl Converter {
+impl ConverterChoice {
     /// From a short name or a class.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         match SHORT.iter().find(|(short, ..)| short.eq_ignore_ascii_case(text)) {
@@ -92,9 +92,9 @@ pub(super) fn add_cloud_options(options: &mut Options) {
         [("output.key.format", "key.converter"), ("output.data.format", "value.converter")]
     {
         let format = read(options, format).unwrap_or_else(|| "JSON".to_owned());
-        let unknown = |_| Converter { class: format.clone(), has_schemas: None };
+        let unknown = |_| ConverterChoice { class: format.clone(), has_schemas: None };
         let mut implied = Options::default();
-        Converter::parse(&format).unwrap_or_else(unknown).set(name, &mut implied);
+        ConverterChoice::parse(&format).unwrap_or_else(unknown).set(name, &mut implied);
         implied.settings.into_iter().for_each(|setting| options.set_default(setting));
     }
     let user = read(options, "kafka.api.key").map(|key| format!("username=\"{key}\""));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::class::{self, Converter};
+use super::class::{self, ConverterChoice};
 use super::connector::DebeziumConnector;
 use super::form::{Contents, NOWHERE};
 use super::options::{CLASS, Options, Setting, without_server_prefix};
@@ -33,7 +33,7 @@ pub(crate) struct ImportRequest<'a> {
     /// Replaces a worker in the input.
     pub(crate) worker: Option<Input<'a>>,
     /// The worker's converters for key, value and headers.
-    pub(crate) converters: [Option<Converter>; 3],
+    pub(crate) converters: [Option<ConverterChoice>; 3],
     /// Options that replace the connector's.
     pub(crate) overrides: &'a [(String, String)],
 }

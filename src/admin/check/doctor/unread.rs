@@ -61,7 +61,7 @@ impl PublishedTable {
         [Role::Id, Role::AggregateId, Role::Payload].into_iter().all(|role| {
             match like.columns.get(role.name()) {
                 Some(ColumnConfig::Name(name)) => has(name),
-                Some(ColumnConfig::Value(_)) => true,
+                Some(ColumnConfig::Value(_) | ColumnConfig::Null) => true,
                 None => role.default_columns().into_iter().any(has),
             }
         })

@@ -80,7 +80,7 @@ fn every_form_gives_the_same_configuration() {
         ),
     ];
     let expected = debezium(&json, None).unwrap().yaml;
-    assert_has(&expected, "tables: [shop.events]");
+    assert_has(&expected, "table: shop.events\n");
     for form in forms {
         let imported = debezium(&form, None).unwrap_or_else(|error| panic!("{error}\n{form}"));
         assert_eq!(imported.yaml, expected, "{form}");

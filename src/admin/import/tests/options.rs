@@ -64,8 +64,8 @@ fn a_predicate_selects_from_a_pattern_or_the_import_is_refused() {
 fn the_last_of_two_values_wins() {
     let more = [(LIST, "a.x"), (LIST, "a.x,b.x")];
     let properties = written(&more, "\n", |name, value| format!("{name}={value}"));
-    assert_has(&debezium(&properties, None).unwrap().yaml, "tables: [a.x, b.x]");
-    assert_has(&output(&more), "tables: [a.x, b.x]");
+    assert_has(&debezium(&properties, None).unwrap().yaml, "table: b.x\n");
+    assert_has(&output(&more), "table: b.x\n");
     assert_has(&output(&more), "`table.include.list` is set more than once");
 }
 

@@ -34,7 +34,7 @@ fn converter_options_come_from_where_the_class_is_set() {
     let summary = request.connector().unwrap().summary().to_string();
     assert_has(&summary, "`key.converter.schemas.enable` is ignored");
 
-    request.converters = ["json", "string", "simple"].map(|name| Converter::parse(name).ok());
+    request.converters = ["json", "string", "simple"].map(|name| ConverterChoice::parse(name).ok());
     assert_eq!(converters(&request), [JSON, "false", JSON, ""]);
     let overrides = [("value.converter".to_owned(), STRING.to_owned())];
     request.overrides = &overrides;
