@@ -3,6 +3,8 @@
 //! Nothing is created, no group is joined and no offset is committed: partitions are assigned, each from one offset to the end
 //! that it had at first.
 
+mod sample;
+
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+pub use self::sample::{SampleRange, WholeRecord};
 use super::admin::Quiet;
 use super::cluster::{Site, blocking};
 use super::{error, partition, properties};
@@ -109,6 +112,11 @@ impl TopicLogs {
         self.partitions.get(topic).copied().unwrap_or_default()
     }
 
+    /// The names of all topics that may be seen, in no order.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.partitions.keys().map(String::as_str)
+    }
+
     /// Where the relay puts an event of this key, or of this id if it has none.
     pub fn partition_of(&self, topic: &str, key: &[u8]) -> u32 {
         partition::of_key(key, self.partitions(topic))
@@ -135,29 +143,17 @@ impl TopicLogs {
         topic: &str,
         since: Option<i64>,
     ) -> Result<Vec<PartitionSpan>, KafkaError> {
-        let mut wanted = TopicPartitionList::new();
         let mut spans = Vec::new();
         for partition in 0..self.partitions(topic) {
-            let number = partition.cast_signed();
-            let (start, end) = client.fetch_watermarks(topic, number, PATIENCE)?;
+            let (start, end) = client.fetch_watermarks(topic, partition.cast_signed(), PATIENCE)?;
             spans.push(PartitionSpan { partition, start, end, is_cut: start > 0 });
-            let since = since.unwrap_or_default();
-            wanted.add_partition_offset(topic, number, Offset::Offset(since))?;
         }
-        if since.is_none() || spans.is_empty() {
-            return Ok(spans);
-        }
-        let found = client.offsets_for_times(wanted, PATIENCE)?;
-        for span in &mut spans {
-            let found = found.find_partition(topic, span.partition.cast_signed());
-            let first = match found.map(|found| found.offset()) {
-                Some(Offset::Offset(first)) => first,
-                // There is nothing so late.
-                _ => span.end,
-            };
+        let Some(since) = since else { return Ok(spans) };
+        let firsts = first_offsets(client, topic, &spans, since)?;
+        for (span, first) in spans.iter_mut().zip(firsts) {
             // If an earlier record is left, nothing of this time was deleted.
             span.is_cut &= first <= span.start;
-            span.start = first.clamp(span.start, span.end);
+            span.start = first;
         }
         Ok(spans)
     }
@@ -171,10 +167,10 @@ impl TopicLogs {
     ) -> mpsc::Receiver<Result<Vec<TopicRecord>, Failure>> {
         let (records_to, records) = mpsc::channel(4);
         let (this, topic, headers) = (self.clone(), topic.to_owned(), headers.clone());
-        let spans = spans.iter().filter(|span| span.start < span.end).copied().collect();
+        let spans = spans.to_vec();
         spawn_blocking(move || {
             let to = |batch| records_to.blocking_send(Ok(batch)).is_ok();
-            if let Err(failure) = this.read_all(&topic, spans, &headers, to) {
+            if let Err(failure) = this.read_all(&topic, &spans, &headers, to) {
                 // Nobody may listen any more.
                 records_to.blocking_send(Err(failure)).ok();
             }
@@ -185,30 +181,47 @@ impl TopicLogs {
     fn read_all(
         &self,
         topic: &str,
-        spans: Vec<PartitionSpan>,
+        spans: &[PartitionSpan],
         headers: &WantedHeaders,
         to: impl Fn(Vec<TopicRecord>) -> bool,
     ) -> Result<(), Failure> {
-        let client = consumer(&self.properties)?;
-        let ends: HashMap<u32, i64> = spans.iter().map(|it| (it.partition, it.end)).collect();
+        let mut batch = Vec::new();
+        self.each_message(&consumer(&self.properties)?, topic, spans, |message| {
+            batch.push(TopicRecord::of(message, headers));
+            batch.len() < BATCH || to(std::mem::take(&mut batch))
+        })?;
+        to(batch);
+        Ok(())
+    }
+
+    /// Passes the messages of `spans` to `take` until it returns false. A client can read each topic only once.
+    fn each_message(
+        &self,
+        client: &BaseConsumer<Quiet>,
+        topic: &str,
+        spans: &[PartitionSpan],
+        mut take: impl FnMut(&BorrowedMessage<'_>) -> bool,
+    ) -> Result<(), Failure> {
+        let spans = spans.iter().filter(|span| span.start < span.end);
+        let ends: HashMap<u32, i64> = spans.clone().map(|it| (it.partition, it.end)).collect();
         let mut left: HashSet<u32> = ends.keys().copied().collect();
         let failed = |error: &KafkaError| self.unreadable(topic, error::code(error));
         let mut list = TopicPartitionList::new();
         for PartitionSpan { partition, start, .. } in spans {
-            let offset = Offset::Offset(start);
+            let offset = Offset::Offset(*start);
             list.add_partition_offset(topic, partition.cast_signed(), offset)
                 .map_err(|error| failed(&error))?;
         }
         client.assign(&list).map_err(|error| failed(&error))?;
-        let (mut batch, mut heard) = (Vec::new(), Instant::now());
+        let mut heard = Instant::now();
         while !left.is_empty() {
             let (partition, is_over) = match client.poll(Duration::from_millis(200)) {
                 Some(Ok(message)) => {
-                    let record = TopicRecord::of(&message, headers);
-                    let end = ends.get(&record.partition).copied().unwrap_or_default();
-                    let (partition, next) = (record.partition, record.offset + 1);
-                    if next <= end {
-                        batch.push(record);
+                    let partition = message.partition().cast_unsigned();
+                    let end = ends.get(&partition).copied().unwrap_or_default();
+                    let next = message.offset() + 1;
+                    if next <= end && !take(&message) {
+                        return Ok(());
                     }
                     (partition, next >= end)
                 }
@@ -225,9 +238,6 @@ impl TopicLogs {
                 let mut done = TopicPartitionList::new();
                 done.add_partition(topic, partition.cast_signed());
                 client.pause(&done).map_err(|error| failed(&error))?;
-            }
-            if (batch.len() >= BATCH || left.is_empty()) && !to(std::mem::take(&mut batch)) {
-                return Ok(());
             }
         }
         Ok(())
@@ -261,6 +271,35 @@ impl TopicRecord {
             marks: wanted.marks.iter().map(text).collect(),
         }
     }
+}
+
+/// For each span, the offset within it of the first record at or after `time` (in ms), or else its end.
+fn first_offsets(
+    client: &BaseConsumer<Quiet>,
+    topic: &str,
+    spans: &[PartitionSpan],
+    time: i64,
+) -> Result<Vec<i64>, KafkaError> {
+    if spans.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut wanted = TopicPartitionList::new();
+    for span in spans {
+        wanted.add_partition_offset(
+            topic,
+            span.partition.cast_signed(),
+            Offset::Offset(time.max(0)),
+        )?;
+    }
+    let found = client.offsets_for_times(wanted, PATIENCE)?;
+    let first = |span: &PartitionSpan| match found
+        .find_partition(topic, span.partition.cast_signed())
+        .map(|it| it.offset())
+    {
+        Some(Offset::Offset(first)) => first.max(span.start).min(span.end),
+        _ => span.end,
+    };
+    Ok(spans.iter().map(first).collect())
 }
 
 fn consumer(properties: &ClientConfig) -> Result<BaseConsumer<Quiet>, Failure> {

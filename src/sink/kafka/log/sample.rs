@@ -1,0 +1,140 @@
+//! The newest records of several topics, with their values and all headers.
+
+use std::sync::Arc;
+
+use rdkafka::consumer::BaseConsumer;
+use rdkafka::error::KafkaError;
+use rdkafka::message::{BorrowedMessage, Headers, Message};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+
+use super::{BATCH, PartitionSpan, TopicLogs, consumer, first_offsets};
+use crate::primitives::failure::Failure;
+use crate::sink::kafka::admin::Quiet;
+use crate::sink::kafka::error;
+
+/// A batch ends with the record that takes it past this size.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Which records to read. Times are milliseconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub struct SampleRange {
+    pub since: Option<i64>,
+    pub until: Option<i64>,
+    /// How many offsets to read from the end of each partition's time range.
+    pub count: u32,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct WholeRecord {
+    pub partition: u32,
+    pub offset: i64,
+    pub key: Option<Vec<u8>>,
+    pub value: Option<Vec<u8>>,
+    pub headers: Vec<(String, Option<Vec<u8>>)>,
+}
+
+/// Some records of a topic, or the reason why it cannot be read.
+type Batch = (Arc<str>, Result<Vec<WholeRecord>, Failure>);
+
+impl TopicLogs {
+    /// Reads the topics in turn, and continues after one that cannot be read. Stops when the receiver is dropped.
+    pub fn sample(&self, topics: Vec<String>, range: SampleRange) -> mpsc::Receiver<Batch> {
+        let (sender, batches) = mpsc::channel(1);
+        let mut this = self.clone();
+        // The next topic's fetch waits for the last one, which finds no more records.
+        this.properties.set("fetch.wait.max.ms", "10");
+        spawn_blocking(move || {
+            let mut kept = None;
+            for topic in topics.into_iter().map(Arc::<str>::from) {
+                let send = |batch| sender.blocking_send((Arc::clone(&topic), batch)).is_ok();
+                // A client that has failed is replaced, since it may have queued more errors.
+                let client = kept.take().map_or_else(|| consumer(&this.properties), Ok);
+                let read = client.and_then(|client| {
+                    this.sample_topic(&client, &topic, range, |records| send(Ok(records)))?;
+                    Ok(client)
+                });
+                kept = read.map_err(|failure| send(Err(failure))).ok();
+                if sender.is_closed() {
+                    break;
+                }
+            }
+        });
+        batches
+    }
+
+    fn sample_topic(
+        &self,
+        client: &BaseConsumer<Quiet>,
+        topic: &str,
+        range: SampleRange,
+        send: impl Fn(Vec<WholeRecord>) -> bool,
+    ) -> Result<(), Failure> {
+        let spans = self.newest_spans(client, topic, range);
+        let spans = spans.map_err(|error| self.unreadable(topic, error::code(&error)))?;
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        self.each_message(client, topic, &spans, |message| {
+            // Timestamps need not ascend with offsets.
+            if message.timestamp().to_millis().is_some_and(|time| !range.contains(time)) {
+                return true;
+            }
+            let record = WholeRecord::of(message);
+            bytes += record.size();
+            batch.push(record);
+            if batch.len() < BATCH && bytes < BATCH_BYTES {
+                return true;
+            }
+            bytes = 0;
+            send(std::mem::take(&mut batch))
+        })?;
+        send(batch);
+        Ok(())
+    }
+
+    fn newest_spans(
+        &self,
+        client: &BaseConsumer<Quiet>,
+        topic: &str,
+        range: SampleRange,
+    ) -> Result<Vec<PartitionSpan>, KafkaError> {
+        let mut spans = self.ask_spans(client, topic, range.since)?;
+        if let Some(until) = range.until {
+            let ends = first_offsets(client, topic, &spans, until)?;
+            spans.iter_mut().zip(ends).for_each(|(span, end)| span.end = end);
+        }
+        for span in &mut spans {
+            span.start = span.start.max(span.end - i64::from(range.count));
+        }
+        Ok(spans)
+    }
+}
+
+impl SampleRange {
+    fn contains(self, time: i64) -> bool {
+        self.since.is_none_or(|since| time >= since) && self.until.is_none_or(|until| time < until)
+    }
+}
+
+impl WholeRecord {
+    /// The value of the last header with this name, as Java's `lastHeader` returns it.
+    pub fn header(&self, name: &str) -> Option<Option<&[u8]>> {
+        self.headers.iter().rfind(|(other, _)| other == name).map(|(_, value)| value.as_deref())
+    }
+
+    fn of(message: &BorrowedMessage<'_>) -> Self {
+        let headers = message.headers().into_iter().flat_map(Headers::iter);
+        Self {
+            partition: message.partition().cast_unsigned(),
+            offset: message.offset(),
+            key: message.key().map(<[u8]>::to_vec),
+            value: message.payload().map(<[u8]>::to_vec),
+            headers: headers.map(|it| (it.key.to_owned(), it.value.map(<[u8]>::to_vec))).collect(),
+        }
+    }
+
+    fn size(&self) -> usize {
+        let length = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
+        let headers = self.headers.iter().map(|(name, value)| name.len() + length(value));
+        length(&self.key) + length(&self.value) + headers.sum::<usize>()
+    }
+}
