@@ -3,11 +3,14 @@
 //! First comes what the relay says of itself, then the rows, and the topics last: so whatever counted as published by then has to
 //! be there. Where a row belongs is asked of the relay's own routes.
 
+mod encoding;
+mod sinks;
 mod compared;
 mod rows;
 mod lanes;
 mod report;
 mod records;
+pub mod migration;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,11 +19,10 @@ use self::compared::{ComparedEvent, ComparedEvents, MOST, identity};
 use self::lanes::{ComparedTopic, PartitionTable};
 pub use self::report::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 use self::rows::{ComparedRow, ComparedTable, RelayNotes};
+use self::sinks::{CLIENT, kafka_sinks, literal_topic, topic_logs};
 use super::check::compacted;
 use super::connection;
-use crate::config::{
-    Config, KafkaConfig, RouteConfig, SinkConfig, TargetConfig, TemplatePart, TimestampConfig,
-};
+use crate::config::{Config, RouteConfig, TemplatePart, TimestampConfig};
 use crate::outbox::Transaction;
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::{Settings, SqlSession};
@@ -29,8 +31,6 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, EventPlace, Placed, RESENT, Router, TARGET};
 use crate::sink::kafka::log::{TopicLogs, TopicRecord, WantedHeaders};
 use crate::sink::start::literal_destinations;
-
-const CLIENT: &str = "pgoutbox-verify";
 
 /// What is compared: events that were written in this time, of one topic or of all.
 #[derive(Clone, Debug, Default)]
@@ -92,16 +92,7 @@ pub async fn verify(
             "`verify` requires `source.postgres.slot` to determine which events are published",
         )
     })?;
-    let mut logs = HashMap::new();
-    for (index, kafka) in kafka_sinks(config) {
-        logs.insert(index, TopicLogs::find(kafka, CLIENT).await?);
-    }
-    if logs.is_empty() {
-        return Err(Failure::configuration(
-            "`verify` requires a Kafka sink: RabbitMQ queues cannot be read without consuming \
-             their messages",
-        ));
-    }
+    let logs = topic_logs(config).await?;
     let (began, router) = (Timestamp::now(), Router::new(config));
     let notes = RelayNotes::read(session, config).await?;
     let span = (wish.since, wish.until);
@@ -135,20 +126,14 @@ pub async fn verify(
     comparison.run(tell).await
 }
 
-fn kafka_sinks(config: &Config) -> impl Iterator<Item = (usize, &KafkaConfig)> {
-    config.sinks.iter().enumerate().filter_map(|(index, (_, sink))| match sink {
-        SinkConfig::Kafka(kafka) => Some((index, kafka)),
-        _ => None,
-    })
-}
-
 fn identity_of(place: &EventPlace) -> u64 {
     let EventPlace { sink, destination, key, header_id, .. } = place;
-    identity(usize::from(sink.0), &destination.name(), key.as_deref(), header_id)
-}
-
-fn literal_topic(target: &TargetConfig) -> Option<String> {
-    if let TargetConfig::Topic { topic, .. } = target { topic.literal() } else { None }
+    identity(
+        usize::from(sink.0),
+        &destination.name(),
+        key.as_deref(),
+        &encoding::bare_id(header_id),
+    )
 }
 
 /// Whether a record is never much older than its row.

@@ -1,16 +1,19 @@
 //! `pgoutbox verify`: Kafka topics are read back and compared with the outbox tables.
 
 mod lines;
+mod migration;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use serde::Serialize;
 use tokio::time::Instant;
 
-use super::screen::{Screen, print};
+use super::screen::{Screen, StatusLine, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
+use crate::admin::verify::migration::{MigrationReport, MigrationRequest, compare};
 use crate::admin::verify::{self, VerifyReport, verify};
 use crate::config::Config;
 use crate::primitives::failure::Failure;
@@ -22,10 +25,15 @@ without payloads. Each topic is read from the start of the time range to its lat
 
 Exit code: 0 if every compared event is present and in order, 1 otherwise.
 
+With --migration, the command compares the newest records that Debezium has written with the records that this
+configuration would send, and names the setting behind each difference. It needs no `pgoutbox init` and can run
+while Debezium holds the slot. Exit code: 1 if a record differs or none was found, 0 otherwise.
+
 Examples:
   pgoutbox verify -c orders.yaml --since 2h
   pgoutbox verify -c orders.yaml --since '2026-01-02 03:00' --until '2026-01-02 04:00' --topic outbox.event.order
-  pgoutbox verify -c orders.yaml --json | jq .missing";
+  pgoutbox verify -c orders.yaml --json | jq .missing
+  pgoutbox verify -c orders.yaml --migration";
 
 /// Between two signs of life, on a terminal and elsewhere.
 const SOON: Duration = Duration::from_millis(200);
@@ -45,6 +53,13 @@ pub(super) struct VerifyArgs {
     /// Verify only this topic
     #[arg(long, value_name = "NAME")]
     topic: Option<String>,
+    /// Compare Debezium's records with what this configuration would send
+    #[arg(long)]
+    migration: bool,
+    /// With --migration, the number of records to read from the end of each partition
+    #[arg(long, value_name = "COUNT", default_value_t = 200, requires = "migration")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    sample: u32,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -52,24 +67,60 @@ pub(super) struct VerifyArgs {
 
 pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("verify")?;
+    let is_good = if arguments.migration {
+        let report = finish(arguments.compare(&config), &config)?;
+        arguments.show(&report, migration::of, &config)?;
+        report.is_good()
+    } else {
+        let report = finish(arguments.verify(&config), &config)?;
+        arguments.show(&report, lines::of, &config)?;
+        report.is_good()
+    };
+    Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn finish<R>(
+    work: impl Future<Output = Result<R, Failure>>,
+    config: &Config,
+) -> Result<R, Failure> {
     let runtime = runtime()?;
-    let report = runtime.block_on(arguments.verify(&config));
+    let report = runtime.block_on(work);
     // A topic may still be waited for, whose answer nobody needs.
     runtime.shutdown_background();
-    let report = report.map_err(|failure| with_file(failure, &config))?;
-    if arguments.json {
-        let json = serde_json::to_string_pretty(&report);
-        let json = json.map_err(|error| Failure::definite("writing JSON").cause(error))?;
-        print(&format!("{json}\n")).map_err(unwritable)?;
-    } else {
-        let lines = lines::of(&report).into_iter();
-        let lines: Vec<_> = lines.map(|line| line.with_file(config.file.as_deref())).collect();
-        Screen::new(false).show(&lines).map_err(unwritable)?;
-    }
-    Ok(if report.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    report.map_err(|failure| with_file(failure, config))
 }
 
 impl VerifyArgs {
+    fn show<R: Serialize>(
+        &self,
+        report: &R,
+        lines: fn(&R) -> Vec<StatusLine>,
+        config: &Config,
+    ) -> Result<(), Failure> {
+        if self.json {
+            let json = serde_json::to_string_pretty(report);
+            let json = json.map_err(|error| Failure::definite("writing JSON").cause(error))?;
+            return print(&format!("{json}\n")).map_err(unwritable);
+        }
+        let lines = lines(report).into_iter();
+        let lines: Vec<_> = lines.map(|line| line.with_file(config.file.as_deref())).collect();
+        Screen::new(false).show(&lines).map_err(unwritable)
+    }
+
+    async fn compare(&self, config: &Config) -> Result<MigrationReport, Failure> {
+        let request = MigrationRequest {
+            since: self.since.as_deref(),
+            until: self.until.as_deref(),
+            topic: self.topic.as_deref(),
+            sample: self.sample,
+        };
+        let mut signs = SignsOfLife::new();
+        let report =
+            Box::pin(compare(config, request, &mut |what, done| signs.give(what, done))).await;
+        signs.clear();
+        report
+    }
+
     async fn verify(&self, config: &Config) -> Result<VerifyReport, Failure> {
         let Self { since, until, topic, .. } = self;
         let plan = verify::plan(config, since.as_deref(), until.as_deref(), topic.clone()).await?;

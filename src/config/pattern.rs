@@ -83,7 +83,7 @@ impl Rename {
     }
 
     /// What it puts into every name that matches.
-    pub(super) fn literals(&self) -> impl Iterator<Item = &str> {
+    pub fn literals(&self) -> impl Iterator<Item = &str> {
         self.replacement.iter().filter_map(|piece| match piece {
             Piece::Literal(text) => Some(text.as_str()),
             Piece::Group(_) => None,

@@ -1,8 +1,10 @@
 //! The records of a topic, each with the row that it stands for.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 use super::compared::{Met, identity};
+use super::encoding::bare_id;
 use super::lanes::ComparedTopic;
 use super::{Comparison, identity_of};
 use crate::outbox::Transaction;
@@ -52,7 +54,10 @@ impl Comparison<'_> {
         self.ask_strange().await
     }
 
-    fn take_record(&mut self, topic: &ComparedTopic, lane: u32, record: TopicRecord) {
+    fn take_record(&mut self, topic: &ComparedTopic, lane: u32, mut record: TopicRecord) {
+        if let Some(Cow::Owned(id)) = record.id.as_deref().map(bare_id) {
+            record.id = Some(id);
+        }
         let [again, target] = [0, 1].map(|mark| record.marks.get(mark).cloned().flatten());
         let (is_again, time) = (again.is_some(), record.time.unwrap_or_default());
         let known_as = |topic_name: &str| {

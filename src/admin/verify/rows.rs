@@ -280,7 +280,7 @@ impl ComparedTable {
 }
 
 /// The column with the id, and its type.
-fn id_column(table: &Table) -> Option<(String, u32)> {
+pub(super) fn id_column(table: &Table) -> Option<(String, u32)> {
     match table.shape.role(Role::Id) {
         RoleSource::Column(index) => {
             table.shape.columns.get(*index).map(|column| (column.name.clone(), column.type_oid))
@@ -290,7 +290,7 @@ fn id_column(table: &Table) -> Option<(String, u32)> {
 }
 
 /// Whether a text from a topic can be a value of this type, so that the server does not refuse the question.
-fn is_of(type_oid: u32, text: &str) -> bool {
+pub(super) fn is_of(type_oid: u32, text: &str) -> bool {
     let is_uuid = || {
         let is_right = |(at, byte): (usize, u8)| match at {
             8 | 13 | 18 | 23 => byte == b'-',

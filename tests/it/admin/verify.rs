@@ -3,6 +3,7 @@
 mod deviations;
 mod tables;
 mod filtered;
+mod migration;
 
 use serde_json::Value;
 

@@ -5,6 +5,7 @@ mod record;
 mod case;
 mod stage;
 mod relays;
+mod verified;
 
 use std::fs;
 use std::process::Command;
@@ -47,6 +48,18 @@ fn the_import_reports_every_difference() {
         case.unreported(&String::from_utf8(output.stderr).unwrap())
     };
     assert_eq!(Case::all().iter().flat_map(unreported).collect::<Vec<_>>(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_finds_exactly_the_listed_differences() {
+    let cases = Case::all();
+    let stage = Stage::start(Server::Oldest).await;
+    let verify =
+        async |stage: &Stage, scenes: &[_]| verified::verdicts(&cases, stage, scenes).await;
+    let outcomes = cases.iter().zip(stage.play(&cases, verify).await);
+    let wrong = outcomes.filter_map(|(case, it)| Some(format!("{}: {}", case.name, it.stopped?)));
+    let wrong: Vec<String> = wrong.collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -164,7 +164,7 @@ impl Case {
     }
 
     /// Debezium's records with the differences, and those of the differences that are none.
-    fn expected(&self, recorded: &[Sent]) -> (Vec<Sent>, Vec<String>) {
+    pub(super) fn expected(&self, recorded: &[Sent]) -> (Vec<Sent>, Vec<String>) {
         let mut records = recorded.to_vec();
         let mut idle = Vec::new();
         for Difference { why, ids, ours, more, less, .. } in &self.differences {
@@ -184,7 +184,7 @@ impl Case {
         (records, idle)
     }
 
-    fn debezium(&self) -> Outcome {
+    pub(super) fn debezium(&self) -> Outcome {
         let file = self.recorded();
         let text = fs::read_to_string(&file)
             .unwrap_or_else(|error| panic!("{}: {error}: make parity", file.display()));

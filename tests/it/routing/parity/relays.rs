@@ -80,7 +80,7 @@ async fn relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<String>
 }
 
 /// With what the connector does not say, and what is not copied from it.
-fn imported(connector: &Value, brokers: &str, mode: &str) -> Settings {
+pub(super) fn imported(connector: &Value, brokers: &str, mode: &str) -> Settings {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("connector.json");
     fs::write(&file, connector.to_string()).unwrap();

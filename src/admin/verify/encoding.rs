@@ -1,0 +1,161 @@
+//! Recognizes and removes the encodings of Kafka Connect's converters.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+
+/// The form of a key, value or header, regardless of its content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WireFormat {
+    Null,
+    /// The text `null`.
+    JsonNull,
+    JsonString,
+    /// An object or array.
+    Json {
+        has_spaces: bool,
+    },
+    /// `{"schema": …, "payload": …}`.
+    WithSchema {
+        is_struct: bool,
+    },
+    /// Confluent's wire format: a zero byte and a schema ID.
+    Registry,
+    /// What `StringConverter` prints for a struct.
+    JavaStruct,
+    Plain,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WithSchema<'a> {
+    #[serde(borrow)]
+    schema: &'a RawValue,
+    #[serde(borrow)]
+    payload: &'a RawValue,
+}
+
+impl WireFormat {
+    pub(super) fn of(bytes: Option<&[u8]>) -> Self {
+        let Some(bytes) = bytes else { return Self::Null };
+        if let Some(WithSchema { payload, .. }) = with_schema(bytes) {
+            return Self::WithSchema { is_struct: payload.get().starts_with('{') };
+        }
+        match bytes {
+            b"null" => Self::JsonNull,
+            [0, _, _, _, _, ..] => Self::Registry,
+            [b'"', ..] if is_json(bytes) => Self::JsonString,
+            [b'{' | b'[', ..] if is_json(bytes) => {
+                Self::Json { has_spaces: respaced(bytes, b"").len() < bytes.len() }
+            }
+            _ if bytes.starts_with(b"Struct{") => Self::JavaStruct,
+            _ => Self::Plain,
+        }
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Null => "null",
+            Self::JsonNull => "the JSON text `null`",
+            Self::JsonString => "a JSON string",
+            Self::Json { has_spaces: true } => "JSON with whitespace",
+            Self::Json { has_spaces: false } => "compact JSON",
+            Self::WithSchema { is_struct: true } => "a JSON object with a schema",
+            Self::WithSchema { is_struct: false } => "a JSON scalar with a schema",
+            Self::Registry => "data with a schema registry ID",
+            Self::JavaStruct => "Java's `Struct{…}` text",
+            Self::Plain => "plain text or bytes",
+        }
+    }
+}
+
+/// The content without `JsonConverter`'s schema and quotes.
+pub(super) fn decoded(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let json = without_schema(bytes);
+    let text = json.starts_with(b"\"").then(|| serde_json::from_slice::<String>(json).ok());
+    text.flatten().map_or(Cow::Borrowed(json), |text| Cow::Owned(text.into_bytes()))
+}
+
+/// An event ID in a form that is the same under every converter, even if the ID itself looks encoded.
+pub(super) fn bare_id(header: &[u8]) -> Cow<'_, [u8]> {
+    let mut id = Cow::Borrowed(header);
+    loop {
+        let inner = decoded(&id);
+        if inner.len() == id.len() {
+            return id;
+        }
+        id = Cow::Owned(inner.into_owned());
+    }
+}
+
+/// The members of a JSON object, with or without a schema.
+pub(super) fn members(bytes: &[u8]) -> Option<BTreeMap<String, &RawValue>> {
+    serde_json::from_slice(without_schema(bytes)).ok()
+}
+
+pub(super) fn is_json(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<IgnoredAny>(bytes).is_ok()
+}
+
+/// JSON with `space` after each colon and comma, and no other whitespace outside strings.
+pub(super) fn respaced(json: &[u8], space: &[u8]) -> Vec<u8> {
+    let mut text = Vec::with_capacity(json.len());
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    for &byte in json {
+        if is_quoted || !byte.is_ascii_whitespace() {
+            text.push(byte);
+        }
+        if !is_quoted && matches!(byte, b':' | b',') {
+            text.extend_from_slice(space);
+        }
+        is_quoted ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+    }
+    text
+}
+
+fn without_schema(bytes: &[u8]) -> &[u8] {
+    with_schema(bytes).map_or(bytes, |it| it.payload.get().as_bytes())
+}
+
+fn with_schema(bytes: &[u8]) -> Option<WithSchema<'_>> {
+    let found = bytes.starts_with(b"{\"schema\":").then(|| serde_json::from_slice(bytes).ok());
+    found.flatten().filter(|it: &WithSchema<'_>| it.schema.get().starts_with(['{', 'n']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encodings_are_recognized_and_removed() {
+        let scalar = WireFormat::WithSchema { is_struct: false };
+        for (text, encoding, content) in [
+            ("k1", WireFormat::Plain, "k1"),
+            (r#""k"1"#, WireFormat::Plain, r#""k"1"#),
+            (r#""k\"1""#, WireFormat::JsonString, r#"k"1"#),
+            (r#"{"schema":{"type":"int64"},"payload":41}"#, scalar, "41"),
+            (r#"{"schema":{"type":"string"},"payload":"k"}"#, scalar, "k"),
+            (r#"{"a":"b c"}"#, WireFormat::Json { has_spaces: false }, r#"{"a":"b c"}"#),
+            (r#"{"a": 1}"#, WireFormat::Json { has_spaces: true }, r#"{"a": 1}"#),
+            ("\0\0\0\0\x07k", WireFormat::Registry, "\0\0\0\0\x07k"),
+        ] {
+            assert_eq!(WireFormat::of(Some(text.as_bytes())), encoding, "{text}");
+            assert_eq!(decoded(text.as_bytes()), content.as_bytes());
+        }
+    }
+
+    #[test]
+    fn an_id_in_quotes_matches_its_encoded_header() {
+        assert_eq!(bare_id(br#""\"a\"""#), bare_id(br#""a""#));
+    }
+
+    #[test]
+    fn respacing_leaves_strings_alone() {
+        let json = br#"{"a\\" :"b:\", c",  "d":[1,2]}"#;
+        assert_eq!(respaced(json, b" "), br#"{"a\\": "b:\", c", "d": [1, 2]}"#);
+    }
+}

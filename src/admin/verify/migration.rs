@@ -1,0 +1,185 @@
+//! Compares records that Debezium has written with those that the configuration would send (`pgoutbox verify --migration`).
+//!
+//! It starts from a sample of records and looks up their rows, so it needs neither the slot nor the relay's state. Expected
+//! records always come from the router. A record whose row was deleted is compared with that of a stand-in row.
+
+mod report;
+mod tables;
+mod stand_in;
+mod changes;
+mod routers;
+mod advice;
+mod pair;
+mod topics;
+mod matcher;
+
+use std::collections::BTreeSet;
+
+use self::matcher::Matcher;
+pub use self::report::{Difference, DifferenceGroup, MigrationReport};
+use self::tables::OutboxTables;
+use self::topics::Cluster;
+use crate::config::Config;
+use crate::net::registry;
+use crate::postgres::client::functions::parse_time;
+use crate::postgres::client::{Settings, connect};
+use crate::primitives::failure::Failure;
+use crate::sink::kafka::log::SampleRange;
+
+/// How many other topics are searched for Debezium's records, and how many records of each partition.
+const SEARCHED_TOPICS: usize = 100;
+const SEARCHED_RECORDS: u32 = 10;
+
+/// The command's arguments.
+#[derive(Clone, Copy, Debug)]
+pub struct MigrationRequest<'a> {
+    pub since: Option<&'a str>,
+    pub until: Option<&'a str>,
+    pub topic: Option<&'a str>,
+    /// Records per partition.
+    pub sample: u32,
+}
+
+type Progress<'a> = &'a mut dyn FnMut(&str, f64);
+
+struct Migration<'a> {
+    matcher: Matcher<'a>,
+    range: SampleRange,
+    tell: Progress<'a>,
+    report: MigrationReport,
+}
+
+/// Runs the comparison; `tell` receives its progress.
+pub async fn compare(
+    config: &Config,
+    request: MigrationRequest<'_>,
+    tell: Progress<'_>,
+) -> Result<MigrationReport, Failure> {
+    let session = connect(&Settings::of(config)?, "pgoutbox verify").await?;
+    let millis = async |text| {
+        parse_time(&session, text).await.map(|time| time.map(|it| it.as_micros() / 1000))
+    };
+    let (since, until) = (millis(request.since).await?, millis(request.until).await?);
+    let clusters = Cluster::all(config).await?;
+    let mut config = config.clone();
+    registry::ask(&mut config.routes).await?;
+    let tables = OutboxTables::read(&session, &config).await?;
+    let mut migration = Migration {
+        matcher: Matcher::new(&config, &tables),
+        range: SampleRange { since, until, count: request.sample },
+        tell,
+        report: MigrationReport::default(),
+    };
+    match request.topic {
+        Some(topic) => migration.compare_named(&clusters, topic).await?,
+        None => {
+            for cluster in &clusters {
+                migration.compare_cluster(cluster).await?;
+            }
+        }
+    }
+    Ok(migration.report)
+}
+
+impl Migration<'_> {
+    async fn compare_named(
+        &mut self,
+        clusters: &[Cluster<'_>],
+        topic: &str,
+    ) -> Result<(), Failure> {
+        let has_topic = |cluster: &&Cluster<'_>| cluster.logs.partitions(topic) > 0;
+        if !clusters.iter().any(|cluster| has_topic(&cluster)) {
+            let message = format!("topic `{topic}` does not exist or access to it is denied");
+            return Err(Failure::fixable(message));
+        }
+        for cluster in clusters.iter().filter(has_topic) {
+            self.compare_topics(cluster, vec![topic.to_owned()]).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the configured topics, and searches the others only if some records are not found there.
+    async fn compare_cluster(&mut self, cluster: &Cluster<'_>) -> Result<(), Failure> {
+        let of_rows = self.matcher.topics_of_rows(cluster).await?;
+        let (configured, others) = cluster.split_topics(&of_rows);
+        self.compare_topics(cluster, configured).await?;
+        if cluster.has_open_route() || !self.gaps(cluster, &of_rows).is_empty() {
+            let found = self.search(cluster, others).await?;
+            self.compare_topics(cluster, found).await?;
+        }
+        let gaps = self.gaps(cluster, &of_rows);
+        self.report.skip_all(gaps);
+        if !of_rows.is_empty() && self.report.with_row == 0 && self.report.without_row > 0 {
+            self.report.skip(
+                "the outbox has rows, but none has the ID of a sampled record; check the table's `columns.id`".to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    /// The routes and destinations for which no record has been compared.
+    fn gaps(&self, cluster: &Cluster<'_>, of_rows: &BTreeSet<String>) -> Vec<String> {
+        let MigrationReport { routes, expected_topics, .. } = &self.report;
+        let unused = cluster.routes().filter(|(index, _)| !routes.contains(index));
+        let unused = unused.map(|(index, _)| format!("no record was found for `routes[{index}]`"));
+        let empty = of_rows.difference(expected_topics);
+        let empty =
+            empty.map(|it| format!("no record was found for rows that map to topic `{it}`"));
+        unused.chain(empty).collect()
+    }
+
+    async fn compare_topics(
+        &mut self,
+        cluster: &Cluster<'_>,
+        topics: Vec<String>,
+    ) -> Result<(), Failure> {
+        let mut batches = cluster.logs.sample(topics.clone(), self.range);
+        while let Some((topic, records)) = batches.recv().await {
+            (self.tell)("comparing topics", share(&topics, &topic));
+            let records = records?;
+            let outcomes = self.matcher.compare(cluster, &topic, &records).await?;
+            for (record, outcome) in records.iter().zip(outcomes) {
+                self.report.add(&topic, record, outcome);
+            }
+        }
+        Ok(())
+    }
+
+    /// The topics among `others` that hold the record of an outbox row.
+    async fn search(
+        &mut self,
+        cluster: &Cluster<'_>,
+        mut others: Vec<String>,
+    ) -> Result<Vec<String>, Failure> {
+        let count = others.len();
+        others.truncate(SEARCHED_TOPICS);
+        let range = SampleRange { count: SEARCHED_RECORDS, ..self.range };
+        let mut batches = cluster.logs.sample(others.clone(), range);
+        let (mut found, mut possible) = (BTreeSet::new(), BTreeSet::new());
+        while let Some((topic, records)) = batches.recv().await {
+            (self.tell)("searching other topics", share(&others, &topic));
+            // The role need not have access to unrelated topics.
+            let records = records.unwrap_or_default();
+            let outcomes = self.matcher.compare(cluster, &topic, &records).await?;
+            if outcomes.iter().any(|it| it.has_row) {
+                found.insert(topic.to_string());
+            } else if outcomes.iter().any(|it| it.id.is_some()) {
+                possible.insert(topic.to_string());
+            }
+        }
+        others.retain(|topic| possible.contains(topic) && !found.contains(topic));
+        self.report.possible_topics.extend(others);
+        if count > SEARCHED_TOPICS {
+            self.report.notes.insert(format!(
+                "only the {SEARCHED_TOPICS} most similar of {count} other topics were searched; select another with `--topic`"
+            ));
+        }
+        Ok(found.into_iter().collect())
+    }
+}
+
+/// The fraction of `topics` that precede `topic`.
+#[expect(clippy::cast_precision_loss, reason = "only shown")]
+fn share(topics: &[String], topic: &str) -> f64 {
+    topics.iter().position(|it| it == topic).unwrap_or_default() as f64 / topics.len() as f64
+}

@@ -1,0 +1,138 @@
+//! The result of the comparison. It holds names and event IDs, never keys, values or header values.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use crate::admin::verify::report::EXAMPLES;
+use crate::sink::kafka::log::WholeRecord;
+
+/// The prefix of the headers that describe the connector's task.
+pub(super) const CONTEXT: &str = "__debezium.context.";
+
+/// Limits for groups and notes, whose texts contain names from the records.
+const MAX_GROUPS: usize = 100;
+const MAX_NOTES: usize = 20;
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct MigrationReport {
+    /// The topics with compared records.
+    pub topics: BTreeSet<String>,
+    /// Records that were compared byte for byte.
+    pub with_row: u64,
+    /// Records of which only encodings and header names were compared.
+    pub without_row: u64,
+    /// Records that have no event ID, or that pgoutbox has marked as its own.
+    pub ignored: u64,
+    /// Records with at least one difference.
+    pub different: u64,
+    pub differences: Vec<DifferenceGroup>,
+    /// Checks that were skipped, with their reasons.
+    pub unverified: BTreeSet<String>,
+    /// Other topics whose records have event IDs, but no rows.
+    pub possible_topics: Vec<String>,
+    pub notes: BTreeSet<String>,
+    /// The routes and topics that the configuration selects for the compared records.
+    #[serde(skip)]
+    pub(super) routes: BTreeSet<usize>,
+    #[serde(skip)]
+    pub(super) expected_topics: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Difference {
+    /// `topic`, `partition`, `key`, `header` or `value`.
+    pub part: &'static str,
+    pub message: String,
+    /// The responsible setting, as a path such as `routes[0].converters.key`.
+    pub setting: String,
+    /// The setting's value that removes the difference, as YAML.
+    pub fix: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct DifferenceGroup {
+    #[serde(flatten)]
+    pub difference: Difference,
+    pub count: u64,
+    pub examples: Vec<RecordExample>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct RecordExample {
+    pub id: Option<String>,
+    pub topic: String,
+    pub partition: u32,
+    pub offset: i64,
+}
+
+/// The result for one record. By default it was not compared.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    /// The event ID, if a table could hold it.
+    pub(super) id: Option<String>,
+    pub(super) is_compared: bool,
+    pub(super) has_row: bool,
+    pub(super) route: Option<usize>,
+    pub(super) expected_topic: Option<String>,
+    pub(super) differences: Vec<Difference>,
+    pub(super) unverified: Vec<String>,
+}
+
+impl MigrationReport {
+    /// Whether records were compared and none differs.
+    pub fn is_good(&self) -> bool {
+        self.different == 0 && self.with_row + self.without_row > 0
+    }
+
+    pub(super) fn add(&mut self, topic: &str, record: &WholeRecord, outcome: Outcome) {
+        self.skip_all(outcome.unverified);
+        if !outcome.is_compared {
+            self.ignored += 1;
+            return;
+        }
+        *if outcome.has_row { &mut self.with_row } else { &mut self.without_row } += 1;
+        self.different += u64::from(!outcome.differences.is_empty());
+        self.topics.insert(topic.to_owned());
+        self.routes.extend(outcome.route);
+        self.expected_topics.extend(outcome.expected_topic);
+        if record.headers.iter().any(|(name, _)| name.starts_with(CONTEXT)) {
+            self.notes.insert(format!(
+                "pgoutbox does not send the `{CONTEXT}*` headers, which describe the connector's task"
+            ));
+        }
+        let WholeRecord { partition, offset, .. } = *record;
+        let example = RecordExample { id: outcome.id, topic: topic.to_owned(), partition, offset };
+        for difference in outcome.differences {
+            self.group(difference, &example);
+        }
+    }
+
+    pub(super) fn skip(&mut self, reason: String) {
+        if self.unverified.len() < MAX_NOTES || self.unverified.contains(&reason) {
+            self.unverified.insert(reason);
+        } else {
+            self.notes.insert(format!("only {MAX_NOTES} of the skipped checks are listed"));
+        }
+    }
+
+    pub(super) fn skip_all(&mut self, reasons: Vec<String>) {
+        for reason in reasons {
+            self.skip(reason);
+        }
+    }
+
+    fn group(&mut self, difference: Difference, example: &RecordExample) {
+        if let Some(group) = self.differences.iter_mut().find(|it| it.difference == difference) {
+            group.count += 1;
+            if group.examples.len() < EXAMPLES {
+                group.examples.push(example.clone());
+            }
+        } else if self.differences.len() < MAX_GROUPS {
+            let examples = vec![example.clone()];
+            self.differences.push(DifferenceGroup { difference, count: 1, examples });
+        } else {
+            self.notes.insert(format!("only the first {MAX_GROUPS} differences are listed"));
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The result of `verify --migration` as text: a summary, then each difference with its setting and examples.
+
+use crate::admin::verify::migration::{Difference, DifferenceGroup, MigrationReport};
+use crate::cli::screen::{StatusLine, Tone};
+use crate::primitives::unit::counted;
+
+/// Event IDs per difference, and topic names per line.
+const IDS: usize = 3;
+const TOPICS: usize = 5;
+
+pub(super) fn of(report: &MigrationReport) -> Vec<StatusLine> {
+    let mut lines = vec![summary(report)];
+    if !report.topics.is_empty() {
+        let records = counted(report.with_row + report.without_row, "record");
+        lines.push(StatusLine::new("compared", format!("{records} in {}", topics(&report.topics))));
+    }
+    lines.extend(report.differences.iter().flat_map(difference));
+    let warning = |text: &str| StatusLine::new("unverified", text).tone(Tone::Warning);
+    if report.without_row > 0 {
+        let records = counted(report.without_row, "record");
+        lines.push(warning(&format!(
+            "{records} without an outbox row: only encodings, header names and partitioning were compared"
+        )));
+    }
+    lines.extend(report.unverified.iter().map(|text| warning(text)));
+    if report.ignored > 0 {
+        let records = counted(report.ignored, "record");
+        let text =
+            format!("{records} without an `id` header, written by pgoutbox, or not comparable");
+        lines.push(StatusLine::new("ignored", text));
+    }
+    if !report.possible_topics.is_empty() {
+        let topics = topics(&report.possible_topics);
+        let text = format!(
+            "records with event IDs but no outbox rows are in {topics}; if this connector wrote them, pass `--topic`"
+        );
+        lines.push(StatusLine::new("note", text));
+    }
+    lines.extend(report.notes.iter().map(|note| StatusLine::new("note", note)));
+    lines
+}
+
+/// The verdict. It is "ok" only if every compared record had its row and no check was skipped.
+fn summary(report: &MigrationReport) -> StatusLine {
+    let compared = report.with_row + report.without_row;
+    let records = counted(compared, "record");
+    let (text, tone) = if compared == 0 {
+        let text = "failed: nothing was compared, because no Debezium records were found; check the brokers, topics and time range";
+        (text.to_owned(), Tone::Bad)
+    } else if report.different > 0 {
+        (format!("failed: differences in {} of {records}", report.different), Tone::Bad)
+    } else if report.without_row > 0 || !report.unverified.is_empty() {
+        (
+            format!("partly verified: no differences in {records}, some checks skipped"),
+            Tone::Warning,
+        )
+    } else {
+        (format!("ok: no differences in {records}"), Tone::Good)
+    };
+    StatusLine::new("result", text).tone(tone)
+}
+
+fn difference(group: &DifferenceGroup) -> [StatusLine; 3] {
+    let Difference { part, message, setting, fix } = &group.difference;
+    let examples = group.examples.iter().take(IDS).map(|it| match &it.id {
+        Some(id) => format!("id {id}"),
+        None => format!("{}/{}@{}", it.topic, it.partition, it.offset),
+    });
+    let fix = match fix {
+        Some(value) => format!("fix: set `{setting}` to `{value}`"),
+        None => format!("fix: review `{setting}`"),
+    };
+    [
+        StatusLine::new(part, format!("{}: {message}", counted(group.count, "record")))
+            .tone(Tone::Bad),
+        StatusLine::new("", format!("for example {}", Vec::from_iter(examples).join(", "))),
+        StatusLine::new("", fix),
+    ]
+}
+
+fn topics<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    let mut names = names.into_iter().map(|name| format!("`{name}`"));
+    let shown = Vec::from_iter(names.by_ref().take(TOPICS)).join(", ");
+    match names.count() {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
