@@ -2,6 +2,7 @@
 
 use super::connector::{DebeziumConnector, Setting};
 use super::event_router::{EventRouter, FieldPlace};
+use super::reference;
 use super::yaml::Mapping;
 use crate::config::Converter;
 use crate::outbox::Role;
@@ -139,7 +140,8 @@ fn value(
     }
     if is_enveloped && converter == Converter::JsonWithSchema {
         let prefix = connector.first(&["topic.prefix", "database.server.name"]);
-        let prefix = prefix.map(|it| it.value.trim().replace('$', "$$")).unwrap_or_default();
+        let prefix =
+            reference::template(prefix.map_or("", |it| it.value.trim()), "TOPIC_PREFIX").text;
         let kind = router.template_of(Role::AggregateType);
         converters.set("schema_name", format!("{prefix}.${{@table}}.{kind}.Value"));
         if router.get("table.field.event.schema.version").is_some() {

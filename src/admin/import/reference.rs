@@ -16,7 +16,7 @@ enum ValuePart<'a> {
 
 /// `value`, or `variable` in its place if it has a reference without a counterpart.
 pub(super) fn plain(value: &str, variable: &str) -> Ours {
-    // Outside of templates, our file has no notation for a literal `${`.
+    // A `${` that is left is a malformed reference, which is better replaced than copied.
     translated(value, variable, |text| (!text.contains("${")).then(|| text.to_owned()))
 }
 

@@ -3,9 +3,9 @@
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, converters, encoding};
 use super::event_router::{EventRouter, FieldPlace, Placement};
-use super::rabbitmq;
 use super::topic::topic;
 use super::yaml::{Mapping, Node};
+use super::{rabbitmq, reference};
 use crate::config::ConfigError;
 
 /// A route, and what has to be known about it.
@@ -99,7 +99,10 @@ impl NotedRoute {
         let server = connector.first(&["topic.prefix", "database.server.name"]);
         let server = server.map_or("", |server| server.value.as_str());
         let mut event = Mapping::of("mode", "structured");
-        event.set("source", format!("/debezium/postgresql/{}", server.replace('$', "$$")));
+        event.set(
+            "source",
+            format!("/debezium/postgresql/{}", reference::template(server, "TOPIC_PREFIX").text),
+        );
         connector.differs(
             "CloudEvents lack Debezium's extensions, `iodebezium…`, and their `data` has no schema."
                 .to_owned(),
