@@ -90,7 +90,7 @@ impl Relations {
                         TableKind::Undeclared(Arc::new(shape))
                     }
                     Ok(shape) => TableKind::Outbox(Arc::new(shape)),
-                    Err(failure) => TableKind::Unusable(failure),
+                    Err(failure) => TableKind::Unusable(with_rename_fix(failure)),
                 }
             }
         };
@@ -122,7 +122,9 @@ impl Relations {
     fn may_be_outbox(&self, relation: &Relation) -> bool {
         // Logical messages are in no table.
         let mut tables = self.subscription.source.kinds().filter(|kind| !kind.schema.is_empty());
-        tables.any(|table| Shape::resolve(table, relation.columns.clone()).is_ok())
+        // Old rows of a configured table can have neither its current name nor its current columns.
+        self.subscription.names.contains_key(&relation.id)
+            || tables.any(|table| Shape::resolve(table, relation.columns.clone()).is_ok())
     }
 
     /// The configured table whose rows these are. Those of a partition come under its own name if they
@@ -136,6 +138,16 @@ impl Relations {
         let renamed = names.get(&relation.id).filter(|_| names.values().all(|it| *it != name));
         renamed.and_then(table).or(Some(written))
     }
+}
+
+/// Rows in the WAL have the column names of the time when they were written.
+fn with_rename_fix(failure: Failure) -> Failure {
+    let fix = format!(
+        "{}; if the column was renamed after these rows were written, map its former name until \
+         the relay halts at the newer rows",
+        failure.known_fix().unwrap_or_default()
+    );
+    failure.fix(fix)
 }
 
 pub(super) fn table_name(relation: &Relation) -> TableName {

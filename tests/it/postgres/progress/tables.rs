@@ -16,6 +16,7 @@ scenarios!(
     no_row_overtakes_a_gap_while_a_column_is_missing,
     no_row_overtakes_a_gap_during_a_drain,
     no_row_overtakes_a_gap_while_its_table_is_renamed,
+    a_backlog_survives_the_rename_of_its_table_and_payload_column,
     another_relays_tenant_is_kept_until_it_is_pruned,
     a_relay_without_events_does_not_block_cleaning,
 );
@@ -188,6 +189,35 @@ async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut scene: Scene) -> 
     scene.set("tables", json!(["public.events"]));
     relay.reload(&scene.settings);
     delivers(&relay, &[1, 2]).await
+}
+
+async fn a_backlog_survives_the_rename_of_its_table_and_payload_column(
+    mut scene: Scene,
+) -> Verdict {
+    scene.admin(&["init"]);
+    scene.insert(1).await;
+    scene
+        .run("ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME TO events")
+        .await;
+    scene.run(&event("events", 2).replace("payload", "body")).await;
+    let table = |payload| json!([{"table": "public.events", "columns": {"payload": payload}}]);
+    scene.set("tables", table("body"));
+    let mut relay = Relay::start(&scene.settings);
+    let is_halted = |it: &serde_json::Value| it["state"] == "halted";
+    let status = relay
+        .wait_status("a halt or an event", |it| {
+            is_halted(it) || it["events_received"].as_u64() > Some(0)
+        })
+        .await;
+    equal(&status["state"], "halted")?;
+    relay.terminate().await;
+    scene.set("tables", table("payload"));
+    let mut relay = Relay::start(&scene.settings);
+    delivers(&relay, &[1]).await?;
+    relay.wait_status("the newer row", is_halted).await;
+    relay.terminate().await;
+    scene.set("tables", table("body"));
+    delivers(&Relay::start(&scene.settings), &[2]).await
 }
 
 async fn obstruct_backfill(scene: Scene, obstacle: &str, repair: &str) -> Verdict {
