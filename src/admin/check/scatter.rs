@@ -82,7 +82,10 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
              ordering between them",
             show(message_key)
         );
-        let fix = format!("`key: {}`", key.message_key());
+        let fix = match key.is_absent() {
+            true => format!("in the table's settings, `order_by: [{name}]`"),
+            false => format!("`key: {}`", key.message_key()),
+        };
         findings.push(Finding::warning(subject, message).fix(fix));
     }
     findings

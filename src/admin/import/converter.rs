@@ -31,6 +31,10 @@ pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
     let is_server = connector.get("sink.type").is_some();
     let option = if is_server { format!("format.{part}") } else { format!("{part}.converter") };
     let own = connector.below(&format!("{option}."));
+    let is_utf8 = |it: &Setting| it.value.replace('-', "").eq_ignore_ascii_case("utf8");
+    for (name, _) in own.iter().filter(|(name, it)| name.ends_with("encoding") && !is_utf8(it)) {
+        connector.differs(format!("`{option}.{name}` is ignored: pgoutbox sends UTF-8."));
+    }
     let schemas = own.iter().find(|(name, _)| *name == "schemas.enable").map(|(_, it)| *it);
     let has_schema =
         schemas.or(connector.get("format.schemas.enable")).is_none_or(Setting::is_true);

@@ -70,6 +70,7 @@ impl<'a> EventRouter<'a> {
         for name in names {
             let options = format!("transforms.{name}.");
             match connector.get(&format!("{options}type")).map(|class| class.value.as_str()) {
+                Some(ROUTER) if prefix.is_some() => return Err(several_routers(chain)),
                 Some(ROUTER) => prefix = Some(options),
                 Some(DECODER) => takes_messages = true,
                 class => {
@@ -165,6 +166,12 @@ fn placement(setting: &Setting, item: &str) -> Result<Placement, ConfigError> {
         return Err(setting.unknown("placement", word, &PLACES.map(|(known, _)| known)));
     };
     Ok(Placement { column: column.to_owned(), place: *place, alias: alias.to_owned() })
+}
+
+fn several_routers(chain: Option<&Setting>) -> ConfigError {
+    let message = "`transforms` has several EventRouters: import each with `--set transforms=NAME`, \
+                   then merge their `tables` and `routes` into one configuration";
+    ConfigError::invalid(chain.map(|it| it.location).unwrap_or_default(), message)
 }
 
 fn no_router(chain: Option<&Setting>) -> ConfigError {

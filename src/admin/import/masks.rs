@@ -29,7 +29,7 @@ pub(super) fn refuse(
         let (verb, columns, is_hiding_matches) = match name.split('.').next() {
             Some("mask") => ("masks", &published, true),
             Some("truncate") => ("truncates", &published, true),
-            Some("exclude" | "blacklist") => ("excludes", &placed, true),
+            Some("exclude" | "blacklist") => ("excludes", &published, true),
             Some("include" | "whitelist") => ("excludes", &placed, false),
             _ => continue,
         };

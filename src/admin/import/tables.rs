@@ -138,7 +138,9 @@ impl<'a> Predicate<'a> {
     /// Adds `name` to the outbox tables or to the others; a pattern can stand for both.
     fn sort(&self, name: String, list: &Setting, tables: &mut Tables) -> Result<(), ConfigError> {
         let topic = format!("{}.{}", self.prefix, name.replace('"', ""));
-        if self.topics.is_match(&topic) != self.is_negated {
+        // A pattern that a negated predicate does not match as text can still cover a table that it does match.
+        let is_uncertain = self.is_negated && name.contains('*');
+        if self.topics.is_match(&topic) != self.is_negated && !is_uncertain {
             tables.outbox.push(name);
             return Ok(());
         }

@@ -49,7 +49,7 @@ fn summary(report: &MigrationReport) -> StatusLine {
         (text.to_owned(), Tone::Bad)
     } else if report.different > 0 {
         (format!("failed: differences in {} of {records}", report.different), Tone::Bad)
-    } else if report.without_row > 0 || !report.unverified.is_empty() {
+    } else if report.without_row + report.ignored > 0 || !report.unverified.is_empty() {
         (
             format!("partly verified: no differences in {records}, some checks skipped"),
             Tone::Warning,

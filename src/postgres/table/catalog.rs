@@ -104,7 +104,7 @@ impl Catalog {
         Ok(Self::read(session, &source, Vec::new()).await?.tables.into_values().next())
     }
 
-    /// `shape` with the current declarations of its table. It has none if the table was dropped.
+    /// `shape` with the current declarations of its table. A dropped tenant has those of one with the same columns.
     pub async fn declare(
         session: &SqlSession,
         source: &SourceConfig,
@@ -112,7 +112,17 @@ impl Catalog {
     ) -> Result<Arc<Shape>, Failure> {
         let (schema, table) = (shape.schema.clone(), shape.table.clone());
         let name = TableConfig { schema, table, ..TableConfig::default() };
-        let current = Self::table(session, source, &name).await?;
+        let mut current = Self::table(session, source, &name).await?;
+        // Logical messages have no schema.
+        if current.is_none() && !shape.schema.is_empty() {
+            let mut tables = Self::read(session, source, Vec::new()).await?.tables.into_values();
+            current = tables.find(|table| table.shape.columns == shape.columns);
+            tracing::warn!(
+                table = %TableName::from(&name),
+                substitute = current.as_ref().map(|table| table.name.to_string()),
+                "the table no longer exists, so converters may encode its remaining events differently"
+            );
+        }
         Ok(Arc::new(shape.clone().declared_as(current.as_ref().map_or(shape, |it| &it.shape))))
     }
 

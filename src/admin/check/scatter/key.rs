@@ -60,6 +60,12 @@ impl<'a> OrderingKey<'a> {
         matches!(meaning, Meaning::Fixed(_)) || self.parts.contains(meaning)
     }
 
+    /// Whether the configuration says that events have none.
+    pub(super) fn is_absent(&self) -> bool {
+        let id = self.table.columns.get(Role::AggregateId.name());
+        self.table.order_by.is_empty() && id == Some(&ColumnConfig::Null)
+    }
+
     fn table_name(&self) -> String {
         format!("{}.{}", self.table.schema, self.table.table)
     }

@@ -138,3 +138,19 @@ fn options_are_carried_over_or_reported() {
     }
     assert_has(&refusal(&json(&[("value.converter", "${C}")])), "--set value.converter=VALUE");
 }
+
+#[test]
+fn a_connector_that_cannot_be_imported_whole_is_refused() {
+    let router = "io.debezium.transforms.outbox.EventRouter";
+    let two = [("transforms", "outbox,second"), ("transforms.second.type", router)];
+    assert_has(&refusal(&json(&two)), "several EventRouters");
+    let negated = [
+        ("table.include.list", "shop.events.*"),
+        ("transforms.outbox.predicate", "old"),
+        ("transforms.outbox.negate", "true"),
+        ("predicates.old.pattern", "shop.shop.events_old"),
+    ];
+    assert_has(&refusal(&json(&negated)), "may select only some tables");
+    let excluded = [("column.exclude.list", "shop.events.payload")];
+    assert_has(&refusal(&json(&excluded)), "excludes the column `payload`");
+}

@@ -229,7 +229,10 @@ impl<'p> Pair<'p, '_> {
 
     fn template(&self, part: Part<'_>) -> Option<String> {
         match self.their(part) {
-            None if part == Part::Key => Some("null".to_owned()),
+            // An empty key of ours comes from one row's value, and says nothing about the other rows.
+            None if part == Part::Key && self.ours.key.as_deref() != Some(b"") => {
+                Some("null".to_owned())
+            }
             theirs => advice::template(&self.ours.event, theirs.filter(|_| self.has_row)?),
         }
     }

@@ -7,6 +7,7 @@ use crate::support::{Relay, Server, parked};
 
 on_postgres!(
     a_parked_event_keeps_the_schema_of_its_key,
+    a_dropped_tenant_keeps_the_schema_of_its_key,
     a_member_of_a_json_column_orders_parked_events,
 );
 
@@ -32,6 +33,25 @@ async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
     for record in scene.reader.read_to_end() {
         assert_eq!(record.key.as_deref(), Some(&key[..]), "{record:?}");
     }
+}
+
+async fn a_dropped_tenant_keeps_the_schema_of_its_key(server: Server) {
+    let mut scene = Scene::new(server, "dropped").await;
+    let (sql, name) = (scene.database.sql(), scene.database.name());
+    sql.run(&format!(
+        "ALTER TABLE outbox ALTER aggregate_id SET NOT NULL; CREATE TABLE outbox_b (LIKE outbox INCLUDING ALL);
+         GRANT SELECT ON outbox_b TO {name}; ALTER PUBLICATION {name} ADD TABLE outbox_b"
+    ))
+    .await;
+    let settings = scene.settings.clone().with("source.postgres.tables", json!(["public.outbox*"]));
+    let settings = settings.with("routes.0.converters.key", "json_with_schema");
+    Relay::init(&settings, &scene.database.admin_url());
+    sql.run(r#"INSERT INTO outbox_b (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'a', 'happened', '{"n": 1}')"#).await;
+    sql.run("DROP TABLE outbox_b").await;
+    let _relay = Relay::start(&settings);
+    scene.reads("order", [1]);
+    let key = br#"{"schema":{"type":"string","optional":false},"payload":"a"}"#;
+    assert_eq!(scene.reader.read_to_end()[0].key.as_deref(), Some(&key[..]));
 }
 
 async fn a_member_of_a_json_column_orders_parked_events(server: Server) {
