@@ -39,6 +39,12 @@ pub struct KafkaConfig {
 }
 
 impl SinkConfig {
+    /// Only Kafka's cost depends on the number of requests, and an explicit `linger.ms` takes precedence.
+    pub fn batches_adaptively(&self) -> bool {
+        let Self::Kafka(KafkaConfig { properties, .. }) = self else { return false };
+        ["linger.ms", "queue.buffering.max.ms"].iter().all(|name| !properties.contains_key(*name))
+    }
+
     /// Without a slot that outlives the connection, a broker would never get what is written while the
     /// relay is away: guarantee 4 could not be kept.
     fn needs_slot(&self) -> bool {

@@ -11,6 +11,8 @@ use super::{
 
 /// While events gather nothing else of the slot is looked after.
 const LONGEST_GATHER: Duration = Duration::from_millis(100);
+/// The reader's part of `gather: auto`.
+const AUTO_GATHER: Duration = Duration::from_millis(5);
 
 /// With a shorter one, polling would keep a processor busy.
 const LEAST_POLL: Duration = Duration::from_millis(10);
@@ -66,6 +68,8 @@ pub struct SourceConfig {
     pub max_event_size: usize,
     /// How long events that come often gather, to go on together.
     pub gather: Duration,
+    /// `gather: auto`: Kafka sinks may add to it.
+    pub batches_adaptively: bool,
     /// `wal_sender_timeout` for our own session; `None` leaves the server's.
     pub wal_sender_timeout: Option<Duration>,
     /// A route has converters, so shapes must carry their column declarations.
@@ -119,6 +123,7 @@ fn of_cassandra(fields: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
         patterns: Vec::new(),
         messages: Vec::new(),
         gather: Duration::ZERO,
+        batches_adaptively: true,
         wal_sender_timeout: None,
         needs_declarations: false,
     })
@@ -151,6 +156,7 @@ fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
     }
     let publication = fields.read_or("publication", "pgoutbox", publication)?;
     let sharding = shard::of_postgres(&fields)?;
+    let gather = fields.read_or("gather", "auto", gather)?;
     let source = SourceConfig {
         needs_declarations: false,
         sharding: Sharding { set: slot.clone(), publication: publication.clone(), ..sharding },
@@ -170,7 +176,8 @@ fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
         window_bytes,
         window_events,
         max_event_size: max_event_size(&fields)?,
-        gather: fields.read_or("gather", "5ms", gather)?,
+        gather: gather.unwrap_or(AUTO_GATHER),
+        batches_adaptively: gather.is_none(),
         wal_sender_timeout: fields.read("wal_sender_timeout", |f| f.duration(least_timeout))?,
     };
     if let Some(obstacle) = source.obstacle_to_shards().filter(|_| source.sharding.is_split()) {
@@ -205,10 +212,14 @@ fn polled(
     Ok(())
 }
 
-fn gather(field: &Field<'_>) -> Result<Duration, ConfigError> {
+/// `None` is `auto`.
+fn gather(field: &Field<'_>) -> Result<Option<Duration>, ConfigError> {
+    if field.text()? == "auto" {
+        return Ok(None);
+    }
     let gather = field.duration(Duration::ZERO)?;
     let is_short = gather <= LONGEST_GATHER;
-    is_short.then_some(gather).ok_or_else(|| field.invalid("must be at most 100ms"))
+    is_short.then_some(Some(gather)).ok_or_else(|| field.invalid("must be at most 100ms"))
 }
 
 impl SourceConfig {

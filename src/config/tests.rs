@@ -660,3 +660,18 @@ fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
         assert!(!error.contains("s3cret"), "{error}");
     }
 }
+
+#[test]
+fn an_explicit_gather_or_linger_disables_adaptive_batching() {
+    let adapts = |source: &str, properties: &str| {
+        let text = format!(
+            "source: {{postgres: {{url: x, slot: s, {source}}}}}\n\
+             sinks: {{k: {{kafka: {{brokers: 'b:1', properties: {{{properties}}}}}}}}}"
+        );
+        let config = Config::parse(&text, None, &|_| None).unwrap();
+        config.source.batches_adaptively && config.sinks[0].1.batches_adaptively()
+    };
+    assert!(adapts("", "") && adapts("gather: auto", "compression.type: lz4"));
+    assert!(!adapts("gather: 5ms", ""));
+    assert!(!adapts("", "linger.ms: 0") && !adapts("", "queue.buffering.max.ms: 5"));
+}

@@ -38,7 +38,7 @@ use tracing::info;
 
 use self::context::Context;
 pub use self::dispatch::Dispatch;
-use self::dispatch::Outcomes;
+use self::dispatch::{Load, Outcomes};
 use self::intake::Intake;
 pub use self::interface::{Effects, End, Input, Now};
 use self::parking::Parker;
@@ -249,8 +249,9 @@ impl<'a> Core<'a> {
         self.parker.retry_due(&mut self.cx);
         self.parker.take_jobs(&mut effects.store_jobs);
         // Once the source is lost, the next session reads again what has not been sent.
+        let load = self.load();
         effects.wake_at =
-            if self.is_connected() { self.cx.pipeline.dispatch.flush(now) } else { None };
+            if self.is_connected() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
         self.confirm(effects);
         effects.end = self
             .cx
@@ -259,6 +260,16 @@ impl<'a> Core<'a> {
             .or_else(|| self.exit_reason().map(End::Exit));
         if effects.end.is_some() {
             self.cx.pipeline.set_active(false);
+        }
+    }
+
+    fn load(&self) -> Load {
+        if !self.is_running() || self.parker.is_under_pressure(&self.cx) {
+            Load::Urgent
+        } else if self.intake.has_backlog(self.cx.now.instant) {
+            Load::Backlog
+        } else {
+            Load::Live
         }
     }
 

@@ -163,13 +163,16 @@ impl<B: Backend> Relay<B> {
         registry::ask(&mut routes).await?;
         let mut dispatch =
             Dispatch::new(self.config.max_rate, self.journal.clone(), rand::random());
-        for (index, (name, _)) in self.config.sinks.iter().enumerate() {
+        for (index, (name, config)) in self.config.sinks.iter().enumerate() {
             let mailbox = Mailbox::new(Arc::clone(&self.sink_reports));
             let metrics = self.metrics.sink(name).cloned();
             let metrics = metrics.ok_or_else(|| Failure::configuration("a sink has no metrics"))?;
             let sink = start::start(&self.config, index, &mailbox, &metrics, false).await;
             let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;
             dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
+            if self.config.source.batches_adaptively && config.batches_adaptively() {
+                dispatch.batch_adaptively();
+            }
         }
         self.config.routes = routes;
         Ok(Pipeline::new(

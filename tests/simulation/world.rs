@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
-use pgoutbox::internals::sink::Sink;
+use pgoutbox::internals::sink::{Lanes, Sink};
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::Instant;
 
@@ -112,6 +112,7 @@ impl<'h> World<'h> {
         {
             let (sink, mailbox) =
                 (Sink::Scripted(Box::new(client.clone())), client.0.lock().mailbox.clone());
+            let batches = sink.lanes() == Lanes::SlowStart;
             dispatch.add_sink(
                 name.to_owned(),
                 sink,
@@ -119,6 +120,9 @@ impl<'h> World<'h> {
                 metrics.sink(name).unwrap().clone(),
                 self.now.instant,
             );
+            if batches {
+                dispatch.batch_adaptively();
+            }
         }
         let mut pipeline = Pipeline::new(&self.config, dispatch, metrics, journal, Vec::new());
         let mut start = self.wal.slot;

@@ -23,7 +23,7 @@ fn what_is_shown_has_the_defaults() {
           bytes: 16MiB
           events: 15000
         max_event_size: 16MiB
-        gather: 5ms
+        gather: auto
     sinks:
       stdout:
         stdout: {}

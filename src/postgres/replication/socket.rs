@@ -34,11 +34,10 @@ const TCP_PAUSE: Duration = Duration::from_micros(500);
 const REST_PAUSE: Duration = Duration::from_micros(50);
 /// Between these, a loopback connection's pause is as long as [`GATHERED`] takes to come.
 const LOOPBACK_PAUSES: (Duration, Duration) =
-    (Duration::from_micros(500), Duration::from_millis(6));
-/// More than the window, so that it fills, and less than the walsender's own buffer, so that it does
-/// not wait: measured with 1, 10 and 1000 rows a transaction. 300 KiB are a little faster, 450 KiB much
-/// slower.
-const GATHERED: usize = 240 * 1024;
+    (Duration::from_micros(500), Duration::from_millis(8));
+/// More than the window, so that it fills, and less than the walsender's send buffer, so that the walsender
+/// does not block. Throughput collapses above about 450 KiB.
+const GATHERED: usize = 350 * 1024;
 /// Bytes that a loopback connection may have on their way. While the window is full, the kernel
 /// appends what the walsender sends to the packet that waits, which is cheap; with room in it, each
 /// `send` becomes a packet of its own.

@@ -1,6 +1,7 @@
 //! All sinks of a relay, each with the events that are queued for it or in flight.
 
 mod acceptance;
+mod batching;
 mod blocked;
 mod rate;
 mod returned;
@@ -12,6 +13,7 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
 
+pub(super) use self::batching::Load;
 pub(super) use self::outgoing::{Outcomes, Outgoing};
 use self::rate::Rate;
 use super::interface::Now;
@@ -50,6 +52,11 @@ impl Dispatch {
         let rate = self.max_rate.map(|rate| Rate::new(rate, now));
         let board = Board::new(self.journal.clone(), now);
         self.sinks.push(Outgoing::new(index, name, sink, mailbox, metrics, rate, board));
+    }
+
+    /// Enables [adaptive batching](batching) for the sink that was added last.
+    pub fn batch_adaptively(&mut self) {
+        self.sinks.last_mut().into_iter().for_each(Outgoing::batch_adaptively);
     }
 
     pub fn into_sinks(self) -> impl Iterator<Item = Sink> {
@@ -111,9 +118,9 @@ impl Dispatch {
         }
     }
 
-    /// Hands the sinks all that they may take. Returns when a backoff or the rate limit next releases an event.
-    pub(super) fn flush(&mut self, now: Instant) -> Option<Instant> {
-        self.sinks_mut().for_each(|outgoing| outgoing.dispatch(now));
+    /// Hands the sinks all that they may take. Returns when a backoff, batching or the rate limit next releases an event.
+    pub(super) fn flush(&mut self, load: Load, now: Instant) -> Option<Instant> {
+        self.sinks_mut().for_each(|outgoing| outgoing.dispatch(load, now));
         self.sinks().filter_map(Outgoing::next_due).min()
     }
 

@@ -1,5 +1,8 @@
 //! Takes the source's changes in order: numbers each event, routes it, and passes it on.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
 use tracing::{error, info};
 
 use super::context::Context;
@@ -10,10 +13,14 @@ use super::unsettled::Unsettled;
 use crate::outbox::{OutboxEvent, Place, Position, Transaction};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
+use crate::primitives::timestamp::Timestamp;
 use crate::primitives::window::Share;
 use crate::relay::report::journal::SeenOutcome;
 use crate::relay::source::{Batch, Change};
 use crate::routing::{Routed, RoutedEvent};
+
+/// A transaction that arrives this long after its commit is part of a backlog, which then counts for as long again.
+const LATE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Intake {
@@ -26,12 +33,18 @@ pub(super) struct Intake {
     has_discarded: bool,
     /// Once set, it takes all further changes of the session.
     lookahead: Option<Lookahead>,
+    /// When a transaction last arrived late.
+    late_at: Option<Instant>,
     saboteur: Saboteur,
 }
 
 impl Intake {
     pub(super) fn halt(&self) -> Option<&Failure> {
         self.halt.as_ref()
+    }
+
+    pub(super) fn has_backlog(&self, now: Instant) -> bool {
+        self.late_at.is_some_and(|at| now < at + LATE)
     }
 
     pub(super) fn has_discarded(&self) -> bool {
@@ -79,6 +92,9 @@ impl Intake {
             match change {
                 Change::Begin(transaction, ordinal) => {
                     (self.transaction, self.ordinal) = (transaction, ordinal);
+                    let committed = Timestamp::from_micros(transaction.commit_time_micros);
+                    let is_late = cx.now.wall.seconds_since(committed) > LATE.as_secs_f64();
+                    self.late_at = is_late.then_some(cx.now.instant);
                     cx.resending.meet(transaction.id());
                     cx.marks.begin();
                 }

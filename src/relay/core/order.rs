@@ -111,6 +111,20 @@ impl<E> Order<E> {
         self.get(id).map(|delivery| (id, delivery.lane, &delivery.event))
     }
 
+    /// Groups what is ready by lane, keeping each lane's order. Returns the number of lanes.
+    pub fn group_ready(&mut self) -> usize {
+        let lane = |id: &u64| self.get(DeliveryId(*id)).map(|delivery| delivery.lane);
+        let mut ready: Vec<_> = self.ready.iter().map(|id| (lane(id), *id)).collect();
+        ready.sort_by_key(|(lane, _)| *lane);
+        self.ready.clear();
+        self.ready.extend(ready.iter().map(|(_, id)| id));
+        ready.chunk_by(|a, b| a.0 == b.0).count()
+    }
+
+    pub fn pace(&self) -> Pace {
+        self.pace
+    }
+
     /// The sink took what [`Order::next`] gave.
     pub fn sent(&mut self) {
         if let Some(id) = self.ready.pop_front()

@@ -40,7 +40,7 @@ pub(super) fn client(config: &KafkaConfig, client_id: &str, creates_nothing: boo
     let mut client = ClientConfig::new();
     client
         .set("client.id", client_id)
-        // Events have gathered where they were read, and come together.
+        // The relay batches events itself, and does not delay a lone one.
         .set("linger.ms", "0")
         .set("socket.keepalive.enable", "true")
         .set("socket.timeout.ms", socket_timeout.to_string())

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tracing::{Level, enabled, info, trace, warn};
 
 use super::acceptance::Acceptance;
+use super::batching::{Batching, Load};
 use super::blocked::Blocked;
 use super::rate::Rate;
 use super::returned;
@@ -48,6 +49,9 @@ pub struct Outgoing {
     rate: Option<Rate>,
     /// The rate holds something back.
     is_limited: bool,
+    batching: Option<Batching>,
+    /// When to hand over what `batching` holds back.
+    batch_due: Option<Instant>,
     blocked: Blocked,
     acceptance: Acceptance,
     /// Its events were taken since it was away, and it still is.
@@ -100,10 +104,17 @@ impl Outgoing {
             is_full: false,
             rate,
             is_limited: false,
+            batching: None,
+            batch_due: None,
             is_emptied: false,
             refusals: LogLimit::new(REFUSALS_EVERY),
             board,
         }
+    }
+
+    /// A rate limit already batches, and would starve the last lanes if events were grouped by lane.
+    pub fn batch_adaptively(&mut self) {
+        self.batching = self.rate.is_none().then(Batching::default);
     }
 
     /// A new session: no event of an earlier one is sent any more, and reports about them are ignored.
@@ -201,10 +212,10 @@ impl Outgoing {
         self.order.events().filter(|event| event.is_probe()).count()
     }
 
-    /// When something that came back, or that the rate holds back, may be handed over.
+    /// When something that came back, or that batching or the rate holds back, may be handed over.
     pub fn next_due(&self) -> Option<Instant> {
         let limited = self.rate.as_ref().filter(|_| self.is_limited).map(Rate::due);
-        self.order.next_due().into_iter().chain(limited).min()
+        self.order.next_due().into_iter().chain(limited).chain(self.batch_due).min()
     }
 
     pub fn unsettled(&self) -> usize {
@@ -212,16 +223,24 @@ impl Outgoing {
     }
 
     /// Hands over all that may be, as far as the sink has room.
-    pub fn dispatch(&mut self, now: Instant) {
+    pub fn dispatch(&mut self, load: Load, now: Instant) {
         self.order.wake(now);
         if let Some(events) = self.refusals.rest(now) {
             warn!(sink = self.name, events, "more events were rejected and will be retried");
         }
-        if self.is_full {
+        (self.batch_due, self.is_limited) = (None, self.is_limited && self.is_full);
+        if self.is_full || self.order.next().is_none() {
             return;
         }
-        self.is_limited = false;
-        let mut handed_over = false;
+        // A sink that looks for a rejected event gets one at a time anyway.
+        let mut batching = self.batching.as_mut().filter(|_| self.order.pace() == Pace::SlowStart);
+        self.batch_due = batching.as_mut().and_then(|it| it.wait(load, now));
+        if self.batch_due.is_some() {
+            return;
+        }
+        // The client sends as soon as it has anything, so a partition's events must reach it in one burst.
+        let lanes = if batching.is_some() { self.order.group_ready() } else { 0 };
+        let (mut events, mut last) = (0, None);
         while let Some((id, lane, Unsettled { event, .. })) = self.order.next() {
             self.is_limited = self.rate.as_mut().is_some_and(|rate| !rate.take(now));
             if self.is_limited {
@@ -232,11 +251,12 @@ impl Outgoing {
                 self.rate.iter_mut().for_each(Rate::give_back);
                 break;
             }
-            handed_over = true;
+            (events, last) = (events + 1, Some(id));
             self.order.sent();
         }
-        if handed_over {
+        if let Some(last) = last {
             self.sink.seal();
+            batching.into_iter().for_each(|it| it.handed_over(events, lanes, last, now));
         }
     }
 
@@ -278,6 +298,7 @@ impl Outgoing {
     fn acknowledged(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) {
         let Some(delivery) = self.order.settle(id, true, now.instant) else { return };
         let Unsettled { number, place, event, tried, again, .. } = delivery.event;
+        self.batching.iter_mut().for_each(|it| it.acknowledged(id, now.instant));
         self.acceptance.on_acknowledged(&event.destination, now.instant);
         outcomes.settled.extend(number);
         outcomes.again.extend(again);
