@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-cassandra test test-slow test-upgrade test-cluster simulate chaos check bench parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
+.PHONY: help demo demo-cassandra test test-slow test-upgrade test-cluster simulate chaos check bench compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -55,6 +55,12 @@ bench: ## Measure throughput, latency and memory; write the results to target/be
 	@dev/services install
 	cargo bench --locked --features internals --bench relay --no-run
 	dev/with-services bench postgres cassandra kafka rabbitmq -- cargo bench --locked --features internals --bench relay
+
+compare: export BENCH_ONLY ?= compare
+compare: ## Compare with Debezium, pg_recvlogical and a polling loop; write target/compare.md
+	@dev/services install build postgres kafka debezium
+	cargo bench --locked --features internals --bench relay --no-run
+	dev/with-services bench postgres -- cargo bench --locked --features internals --bench relay
 
 parity: export PGOUTBOX_SERVICES_SYNC := off
 parity: ## Record Debezium's output for the cases in tests/parity (PGOUTBOX_PARITY=case,case)

@@ -32,6 +32,7 @@ mod support {
     mod cluster;
     mod database;
     mod http;
+    mod kafka_connect;
     mod keyspace;
     mod management;
     mod pool;
@@ -52,13 +53,16 @@ mod support {
     pub(crate) use certificates::Certificates;
     pub(crate) use cluster::{Cluster, Sql};
     pub(crate) use database::Database;
+    pub(crate) use kafka_connect::KafkaConnect;
     pub(crate) use keyspace::{Keyspace, OutboxRow};
-    pub(crate) use private_kafka::{KafkaOptions, PrivateKafka};
+    pub(crate) use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka};
     pub(crate) use private_postgres::PrivatePostgres;
     pub(crate) use private_rabbit::PrivateRabbit;
     pub(crate) use rabbit::{EXCHANGE, QueueKind, Rabbit};
     pub(crate) use relay::Relay;
-    pub(crate) use services::{RabbitVersion, Server, kafka_brokers, postgres_client};
+    pub(crate) use services::{
+        RabbitVersion, Server, debezium_libraries, kafka_brokers, kafka_libraries, postgres_client,
+    };
     pub(crate) use settings::Settings;
     pub(crate) use topic::Topics;
     pub(crate) use versions::is_soak;
@@ -75,6 +79,8 @@ mod bare_rabbitmq;
 mod cassandra;
 #[path = "relay/child.rs"]
 mod child;
+#[path = "relay/compare.rs"]
+mod compare;
 #[path = "relay/consumer.rs"]
 mod consumer;
 #[path = "relay/delay.rs"]
@@ -134,6 +140,10 @@ fn main() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let mut report = Report::new();
+        if report.wants_only("compare") {
+            compare::all(&mut report).await;
+            return report.finish();
+        }
         routes::all(&mut report);
         if report.wants_only("routes") {
             return report.finish();

@@ -23,6 +23,11 @@ impl Client {
         self.0.id()
     }
 
+    pub(crate) fn kill(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+
     /// Sends it a line.
     pub(crate) fn say(&mut self, line: &str) {
         writeln!(self.0.stdin.as_mut().unwrap(), "{line}").unwrap();

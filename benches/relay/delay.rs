@@ -18,7 +18,12 @@ pub(crate) struct Delay {
 impl Delay {
     /// Forwards to `127.0.0.1:target`, with half of `round_trip` in each direction.
     pub(crate) async fn start(target: u16, round_trip: Duration) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Self::start_at(0, target, round_trip).await
+    }
+
+    /// The same on a given port.
+    pub(crate) async fn start_at(port: u16, target: u16, round_trip: Duration) -> Self {
+        let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let acceptor = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {

@@ -105,7 +105,7 @@ pub(crate) fn figures(
     }
 }
 
-async fn receive(bench: &Bench, workload: &Workload, socket: Socket) -> Run {
+pub(crate) async fn receive(bench: &Bench, workload: &Workload, socket: Socket) -> Run {
     let slot = copy_slot(bench, &workload.slot).await;
     let walsender = Meter::start("walsender".to_owned());
     let begun = Instant::now();

@@ -68,7 +68,7 @@ impl Bench {
         let (sql, slot) = (self.database.sql(), format!("{table}_base"));
         sql.run(&create_table_with(table, more)).await;
         create_slot(sql, table, &slot).await;
-        sql.run(&insert(table, self.rows, size)).await;
+        sql.run(&insert_with(table, self.rows, size, PAYLOAD)).await;
         let end = sql.value("SELECT pg_current_wal_insert_lsn()").await.unwrap();
         Workload { size, table: table.to_owned(), publication: table.to_owned(), slot, end }
     }
@@ -102,12 +102,13 @@ pub(crate) async fn create_slot(sql: &Sql, table: &str, slot: &str) {
     sql.run(&format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")).await;
 }
 
-fn insert(table: &str, rows: u64, size: u32) -> String {
+/// A statement that writes `rows` in transactions of `size`. `payload` is an expression of the row's number `n`.
+pub(crate) fn insert_with(table: &str, rows: u64, size: u32, payload: &str) -> String {
     format!(
         "DO $$ BEGIN
            FOR i IN 0..{} LOOP
              INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
-             SELECT gen_random_uuid(), 'bench', (n % 10000)::text, 'Happened', {PAYLOAD}
+             SELECT gen_random_uuid(), 'bench', (n % 10000)::text, 'Happened', {payload}
              FROM generate_series(i * {size} + 1, (i + 1) * {size}) AS n;
              COMMIT;
            END LOOP;

@@ -37,7 +37,7 @@ impl<T> Runs<T> {
     }
 }
 
-fn old_build() -> Option<PathBuf> {
+pub(crate) fn old_build() -> Option<PathBuf> {
     std::env::var_os("BENCH_OLD").map(PathBuf::from)
 }
 

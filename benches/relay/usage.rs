@@ -18,6 +18,19 @@ pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     Some(ticks as f64 / TICKS)
 }
 
+/// The peak resident memory of a process, in bytes.
+pub(crate) fn peak_memory(pid: u32) -> f64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    line.trim_end_matches("kB").trim().parse::<f64>().unwrap() * 1024.0
+}
+
+/// Resets the peak memory of a process that serves several runs, and returns its CPU seconds so far.
+pub(crate) fn restart_count(pid: u32) -> f64 {
+    fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
+    cpu_seconds(pid).unwrap()
+}
+
 /// Pids of running processes whose command line contains `words`.
 pub(crate) fn pids_of(words: &str) -> Vec<u32> {
     let numbers = fs::read_dir("/proc")

@@ -18,7 +18,13 @@ pub(crate) async fn post(port: u16, path: &str, json: &str) -> Option<(u16, Stri
     timeout(PATIENCE, exchange(port, "POST", path, json)).await.ok()?
 }
 
-async fn exchange(port: u16, method: &str, path: &str, json: &str) -> Option<(u16, String)> {
+/// Any request, without a timeout.
+pub(crate) async fn exchange(
+    port: u16,
+    method: &str,
+    path: &str,
+    json: &str,
+) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
     // Version 1.0: the body ends with the connection, and is not sent in chunks.
     let request = format!(

@@ -1,7 +1,7 @@
-//! Kafka Connect with Debezium in it, for `make parity`.
+//! Kafka Connect with Debezium in it, for `make parity` and `make compare`.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 
 use pgoutbox::lsn::Lsn;
 use serde_json::Value;
@@ -16,40 +16,52 @@ use super::{http, wait_while_moving};
 pub(crate) struct KafkaConnect {
     process: Process,
     port: u16,
-    _dir: TempDir,
+    /// Of `java`.
+    arguments: Vec<String>,
+    dir: TempDir,
 }
 
 impl KafkaConnect {
     /// Starts it with some connectors, each named by its setting `name`.
     pub(crate) async fn start(brokers: &str, connectors: &[&Value]) -> Self {
+        let java = ["-Xmx2g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
+        Self::start_with(brokers, connectors, &java, 500).await
+    }
+
+    /// The same with options for the JVM, and `offset.flush.interval.ms`.
+    pub(crate) async fn start_with(
+        brokers: &str,
+        connectors: &[&Value],
+        java: &[&str],
+        flush_ms: u32,
+    ) -> Self {
         let (dir, port) = (server_directory(), free_port());
-        let write = |name: &str, text: String| -> PathBuf {
+        let write = |name: &str, text: String| {
             let file = dir.path().join(name);
             fs::write(&file, text).unwrap();
             give_away(&file);
-            file
+            file.display().to_string()
         };
         let offsets = dir.path().join("offsets");
         let worker = format!(
             "bootstrap.servers={brokers}\nplugin.discovery=service_load\nlisteners=http://127.0.0.1:{port}\n\
-             offset.storage.file.filename={}\noffset.flush.interval.ms=500\n\
+             offset.storage.file.filename={}\noffset.flush.interval.ms={flush_ms}\n\
              key.converter=org.apache.kafka.connect.storage.StringConverter\n\
              value.converter=org.apache.kafka.connect.storage.StringConverter\n",
             offsets.display()
         );
-        let mut command = server_command(java());
-        command
-            .args(["-Xmx2g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"])
-            .arg(format!("-Dlog4j2.configurationFile={}", kafka_log_settings()))
-            .args(["-cp", &format!("{}/*", debezium_libraries())])
-            .arg("org.apache.kafka.connect.cli.ConnectStandalone")
-            .arg(write("worker.properties", worker));
+        let mut arguments: Vec<String> = java.iter().map(|it| (*it).to_owned()).collect();
+        arguments.extend([
+            format!("-Dlog4j2.configurationFile={}", kafka_log_settings()),
+            "-cp".to_owned(),
+            format!("{}/*", debezium_libraries()),
+            "org.apache.kafka.connect.cli.ConnectStandalone".to_owned(),
+            write("worker.properties", worker),
+        ]);
         for (index, connector) in connectors.iter().enumerate() {
-            command.arg(write(&format!("{index}.json"), connector.to_string()));
+            arguments.push(write(&format!("{index}.json"), connector.to_string()));
         }
-        let mut process = Process::start(command, &dir.path().join("log"));
-        process.wait_ready(async |_| http::get(port, "/connectors").await.is_some()).await;
-        Self { process, port, _dir: dir }
+        Self { process: launch(&arguments, dir.path(), port).await, port, arguments, dir }
     }
 
     /// Waits until a connector has sent all up to the record whose row is at `last` or behind it, or until
@@ -74,6 +86,42 @@ impl KafkaConnect {
         })
         .await
     }
+}
+
+#[allow(dead_code, reason = "only `make compare` uses these")]
+impl KafkaConnect {
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
+    pub(crate) async fn create(&self, connector: &Value) {
+        let body = serde_json::json!({"name": connector["name"], "config": connector});
+        let answer = http::exchange(self.port, "POST", "/connectors", &body.to_string()).await;
+        assert!(answer.as_ref().is_some_and(|(code, _)| *code == 201), "{answer:?}");
+    }
+
+    pub(crate) async fn delete(&self, connector: &str) {
+        let answer =
+            http::exchange(self.port, "DELETE", &format!("/connectors/{connector}"), "").await;
+        assert!(answer.as_ref().is_some_and(|(code, _)| *code == 204), "{answer:?}");
+    }
+
+    pub(crate) fn kill(&mut self) {
+        self.process.kill();
+    }
+
+    /// Starts a killed worker again, with its offsets and its first connectors.
+    pub(crate) async fn restart(&mut self) {
+        self.process = launch(&self.arguments, self.dir.path(), self.port).await;
+    }
+}
+
+async fn launch(arguments: &[String], dir: &Path, port: u16) -> Process {
+    let mut command = server_command(java());
+    command.args(arguments);
+    let mut process = Process::start(command, &dir.join("log"));
+    process.wait_ready(async |_| http::get(port, "/connectors").await.is_some()).await;
+    process
 }
 
 /// The innermost cause that a failed connector or task names.

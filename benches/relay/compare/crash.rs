@@ -1,0 +1,97 @@
+//! The time from a process's start to its first event, and the duplicates after `kill -9` at 1,000 events/s.
+
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::{Message, Offset, TopicPartitionList};
+
+use super::contender::{Contender, Running};
+use super::debezium::Debezium;
+use super::results::{Figures, Results};
+use super::stage::{Job, LOCAL, Stage};
+use super::steady::job;
+use crate::report::Report;
+use crate::steady::write;
+
+/// The load lasts this long, and the kill comes just before its end.
+const SECONDS: u64 = 7;
+const KILL_AFTER: Duration = Duration::from_millis(6500);
+
+/// A contender in a process of its own.
+enum Process<'a> {
+    Worker(Box<Debezium>),
+    Other(Running<'a>),
+}
+
+pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
+    for _ in (0..stage.bench.runs).filter(|_| report.wants("compare/crash")) {
+        for contender in Contender::chosen().filter(|it| it.publishes()) {
+            let job = job(stage, contender, LOCAL).await;
+            results.add(
+                ("crash", "Start and `kill -9`"),
+                contender,
+                run(stage, contender, &job).await,
+            );
+            stage.finish(job).await;
+        }
+    }
+}
+
+async fn run(stage: &Stage, contender: Contender, job: &Job) -> Figures {
+    let (bench, table) = (&stage.bench, &job.table);
+    let first =
+        format!("INSERT INTO {table} VALUES (gen_random_uuid(), 'bench', '0', 'Happened', '0')");
+    bench.database.sql().run(&first).await;
+    let begun = Instant::now();
+    let start = async {
+        match contender {
+            Contender::Debezium(it) => {
+                Process::Worker(it.worker(bench, &[&it.connector(bench, job)]).await.into())
+            }
+            _ => Process::Other(contender.start(stage, job).await),
+        }
+    };
+    let (mut process, delivered) = tokio::join!(start, stage.reached(job, 1));
+    let kill = async {
+        tokio::time::sleep(KILL_AFTER).await;
+        match &mut process {
+            Process::Worker(worker) => worker.kill(),
+            Process::Other(Running::Relay(relay)) => relay.kill(),
+            Process::Other(Running::Loop(client)) => client.kill(),
+            Process::Other(Running::Connector(..)) => unreachable!("a shared worker"),
+        }
+    };
+    let (written, ()) = tokio::join!(write(bench, table, 1000, 1, SECONDS), kill);
+    match &mut process {
+        Process::Worker(worker) => worker.restart().await,
+        Process::Other(running) => *running = contender.start(stage, job).await,
+    }
+    let duplicates = tokio::task::block_in_place(|| duplicates(stage, job, written + 1));
+    if let Process::Other(running) = process {
+        running.stop().await;
+    }
+    vec![
+        ("first", "Time to the first event, ms", Some((delivered - begun).as_secs_f64() * 1000.0)),
+        ("duplicates", "Duplicates of 6,500 events", Some(duplicates as f64)),
+    ]
+}
+
+/// Reads until the topic has all events, which it must. Payloads are unique by their key and write time.
+fn duplicates(stage: &Stage, job: &Job, events: u64) -> u64 {
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", stage.bench.kafka.brokers()).set("group.id", "compare");
+    let consumer: BaseConsumer = config.set("enable.auto.commit", "false").create().unwrap();
+    let mut partitions = TopicPartitionList::new();
+    for partition in 0..job.partitions {
+        partitions.add_partition_offset(&job.topic(), partition, Offset::Beginning).unwrap();
+    }
+    consumer.assign(&partitions).unwrap();
+    let mut seen = HashSet::new();
+    while (seen.len() as u64) < events {
+        let record = consumer.poll(Duration::from_secs(120)).expect("events are missing").unwrap();
+        seen.insert([record.key().unwrap(), record.payload().unwrap()].concat());
+    }
+    stage.records(job) - events
+}

@@ -1,0 +1,64 @@
+//! Debezium's settings in the comparison.
+
+use serde_json::{Value, json};
+
+use super::stage::Job;
+use crate::load::Bench;
+pub(super) use crate::support::KafkaConnect as Debezium;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tuning {
+    Default,
+    Tuned,
+}
+
+impl Tuning {
+    /// Starts a worker. The default JVM options are those of `connect-standalone.sh`.
+    pub(super) async fn worker(self, bench: &Bench, connectors: &[&Value]) -> Debezium {
+        let (java, flush_ms): (&[&str], _) = match self {
+            Self::Default => {
+                (&["-Xms256m", "-Xmx2g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"], 60_000)
+            }
+            Self::Tuned => (&["-Xmx2g", "-XX:+UseParallelGC"], 5000),
+        };
+        Debezium::start_with(&bench.kafka.brokers(), connectors, java, flush_ms).await
+    }
+
+    /// A connector that is named after the job's slot, and sends the same records as pgoutbox.
+    pub(super) fn connector(self, bench: &Bench, job: &Job) -> Value {
+        let database: tokio_postgres::Config = bench.database.admin_url().parse().unwrap();
+        let mut connector = json!({
+            "name": job.slot,
+            "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
+            "database.hostname": "127.0.0.1",
+            "database.port": database.get_ports()[0].to_string(),
+            "database.user": database.get_user(),
+            "database.password": String::from_utf8_lossy(database.get_password().unwrap_or_default()),
+            "database.dbname": database.get_dbname(),
+            "topic.prefix": job.slot,
+            "plugin.name": "pgoutput",
+            "slot.name": job.slot,
+            "publication.name": job.table,
+            "publication.autocreate.mode": "disabled",
+            "table.include.list": format!("public.{}", job.table),
+            "snapshot.mode": "no_data",
+            "extended.headers.enabled": "false",
+            "transforms": "outbox",
+            "transforms.outbox.type": "io.debezium.transforms.outbox.EventRouter",
+            "transforms.outbox.route.by.field": "aggregate_type",
+            "transforms.outbox.route.topic.replacement": job.topics.name("${routedByValue}"),
+            "transforms.outbox.table.field.event.key": "aggregate_id",
+            "transforms.outbox.table.fields.additional.placement": "event_type:header:eventType",
+            "producer.override.bootstrap.servers": job.brokers,
+        });
+        if self == Self::Tuned {
+            connector["max.batch.size"] = json!("16384");
+            connector["max.queue.size"] = json!("65536");
+            connector["poll.interval.ms"] = json!("10");
+            connector["producer.override.compression.type"] = json!("lz4");
+            connector["producer.override.linger.ms"] =
+                json!(if job.is_backlog { "10" } else { "1" });
+        }
+        connector
+    }
+}

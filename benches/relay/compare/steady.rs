@@ -1,0 +1,92 @@
+//! CPU and latency from commit to consumer at a constant rate.
+
+use std::time::Instant;
+
+use super::contender::Contender;
+use super::results::{Figures, Results};
+use super::stage::{Broker, Job, LOCAL, REMOTE, Stage};
+use crate::child::Client;
+use crate::load::{create_slot, create_table, variable};
+use crate::report::Report;
+use crate::run::{drop_slot, new_slot};
+use crate::steady::{last_phase, number, write};
+use crate::usage::{self, Meter};
+
+const WARM_UP_SECONDS: u64 = 2;
+
+/// Name, title, events per second, events per transaction, and the broker.
+const SCENARIOS: [(&str, &str, u64, u64, Broker); 4] = [
+    ("steady/1000/local", "1,000 events/s", 1000, 1, LOCAL),
+    ("steady/100/local", "100 events/s", 100, 1, LOCAL),
+    ("steady/1000/remote", "1,000 events/s, broker 20 ms away", 1000, 1, REMOTE),
+    (
+        "steady/10000/wide",
+        "10,000 events/s, 60 partitions",
+        10_000,
+        10,
+        Broker { partitions: 60, ..LOCAL },
+    ),
+];
+
+pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
+    for (name, title, rate, size, broker) in SCENARIOS {
+        for _ in (0..stage.bench.runs).filter(|_| report.wants(&format!("compare/{name}"))) {
+            // The loop cannot sustain the rate of the last two.
+            let keeps_up =
+                |it: &Contender| *it != Contender::Loop || rate <= 1000 && !broker.is_remote;
+            for contender in Contender::chosen().filter(|it| it.publishes()).filter(keeps_up) {
+                let job = job(stage, contender, broker).await;
+                results.add(
+                    (name, title),
+                    contender,
+                    run(stage, contender, &job, rate, size).await,
+                );
+                stage.finish(job).await;
+            }
+        }
+    }
+}
+
+/// A job on an empty table, ready to start.
+pub(super) async fn job(stage: &Stage, contender: Contender, broker: Broker) -> Job {
+    let (sql, table) = (stage.bench.database.sql(), new_slot());
+    match contender {
+        Contender::Loop => stage.create_polled(&table).await,
+        _ => sql.run(&create_table(&table)).await,
+    }
+    create_slot(sql, &table, &table).await;
+    let job = stage.job(&table, &table, broker, false).await;
+    drop_slot(&stage.bench, &table).await;
+    contender.prepare(stage, &job);
+    job
+}
+
+async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u64) -> Figures {
+    let (bench, partitions) = (&stage.bench, job.partitions.to_string());
+    let mut consumer =
+        Client::start("consume", &[&bench.kafka.brokers(), &job.topic(), &partitions, "beginning"]);
+    let running = contender.start(stage, job).await;
+    let warm = write(bench, &job.table, rate, size, WARM_UP_SECONDS).await;
+    stage.reached(job, warm).await;
+    // The consumer needs a moment for the last records of the warm-up.
+    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    consumer.say("begin");
+    let meters = [contender.server_processes(stage), "kafka.Kafka".to_owned()].map(Meter::start);
+    let (before, begun) = (usage::cpu_seconds(running.pid()).unwrap(), Instant::now());
+    let written = write(bench, &job.table, rate, size, variable("BENCH_SECONDS", 6)).await;
+    // Per second of load, so that a contender gains nothing by falling behind.
+    let percent = 100.0 / begun.elapsed().as_secs_f64();
+    stage.reached(job, warm + written).await;
+    let relay = (usage::cpu_seconds(running.pid()).unwrap() - before) * percent;
+    let [server, broker] = meters.map(|meter| meter.finish() * percent);
+    let seen = last_phase(&consumer.finish().await);
+    running.stop().await;
+    assert_eq!(seen["count"], written, "the consumer of {contender:?} has other events");
+    vec![
+        ("relay", "Relay, % of a core", Some(relay)),
+        ("broker", "Broker, %", Some(broker)),
+        ("server", "PostgreSQL, %", Some(server)),
+        ("p50", "p50, ms", Some(number(&seen, "p50"))),
+        ("p99", "p99, ms", Some(number(&seen, "p99"))),
+    ]
+}
