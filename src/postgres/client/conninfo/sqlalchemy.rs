@@ -23,7 +23,7 @@ pub(super) fn pairs(rest: &str) -> Result<Pairs, ConninfoError> {
             "host" => hosts.push(value),
             // asyncpg's name.
             "ssl" if !value.eq_ignore_ascii_case("true") => {
-                pairs.push(("sslmode".to_owned(), value))
+                pairs.push(("sslmode".to_owned(), value));
             }
             "ssl" => pairs.push(("sslmode".to_owned(), "verify-full".to_owned())),
             key if IGNORED.contains(&key) => {}
