@@ -10,7 +10,8 @@
 //! ```
 //!
 //! Names are looked up when a route is bound, never for an event: for a known destination an event
-//! costs counted references into the row and no allocation.
+//! costs counted references into the row and no allocation. Converters, JSON members, envelopes and
+//! `${@…}` placeholders build their text, and so allocate.
 
 mod cloudevents;
 mod connect;

@@ -38,7 +38,8 @@ pub(super) const FRAMEWORKS: [Framework; 5] = [
         signature: &["listenerid"],
         roles: &[(Role::Id, "id"), (Role::Payload, "serializedevent")],
         caveat: "The table has one row per listener: match one `listener_id`, or events are sent \
-                 repeatedly. Turn off event externalization, or it publishes them too.",
+                 repeatedly. Turn off event externalization, or it publishes them too. \
+                 Do not poll this table: rows can change or disappear before they are read.",
         ..NONE
     },
     Framework {
@@ -58,7 +59,8 @@ pub(super) const FRAMEWORKS: [Framework; 5] = [
         topic: Some("${event_type}"),
         route: &[("payload", "${Content.Value}"), ("headers_from", "Content.Headers")],
         caveat: "CAP publishes the messages too, unless its transport is replaced. Delayed messages \
-                 are sent immediately.",
+                 are sent immediately. Do not poll this table: rows can change or disappear before \
+                 they are read.",
     },
     Framework {
         name: "Eventuate Tram",

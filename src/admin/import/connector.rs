@@ -1,4 +1,4 @@
-//! The options in force for a connector, and what the import notes about them.
+//! A connector's effective options, and what the import notes about them.
 
 use std::cell::RefCell;
 

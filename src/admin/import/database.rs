@@ -23,6 +23,12 @@ pub(super) fn url(connector: &DebeziumConnector) -> Ours {
             }
             return default.to_owned();
         };
+        // No host name has these characters, but a pasted connection string with a password does.
+        if variable == "PGHOST" && setting.value.contains(['@', '=']) {
+            connector
+                .assume(format!("`{option}` is not a host name. The URL has a variable instead."));
+            return format!("${{env:{variable}}}");
+        }
         let mut ours =
             in_url(&setting.value, variable, if variable == "PGHOST" { ":[]," } else { "" });
         notes.append(&mut ours.notes);

@@ -154,3 +154,12 @@ fn a_connector_that_cannot_be_imported_whole_is_refused() {
     let excluded = [("column.exclude.list", "shop.events.payload")];
     assert_has(&refusal(&json(&excluded)), "excludes the column `payload`");
 }
+
+#[test]
+fn a_password_in_the_host_name_is_not_printed() {
+    for host in ["relay:hunter2@db", "db/shop?password=hunter2"] {
+        let printed = output(&[("database.hostname", host)]);
+        assert!(!printed.contains("hunter2"), "{printed}");
+        assert_has(&printed, "relay@${env:PGHOST}:5432");
+    }
+}

@@ -42,6 +42,17 @@ fn a_lane_starts_with_one_and_opens_at_its_first_ack() {
 }
 
 #[test]
+fn grouping_by_lane_keeps_the_order_within_each() {
+    let (mut order, now) = (Order::new(Lanes::Unlimited), Instant::now());
+    for id in 0..60 {
+        order.push(id, if id % 2 == 0 { OTHER } else { LANE }, true, now);
+    }
+    assert_eq!(order.group_ready(), 2);
+    let grouped: Vec<u64> = (1..60).step_by(2).chain((0..60).step_by(2)).collect();
+    assert_eq!(send(&mut order), grouped);
+}
+
+#[test]
 fn an_idle_lane_starts_slowly_again() {
     let (mut order, now) = order();
     order.push(0, LANE, true, now);
