@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Scene, TAKES_SMALL};
-use crate::support::{Relay, Server, parked};
+use crate::support::{Relay, Server, Settings};
 
 on_postgres!(
     a_parked_event_keeps_the_schema_of_its_key,
@@ -27,7 +27,7 @@ async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
     relay.terminate().await;
     scene.topics.configure("order", &[]).await;
     let _relay = Relay::streaming(&settings).await;
-    parked(&settings, &["retry", "--all"]);
+    retry_now(&settings);
     scene.reads("order", 1..=3);
     let key = br#"{"schema":{"type":"string","optional":false,"default":"x"},"payload":"a"}"#;
     for record in scene.reader.read_to_end() {
@@ -68,9 +68,16 @@ async fn a_member_of_a_json_column_orders_parked_events(server: Server) {
     scene.database.wait_parked(1..=2).await;
     scene.reads("order", [3]);
     scene.topics.configure("order", &[]).await;
-    parked(&settings, &["retry", "--all"]);
+    retry_now(&settings);
     scene.reads("order", [3, 1, 2]);
     let keys: Vec<_> =
         scene.reader.read_to_end().iter().map(|it| it.key.clone().unwrap()).collect();
     assert_eq!(keys, [b"b", b"a", b"a"]);
+}
+
+/// Skips the backoff. The relay's own retry may come first, and then no event is left to retry.
+fn retry_now(settings: &Settings) {
+    let output = Relay::subcommand(settings, "parked", &["retry", "--all"]);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() || errors.contains("no matching events"), "{errors}");
 }
