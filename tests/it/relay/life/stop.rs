@@ -120,6 +120,8 @@ async fn a_stop_does_not_wait_for_a_transaction_that_cannot_be_read(server: Serv
                   VALUES ('order', 'a', 'happened', '{}')";
     sql.run(insert).await;
     sql.run("COMMIT").await;
+    // The publication check may halt the relay before the transaction arrives.
+    received(&relay, 1.0).await;
     relay.wait_state("halted").await;
     assert!(relay.terminate().await.success());
     let log = relay.whole_log();
