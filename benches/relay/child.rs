@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::{Value, json};
 
 use crate::usage::Usage;
-use crate::{bare_kafka, bare_rabbitmq, consumer, receiver, usual_loop};
+use crate::{bare_kafka, bare_rabbitmq, compare, consumer, receiver, usual_loop};
 
 /// A client that is at work.
 pub(crate) struct Client(Child);
@@ -51,6 +51,7 @@ pub(crate) fn run(name: &str, arguments: &[String]) -> Option<()> {
     let found = match name {
         "consume" => consumer::run(arguments),
         "produce" => bare_kafka::run(arguments),
+        "feed" => compare::producer::run(arguments),
         "receive" => receiver::run(arguments),
         "publish" => bare_rabbitmq::run(arguments),
         "loop" => usual_loop::run(arguments),

@@ -6,6 +6,8 @@
 mod contender;
 #[path = "compare/debezium.rs"]
 mod debezium;
+#[path = "compare/producer.rs"]
+pub(crate) mod producer;
 #[path = "compare/stage.rs"]
 mod stage;
 #[path = "compare/backlog.rs"]

@@ -1,13 +1,14 @@
 //! The loop that people write themselves: select what is unsent, send it, mark it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 use std::{io, thread};
 
 use rdkafka::ClientContext;
 use rdkafka::config::ClientConfig;
 use rdkafka::message::DeliveryResult;
-use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
+use rdkafka::producer::{BaseRecord, ProducerContext, ThreadedProducer};
 use serde_json::{Value, json};
 use tokio_postgres::{Client, NoTls, Statement};
 
@@ -18,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 static END: AtomicBool = AtomicBool::new(false);
 
 /// A failed delivery ends the program: nothing that was not acknowledged may get a mark.
-struct Acknowledged;
+struct Acknowledged(Sender<()>);
 
 impl ClientContext for Acknowledged {}
 
@@ -27,6 +28,7 @@ impl ProducerContext for Acknowledged {
 
     fn delivery(&self, result: &DeliveryResult<'_>, (): ()) {
         assert!(result.is_ok());
+        self.0.send(()).unwrap();
     }
 }
 
@@ -37,10 +39,11 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         io::copy(&mut io::stdin(), &mut io::sink()).unwrap();
         END.store(true, Ordering::SeqCst);
     });
+    let (sender, acknowledgements) = mpsc::channel();
     let producer: ThreadedProducer<Acknowledged> = ClientConfig::new()
         .set("bootstrap.servers", brokers)
         .set("enable.idempotence", "true")
-        .create_with_context(Acknowledged)
+        .create_with_context(Acknowledged(sender))
         .unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let sent = runtime.block_on(async {
@@ -49,7 +52,7 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         let statements = Statements::prepare(&client, table).await;
         let mut sent = 0;
         while !END.load(Ordering::SeqCst) {
-            let found = turn(&mut client, &statements, &producer, topic).await;
+            let found = turn(&mut client, &statements, &producer, &acknowledgements, topic).await;
             sent += found;
             // With a pause after each batch it would never send more than 200 events a second.
             if found < BATCH {
@@ -86,6 +89,7 @@ async fn turn(
     client: &mut Client,
     statements: &Statements,
     producer: &ThreadedProducer<Acknowledged>,
+    acknowledgements: &Receiver<()>,
     topic: &str,
 ) -> usize {
     let transaction = client.transaction().await.unwrap();
@@ -96,7 +100,10 @@ async fn turn(
         producer.send(record).map_err(|(error, _)| error).unwrap();
     }
     if !rows.is_empty() {
-        producer.flush(Duration::from_secs(60)).unwrap();
+        // Not `flush`, which in rust-rdkafka takes 100 ms however soon the broker responds.
+        for _ in &rows {
+            acknowledgements.recv_timeout(Duration::from_secs(60)).unwrap();
+        }
         let ids: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();
         transaction.execute(&statements.mark, &[&ids]).await.unwrap();
     }

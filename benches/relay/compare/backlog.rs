@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::contender::{Contender, Running};
+use super::producer;
 use super::results::{Figures, Results};
 use super::stage::{Broker, Job, LOCAL, REMOTE, Stage};
 use crate::drain::{self, Socket};
@@ -100,11 +101,15 @@ impl Scenario {
             Contender::Debezium(tuning) => usage::restart_count(stage.worker(tuning).pid()),
             _ => 0.0,
         };
-        let running = contender.start(stage, &job).await;
-        let begun = if contender == Contender::Loop {
-            Instant::now()
-        } else {
-            connected(stage, &job).await
+        let mut running = contender.start(stage, &job).await;
+        let begun = match (contender, &mut running) {
+            (Contender::Producer, Running::Client(client)) => {
+                let bytes = if self.is_large { 4000 } else { 400 };
+                producer::request(client, rows, bytes, 1, u64::MAX);
+                Instant::now()
+            }
+            (Contender::Loop, _) => Instant::now(),
+            _ => connected(stage, &job).await,
         };
         let ended = match &running {
             Running::Relay(relay) if !contender.publishes() => {
@@ -117,7 +122,11 @@ impl Scenario {
             (usage::peak_memory(running.pid()), server.finish(), broker.finish());
         running.stop().await;
         stage.finish(job).await;
-        let cpu = [Some(relay), Some(server), contender.publishes().then_some(broker)];
+        let cpu = [
+            Some(relay),
+            contender.reads().then_some(server),
+            contender.publishes().then_some(broker),
+        ];
         figures(rows, (ended - begun).as_secs_f64(), cpu, Some(peak))
     }
 }

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::debezium::{Debezium, Tuning};
+use super::producer;
 use super::stage::{Job, Stage};
 use crate::child::Client;
 use crate::run::old_build;
@@ -11,6 +12,8 @@ use crate::support::{Relay, Settings};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contender {
     Pgoutbox,
+    /// pgoutbox with a third of the default window.
+    SmallWindow,
     /// The build that `BENCH_OLD` names.
     Old,
     Debezium(Tuning),
@@ -19,15 +22,19 @@ pub(super) enum Contender {
     /// pgoutbox with the `null` sink: the limit that the walsender sets.
     NoBroker,
     Recvlogical,
+    /// librdkafka with generated events: the limit that the client sets.
+    Producer,
 }
 
 /// Each with its name for `BENCH_CONTENDERS` and its title.
-const ALL: [(Contender, &str, &str); 7] = [
+const ALL: [(Contender, &str, &str); 9] = [
     (Contender::Pgoutbox, "pgoutbox", "pgoutbox"),
+    (Contender::SmallWindow, "small", "pgoutbox, small window"),
     (Contender::Old, "old", "pgoutbox, `BENCH_OLD`"),
     (Contender::Debezium(Tuning::Tuned), "tuned", "Debezium, tuned"),
     (Contender::Debezium(Tuning::Default), "default", "Debezium, default"),
     (Contender::Loop, "loop", "Polling loop"),
+    (Contender::Producer, "producer", "librdkafka, no database"),
     (Contender::NoBroker, "null", "pgoutbox, no broker"),
     (Contender::Recvlogical, "pg_recvlogical", "`pg_recvlogical`"),
 ];
@@ -36,7 +43,7 @@ const ALL: [(Contender, &str, &str); 7] = [
 pub(super) enum Running<'a> {
     Relay(Relay),
     Connector(&'a Debezium, String),
-    Loop(Client),
+    Client(Client),
 }
 
 impl Contender {
@@ -51,6 +58,15 @@ impl Contender {
 
     pub(super) fn publishes(self) -> bool {
         !matches!(self, Self::NoBroker | Self::Recvlogical)
+    }
+
+    /// Whether it runs under live traffic too, and not only on backlogs.
+    pub(super) fn runs_live(self) -> bool {
+        self.publishes() && self != Self::SmallWindow
+    }
+
+    pub(super) fn reads(self) -> bool {
+        self != Self::Producer
     }
 
     /// Its name and its title.
@@ -69,7 +85,7 @@ impl Contender {
 
     /// Does what an operator does once, before the first start.
     pub(super) fn prepare(self, stage: &Stage, job: &Job) {
-        if matches!(self, Self::Pgoutbox | Self::Old | Self::NoBroker) {
+        if matches!(self, Self::Pgoutbox | Self::SmallWindow | Self::Old | Self::NoBroker) {
             let arguments = ["--url", &stage.bench.database.admin_url(), "--existing", "skip"];
             let output = Relay::command(&self.settings(stage, job), "init", &arguments);
             assert!(output.status.success(), "{output:?}");
@@ -85,11 +101,12 @@ impl Contender {
             }
             Self::Loop => {
                 let url = stage.bench.database.relay_url();
-                Running::Loop(Client::start(
+                Running::Client(Client::start(
                     "loop",
                     &[&url, &job.brokers, &job.topic(), &job.table],
                 ))
             }
+            Self::Producer => Running::Client(producer::start(job)),
             Self::Recvlogical => unreachable!("it runs to its end by itself"),
             _ => Running::Relay(Relay::start(&self.settings(stage, job))),
         }
@@ -107,7 +124,10 @@ impl Contender {
             .with("source.postgres.publication", job.table.as_str())
             .with("source.postgres.tables", json!([format!("public.{}", job.table)]))
             .with("sinks.events", sink);
-        if self == Self::Old {
+        if self == Self::SmallWindow {
+            let window = json!({"events": 5000, "bytes": "5MiB"});
+            settings = settings.with("source.postgres.window", window);
+        } else if self == Self::Old {
             settings.program = old_build().unwrap();
         }
         settings
@@ -119,7 +139,7 @@ impl Running<'_> {
         match self {
             Self::Relay(relay) => relay.pid(),
             Self::Connector(worker, _) => worker.pid(),
-            Self::Loop(client) => client.pid(),
+            Self::Client(client) => client.pid(),
         }
     }
 
@@ -127,7 +147,7 @@ impl Running<'_> {
         match self {
             Self::Relay(mut relay) => drop(relay.terminate().await),
             Self::Connector(worker, name) => worker.delete(&name).await,
-            Self::Loop(client) => drop(client.finish().await),
+            Self::Client(client) => drop(client.finish().await),
         }
     }
 }

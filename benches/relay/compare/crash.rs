@@ -27,7 +27,7 @@ enum Process<'a> {
 
 pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
     for _ in (0..stage.bench.runs).filter(|_| report.wants("compare/crash")) {
-        for contender in Contender::chosen().filter(|it| it.publishes()) {
+        for contender in Contender::chosen().filter(|it| it.runs_live() && it.reads()) {
             let job = job(stage, contender, LOCAL).await;
             results.add(
                 ("crash", "Start and `kill -9`"),
@@ -59,7 +59,7 @@ async fn run(stage: &Stage, contender: Contender, job: &Job) -> Figures {
         match &mut process {
             Process::Worker(worker) => worker.kill(),
             Process::Other(Running::Relay(relay)) => relay.kill(),
-            Process::Other(Running::Loop(client)) => client.kill(),
+            Process::Other(Running::Client(client)) => client.kill(),
             Process::Other(Running::Connector(..)) => unreachable!("a shared worker"),
         }
     };

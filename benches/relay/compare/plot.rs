@@ -19,7 +19,7 @@ pub(super) fn svg(results: &Results) -> String {
     for (title, prefix, figures) in CHARTS {
         let total = |row: &Row| figures.iter().filter_map(|it| row.median(it)).sum::<f64>();
         let groups = || results.scenarios().filter(|rows| rows[0].scenario.0.starts_with(prefix));
-        let shown = |row: &&Row| row.contender.publishes();
+        let shown = |row: &&Row| row.contender.runs_live() && row.contender.reads();
         let scale = BAR / groups().flatten().filter(shown).map(total).fold(1.0, f64::max);
         y += LINE;
         body += &format!("<text x=\"10\" y=\"{y}\" font-weight=\"bold\">{title}</text>\n");

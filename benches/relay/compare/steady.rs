@@ -1,8 +1,9 @@
 //! CPU and latency from commit to consumer at a constant rate.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::contender::Contender;
+use super::contender::{Contender, Running};
+use super::producer;
 use super::results::{Figures, Results};
 use super::stage::{Broker, Job, LOCAL, REMOTE, Stage};
 use crate::child::Client;
@@ -34,7 +35,7 @@ pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
             // The loop cannot sustain the rate of the last two.
             let keeps_up =
                 |it: &Contender| *it != Contender::Loop || rate <= 1000 && !broker.is_remote;
-            for contender in Contender::chosen().filter(|it| it.publishes()).filter(keeps_up) {
+            for contender in Contender::chosen().filter(|it| it.runs_live()).filter(keeps_up) {
                 let job = job(stage, contender, broker).await;
                 results.add(
                     (name, title),
@@ -65,19 +66,28 @@ async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u6
     let (bench, partitions) = (&stage.bench, job.partitions.to_string());
     let mut consumer =
         Client::start("consume", &[&bench.kafka.brokers(), &job.topic(), &partitions, "beginning"]);
-    let running = contender.start(stage, job).await;
-    let warm = write(bench, &job.table, rate, size, WARM_UP_SECONDS).await;
+    let mut running = contender.start(stage, job).await;
+    let pid = running.pid();
+    let mut load = async |seconds: u64| match (contender, &mut running) {
+        (Contender::Producer, Running::Client(client)) => {
+            producer::request(client, rate * seconds, 400, size, rate);
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            rate * seconds
+        }
+        _ => write(bench, &job.table, rate, size, seconds).await,
+    };
+    let warm = load(WARM_UP_SECONDS).await;
     stage.reached(job, warm).await;
     // The consumer needs a moment for the last records of the warm-up.
-    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    tokio::time::sleep(Duration::from_millis(200)).await;
     consumer.say("begin");
     let meters = [contender.server_processes(stage), "kafka.Kafka".to_owned()].map(Meter::start);
-    let (before, begun) = (usage::cpu_seconds(running.pid()).unwrap(), Instant::now());
-    let written = write(bench, &job.table, rate, size, variable("BENCH_SECONDS", 6)).await;
+    let (before, begun) = (usage::cpu_seconds(pid).unwrap(), Instant::now());
+    let written = load(variable("BENCH_SECONDS", 6)).await;
     // Per second of load, so that a contender gains nothing by falling behind.
     let percent = 100.0 / begun.elapsed().as_secs_f64();
     stage.reached(job, warm + written).await;
-    let relay = (usage::cpu_seconds(running.pid()).unwrap() - before) * percent;
+    let relay = (usage::cpu_seconds(pid).unwrap() - before) * percent;
     let [server, broker] = meters.map(|meter| meter.finish() * percent);
     let seen = last_phase(&consumer.finish().await);
     running.stop().await;
@@ -85,7 +95,7 @@ async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u6
     vec![
         ("relay", "Relay, % of a core", Some(relay)),
         ("broker", "Broker, %", Some(broker)),
-        ("server", "PostgreSQL, %", Some(server)),
+        ("server", "PostgreSQL, %", contender.reads().then_some(server)),
         ("p50", "p50, ms", Some(number(&seen, "p50"))),
         ("p99", "p99, ms", Some(number(&seen, "p99"))),
     ]
