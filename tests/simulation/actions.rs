@@ -108,6 +108,8 @@ pub enum Action {
     Outage(Broker, u8),
     /// The position must have passed every event. Never generated.
     ExpectConfirmed,
+    /// The sink must have this many unacknowledged messages. Never generated.
+    ExpectInFlight(Broker, usize),
     AcceptPoison(bool),
     AddPartition,
 

@@ -17,6 +17,7 @@ mod world;
 mod session;
 mod shrink;
 
+mod batching;
 mod conformance;
 mod regressions;
 #[cfg(feature = "sabotage")]

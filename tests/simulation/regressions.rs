@@ -14,7 +14,7 @@ use crate::actions::{
 use crate::world;
 
 #[track_caller]
-fn replay(settings: &[Setting], actions: &[Action]) {
+pub fn replay(settings: &[Setting], actions: &[Action]) {
     world::run_verbose(&History { settings: settings.to_vec(), actions: actions.to_vec() })
         .unwrap();
 }

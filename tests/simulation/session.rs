@@ -177,6 +177,10 @@ impl<'a, 'h> Session<'a, 'h> {
             }
             Action::Outage(broker, events) => self.outage(broker, events)?,
             Action::ExpectConfirmed => self.expect_confirmed()?,
+            Action::ExpectInFlight(broker, count) => {
+                let in_flight = self.clients[broker as usize].0.lock().in_flight();
+                ensure!(Delivery, in_flight == count, "{in_flight} in flight instead of {count}");
+            }
             Action::AcceptPoison(accepts) => self.change(|it| it.accepts_poison = accepts),
             Action::AddPartition => {
                 self.change(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1));
