@@ -177,7 +177,8 @@ fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
         window_events,
         max_event_size: max_event_size(&fields)?,
         gather: gather.unwrap_or(AUTO_GATHER),
-        batches_adaptively: gather.is_none(),
+        // Each poll is a batch already.
+        batches_adaptively: gather.is_none() && mode == SourceMode::Wal,
         wal_sender_timeout: fields.read("wal_sender_timeout", |f| f.duration(least_timeout))?,
     };
     if let Some(obstacle) = source.obstacle_to_shards().filter(|_| source.sharding.is_split()) {

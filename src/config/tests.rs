@@ -662,7 +662,7 @@ fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
 }
 
 #[test]
-fn an_explicit_gather_or_linger_disables_adaptive_batching() {
+fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
     let adapts = |source: &str, properties: &str| {
         let text = format!(
             "source: {{postgres: {{url: x, slot: s, {source}}}}}\n\
@@ -672,6 +672,6 @@ fn an_explicit_gather_or_linger_disables_adaptive_batching() {
         config.source.batches_adaptively && config.sinks[0].1.batches_adaptively()
     };
     assert!(adapts("", "") && adapts("gather: auto", "compression.type: lz4"));
-    assert!(!adapts("gather: 5ms", ""));
+    assert!(!adapts("gather: 5ms", "") && !adapts("mode: table", ""));
     assert!(!adapts("", "linger.ms: 0") && !adapts("", "queue.buffering.max.ms: 5"));
 }
