@@ -11,7 +11,7 @@ use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPICS};
 use crate::coverage::Reached;
 use crate::fixtures::payload;
 use crate::sinks::{Message, Observation};
-use crate::source::{MAX_BATCH, Stream};
+use crate::source::{Event, MAX_BATCH, Stream};
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -300,11 +300,12 @@ impl World<'_> {
     /// After a completed resend, each topic ends with the key's newest event.
     pub fn check_resend(&mut self, key: Key) -> Checked {
         let events = &self.wal.events;
-        // A resend omits rejected events, and an operator's retry is out of order by design.
+        // A resend omits rejected and unroutable events, and an operator's retry is out of order by design.
+        let is_omitted = |it: &Event| it.kind != Kind::Valid || self.routing.is_unmatched(it);
         if events
             .iter()
             .zip(&self.facts)
-            .any(|(it, facts)| it.key == key && (it.kind != Kind::Valid || facts.is_abandoned))
+            .any(|(it, facts)| it.key == key && (is_omitted(it) || facts.is_abandoned))
         {
             return Ok(());
         }

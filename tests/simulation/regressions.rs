@@ -180,3 +180,47 @@ fn a_table_read_ends_although_later_events_fill_the_store() {
         Run, RetryAll, Run, ReadTable(4), Reconfigure(RemoveRoute(3)),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_superseded_relay_does_not_retry_parked_events_that_it_has_not_read() {
+    replay(&[SmallWindow], &[
+        Insert(2, 2, Valid), Insert(2, 2, Valid), Takeover, Insert(2, 2, Oversized), RunSource,
+        Wait(11000), Execute(Complete), Crash, RetryAll, Execute(Complete), Answer, Execute(Complete),
+        Answer,
+    ]);
+    replay(&[OnUnmatched("halt")], &[
+        RetryAll, Takeover, Insert(0, 2, Unmatched), RunSource, Insert(0, 2, Valid), Refresh,
+        RunSource, Stop,
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn an_event_rejected_during_a_write_and_a_load_holds_back_its_key() {
+    replay(&[], &[
+        Insert(1, 0, Poison), Insert(1, 0, Valid), Insert(1, 2, Poison), Reconfigure(RemoveRoute(2)),
+        Insert(1, 0, Valid), Reconfigure(MoveRoute(0)), RunSource, Wait(11000), RunStore,
+        Insert(1, 0, Valid), RunSource, Wait(60000), RunSink(RabbitMq),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_table_read_ends_behind_events_parked_during_an_outage() {
+    replay(&[], &[
+        Unavailable(2), Insert(1, 3, Valid), Insert(1, 2, Valid), Insert(1, 2, Valid),
+        Insert(1, 3, Filtered), Insert(1, 3, Valid), Commit, Unavailable(3), ReadTable(4), Run,
+        Insert(1, 2, Valid), Wait(11000), Run, Reconfigure(MoveRoute(3)), Run, Wait(1000), Run,
+        ReadTable(1),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_resend_omits_events_whose_route_was_removed() {
+    replay(&[], &[
+        Insert(2, 3, Valid), Insert(2, 3, Valid), Run, Resend(2), Run, Resend(2), RunSink(RabbitMq),
+        SavePosition, Reconfigure(RemoveRoute(3)), Resend(2),
+    ]);
+}

@@ -68,6 +68,8 @@ pub struct Parking {
     kept: HashSet<(Place, String)>,
     last_kept: Place,
     kept_at: Position,
+    /// The last event that the stream has brought.
+    last_read: Place,
     /// All that the WAL brings again has come.
     is_abreast: bool,
     /// A queue was not where the table should have it: what the table has is to be read anew.
@@ -122,11 +124,13 @@ impl Parking {
 
     /// Begins anew as `fresh`, and gives what was in memory, in commit order, with what it waited for.
     pub fn replace(&mut self, fresh: Self) -> Vec<(QueueId, Cause, HeldEvent)> {
-        let (page, era, is_abreast) = (self.page, self.era.wrapping_add(1), self.is_abreast);
+        let (page, era, last_read) = (self.page, self.era.wrapping_add(1), self.last_read);
+        // After a takeover, the store may have events that only the successor has read.
+        let is_abreast = self.is_abreast && fresh.last_kept <= self.last_kept.max(last_read);
         // These rows are still in the store.
         let delivered = (std::mem::take(&mut self.delivered.0), Vec::new());
         let Self { queues, awake, obstacles, .. } =
-            std::mem::replace(self, Self { page, era, is_abreast, delivered, ..fresh });
+            std::mem::replace(self, Self { page, era, last_read, is_abreast, delivered, ..fresh });
         let mut events = Vec::new();
         for (id, awake) in awake {
             let obstacle = queues.get(&id).and_then(|queue| obstacles.all.get(&queue.obstacle));
@@ -187,6 +191,7 @@ impl Parking {
     /// Whether the WAL brings an event that the table has: waiting, given up, or delivered since. Gives the position
     /// from which on a copy of the server has it as well.
     pub fn kept(&mut self, place: Place, id: &[u8]) -> Option<Position> {
+        self.last_read = self.last_read.max(place);
         let same = || (place, String::from_utf8_lossy(id).into_owned());
         let is_kept = place <= self.last_kept && self.kept.contains(&same());
         // The rest of its transaction may not fit into the window.

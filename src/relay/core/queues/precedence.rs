@@ -56,8 +56,9 @@ impl Parking {
         let first = self.queues.get(&id)?.first;
         let Some(awake) = self.awake.get(&id) else { return Some(first) };
         let is_retrying = awake.out > 0 || !matches!(awake.stage, ParkingStage::Rests);
-        // The events being written and the rest are sorted separately.
-        let held = [0, awake.writing].into_iter().filter_map(|index| awake.waiting.get(index));
-        held.map(|event| event.place).chain(is_retrying.then_some(awake.from)).chain([first]).min()
+        [awake.first_held(), is_retrying.then_some(awake.from), Some(first)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }

@@ -149,6 +149,12 @@ impl Awake {
         self.waiting.make_contiguous().sort_by_key(|event| event.number);
     }
 
+    /// The earliest event in memory. The events being written and the rest are sorted separately.
+    pub(super) fn first_held(&self) -> Option<Place> {
+        let firsts = [0, self.writing].into_iter().filter_map(|index| self.waiting.get(index));
+        firsts.map(|event| event.place).min()
+    }
+
     /// An operator has to decide about one of them, and the others wait with it.
     pub(super) fn halts(&self) -> bool {
         self.waiting.iter().any(|event| event.fate == Fate::Halted)

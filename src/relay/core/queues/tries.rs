@@ -287,10 +287,10 @@ impl Parking {
             _ if self.is_blocked_after(id, place) => false,
             _ => self.queues.get(&id).is_some_and(|queue| {
                 // Even if it precedes the stored events being retried, an earlier one may have been rejected since.
-                let held = self.awake.get(&id).and_then(|awake| awake.waiting.front());
+                let held = self.awake.get(&id).and_then(Awake::first_held);
                 !self.is_before(id, place)
                     || queue.first < place
-                    || held.is_some_and(|it| it.place < place)
+                    || held.is_some_and(|held| held < place)
             }),
         }
     }

@@ -52,20 +52,19 @@ impl Parking {
             };
             let is_late = self.queues.get(id).is_some_and(|queue| awake.is_late(queue));
             let blocking = self.queues.get(id).map_or(0, |queue| awake.halted_before(queue));
+            let is_old = now.duration_since(first.since) >= PATIENCE;
             let is_ripe = match ripe {
                 _ if blocking > 0 => true,
                 _ if is_late && !(awake.halts() && awake.is_copied()) => true,
                 // The store cannot drain until the stream has reached its last event, which needs room in the window.
                 Ripe::All if !self.is_abreast => !awake.halts(),
                 // A table read must be confirmed before the stream can reach that event.
-                Ripe::Old if !self.is_abreast && is_full => {
-                    now.duration_since(first.since) >= PATIENCE && !awake.halts()
-                }
+                Ripe::Old if !self.is_abreast && is_old => !awake.halts(),
                 _ if is_full => false,
                 // Nothing waits for it but the position.
                 _ if first.fate == Fate::Dead => true,
                 _ if withholds && self.awaits_recovery(*id) && !awake.halts() => false,
-                Ripe::Old => now.duration_since(first.since) >= PATIENCE && !awake.halts(),
+                Ripe::Old => is_old && !awake.halts(),
                 Ripe::All => !awake.halts(),
                 Ripe::Copies => !awake.is_copied(),
             };
