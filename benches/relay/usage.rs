@@ -97,7 +97,7 @@ impl Meter {
             let mut pids = Vec::new();
             for turn in 0u32.. {
                 let last = stopped.load(Ordering::Relaxed);
-                if turn.is_multiple_of(5) {
+                if last || turn.is_multiple_of(5) {
                     pids = pids_of(&words);
                 }
                 for pid in &pids {
