@@ -71,13 +71,14 @@ BEGIN
             RETURN 'in use';
         END IF;
     END LOOP;
-    FOR try IN 1 .. 5 LOOP
+    FOR try IN 1 .. 8 LOOP
         BEGIN
             -- All writers are blocked while this statement waits for its lock.
             EXECUTE format('DROP TABLE %s', leaf);
             RETURN 'dropped';
         EXCEPTION WHEN lock_not_available THEN
-            PERFORM pg_sleep(0.5);
+            EXIT WHEN EXISTS (SELECT FROM pg_locks WHERE relation = leaf AND NOT granted);
+            PERFORM pg_sleep(0.25);
         END;
     END LOOP;
     RETURN 'in use';

@@ -118,10 +118,10 @@ impl DropOptions {
         }
         failure.fix(match self.url {
             None => format!(
-                "nothing was dropped; retry as an administrator: `{}`",
+                "the relay was not dropped; retry as an administrator: `{}`",
                 self.typed(&["--url", "ADMIN"])
             ),
-            Some(_) => "nothing was dropped; connect as a superuser".to_owned(),
+            Some(_) => "the relay was not dropped; connect as a superuser".to_owned(),
         })
     }
 

@@ -202,7 +202,9 @@ impl ReshardPlan<'_> {
             teardown::execute(&self.session, std::slice::from_ref(&step)).await?;
             match step {
                 DropStep::Keep(what, why) => observer.report("kept", &format!("{what}: {why}"))?,
-                DropStep::Drop(what, _) | DropStep::End(what, _) => {
+                DropStep::Drop(what, _)
+                | DropStep::DropTrigger(what, _)
+                | DropStep::End(what, _) => {
                     observer.report("dropped", &what)?;
                 }
             }

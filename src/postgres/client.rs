@@ -19,6 +19,8 @@ mod error;
 mod login;
 mod deadline;
 mod session;
+mod parameters;
+mod ddl;
 mod connect;
 mod listener;
 mod manager;
@@ -30,7 +32,7 @@ pub mod fuzz;
 
 pub use connect::connect;
 pub use dial::dial;
-pub use error::{INTERNAL, failure, from_fields, is_lasting};
+pub use error::{CANCELED, INTERNAL, LOCKED, failure, from_fields, is_lasting};
 pub use listener::listen;
 pub use manager::{Managed, Manager};
 pub use remedy::Remedy;

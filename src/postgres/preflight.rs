@@ -7,7 +7,6 @@ mod slot;
 pub mod polling;
 
 pub use finding::{Finding, Level, command_by_line};
-pub use polling::missing_index;
 pub use server::suitable_server;
 pub use slot::{judge, wrong_kind};
 pub use table::{Reading, coverage, endangered};

@@ -2,5 +2,6 @@
 
 pub mod statements;
 pub mod script;
+pub mod index;
 pub mod live;
 pub mod inbox;

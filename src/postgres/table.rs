@@ -3,6 +3,7 @@
 mod snapshot;
 mod incarnation;
 mod statements;
+mod index;
 mod column;
 mod mark;
 mod progress;
@@ -21,11 +22,12 @@ pub use self::chosen::{ChosenRow, read_chosen, until_seen};
 use self::column::TableColumn;
 pub use self::digest::{Digests, digest, digest_columns};
 pub use self::incarnation::{Incarnation, RESTARTED};
+pub use self::index::Index;
 pub use self::mark::Mark;
 pub use self::progress::Progress;
 pub use self::shard_key::ShardKey;
 pub use self::snapshot::PgSnapshot;
-pub use self::statements::{create_index_sql, mark_grant_sql};
+pub use self::statements::mark_grant_sql;
 use super::replication::quote::{TableName, literal};
 use crate::config::TableConfig;
 use crate::outbox::{Shape, types};
@@ -51,6 +53,7 @@ pub struct Table {
     key: Option<Vec<String>>,
     /// The OIDs of the table and of its partitions or inheritance children.
     pub members: Vec<u32>,
+    pub is_partitioned: bool,
     /// The session's role has the privileges to read it.
     is_granted: bool,
     /// Row-level security applies to that role.
@@ -142,25 +145,6 @@ impl Table {
         format!("{}::text IS DISTINCT FROM {}", escape_identifier(&self.id), literal(id))
     }
 
-    /// The index that finds new rows, by `mark` or else by transaction: its column, and the text after `CREATE INDEX ON`.
-    pub fn index(&self, mark: Option<&Mark>) -> Option<(String, String)> {
-        let table = self.name.sql();
-        let Some(mark) = mark else {
-            let (xid, order) = self.transaction_columns()?;
-            return Some((self.xid.clone()?, format!("{table} ({xid}, {order})")));
-        };
-        // All shards use one index.
-        let filter = self.filter.as_ref().filter(|_| self.shard_key.is_none());
-        let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
-        let (order, is_unsent) = (self.mark_index_order(), mark.is_unsent());
-        Some((mark.column.clone(), format!("{table} ({order}) WHERE {is_unsent}{filter}")))
-    }
-
-    /// The index for a long backfill, in the form of [`Table::index`].
-    pub fn order_index(&self) -> Option<(String, String)> {
-        Some((self.order.clone()?, format!("{} ({})", self.name.sql(), self.order_sql()?)))
-    }
-
     /// Whether the session's role can read every row.
     pub fn may_select(&self) -> bool {
         self.is_granted && !self.hides_rows
@@ -192,14 +176,12 @@ impl Table {
             changes.extend((!self.has_column("xid")).then_some("ADD COLUMN xid xid8"));
             changes.push("ALTER COLUMN xid SET DEFAULT pg_current_xact_id()");
         }
-        let order = self.order_sql().unwrap_or("seq".to_owned());
-        let xid = self.xid.as_deref().map_or("xid".to_owned(), escape_identifier);
         Failure::fixable(format!(
             "table `{name}` cannot be polled: it needs an identity column plus an `xid8` column, or \
              a status column such as `processed_at`"
         ))
         .fix(format!(
-            "`ALTER TABLE {table} {}`, `CREATE INDEX ON {table} ({xid}, {order})`; or configure a \
+            "`ALTER TABLE {table} {}`, `pgoutbox init`; or configure a \
              status column with `mark: processed_at` for `{name}`",
             changes.join(", ")
         ))

@@ -1,7 +1,7 @@
 //! Finds and removes a relay's database objects (`pgoutbox drop`).
 //!
-//! Everything goes in one transaction. A slot that was dropped does not come back with a ROLLBACK, so it is the
-//! last to go: if anything fails, all is as it was.
+//! Triggers go first, because dropping one locks its table; a relay also works without them. Everything else goes in one
+//! transaction. A ROLLBACK does not restore a dropped slot, so the slot is last.
 
 mod leaving;
 mod steps;

@@ -18,7 +18,7 @@ use crate::config::{Config, SourceMode};
 use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight;
 use crate::postgres::preflight::{Context, Finding, Level};
-use crate::postgres::replication::publication;
+use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::live::{self, RelayRole};
 use crate::postgres::setup::statements::grants;
@@ -29,6 +29,9 @@ use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
 pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
+
+/// Tables per transaction, each of which takes a lock.
+const ADDED_AT_ONCE: usize = 200;
 
 pub(super) async fn prepare(
     plan: &InitPlan<'_>,
@@ -134,6 +137,11 @@ impl Init<'_> {
         self.observer.report(verb, what)
     }
 
+    fn warn(&mut self, Finding { subject, message, fix, .. }: &Finding) -> Result<(), Failure> {
+        let fix = fix.as_ref().map_or_else(String::new, |fix| format!("; {fix}"));
+        self.say("warning", &format!("{subject} {message}{fix}"))
+    }
+
     async fn tables(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
@@ -172,9 +180,8 @@ impl Init<'_> {
             let tables = publication::tables(session, source).await?;
             let filters = Catalog::shard_filters(session, source).await?;
             let sql = publication::create_sql(source, &tables, &filters);
-            let created =
-                live::publish(session, config, &format!("creating publication `{name}`"), &sql)
-                    .await;
+            let doing = format!("creating publication `{name}`");
+            let created = live::publish(session, config, &doing, &sql, &[]).await;
             created.map_err(|failure| match (failure.peer_code(), &config.file) {
                 // Without a file, `init --print` has nothing to print.
                 (Some("42501"), None) => {
@@ -198,20 +205,28 @@ impl Init<'_> {
                 &format!("publication {name}: it has this shard's row filter again"),
             )?;
         }
-        for (table, filter) in preflight::coverage(session, config).await?.unlisted {
+        let Coverage { unlisted, endangered, .. } = preflight::coverage(session, config).await?;
+        let mut statements = Vec::new();
+        for (table, filter) in &unlisted {
             // Its inheritance children are listed separately, if they are missing too.
-            let sql = format!(
+            statements.push(format!(
                 "ALTER PUBLICATION {} ADD TABLE ONLY {}",
                 escape_identifier(name),
-                publication::listed(&table, filter.as_ref())
-            );
-            session.batch(&format!("adding to publication `{name}`"), &sql).await?;
+                publication::listed(table, filter.as_ref())
+            ));
+        }
+        for statements in statements.chunks(ADDED_AT_ONCE) {
+            let doing = format!("adding to publication `{name}`");
+            live::publish(session, config, &doing, &statements.join("; "), &endangered).await?;
+        }
+        for (table, _) in &unlisted {
             self.say("added", &format!("table {table} to publication {name}"))?;
         }
         let coverage = preflight::coverage(session, config).await?;
         if let Some(operations) = &coverage.publish {
             let sql = publication::publish_sql(name, operations);
-            live::publish(session, config, &format!("changing publication `{name}`"), &sql).await?;
+            let doing = format!("changing publication `{name}`");
+            live::publish(session, config, &doing, &sql, &[]).await?;
             self.say("changed", &format!("publication {name}: it publishes {operations}"))?;
         }
         let coverage = preflight::coverage(session, config).await?;

@@ -15,7 +15,6 @@ use super::compared::Doing;
 use crate::config::Config;
 use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
 use crate::postgres::client::SqlSession;
-use crate::postgres::preflight::missing_index;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::block_count;
 use crate::postgres::store::{View, parked};
@@ -124,9 +123,10 @@ impl ComparedTable {
         let Some(View { catalog, .. }) = notes.views.first() else { return Ok(tables) };
         for table in catalog.readable(&config.source)? {
             let (are_events, doing) = notes.events_and_fate(&table);
-            let wanted = id_column(&table).map(|(id, _)| (id, String::new()));
-            let has_id_index =
-                wanted.is_some() && missing_index(session, &table, wanted).await?.is_none();
+            let has_id_index = match id_column(&table) {
+                Some((id, _)) => table.has_index(session, &id).await?,
+                None => false,
+            };
             tables.push(Self::new(
                 table,
                 &are_events,

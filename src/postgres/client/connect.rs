@@ -8,6 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 
 use super::login::log_in;
+use super::parameters::Parameters;
 use super::password;
 use super::pooler::{MARK, NEED_MARK};
 use super::servers::Servers;
@@ -18,28 +19,7 @@ use crate::primitives::failure::Failure;
 /// While a primary is wanted, a server that is silent for this long does not delay the next one any further.
 const HEAD_START: Duration = Duration::from_secs(3);
 
-/// Pinned, because a role's or database's own settings would change what queries mean or how values
-/// read. `search_path` is empty: every name in our SQL is qualified.
-const PIN_SESSION: &str = "\
-SET search_path = '';
-SET datestyle = 'ISO, MDY';
-SET intervalstyle = 'postgres';
-SET bytea_output = 'hex';
-SET timezone = 'UTC';
-SET extra_float_digits = 1;
-SET client_min_messages = 'notice';
-SET default_transaction_isolation = 'read committed';
-SET default_transaction_read_only = off;
-SET idle_session_timeout = 0;
-SET synchronous_commit = 'on';
-SET statement_timeout = '30s';
-SET lock_timeout = '10s'";
-
-/// The same through a pooler, which would leave all others to other clients: these two it keeps apart, since the server
-/// reports each change of them.
-const PIN_POOLED: &str = "SET datestyle = 'ISO, MDY'; SET timezone = 'UTC'";
-
-/// Connects to the first server that will do, logs in and pins the session's settings, for each server within
+/// Connects to the first server that will do, logs in and overrides inherited parameters, for each server within
 /// `settings.connect_timeout`. A failure names the server, never the password.
 pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
     let renewed = &password::renewed(settings).await?;
@@ -85,10 +65,11 @@ async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSe
         let (client, connection) = logged_in.map_err(explained)?;
         let session = SqlSession::start(client, connection);
         session.check_role(&doing, settings).await?;
-        let pin = match settings.may_be_pooled {
-            true => PIN_POOLED.to_owned(),
-            false => format!("{NEED_MARK}; {PIN_SESSION}"),
-        };
+        let parameters = Parameters::of(&session, &doing).await.map_err(explained)?;
+        if settings.may_be_pooled {
+            return Ok(session.with_preamble(parameters.for_transaction()));
+        }
+        let pin = format!("{NEED_MARK}; {}", parameters.for_session());
         session.batch(&doing, &pin).await.map_err(explained)?;
         Ok(session)
     };

@@ -11,7 +11,7 @@ const USUAL: Duration = Duration::from_secs(30);
 /// For the server to report its own timeout.
 const GRACE: Duration = Duration::from_secs(5);
 /// Stands for a `statement_timeout` of 0.
-const UNLIMITED: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub(super) const UNLIMITED: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 const SETTING: &str = "statement_timeout = ";
 

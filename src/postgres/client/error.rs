@@ -11,6 +11,10 @@ use crate::primitives::failure::{Class, Failure};
 
 /// The class of errors that the server calls its own.
 pub const INTERNAL: &str = "XX";
+/// The SQLSTATE of `lock_timeout`.
+pub const LOCKED: &str = "55P03";
+/// The SQLSTATE of `statement_timeout` and of a cancel request.
+pub const CANCELED: &str = "57014";
 
 /// Sorts a SQLSTATE (PostgreSQL manual, "PostgreSQL Error Codes").
 ///
@@ -22,7 +26,7 @@ fn classify(sqlstate: &str) -> Class {
         // WAL that a slot needs was removed.
         "58P01" => Class::Definite,
         // Locks, and slots that another client holds.
-        "55P03" | "55006" => Class::Transient,
+        LOCKED | "55006" => Class::Transient,
         _ => match sqlstate.get(..2).unwrap_or_default() {
             // Connection, rollback (deadlock), resources (53300, 53400: no slot or walsender free),
             // operator intervention (shutdown, start-up, cancel), system and internal errors.

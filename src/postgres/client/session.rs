@@ -1,14 +1,18 @@
 //! An ordinary SQL session: catalogue queries, the marker, watching for a server's shutdown.
 //!
 //! No statement is prepared under a name: a pooler may run each transaction on another session, which does not know the
-//! name, or knows it for another client's statement. That also saves two of three round trips.
+//! name, or knows it for another client's statement. That also saves two of three round trips. For the same reason, a session
+//! that may be pooled starts each transaction with its [parameters](super::parameters), in the same round trip.
 
+use std::borrow::Cow;
 use std::future::pending;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::TryStreamExt as _;
+use futures_util::future::join3;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,7 +24,7 @@ use tokio_postgres::{
 use tracing::debug;
 
 use super::connect::probe;
-use super::deadline::Deadline;
+use super::deadline::{Deadline, UNLIMITED};
 use super::error::{failure, is_lasting};
 use super::settings::Settings;
 use super::target::ROLE;
@@ -41,6 +45,10 @@ pub struct SqlSession {
     deadline: Deadline,
     /// Set if one of several servers is the primary.
     cluster: Option<Box<Settings>>,
+    /// The statements that start each transaction, if the session may be pooled.
+    preamble: Option<String>,
+    /// Between [`SqlSession::begin`] and the end of that transaction.
+    is_in_transaction: AtomicBool,
 }
 
 impl SqlSession {
@@ -61,7 +69,40 @@ impl SqlSession {
             };
             close(&ended, why);
         });
-        Self { client, tasks, closed, deadline: Deadline::default(), cluster: None }
+        Self {
+            client,
+            tasks,
+            closed,
+            deadline: Deadline::default(),
+            cluster: None,
+            preamble: None,
+            is_in_transaction: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn with_preamble(self, preamble: String) -> Self {
+        Self { preamble: Some(preamble), ..self }
+    }
+
+    /// The preamble, if the next statement starts a transaction.
+    fn due_preamble(&self) -> Option<&str> {
+        self.preamble.as_deref().filter(|_| !self.is_in_transaction.load(Ordering::Relaxed))
+    }
+
+    /// `sql` for the simple query protocol, in which one message is one transaction.
+    fn simple<'a>(&self, sql: &'a str) -> Cow<'a, str> {
+        self.due_preamble().map_or(sql.into(), |preamble| format!("{preamble}{sql}").into())
+    }
+
+    /// Runs a query of the extended protocol. The first poll queues all three requests, so cancellation leaves no
+    /// transaction open.
+    async fn extended<T>(&self, query: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let Some(preamble) = self.due_preamble() else { return query.await };
+        let begin = format!("BEGIN; {preamble}");
+        let (begin, commit) =
+            (self.client.batch_execute(&begin), self.client.batch_execute("COMMIT"));
+        let (begun, answer, committed) = Box::pin(join3(begin, query, commit)).await;
+        begun.and(answer).and_then(|answer| committed.map(|()| answer))
     }
 
     /// Makes the session on `server` end once another server of `cluster` is found to be the primary.
@@ -137,8 +178,9 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, Failure> {
-        self.answer(doing, self.deadline.of(sql), self.client.query_typed(sql, &typed(parameters)))
-            .await
+        let parameters = typed(parameters);
+        let rows = self.extended(self.client.query_typed(sql, &parameters));
+        self.answer(doing, self.deadline.of(sql), rows).await
     }
 
     pub async fn query_opt(
@@ -147,12 +189,9 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Option<Row>, Failure> {
-        self.answer(
-            doing,
-            self.deadline.of(sql),
-            self.client.query_typed_opt(sql, &typed(parameters)),
-        )
-        .await
+        let parameters = typed(parameters);
+        let row = self.extended(self.client.query_typed_opt(sql, &parameters));
+        self.answer(doing, self.deadline.of(sql), row).await
     }
 
     pub async fn query_one(
@@ -161,12 +200,9 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Row, Failure> {
-        self.answer(
-            doing,
-            self.deadline.of(sql),
-            self.client.query_typed_one(sql, &typed(parameters)),
-        )
-        .await
+        let parameters = typed(parameters);
+        let row = self.extended(self.client.query_typed_one(sql, &parameters));
+        self.answer(doing, self.deadline.of(sql), row).await
     }
 
     /// Each row of `sql` as a `T`, whose fields have the names of the columns.
@@ -177,23 +213,21 @@ impl SqlSession {
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<T>, Failure> {
         let sql = format!("SELECT to_json(found)::text FROM ({sql}) AS found");
-        // One by one: there may be many.
-        let (limit, rows) =
-            (self.deadline.of(&sql), self.client.query_typed_raw(&sql, typed(parameters)));
-        let mut rows = pin!(self.answer(doing, limit, rows).await?);
-        let mut found = Vec::new();
-        while let Some(row) = self.answer(doing, limit, rows.try_next()).await? {
-            found.push(serde_json::from_str(row.get(0)).map_err(|error| {
-                Failure::definite(format!("{doing}: unexpected query result")).cause(error)
-            })?);
-        }
-        Ok(found)
+        let rows = async {
+            // One by one: there may be many.
+            let rows = self.client.query_typed_raw(&sql, typed(parameters)).await?;
+            rows.map_ok(|row| serde_json::from_str(row.get(0))).try_collect::<Vec<_>>().await
+        };
+        let found = self.answer(doing, self.deadline.of(&sql), self.extended(rows)).await?;
+        found.into_iter().collect::<Result<_, _>>().map_err(|error| {
+            Failure::definite(format!("{doing}: unexpected query result")).cause(error)
+        })
     }
 
     /// The rows of several statements, which are one transaction, with each value as its type's text.
     pub async fn texts(&self, doing: &str, sql: &str) -> Result<Vec<SimpleQueryRow>, Failure> {
-        let answer =
-            self.answer(doing, self.deadline.of(sql), self.client.simple_query(sql)).await?;
+        let (limit, sql) = (self.deadline.of(sql), self.simple(sql));
+        let answer = self.answer(doing, limit, self.client.simple_query(&sql)).await?;
         let row = |message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
@@ -208,8 +242,8 @@ impl SqlSession {
         sql: &str,
         mut take: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let limit = self.deadline.of(sql);
-        let mut rows = pin!(self.answer(doing, limit, self.client.simple_query_raw(sql)).await?);
+        let (limit, sql) = (self.deadline.of(sql), self.simple(sql));
+        let mut rows = pin!(self.answer(doing, limit, self.client.simple_query_raw(&sql)).await?);
         while let Some(message) = self.answer(doing, limit, rows.try_next()).await? {
             if let SimpleQueryMessage::Row(row) = message {
                 take(&row)?;
@@ -221,8 +255,8 @@ impl SqlSession {
     /// How many rows of `sql` the server sends before one that it cannot send; `None` if it sends them
     /// all. If it stops for a reason that is not in the data, that is a failure.
     pub async fn sent_before_error(&self, doing: &str, sql: &str) -> Result<Option<u64>, Failure> {
-        let limit = self.deadline.of(sql);
-        let mut rows = pin!(self.answer(doing, limit, self.client.simple_query_raw(sql)).await?);
+        let (limit, sql) = (self.deadline.of(sql), self.simple(sql));
+        let mut rows = pin!(self.answer(doing, limit, self.client.simple_query_raw(&sql)).await?);
         let mut sent = 0;
         loop {
             match self.answer(doing, limit, rows.try_next()).await {
@@ -235,8 +269,34 @@ impl SqlSession {
         }
     }
 
-    /// Runs several statements, as one transaction unless they say otherwise.
+    /// Runs several statements as one transaction, or as part of the open one.
     pub async fn batch(&self, doing: &str, sql: &str) -> Result<(), Failure> {
+        self.answer(doing, self.deadline.of(sql), self.client.batch_execute(&self.simple(sql)))
+            .await
+    }
+
+    /// Runs a statement that PostgreSQL refuses inside a transaction. A pooled session runs it with inherited parameters.
+    pub async fn outside_transaction(&self, doing: &str, sql: &str) -> Result<(), Failure> {
+        self.answer(doing, UNLIMITED, self.client.batch_execute(sql)).await
+    }
+
+    /// Opens a transaction with the statements `sql`. After a failure, drop the session to roll it back.
+    pub async fn begin(&self, doing: &str, sql: &str) -> Result<(), Failure> {
+        let begin = format!("BEGIN; {}", self.simple(sql));
+        self.is_in_transaction.store(true, Ordering::Relaxed);
+        self.batch(doing, &begin).await
+    }
+
+    pub async fn commit(&self, doing: &str) -> Result<(), Failure> {
+        self.end(doing, "COMMIT").await
+    }
+
+    pub async fn rollback(&self, doing: &str) -> Result<(), Failure> {
+        self.end(doing, "ROLLBACK").await
+    }
+
+    async fn end(&self, doing: &str, sql: &str) -> Result<(), Failure> {
+        self.is_in_transaction.store(false, Ordering::Relaxed);
         self.answer(doing, self.deadline.of(sql), self.client.batch_execute(sql)).await
     }
 

@@ -19,11 +19,10 @@ use crate::primitives::lsn::Lsn;
 /// For error messages.
 const DOING: &str = "querying slot status";
 
-/// A look never keeps the server busy for long. Compiling a query takes longer than this one does.
+/// A look never keeps the server busy for long.
 const PIN: &str = "\
 SET statement_timeout = '5s';
-SET lock_timeout = '1s';
-SET jit = off";
+SET lock_timeout = '1s'";
 
 // A position may be past that of the WAL, which was read a moment earlier. Transactions without an xid do
 // not hold a slot back, and those of a moment are not worth naming. A tagged position stands for the next byte.

@@ -11,7 +11,7 @@ use tracing::warn;
 use super::is_of_table;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::text_array;
-use crate::postgres::replication::rows::{TEXT_FORMAT, TRIGGER_PATH};
+use crate::postgres::replication::rows::TRIGGER_PATH;
 use crate::postgres::store::parked::ParkingHolder;
 use crate::postgres::table::{Mark, Table};
 use crate::primitives::failure::Failure;
@@ -138,7 +138,7 @@ impl MarkedRows {
         };
         let (name, identity) = (table.name.sql(), table.identity());
         let sql = format!(
-            "{TEXT_FORMAT}{TRIGGER_PATH}SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '100ms'; SET LOCAL jit = off;
+            "{TRIGGER_PATH}SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '100ms';
              WITH wanted AS MATERIALIZED (
                  SELECT tableoid AS part, ctid AS location, {identity} AS identity, xmax AS locker FROM {name}
                  WHERE ({}{or_null}) AND {identity} = ANY ({}) AND {} AND {}
@@ -175,7 +175,7 @@ pub(super) async fn mark_where(
 ) -> Result<u64, Failure> {
     let name = table.name.sql();
     let sql = format!(
-        "{TEXT_FORMAT}{TRIGGER_PATH}SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '100ms'; SET LOCAL jit = off;
+        "{TRIGGER_PATH}SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '100ms';
          WITH due AS MATERIALIZED (
              SELECT tableoid AS part, ctid AS location FROM {name} WHERE {} AND {condition} AND {} LIMIT {most} FOR NO KEY UPDATE SKIP LOCKED
          ), marked AS (

@@ -8,19 +8,9 @@ use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::{self, Decision, StateFormat, Stored, View, relays};
-use crate::postgres::table::{Catalog, Mark, Table, create_index_sql, mark_grant_sql};
+use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::{Failure, with_file};
 use crate::routing::Router;
-
-// By the predicate's parse tree, because deparsing it would wait for a lock on the table.
-const IS_INDEXED: &str = "\
-SELECT EXISTS (
-           SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
-           WHERE indrelid = class.oid AND indisvalid
-             AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])),
-       class.relkind = 'p'
-FROM pg_class AS class
-WHERE class.oid = $1";
 
 const MAY_MARK: &str = "SELECT has_column_privilege($1, $2, 'UPDATE') IS NOT FALSE";
 
@@ -209,11 +199,17 @@ async fn without_index(
     table: &Table,
     mark: Option<&Mark>,
 ) -> Result<Option<Finding>, Failure> {
-    let Some((column, create)) = missing_index(session, table, table.index(mark)).await? else {
+    let Some(index) = table.index(mark) else { return Ok(None) };
+    if table.has_index(session, &index.column).await? {
         return Ok(None);
+    }
+    let message = format!("has no index on `{}`: every poll scans the whole table", index.column);
+    // A single statement would block the writers of a partitioned table.
+    let fix = match table.is_partitioned {
+        true => "`pgoutbox init`".to_owned(),
+        false => format!("`CREATE INDEX CONCURRENTLY ON {} {}`", table.name.sql(), index.keys),
     };
-    let message = format!("has no index on `{column}`: every poll scans the whole table");
-    Ok(Some(Finding::warning(table::subject(&table.config), message).fix(format!("`{create}`"))))
+    Ok(Some(Finding::warning(table::subject(&table.config), message).fix(fix)))
 }
 
 /// Whether the relay hears of new rows, if a trigger tells of them.
@@ -233,6 +229,9 @@ async fn hears(
     let Context { config, settings, session } = context;
     let told = trigger.tables(session).await?;
     let Some(first) = told.first() else { return Ok(None) };
+    if let Some(warning) = breaks_two_phase_commit(session, trigger, &told).await? {
+        return Ok(Some(warning));
+    }
     let tables = publication::tables(session, &config.source).await?;
     if let Some(other) = tables.iter().map(TableName::from).find(|it| !told.contains(it)) {
         let message = format!(
@@ -253,16 +252,21 @@ async fn hears(
     }))
 }
 
-/// The column without the index that is `wanted`, and the statement that makes it.
-pub async fn missing_index(
+/// PostgreSQL refuses to prepare a transaction that has executed NOTIFY.
+pub async fn breaks_two_phase_commit(
     session: &SqlSession,
-    table: &Table,
-    wanted: Option<(String, String)>,
-) -> Result<Option<(String, String)>, Failure> {
-    let Some((column, index)) = wanted else { return Ok(None) };
-    let row =
-        session.query_opt("checking for an index", IS_INDEXED, &[&table.oid, &column]).await?;
-    Ok(row
-        .filter(|row| !row.get::<_, bool>(0))
-        .map(|row| (column, create_index_sql(None, &index, row.get(1)))))
+    trigger: &WakeupTrigger,
+    tables: &[TableName],
+) -> Result<Option<Finding>, Failure> {
+    let sql = "SELECT current_setting('max_prepared_transactions') <> '0'";
+    let may_prepare: bool = session.query_one("reading server settings", sql, &[]).await?.get(0);
+    let Some(first) = tables.first().filter(|_| may_prepare) else { return Ok(None) };
+    let message = "makes PREPARE TRANSACTION fail for transactions that write an event, and this server \
+                   allows two-phase commit (`max_prepared_transactions` is above 0)";
+    let others = if tables.len() > 1 { ", and the same for the other tables" } else { "" };
+    let fix = format!(
+        "if the application uses two-phase commit: `SET lock_timeout = '500ms'; {}`{others}",
+        trigger.drop_sql(first)
+    );
+    Ok(Some(Finding::warning(format!("trigger {}", trigger.name()), message).fix(fix)))
 }

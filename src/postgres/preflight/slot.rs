@@ -120,7 +120,9 @@ pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failur
             "`GRANT USAGE ON SCHEMA pgoutbox TO {role}`, `GRANT SELECT, INSERT, UPDATE ON \
              pgoutbox.relay TO {role}`"
         );
-        return Ok(Some(Finding::from_failure("table `pgoutbox.relay`", &failure).fix(fix)));
+        let is_denied = failure.peer_code() == Some("42501");
+        let failure = if is_denied { failure.fix(fix) } else { failure };
+        return Ok(Some(Finding::from_failure("table `pgoutbox.relay`", &failure)));
     }
     let doing = "checking privileges";
     let may_park: bool = session.query_one(doing, MAY_PARK, &[]).await?.get(0);

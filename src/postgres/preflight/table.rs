@@ -6,7 +6,7 @@ use tracing::warn;
 use super::{Context, Finding, Level, Preflight};
 use crate::config::{Config, SourceConfig, TableConfig};
 use crate::outbox::{Column, Shape, fixed_shape};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{LOCKED, SqlSession};
 use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, qualified};
 use crate::postgres::store::relays;
@@ -26,7 +26,6 @@ WHERE schema.nspname = $1::text::name
 ORDER BY attribute.attnum";
 
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
-const LOCK_NOT_AVAILABLE: &str = "55P03";
 const UNDEFINED_TABLE: &str = "42P01";
 const INVALID_SCHEMA: &str = "3F000";
 
@@ -195,7 +194,7 @@ pub async fn select_denied(
     };
     match failure.peer_code() {
         // A migration of one table must not keep the relay from starting.
-        Some(LOCK_NOT_AVAILABLE) => Ok(None),
+        Some(LOCKED) => Ok(None),
         // The coverage reports that.
         Some(UNDEFINED_TABLE | INVALID_SCHEMA) => Ok(None),
         Some(INSUFFICIENT_PRIVILEGE) => {

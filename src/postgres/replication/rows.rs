@@ -4,12 +4,6 @@ use super::quote::{TableName, literal};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// Makes a transaction print values as they are read for events, whatever the role or a pooler's other clients have set.
-pub const TEXT_FORMAT: &str = "\
-SET LOCAL datestyle = 'ISO, MDY'; SET LOCAL intervalstyle = 'postgres'; SET LOCAL extra_float_digits = 1;
-SET LOCAL bytea_output = 'hex'; SET LOCAL timezone = 'UTC';
-";
-
 /// Gives the application's triggers the role's own `search_path`.
 pub const TRIGGER_PATH: &str = "SET LOCAL search_path TO DEFAULT; ";
 

@@ -26,8 +26,7 @@ pub const KEYS: usize = 5000;
 const ROWS: usize = 50_000;
 
 /// A large table takes its time. No lock and no old row is kept for longer than one of these.
-const PINNED: &str =
-    "SET LOCAL statement_timeout = '1h'; SET LOCAL row_security = off; SET LOCAL timezone = 'UTC'";
+const PINNED: &str = "SET LOCAL statement_timeout = '1h'; SET LOCAL row_security = off";
 
 /// An outbox table, and which of its rows are meant. All texts are SQL.
 #[derive(Clone, Debug)]

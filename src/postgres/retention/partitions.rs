@@ -6,12 +6,15 @@
 use serde::Deserialize;
 
 use super::table::may_drop;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::primitives::failure::Failure;
 
 /// Partitions are made for so many days after today.
 pub const AHEAD: i32 = 7;
+
+/// A partition of this size is scanned in milliseconds: 8 MiB.
+const SMALL_BLOCKS: i64 = 1024;
 
 // As text, bounds have the session's time zone, which is UTC.
 const LEAVES: &str = "\
@@ -92,9 +95,29 @@ impl Days {
     }
 
     /// Makes those that are missing, and gives their names.
+    ///
+    /// Attaching a partition scans the default partition under a lock that blocks its writers. So each day has its own
+    /// transaction, which is limited in time unless the default partition is small.
     pub async fn make(session: &SqlSession, table: &TableName) -> Result<Vec<String>, Failure> {
         let doing = format!("creating partitions of `{table}`");
-        let sql = format!("SELECT pgoutbox.make_partitions(NULL::{}, {AHEAD})", table.sql());
-        Ok(session.query(&doing, &sql, &[]).await?.iter().map(|row| row.get(0)).collect())
+        let sql = format!("{LEAVES} SELECT FROM leaf WHERE is_rest AND blocks > {SMALL_BLOCKS}");
+        let is_large = session.query_opt(&doing, &sql, &[&table.sql()]).await?.is_some();
+        let limit = if is_large { "SET LOCAL statement_timeout = '800ms'; " } else { "" };
+        let mut made = Vec::new();
+        for days in 0..=AHEAD {
+            let sql =
+                format!("{limit}SELECT pgoutbox.make_partitions(NULL::{}, {days})", table.sql());
+            let rows = match session.texts(&doing, &sql).await {
+                Err(failure) if is_large && failure.peer_code() == Some(CANCELED) => {
+                    return Err(Failure::fixable(format!(
+                        "{doing}: scanning the default partition would block writers for too long"
+                    ))
+                    .fix("delete its published rows with `pgoutbox clean`, then VACUUM it"));
+                }
+                rows => rows?,
+            };
+            made.extend(rows.iter().filter_map(|row| row.get(0).map(str::to_owned)));
+        }
+        Ok(made)
     }
 }

@@ -11,7 +11,7 @@ use super::readers::TableReader;
 use super::table::CleanedTable;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::rows::{TEXT_FORMAT, TRIGGER_PATH};
+use crate::postgres::replication::rows::TRIGGER_PATH;
 use crate::postgres::store::parked::needed_rows;
 use crate::primitives::failure::Failure;
 
@@ -25,7 +25,6 @@ SET LOCAL lock_timeout = '200ms';
 SET LOCAL statement_timeout = '5s';
 SET LOCAL synchronous_commit = off;
 SET LOCAL row_security = off;
-SET LOCAL jit = off;
 SET LOCAL enable_seqscan = off;
 SET LOCAL enable_indexscan = off;
 SET LOCAL enable_bitmapscan = off;
@@ -171,7 +170,7 @@ impl Sweep {
         }
         let Self { lock, .. } = self;
         let sql = format!(
-            "{TEXT_FORMAT}{TRIGGER_PATH}{PINNED}SELECT {lock} AND {is_current};
+            "{TRIGGER_PATH}{PINNED}SELECT {lock} AND {is_current};
              WITH gone AS (DELETE {there} AND {} AND (SELECT {lock} AND {is_current}) RETURNING 1)
              SELECT count(*) FROM gone",
             self.is_free()
@@ -188,7 +187,7 @@ impl Sweep {
         let count = |condition: &String| format!("count(*) FILTER (WHERE {condition})");
         let counts: Vec<_> = self.needed.iter().map(count).collect();
         let sql = format!(
-            "{TEXT_FORMAT}{PINNED}SELECT {}, {}, {} {there}",
+            "{PINNED}SELECT {}, {}, {} {there}",
             count(&self.is_free()),
             count(&format!("NOT ({})", self.is_published)),
             counts.join(", ")

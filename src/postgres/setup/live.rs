@@ -4,8 +4,7 @@ use tokio_postgres::types::ToSql;
 
 use super::statements::{NOTIFY, alone, partitions_sql, table_sql};
 use crate::config::{Config, TableConfig};
-use crate::postgres::client::SqlSession;
-use crate::postgres::poll::WakeupTrigger;
+use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::Table;
 use crate::postgres::{preflight, store};
@@ -27,16 +26,10 @@ LEFT JOIN pg_class AS leaf ON leaf.oid = inhrelid
 WHERE root.oid = to_regclass($1)
 GROUP BY root.oid";
 
-/// The code of a statement that took too long.
-const CANCELED: &str = "57014";
-
 const MAY_MARK: &str =
     "SELECT has_column_privilege($1::text::name, $2::text::regclass, $3, 'UPDATE')";
 
 const HAS_FUNCTION: &str = "SELECT to_regprocedure('pgoutbox.notify()') IS NOT NULL";
-
-/// An index is made for as long as it takes.
-const PATIENT: &str = "SET statement_timeout = 0; SET lock_timeout = 0";
 
 pub struct RelayRole {
     /// The session is connected as this role.
@@ -63,8 +56,7 @@ pub async fn create_table(
     is_partitioned: bool,
 ) -> Result<(), Failure> {
     let name = TableName::from(table);
-    let sql = format!("BEGIN; {} COMMIT", table_sql(table, is_partitioned));
-    session.batch(&format!("creating table `{name}`"), &sql).await
+    session.batch(&format!("creating table `{name}`"), &table_sql(table, is_partitioned)).await
 }
 
 /// Runs a migration of the state tables under the advisory lock.
@@ -72,19 +64,22 @@ pub async fn migrate(session: &SqlSession, sql: &str) -> Result<(), Failure> {
     session.batch("creating tables in `pgoutbox`", &alone(sql)).await
 }
 
-/// Runs `sql`, unless from then on updates or deletes would fail for the application.
+/// Runs `sql`, unless from then on updates or deletes would fail for the application. For the `known` tables they
+/// fail already.
 pub async fn publish(
     session: &SqlSession,
     config: &Config,
     doing: &str,
     sql: &str,
+    known: &[(TableName, Vec<TableName>)],
 ) -> Result<(), Failure> {
-    session.batch(doing, &format!("BEGIN; {sql}")).await?;
+    session.begin(doing, sql).await?;
+    let endangered = preflight::coverage(session, config).await?.endangered;
     // Without a COMMIT it is as if nothing had happened.
-    if let Some(table) = preflight::coverage(session, config).await?.endangered.first() {
+    if let Some(table) = endangered.iter().find(|it| !known.contains(it)) {
         return Err(preflight::endangered(&config.source, table).failure());
     }
-    session.batch(doing, "COMMIT").await
+    session.commit(doing).await
 }
 
 /// Runs `grant` unless the query `test` finds the privileges. Returns whether it ran.
@@ -130,8 +125,7 @@ pub async fn create_partition_functions(
     session: &SqlSession,
     table: &TableConfig,
 ) -> Result<(), Failure> {
-    let sql = format!("BEGIN; {} COMMIT", partitions_sql(table));
-    session.batch("creating functions in `pgoutbox`", &sql).await
+    session.batch("creating functions in `pgoutbox`", &partitions_sql(table)).await
 }
 
 pub async fn may_update(
@@ -151,19 +145,4 @@ pub async fn create_notify_function(session: &SqlSession) -> Result<(), Failure>
         session.batch("creating the trigger function", NOTIFY).await?;
     }
     Ok(())
-}
-
-pub async fn create_trigger(
-    session: &SqlSession,
-    trigger: &WakeupTrigger,
-    table: &TableName,
-) -> Result<(), Failure> {
-    // Writers wait while it does.
-    let create = trigger.create_sql(&table.sql());
-    session.batch("creating a trigger", &format!("SET LOCAL lock_timeout = '10s'; {create}")).await
-}
-
-pub async fn create_index(session: &SqlSession, create: &str) -> Result<(), Failure> {
-    session.batch("disabling timeouts for index creation", PATIENT).await?;
-    session.batch("creating an index", create).await
 }

@@ -14,7 +14,7 @@ use crate::postgres::replication::quote::{
 };
 use crate::postgres::retention::AHEAD;
 use crate::postgres::store::format;
-use crate::postgres::table::{create_index_sql, mark_grant_sql};
+use crate::postgres::table::mark_grant_sql;
 
 /// Makes the slot and its marker; not before the publication, and not in place of a slot that was
 /// lost. What may fail comes first: the slot stays, whatever becomes of its transaction.
@@ -124,21 +124,34 @@ fn polling(config: &Config, settings: &Settings, options: &ScriptOptions) -> Str
     }
     let name = literal(source.slot.as_deref().unwrap_or_default());
     script.push_str(&POLLING.replace("$slot$", &name));
+    script.push_str(
+        "\nCOMMIT;\n\n\
+         -- A short lock timeout keeps writers from queueing. If it expires, run the script again.\n\
+         SET lock_timeout = '500ms';\n",
+);
     if options.notify {
         let trigger = WakeupTrigger::of(source.slot.as_deref().unwrap_or_default());
-        script.push_str(&format!("\n{NOTIFY}"));
+        script.push_str(&format!(
+            "\n-- With these triggers, PREPARE TRANSACTION fails for transactions that write an event.\n{NOTIFY}"
+        ));
         script.extend(source.tables.iter().map(|it| trigger.create_sql(&qualified(it)) + ";\n"));
     }
     script.push_str(
-        "\nCOMMIT;\n\n\
-         -- Without these indexes, every poll scans the whole table. A transaction ID column \
+        "\n-- Without these indexes, every poll scans the whole table. A transaction ID column \
          other than `xid`,\n\
          -- or a status column, needs a different index, which `pgoutbox check` reports.\n",
     );
+    let (limit, how) = match options.partitioned {
+        true => (
+            "-- This blocks writers. If the table has many rows, use `pgoutbox init` instead.\nSET statement_timeout = '1s';\n",
+            "",
+        ),
+        false => ("SET lock_timeout = 0;\n", " CONCURRENTLY"),
+    };
+    script.push_str(limit);
     let index = |table: &TableConfig| {
-        let (name, definition) =
-            (index_name(&table.table), format!("{} (xid, seq)", qualified(table)));
-        create_index_sql(Some(&name), &definition, options.partitioned) + ";\n"
+        let (name, table) = (escape_identifier(&index_name(&table.table)), qualified(table));
+        format!("CREATE INDEX{how} IF NOT EXISTS {name} ON {table} (xid, seq);\n")
     };
     script.extend(source.tables.iter().map(index));
     script

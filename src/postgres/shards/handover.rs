@@ -144,7 +144,7 @@ impl<'a> Handover<'a> {
             return Err(changed());
         }
         if let Some(obstacle) = handover.obstacle(session).await? {
-            return session.batch(DOING, "ROLLBACK").await.map(|()| Some(obstacle));
+            return session.rollback(DOING).await.map(|()| Some(obstacle));
         }
         let (old_edits, new_edits) = edits.split_at_mut(old.len());
         for (edit, (_, view)) in new_edits.iter_mut().zip(&handover.new) {
@@ -156,7 +156,7 @@ impl<'a> Handover<'a> {
             }
             edit.delete().await?;
         }
-        session.batch(DOING, "COMMIT").await.map(|()| None)
+        session.commit(DOING).await.map(|()| None)
     }
 
     async fn hand_to(

@@ -60,7 +60,7 @@ pub async fn cancel(session: &SqlSession, pending: &[SourceConfig]) -> Result<()
         drop_slot(session, name).await?;
         edit.delete().await?;
     }
-    session.batch(DOING, "COMMIT").await
+    session.commit(DOING).await
 }
 
 /// Drops the slots of the previous set, and returns their names.

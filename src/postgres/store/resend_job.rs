@@ -117,13 +117,13 @@ pub async fn ask_all<'a>(
     session: &SqlSession,
     jobs: &'a [(String, ResendJob)],
 ) -> Result<Option<&'a str>, Failure> {
-    session.batch(DOING, "BEGIN").await?;
+    session.begin(DOING, "").await?;
     for (slot, job) in jobs {
         if !ask(session, slot, job).await? {
-            return session.batch(DOING, "ROLLBACK").await.map(|()| Some(&**slot));
+            return session.rollback(DOING).await.map(|()| Some(&**slot));
         }
     }
-    session.batch(DOING, "COMMIT").await.map(|()| None)
+    session.commit(DOING).await.map(|()| None)
 }
 
 /// Leaves a request for the relay; `false` if an earlier one is not done yet.

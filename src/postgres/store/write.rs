@@ -18,8 +18,7 @@ use crate::primitives::lsn::Lsn;
 pub(super) const WRITING: &str = "writing `pgoutbox.relay`";
 
 // A frozen process must not keep the row locked, and no write waits for a standby that may be down.
-const BEGIN: &str = "\
-BEGIN ISOLATION LEVEL READ COMMITTED;
+const EDITING: &str = "\
 SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL lock_timeout = '15s'; SET LOCAL synchronous_commit = local";
 
 const LOCK: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
@@ -114,7 +113,7 @@ pub struct Edit<'a> {
 impl<'a> Edit<'a> {
     pub async fn begin(session: &'a SqlSession, slot: &'a str) -> Result<Self, Failure> {
         let incarnation = Incarnation::read(session).await?;
-        session.batch(WRITING, BEGIN).await?;
+        session.begin(WRITING, EDITING).await?;
         session.query(WRITING, LOCK, &[&slot]).await?;
         Ok(Self { session, slot, incarnation, holder: None })
     }
@@ -164,7 +163,7 @@ impl<'a> Edit<'a> {
 
     /// Commits without writing the state.
     pub async fn end(self) -> Result<(), Failure> {
-        self.session.batch(WRITING, "COMMIT").await
+        self.session.commit(WRITING).await
     }
 
     pub(super) async fn commit_with_lease(

@@ -52,6 +52,7 @@ struct Described {
     is_configured: bool,
     name: TableName,
     members: Vec<u32>,
+    is_partitioned: bool,
     is_granted: bool,
     hides_rows: bool,
     columns: Vec<TableColumn>,
@@ -183,6 +184,7 @@ impl Described {
             oid,
             name,
             members,
+            is_partitioned,
             is_granted,
             hides_rows,
             columns,
@@ -230,6 +232,7 @@ impl Described {
             columns,
             key,
             members,
+            is_partitioned,
             is_granted,
             hides_rows,
             filter,
@@ -244,7 +247,6 @@ async fn signature(session: &SqlSession, source: &SourceConfig) -> Result<String
     Ok(session.query_one(DOING, SIGNATURE, &[&!source.patterns.is_empty(), &names]).await?.get(0))
 }
 
-/// One round trip with its own settings, which also works behind a pooler. JIT would compile this plan for seconds.
 fn describe_sql(source: &SourceConfig, known: &[u32]) -> String {
     let values = [
         text_array(source.tables.iter().map(|it| &*it.schema)),
@@ -258,7 +260,5 @@ fn describe_sql(source: &SourceConfig, known: &[u32]) -> String {
     // A single pass, so that no inserted name is taken for a placeholder.
     let query: String =
         DESCRIBE.split('@').map(|part| value(part).map_or(part, String::as_str)).collect();
-    format!(
-        "SET LOCAL jit = off; SET LOCAL lock_timeout = '1s'; SELECT to_json(described) FROM ({query}) AS described"
-    )
+    format!("SET LOCAL lock_timeout = '1s'; SELECT to_json(described) FROM ({query}) AS described")
 }

@@ -19,7 +19,7 @@ WITH wanted AS MATERIALIZED (
 )
 SELECT class.oid::bigint, wanted.is_configured,
        json_build_object('schema', schema.nspname, 'table', class.relname) AS name,
-       tree.members::bigint[],
+       tree.members::bigint[], class.relkind = 'p' AS is_partitioned,
        coalesce(has_schema_privilege(schema.oid, 'USAGE') AND has_table_privilege(class.oid, 'SELECT'), false) AS is_granted,
        row_security_active(class.oid) AS hides_rows,
        ARRAY(

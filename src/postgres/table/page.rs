@@ -23,24 +23,13 @@ pub const CHANGED: &str = "changed";
 
 /// The settings of a statement that may scan a whole table.
 pub const LONG_READ: &str = "\
-SET LOCAL datestyle = 'ISO, MDY'; SET LOCAL intervalstyle = 'postgres'; SET LOCAL extra_float_digits = 1;
-SET LOCAL bytea_output = 'hex'; SET LOCAL timezone = 'UTC'; SET LOCAL search_path = ''; SET LOCAL row_security = off;
-SET LOCAL jit = off; SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '200ms';
+SET LOCAL row_security = off; SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '200ms';
 ";
 
-// Whatever a role, a database or a pooler's other clients have set. `row_security = off` makes hidden rows an error, and
-// without sequential scans a table is never read as a whole while an index will do.
+// `row_security = off` makes hidden rows an error, and without sequential scans a table is never read as a whole while an
+// index will do.
 pub const PINNED: &str = "\
-SET LOCAL datestyle = 'ISO, MDY';
-SET LOCAL intervalstyle = 'postgres';
-SET LOCAL extra_float_digits = 1;
-SET LOCAL bytea_output = 'hex';
-SET LOCAL timezone = 'UTC';
-SET LOCAL search_path = '';
-SET LOCAL row_security = off;
-SET LOCAL enable_seqscan = off;
-SET LOCAL jit = off;
-SET LOCAL statement_timeout = '30s';
+SET LOCAL row_security = off; SET LOCAL enable_seqscan = off; SET LOCAL statement_timeout = '30s';
 ";
 
 /// The rows of a page.

@@ -1,5 +1,7 @@
 //! What goes, what stays and why.
 
+use std::time::Duration;
+
 use postgres_protocol::escape::escape_identifier;
 
 use super::leaving::Leaving;
@@ -9,6 +11,9 @@ use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::store::relays;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
+
+/// How long a statement is retried while a table is locked.
+const LOCK_RETRIES: Duration = Duration::from_secs(60);
 
 const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots WHERE plugin = 'pgoutput' AND database = current_database()";
 
@@ -41,6 +46,8 @@ WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgoutbox')";
 pub enum DropStep {
     /// What, and its statement.
     Drop(String, String),
+    /// The same for an object whose removal locks one of the application's tables.
+    DropTrigger(String, String),
     /// A connection that holds the slot.
     End(String, String),
     /// What, and why.
@@ -48,19 +55,24 @@ pub enum DropStep {
 }
 
 impl DropStep {
-    /// With the semicolon.
+    /// Its part of the main transaction, with the semicolon.
     fn statement(&self) -> Option<String> {
         match self {
             Self::Drop(_, sql) | Self::End(_, sql) => Some(format!("{sql}; ")),
-            Self::Keep(..) => None,
+            Self::DropTrigger(..) | Self::Keep(..) => None,
         }
     }
 }
 
-/// Runs the steps in one transaction.
+/// Drops each trigger in its own transaction, and then everything else in one.
 pub async fn execute(session: &SqlSession, steps: &[DropStep]) -> Result<(), Failure> {
+    for step in steps {
+        if let DropStep::DropTrigger(what, sql) = step {
+            session.ddl(&format!("dropping {what}"), sql, LOCK_RETRIES).await?;
+        }
+    }
     let sql: String = steps.iter().filter_map(DropStep::statement).collect();
-    session.batch("dropping the relay's database objects", &format!("BEGIN; {sql}COMMIT")).await
+    session.ddl("dropping the relay's database objects", &sql, LOCK_RETRIES).await
 }
 
 /// The steps that remove a relay, or all shards of the set `set`, in the order in which they are done.
@@ -90,7 +102,7 @@ pub async fn steps(
 async fn triggers(session: &SqlSession, trigger: &WakeupTrigger) -> Result<Vec<DropStep>, Failure> {
     let step = |table: &TableName| {
         let what = format!("trigger {} on table {table}", trigger.name());
-        DropStep::Drop(what, trigger.drop_sql(table))
+        DropStep::DropTrigger(what, trigger.drop_sql(table))
     };
     Ok(trigger.tables(session).await?.iter().map(step).collect())
 }

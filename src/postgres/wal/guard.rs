@@ -107,9 +107,7 @@ impl Guard {
     async fn watch(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let renew_at = Instant::now() + renew_after(self.subscription.source.wal_sender_timeout);
         // The reader may be waiting for the next check.
-        session
-            .batch("setting `lock_timeout`", "SET lock_timeout = '500ms'; SET jit = off")
-            .await?;
+        session.batch("setting `lock_timeout`", "SET lock_timeout = '500ms'").await?;
         while Instant::now() < renew_at {
             tokio::select! {
                 failure = session.closed() => return Err(failure),

@@ -1,14 +1,15 @@
 //! What a relay needs that polls its tables: an index for each, and its own row in `pgoutbox.relay`.
 
-use super::Init;
 use super::register::Start;
+use super::{APPLICATION_NAME, Init};
 use crate::postgres::poll::WakeupTrigger;
-use crate::postgres::preflight::missing_index;
+use crate::postgres::preflight::polling::breaks_two_phase_commit;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::setup::index::IndexBuilder;
 use crate::postgres::setup::live;
 use crate::postgres::store::Stored;
-use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
+use crate::postgres::table::{Catalog, Index, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
@@ -78,23 +79,35 @@ impl Init<'_> {
             let table = TableName::from(&table);
             let verb = if there.contains(&table) { "exists" } else { "created" };
             if verb == "created" {
-                live::create_trigger(session, &trigger, &table).await?;
+                let doing = format!("creating a trigger on `{table}`");
+                session
+                    .ddl(&doing, &trigger.create_sql(&table.sql()), self.options.timeout)
+                    .await?;
             }
             self.say(verb, &format!("trigger {} on table {table}", trigger.name()))?;
         }
-        Ok(())
+        match breaks_two_phase_commit(session, &trigger, &trigger.tables(session).await?).await? {
+            Some(warning) => self.warn(&warning),
+            None => Ok(()),
+        }
     }
 
     /// Makes an index by which rows are found, unless there is one.
     pub(super) async fn index(
         &mut self,
         table: &Table,
-        wanted: Option<(String, String)>,
+        wanted: Option<Index>,
     ) -> Result<(), Failure> {
-        let session = self.context.session;
-        let missing = missing_index(session, table, wanted).await?;
-        let Some((_, create)) = missing else { return Ok(()) };
-        live::create_index(session, &create).await?;
-        self.say("created", &format!("index: {create}"))
+        let Some(index) = wanted else { return Ok(()) };
+        if table.has_index(self.context.session, &index.column).await? {
+            return Ok(());
+        }
+        let builder = IndexBuilder::connect(self.admin, APPLICATION_NAME, self.options.timeout);
+        builder.await?.build(table, &index).await?;
+        let how = if table.is_partitioned { "" } else { " CONCURRENTLY" };
+        self.say(
+            "created",
+            &format!("index: CREATE INDEX{how} ON {} {}", table.name.sql(), index.keys),
+        )
     }
 }

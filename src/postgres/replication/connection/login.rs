@@ -22,7 +22,7 @@ const DOING: &str = "log in for replication";
 
 /// Settings that change the text pgoutput sends, or hide its warnings: they override
 /// those of the role and the database.
-const PINNED: [(&str, &str); 9] = [
+const PINNED: [(&str, &str); 11] = [
     ("datestyle", "ISO"),
     ("intervalstyle", "postgres"),
     ("extra_float_digits", "1"),
@@ -31,7 +31,9 @@ const PINNED: [(&str, &str); 9] = [
     ("search_path", ""),
     ("client_min_messages", "warning"),
     ("statement_timeout", "0"),
+    ("lock_timeout", "0"),
     ("idle_session_timeout", "0"),
+    ("idle_in_transaction_session_timeout", "0"),
 ];
 
 impl Connection {

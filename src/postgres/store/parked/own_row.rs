@@ -87,7 +87,7 @@ pub fn parked_ids(rows: &Table, slot: &str) -> String {
     )
 }
 
-/// A query for the ids of the stored events that meet `condition`, as `concat(id)` prints them under `TEXT_FORMAT`.
+/// A query for the ids of the stored events that meet `condition`, as `concat(id)` prints them.
 ///
 /// The stored column value comes first, because the event's id may be formatted differently (`char(n)`, timestamps).
 fn ids(rows: &Table, condition: &str) -> String {

@@ -1,0 +1,138 @@
+//! Builds an index without blocking writers.
+//!
+//! PostgreSQL cannot index a partitioned table concurrently. So the table gets an empty index, and each partition's index is
+//! built concurrently and attached to it. An interrupted build resumes.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use crate::postgres::client::{CANCELED, LOCKED, Settings, SqlSession, connect};
+use crate::postgres::table::{Index, Table};
+use crate::primitives::failure::Failure;
+
+const DOING: &str = "creating an index";
+
+/// The table's indexes that lack a partition's index.
+const INCOMPLETE: &str = "\
+SELECT indexrelid::bigint FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
+WHERE indrelid = $1 AND NOT indisvalid AND NOT indisunique
+  AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])
+ORDER BY indexrelid DESC LIMIT 1";
+
+// A partition, at any depth, whose parent's index has no index of it. Definitions are compared from `USING` on.
+const NEXT_PARTITION: &str = "\
+WITH RECURSIVE tree (index) AS (
+    SELECT $1::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = index
+), next AS MATERIALIZED (
+    SELECT tree.index, part.oid, part.relkind
+    FROM tree
+    JOIN pg_index ON indexrelid = tree.index AND NOT indisvalid
+    JOIN pg_inherits ON inhparent = indrelid
+    JOIN pg_class AS part ON part.oid = inhrelid AND part.relkind IN ('r', 'p')
+    WHERE NOT EXISTS (SELECT FROM pg_index AS own JOIN pg_inherits AS link ON link.inhrelid = own.indexrelid
+                      WHERE own.indrelid = part.oid AND link.inhparent = tree.index)
+    ORDER BY part.oid LIMIT 1)
+SELECT next.index::regclass::text AS parent, next.oid::regclass::text AS table, next.relkind = 'p' AS is_partitioned,
+       (SELECT indexrelid::regclass::text FROM pg_index
+        WHERE indrelid = next.oid AND (indisvalid OR next.relkind = 'p') AND NOT indisunique
+          AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = indexrelid)
+          AND substring(pg_get_indexdef(indexrelid) FROM $2) = method LIMIT 1) AS unattached
+FROM next, substring(pg_get_indexdef(next.index) FROM $2) AS method";
+
+/// Matches an index definition, and captures what follows the table's name, which may be quoted.
+const METHOD: &str =
+    r#"^CREATE INDEX (?:"[^"]*"|[^" ])+ ON (?:ONLY )?(?:"[^"]*"|[^" ])+ (USING .*)$"#;
+
+/// All texts are SQL.
+#[derive(Deserialize)]
+struct Partition {
+    /// The index of its parent.
+    parent: String,
+    table: String,
+    is_partitioned: bool,
+    /// A matching index that is not attached yet.
+    unattached: Option<String>,
+}
+
+#[derive(Debug)]
+pub struct IndexBuilder {
+    session: SqlSession,
+    is_pooled: bool,
+    /// How long a statement that needs a lock is retried.
+    timeout: Duration,
+}
+
+impl IndexBuilder {
+    /// A concurrent build cannot override timeouts per transaction, so it uses a direct session if there is one.
+    pub async fn connect(
+        settings: &Settings,
+        application_name: &str,
+        timeout: Duration,
+    ) -> Result<Self, Failure> {
+        let direct = Settings { may_be_pooled: false, ..settings.clone() };
+        let (session, is_pooled) = match connect(&direct, application_name).await {
+            Err(_) if settings.may_be_pooled => (connect(settings, application_name).await?, true),
+            session => (session?, false),
+        };
+        if !is_pooled {
+            session.batch(DOING, "SET statement_timeout = 0; SET lock_timeout = 0").await?;
+        }
+        Ok(Self { session, is_pooled, timeout })
+    }
+
+    pub async fn build(&self, table: &Table, index: &Index) -> Result<(), Failure> {
+        if !table.is_partitioned {
+            return self.create(&table.name.sql(), index, false).await;
+        }
+        if self.incomplete(table, index).await?.is_none() {
+            self.create(&table.name.sql(), index, true).await?;
+        }
+        // Without partitions, it is complete.
+        let Some(root) = self.incomplete(table, index).await? else { return Ok(()) };
+        let mut indexed = None;
+        while let Some(Partition { parent, table, is_partitioned, unattached }) =
+            self.session.read(DOING, NEXT_PARTITION, &[&root, &METHOD]).await?.pop()
+        {
+            if let Some(own) = unattached {
+                let attach = format!("ALTER INDEX {parent} ATTACH PARTITION {own}");
+                self.session.ddl(DOING, &attach, self.timeout).await?;
+            } else if indexed.replace(table.clone()).as_ref() != Some(&table) {
+                self.create(&table, index, is_partitioned).await?;
+            } else {
+                let message = format!("{DOING}: the incomplete index {parent} has other columns");
+                let fix = format!("complete it, or `DROP INDEX {parent}`; then `pgoutbox init`");
+                return Err(Failure::fixable(message).fix(fix));
+            }
+        }
+        Ok(())
+    }
+
+    async fn incomplete(&self, table: &Table, index: &Index) -> Result<Option<i64>, Failure> {
+        let row = self.session.query_opt(DOING, INCOMPLETE, &[&table.oid, &index.column]).await?;
+        Ok(row.map(|row| row.get(0)))
+    }
+
+    async fn create(
+        &self,
+        table: &str,
+        index: &Index,
+        is_partitioned: bool,
+    ) -> Result<(), Failure> {
+        let definition = format!("{table} {}", index.keys);
+        if is_partitioned {
+            let create = format!("CREATE INDEX ON ONLY {definition}");
+            return self.session.ddl(DOING, &create, self.timeout).await;
+        }
+        let create = format!("CREATE INDEX CONCURRENTLY ON {definition}");
+        self.session.outside_transaction(DOING, &create).await.map_err(|failure| {
+            match failure.peer_code() {
+                Some(CANCELED | LOCKED) if self.is_pooled => failure.fix(
+                    "the role's timeouts apply behind a pooler; connect directly with `pgoutbox init --url ADMIN`, \
+                     then run `pgoutbox check`, which reports any invalid index",
+                ),
+                _ => failure,
+            }
+        })
+    }
+}
