@@ -13,6 +13,7 @@ mod marks;
 mod ledger;
 mod feed;
 mod places;
+mod locations;
 mod probe;
 mod wakeup;
 mod poller;

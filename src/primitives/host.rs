@@ -1,10 +1,7 @@
 //! The machine that the process runs on.
 
-use std::{env, fs};
-
-/// The host name, which in Kubernetes is the pod's name.
+/// The host name, which in Kubernetes is the pod's name. It does not come from `/proc/sys`, which systemd can hide.
 pub fn name() -> String {
-    let names = [fs::read_to_string("/proc/sys/kernel/hostname").ok(), env::var("HOSTNAME").ok()];
-    let mut names = names.iter().flatten().map(|name| name.trim());
-    names.find(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
+    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    if name.is_empty() { "localhost".to_owned() } else { name }
 }

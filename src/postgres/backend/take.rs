@@ -9,7 +9,7 @@ use tracing::{error, info, warn};
 
 use super::Postgres;
 use crate::config::{SourceConfig, SourceMode};
-use crate::postgres::client::{SqlSession, functions, is_lasting};
+use crate::postgres::client::{LOCKED, SqlSession, functions, is_lasting};
 use crate::postgres::replication::Identity;
 use crate::postgres::store::lease::{self, LEASE};
 use crate::postgres::store::state::{Action, Source};
@@ -73,6 +73,12 @@ impl Postgres {
         report(context, &view);
         let lease = if walsender.is_some() { Duration::ZERO } else { LEASE };
         let mut owner = Owner::take(edit, view.state, &view.catalog, lease).await?;
+        if walsender.is_none() {
+            owner.renew_in_background(
+                &self.settings,
+                format!("pgoutbox:{} lease", context.config.name),
+            );
+        }
         owner.holder.streams = action == Action::Stream;
         let (epoch, incarnation) = (owner.holder.epoch, &owner.holder.incarnation);
         if self.overlap.session.replace((epoch, incarnation.clone()))
@@ -161,7 +167,7 @@ async fn release_copies(
         let condition = format!("{} AND {will_be_read} AND {is_unsent}", state.pending(table));
         match owner.holder.release_copies(session, table, &condition, repeated_from).await {
             // The copies stay, and the read omits their rows.
-            Err(failure) if is_lasting(&failure) => {
+            Err(failure) if is_lasting(&failure) || failure.peer_code() == Some(LOCKED) => {
                 warn!(table = %table.name, %failure, "cannot compare parked events with their table");
             }
             released => released?,

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
 use tracing::info;
 
+use super::locations::{RowLocations, SortedRows};
 use super::poller::{Poller, SHORTEST};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::rows::block_count;
 use crate::postgres::store::state::{BackfillCursor, Phase, Selection, Source, State, Target};
 use crate::postgres::survey::{Goal, Outcome};
-use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select};
+use crate::postgres::table::page::{PageLimits, RowPage};
 use crate::postgres::table::{Incarnation, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
@@ -103,16 +105,17 @@ impl Poller {
             .clone()
             .filter(|cursor| cursor.oid == oid)
         {
-            Some(cursor) => scan.page(cursor).await?,
+            Some(cursor) => scan.page(cursor, &mut self.locations).await?,
             None => {
                 info!(table = %table.name, reason = state.pin_of(oid).map(|pin| &*pin.reason), "backfill started");
-                scan.first_page().await?
+                scan.first_page(&mut self.locations).await?
             }
         };
         self.feed.dispatch(session, table, page.rows, self.stored.entry(oid).or_default()).await?;
         if next.is_none() {
             info!(table = %table.name, "the backfill has read all rows");
-            self.pause = SHORTEST;
+            (self.pause, self.locations) = (SHORTEST, RowLocations::default());
+            self.audit_at = Some(Instant::now());
         }
         if let Some(rest) = self.after_unordered(table, &target, next.as_ref()) {
             self.stored.remove(&oid);
@@ -157,9 +160,9 @@ type Scanned = Result<(RowPage, Option<BackfillCursor>), Failure>;
 
 impl Scan<'_> {
     /// Rows without an order value are sorted by their timestamp if they fit into one page.
-    async fn first_page(&self) -> Scanned {
+    async fn first_page(&self, locations: &mut RowLocations) -> Scanned {
         if !self.target.has_unordered {
-            return self.page(self.start_of(Phase::Ordered)).await;
+            return self.page(self.start_of(Phase::Ordered), locations).await;
         }
         if let Some(created_at) = self.table.created_at_sql() {
             let place =
@@ -172,61 +175,58 @@ impl Scan<'_> {
                 self.limits.rows,
                 self.state.unsent(self.table)
             );
-            let page = self.read(&place, &few, "NULL").await?;
-            if !page.rows.is_empty() && page.continues_after(self.limits).is_none() {
+            let (page, rest) = self.rows(place, &few).by_scan(None).await?;
+            if !page.rows.is_empty() && rest.is_none() {
                 return Ok((page, Some(self.start_of(Phase::Ordered))));
             }
         }
-        self.page(self.start_of(Phase::Stable)).await
+        self.page(self.start_of(Phase::Stable), locations).await
     }
 
-    async fn page(&self, cursor: BackfillCursor) -> Scanned {
+    async fn page(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> Scanned {
         match cursor.phase {
-            Phase::Stable | Phase::Recent => self.unordered(cursor).await,
-            Phase::Ordered => self.ordered(cursor).await,
+            Phase::Stable | Phase::Recent => self.unordered(cursor, locations).await,
+            Phase::Ordered => self.ordered(cursor, locations).await,
         }
     }
 
-    async fn ordered(&self, cursor: BackfillCursor) -> Scanned {
+    async fn ordered(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> Scanned {
         let Some((first, last)) = &self.target.range else {
             return Ok((RowPage::default(), None));
         };
         let last = if sabotage::active(Fault::UnboundedBackfill) { i64::MAX } else { *last };
         let order = Phase::Ordered.key(self.table, self.target);
         // An explicit value or a cached sequence can put a late row below the range; the source delivers it.
-        let first = cursor.after.map_or(i128::from(*first), |after| after + 1);
-        let page =
-            self.read(&order, &format!("{order} BETWEEN {first} AND {last}"), "NULL").await?;
-        let next = page
-            .continues_after(self.limits)
-            .map(|after| BackfillCursor { after: Some(after), ..cursor });
-        Ok((page, next))
+        let rows = self.rows(order.clone(), &format!("{order} BETWEEN {first} AND {last}"));
+        let (page, after) = rows.by_order_column(cursor.after, locations).await?;
+        Ok((page, after.map(|_| BackfillCursor { after, ..cursor })))
     }
 
-    async fn unordered(&self, cursor: BackfillCursor) -> Scanned {
+    async fn unordered(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> Scanned {
         let (phase, after) = (cursor.phase, cursor.after.unwrap_or(0));
         let (key, end) = (phase.key(self.table, self.target), (after >> 16) + BLOCKS);
-        let range = match phase {
-            Phase::Stable => {
-                format!("ctid > '({},{})' AND ctid < '({end},0)'", after >> 16, after & 0xffff)
-            }
-            _ => format!("{key} > {after}"),
-        };
+        let mut condition = phase.rows(self.table, self.target);
+        if phase == Phase::Stable {
+            let (block, offset) = (after >> 16, after & 0xffff);
+            condition += &format!(" AND ctid > '({block},{offset})' AND ctid < '({end},0)'");
+        }
         let extra = format!(
             "concat(({}), ' ', (SELECT sum(pg_relation_filenode(member::oid)::bigint - member) FROM unnest(ARRAY{:?}::bigint[]) AS member))",
             block_count(&self.table.name),
             self.table.members
         );
-        let page = self
-            .read(&key, &format!("{} AND {range}", phase.rows(self.table, self.target)), &extra)
-            .await?;
+        let rows = SortedRows { extra, ..self.rows(key, &condition) };
+        let (page, rest) = match phase {
+            Phase::Stable => rows.by_scan(None).await?,
+            _ => rows.by_version(cursor.after, locations).await?,
+        };
         let (blocks, files) = page.extra.split_once(' ').unwrap_or_default();
         if cursor.after.is_some() && cursor.files != files {
             return Ok((RowPage::default(), Some(self.start_of(phase))));
         }
         let has_blocks =
             phase == Phase::Stable && blocks.parse().is_ok_and(|blocks: i128| end < blocks);
-        let next = match page.continues_after(self.limits).or(has_blocks.then_some(end << 16)) {
+        let next = match rest.or(has_blocks.then_some(end << 16)) {
             after @ Some(_) => BackfillCursor { after, files: files.to_owned(), ..cursor },
             None if phase == Phase::Stable => self.start_of(Phase::Recent),
             None => self.start_of(Phase::Ordered),
@@ -234,8 +234,9 @@ impl Scan<'_> {
         Ok((page, Some(next)))
     }
 
-    async fn read(&self, place: &str, condition: &str, extra: &str) -> Result<RowPage, Failure> {
-        let Self { state, table, target, .. } = self;
+    /// The unsent rows that meet `condition`.
+    fn rows(&self, key: String, condition: &str) -> SortedRows<'_> {
+        let Self { session, incarnation, state, table, target, limits } = *self;
         // The next round reads the rows that were committed after the target's snapshot.
         let is_polled =
             match table.transaction_columns().filter(|_| state.checkpoint.source == Source::Tables)
@@ -247,18 +248,19 @@ impl Scan<'_> {
                 ),
                 None => "false".to_owned(),
             };
-        let rows = format!(
-            "{} WHERE {condition} AND {} AND ({is_polled}) IS NOT TRUE ORDER BY 1 FETCH FIRST {} ROWS WITH TIES",
-            select(table, place, state.mark(table).map(|_| table.identity()).as_deref()),
-            state.unsent(table),
-            self.limits.rows
-        );
-        let query = PageQuery {
-            extra: extra.to_owned(),
-            statement_timeout: "10min",
-            ..PageQuery::new(rows)
-        };
-        query.read(self.session, table, Some(self.incarnation), self.limits).await
+        SortedRows {
+            session,
+            incarnation,
+            table,
+            limits,
+            key,
+            condition: format!(
+                "{condition} AND {} AND ({is_polled}) IS NOT TRUE",
+                state.unsent(table)
+            ),
+            identity: state.mark(table).map(|_| table.identity()),
+            extra: "NULL".to_owned(),
+        }
     }
 
     fn start_of(&self, phase: Phase) -> BackfillCursor {

@@ -33,7 +33,6 @@ pub(super) struct Feed {
 
 impl Feed {
     pub(super) async fn tend(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        self.health.lock().turns += 1;
         self.ledger.confirm(*self.confirmed.borrow_and_update());
         self.ledger.tend(session).await
     }

@@ -11,6 +11,7 @@ use tracing::{debug, warn};
 
 use super::Polling;
 use super::feed::{Feed, TURN};
+use super::locations::RowLocations;
 use super::new_slot::NewSlot;
 use super::round::Round;
 use super::tables::Suspension;
@@ -53,6 +54,7 @@ pub(super) struct Poller {
     with_stored: Option<HashSet<TableName>>,
     /// Per table, the stored events that the current read must omit.
     pub(super) stored: HashMap<u32, Digests>,
+    pub(super) locations: RowLocations,
     pub(super) new_slot: NewSlot,
     pub(super) pause: Duration,
     pub(super) wakeup: Wakeup,
@@ -78,6 +80,7 @@ impl Poller {
             audit_at: Some(Instant::now()),
             with_stored: None,
             stored: HashMap::new(),
+            locations: RowLocations::default(),
             new_slot: NewSlot::default(),
             pause: SHORTEST,
             wakeup,
@@ -86,10 +89,19 @@ impl Poller {
 
     pub(super) async fn run(mut self, session: SqlSession) -> Result<(), Failure> {
         let (mut session, mut confirmed) = (Some(session), self.feed.confirmed.clone());
+        let health = Arc::clone(&self.feed.health);
+        // Every statement has its own deadline, so a long read is no reason to fail the liveness probe.
+        let heartbeat = async {
+            loop {
+                health.lock().turns += 1;
+                sleep(TURN).await;
+            }
+        };
         let worked = tokio::select! {
             biased;
             _ = async { confirmed.wait_for(|_| false).await.map(drop) } => Ok(()),
             failure = self.work(&mut session) => Err(failure),
+            () = heartbeat => Ok(()),
         };
         // A failing poller also stores what is settled, so that the next attempt does not send it again.
         let closed = timeout(CLOSING, self.close(session, worked.is_err())).await;

@@ -6,11 +6,21 @@
 
 use std::time::Duration;
 
-use crate::postgres::client::SqlSession;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+
+use super::parked::ParkingHolder;
+use super::process::{NUMBERS, ThisProcess};
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
 /// For how long it is valid after a renewal: a process that is gone without a word is waited for so long.
 pub const LEASE: Duration = Duration::from_secs(15);
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The other process that holds the lease of the relay `name`. One that has ended on this machine does not count.
 pub async fn other_holder(session: &SqlSession, name: &str) -> Result<Option<String>, Failure> {
@@ -20,66 +30,56 @@ pub async fn other_holder(session: &SqlSession, name: &str) -> Result<Option<Str
     let holder = row
         .as_ref()
         .map(|row| row.get::<_, &str>(0))
-        .filter(|it| *it != me.0 && !me.knows_ended(it));
+        .filter(|it| *it != me.name && !me.knows_ended(it));
     Ok(holder.and_then(|it| it.split(NUMBERS).next()).map(str::to_owned))
 }
 
-/// Stands between what people read and what tells one process from another.
-const NUMBERS: &str = ", process ";
+/// Renews a lease while its holder's own session is busy with a long statement. Dropping it ends the task.
+#[derive(Debug)]
+pub struct LeaseRenewal {
+    renewed_at: watch::Sender<Instant>,
+    _task: JoinSet<()>,
+}
 
-/// This process, as no other is called: `pid 7 on web-1, process BOOT/NAMESPACE/7/STARTED`.
-#[derive(Clone, Debug)]
-pub(super) struct ThisProcess(pub(super) String);
-
-impl ThisProcess {
-    pub(super) fn new() -> Self {
-        let pid = std::process::id();
-        let host = read("/proc/sys/kernel/hostname");
-        Self(format!("pid {pid} on {host}{NUMBERS}{}{pid}/{}", place(), started(pid)))
+impl LeaseRenewal {
+    pub(super) fn start(
+        settings: Settings,
+        application_name: String,
+        holder: &ParkingHolder,
+    ) -> Self {
+        let (renewed_at, mut task) = (watch::Sender::new(Instant::now()), JoinSet::new());
+        let sql = format!(
+            "SET LOCAL synchronous_commit = local;
+             UPDATE pgoutbox.relay SET held_until = clock_timestamp() + interval '{} seconds'
+             WHERE slot = {} AND epoch = {} AND held_by IS NOT NULL AND {}",
+            LEASE.as_secs(),
+            literal(&holder.slot),
+            holder.epoch,
+            holder.incarnation.condition()
+        );
+        let last = renewed_at.clone();
+        task.spawn(async move {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                let now = Instant::now();
+                if now < *last.borrow() + LEASE / 2 {
+                    continue;
+                }
+                let renew = async {
+                    let session = connect(&settings, &application_name).await?;
+                    session.batch("renewing the polling lease", &sql).await
+                };
+                match renew.await {
+                    Ok(()) => drop(last.send_replace(now)),
+                    Err(failure) => debug!(%failure, "cannot renew the polling lease"),
+                }
+            }
+        });
+        Self { renewed_at, _task: task }
     }
 
-    /// Whether `other` was a process of this very system and is no more.
-    fn knows_ended(&self, other: &str) -> bool {
-        let Some((_, numbers)) = other.split_once(NUMBERS) else { return false };
-        let Some(process) = numbers.strip_prefix(&place()) else { return false };
-        let Some((pid, start)) = process.split_once('/') else { return false };
-        other != self.0 && pid.parse().is_ok_and(|pid| started(pid) != start)
-    }
-}
-
-/// The machine since its start, and what numbers processes on it.
-fn place() -> String {
-    let namespace = std::fs::read_link("/proc/self/ns/pid").unwrap_or_default();
-    format!("{}/{}/", read("/proc/sys/kernel/random/boot_id"), namespace.display())
-}
-
-/// When a process was started, in the kernel's own measure; empty if there is none, or only its remains.
-fn started(pid: u32) -> String {
-    let stat = read(&format!("/proc/{pid}/stat"));
-    // The program's name may hold anything; what follows it are single fields.
-    let fields = stat.rsplit_once(") ").map(|(_, fields)| fields.split(' '));
-    let field = fields.filter(|fields| fields.clone().next() != Some("Z"));
-    field.and_then(|mut fields| fields.nth(19)).unwrap_or_default().to_owned()
-}
-
-fn read(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_process_of_this_system_is_known_to_have_ended() {
-        let me = ThisProcess::new();
-        let pid = std::process::id();
-        assert!(!me.knows_ended(&me.0), "{me:?}");
-        let (_, start) = me.0.rsplit_once('/').unwrap();
-        let other = |start: &str| format!("pid {pid} on x{NUMBERS}{}{pid}/{start}", place());
-        assert!(!me.knows_ended(&other(start)));
-        assert!(me.knows_ended(&other("1")));
-        assert!(!me.knows_ended(&format!("pid 1 on x{NUMBERS}elsewhere/1/1")));
-        assert!(!me.knows_ended(""));
+    /// The holder has renewed the lease with a write that began `at`.
+    pub(super) fn renewed(&self, at: Instant) {
+        self.renewed_at.send_replace(at);
     }
 }

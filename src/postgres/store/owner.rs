@@ -3,11 +3,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+use super::lease::LeaseRenewal;
 use super::parked::{OTHER_HOLDER, ParkingHolder};
 use super::state::State;
 use super::write::{Save, WRITING};
 use super::{Edit, Stored};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::table::{Catalog, PgSnapshot, RESTARTED};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
@@ -24,6 +27,7 @@ pub struct Owner {
     /// The transaction that wrote `state`.
     writer: i64,
     transactions: VecDeque<u64>,
+    renewal: Option<LeaseRenewal>,
 }
 
 impl Owner {
@@ -36,7 +40,13 @@ impl Owner {
     ) -> Result<Self, Failure> {
         let holder = edit.take(&mut state, catalog).await?;
         let writer = edit.commit_with_lease(&state, lease).await?;
-        Ok(Self { holder, lease, state, writer, transactions: [writer.unsigned_abs()].into() })
+        let transactions = [writer.unsigned_abs()].into();
+        Ok(Self { holder, lease, state, writer, transactions, renewal: None })
+    }
+
+    /// Keeps the lease from expiring between writes, for as long as the owner exists.
+    pub fn renew_in_background(&mut self, settings: &Settings, application_name: String) {
+        self.renewal = Some(LeaseRenewal::start(settings.clone(), application_name, &self.holder));
     }
 
     /// The state as it was last written.
@@ -64,8 +74,10 @@ impl Owner {
                 has_new_registry,
                 lease: Some(self.lease),
             };
+            let began = Instant::now();
             match save.run(session, &state).await? {
                 Some(writer) => {
+                    self.renewal.iter().for_each(|renewal| renewal.renewed(began));
                     (self.state, self.writer) = (state, writer);
                     self.remember(writer);
                     return Ok(());

@@ -6,9 +6,9 @@ use serde::Serialize;
 use tokio_postgres::types::ToSql;
 
 use super::format::NEWEST;
-use super::lease::ThisProcess;
 use super::mirror::{mirrored_fingerprints, mirrored_polling, mirrored_snapshot};
 use super::parked::{self, ParkingHolder};
+use super::process::ThisProcess;
 use super::state::{Checkpoint, State};
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::{Catalog, Incarnation, PgSnapshot};
@@ -93,7 +93,7 @@ impl Save<'_> {
             &state.checkpoint.at,
             &fingerprints,
             &mirrored_polling(state),
-            &(lease > 0).then(|| ThisProcess::new().0),
+            &(lease > 0).then(|| ThisProcess::new().name),
             &lease,
         ];
         let sql = SAVE.replace("$incarnation$", self.incarnation.condition());

@@ -1,0 +1,190 @@
+//! Reads a backfill's rows in order without scanning the table for every page.
+//!
+//! One scan finds the sort keys and locations (`ctid`) of many rows, and pages are then read by location. An update, a delete
+//! or a rewrite invalidates locations, so a page that differs from the list is read again by a scan.
+
+use std::collections::VecDeque;
+
+use crate::postgres::client::SqlSession;
+use crate::postgres::table::page::{CHANGED, LONG_READ, PageLimits, PageQuery, RowPage, select};
+use crate::postgres::table::{Incarnation, Table};
+use crate::primitives::failure::Failure;
+
+/// Rows per scan; their list takes 16 MiB.
+const MOST: usize = 500_000;
+
+const HAS_BTREE: &str = "\
+SELECT FROM pg_index JOIN pg_class AS index ON index.oid = indexrelid JOIN pg_am ON pg_am.oid = index.relam
+WHERE indrelid = $1 AND indkey[0] = $2 AND indisvalid AND indpred IS NULL AND amname = 'btree' LIMIT 1";
+
+/// The rows that meet `condition`, ordered by `key`. All texts are SQL.
+pub(super) struct SortedRows<'a> {
+    pub(super) session: &'a SqlSession,
+    pub(super) incarnation: &'a Incarnation,
+    pub(super) table: &'a Table,
+    pub(super) limits: PageLimits,
+    pub(super) key: String,
+    pub(super) condition: String,
+    /// See [`select`].
+    pub(super) identity: Option<String>,
+    /// See [`PageQuery::extra`].
+    pub(super) extra: String,
+}
+
+/// The rows that come next.
+#[derive(Debug, Default)]
+pub(super) struct RowLocations {
+    /// The table, key and condition that they belong to.
+    query: (u32, String, String),
+    rows: VecDeque<Location>,
+    /// The scan found no others.
+    is_all: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Location {
+    key: i128,
+    block: u32,
+    offset: u16,
+}
+
+/// A page, and its last key if more may follow.
+pub(super) type SortedPage = (RowPage, Option<i128>);
+
+impl SortedRows<'_> {
+    /// The next page by the order column, through its index if there is one.
+    pub(super) async fn by_order_column(
+        &self,
+        after: Option<i128>,
+        known: &mut RowLocations,
+    ) -> Result<SortedPage, Failure> {
+        let column = i32::from(self.table.order_number().unwrap_or_default());
+        let doing = "checking for an index";
+        match self.session.query_opt(doing, HAS_BTREE, &[&self.table.oid, &column]).await? {
+            Some(_) => self.by_scan(after).await,
+            None => self.by_location(after, known).await,
+        }
+    }
+
+    /// The next page by row version. An update moves a row to the end, so the last page needs a current list.
+    pub(super) async fn by_version(
+        &self,
+        after: Option<i128>,
+        known: &mut RowLocations,
+    ) -> Result<SortedPage, Failure> {
+        let is_current = !known.continues(self, after);
+        let (page, rest) = self.by_location(after, known).await?;
+        let last = page.rows.last().map(|row| row.place).filter(|_| !is_current);
+        Ok((page, rest.or(last)))
+    }
+
+    /// The next page by a statement that finds its rows itself.
+    pub(super) async fn by_scan(&self, after: Option<i128>) -> Result<SortedPage, Failure> {
+        let page = self.read(&self.remaining(after)).await?;
+        let rest = page.continues_after(self.limits);
+        Ok((page, rest))
+    }
+
+    async fn by_location(
+        &self,
+        after: Option<i128>,
+        known: &mut RowLocations,
+    ) -> Result<SortedPage, Failure> {
+        if !known.continues(self, after) {
+            *known = RowLocations::default();
+            *known = self.locate(after).await?;
+        }
+        let last = known.rows.iter().take(self.limits.rows).next_back().map(|row| row.key);
+        let expected = known.rows.range(..known.rows.partition_point(|row| Some(row.key) <= last));
+        let tids: Vec<_> =
+            expected.clone().map(|row| format!("\"({},{})\"", row.block, row.offset)).collect();
+        // `IS TRUE` keeps the planner from using an index in place of the locations.
+        let page = self
+            .read(&format!(
+                "ctid = ANY ('{{{}}}') AND ({} AND {} <= {}) IS TRUE",
+                tids.join(","),
+                self.remaining(after),
+                self.key,
+                last.unwrap_or_default()
+            ))
+            .await?;
+        let is_intact = page.found == tids.len()
+            && expected.zip(&page.rows).all(|(known, read)| known.key == read.place);
+        if !is_intact {
+            if page.found <= tids.len() / 2 {
+                *known = RowLocations::default();
+            }
+            return self.by_scan(after).await;
+        }
+        let is_last = known.is_all && tids.len() == known.rows.len();
+        let rest = page.cut_at().or(last.filter(|_| !is_last));
+        Ok((page, rest))
+    }
+
+    async fn locate(&self, after: Option<i128>) -> Result<RowLocations, Failure> {
+        let Self { session, incarnation, table, key, .. } = self;
+        let sql = format!(
+            "{LONG_READ}SELECT {key}, ctid FROM {} WHERE {} ORDER BY 1 FETCH FIRST {MOST} ROWS WITH TIES;
+             SELECT {}, {}",
+            table.name.sql(),
+            self.remaining(after),
+            incarnation.condition(),
+            table.is_same()
+        );
+        let (mut rows, mut checks) = (VecDeque::new(), Vec::new());
+        let doing = format!("finding the rows to backfill in `{}`", table.name);
+        session
+            .each_text(&doing, &sql, |row| {
+                match Location::parse(row.get(0), row.get(1)) {
+                    Some(location) => rows.push_back(location),
+                    None => checks.push([0, 1].map(|column| row.get(column) == Some("t"))),
+                }
+                Ok(())
+            })
+            .await?;
+        Incarnation::check(checks.last().is_some_and(|[is_here, _]| *is_here))?;
+        if checks != [[true, true]] {
+            return Err(Failure::transient(format!("{doing}: the table has changed")).code(CHANGED));
+        }
+        Ok(RowLocations { query: self.query(), is_all: rows.len() < MOST, rows })
+    }
+
+    async fn read(&self, condition: &str) -> Result<RowPage, Failure> {
+        let rows = format!(
+            "{} WHERE {condition} ORDER BY 1 FETCH FIRST {} ROWS WITH TIES",
+            select(self.table, &self.key, self.identity.as_deref()),
+            self.limits.rows
+        );
+        let (extra, statement_timeout) = (self.extra.clone(), "10min");
+        let query = PageQuery { extra, statement_timeout, ..PageQuery::new(rows) };
+        query.read(self.session, self.table, Some(self.incarnation), self.limits).await
+    }
+
+    fn remaining(&self, after: Option<i128>) -> String {
+        let Self { key, condition, .. } = self;
+        after.map_or(condition.clone(), |after| format!("{condition} AND {key} > {after}"))
+    }
+
+    fn query(&self) -> (u32, String, String) {
+        (self.table.oid, self.key.clone(), self.condition.clone())
+    }
+}
+
+impl RowLocations {
+    /// Drops the rows up to `after`, and returns whether the list has the next ones.
+    fn continues(&mut self, rows: &SortedRows<'_>, after: Option<i128>) -> bool {
+        self.rows.drain(..self.rows.partition_point(|row| Some(row.key) <= after));
+        after.is_some() && !self.rows.is_empty() && self.query == rows.query()
+    }
+}
+
+impl Location {
+    fn parse(key: Option<&str>, ctid: Option<&str>) -> Option<Self> {
+        let (block, offset) = ctid?.trim_matches(['(', ')']).split_once(',')?;
+        Some(Self {
+            key: key?.parse().ok()?,
+            block: block.parse().ok()?,
+            offset: offset.parse().ok()?,
+        })
+    }
+}
