@@ -176,7 +176,9 @@ impl Request {
                 if is_later && state.checkpoint.source == Source::Slot { &stored } else { from };
             // A polling relay then marks what this covers.
             state.edit(oid, |entry| (entry.progress, entry.mark) = (from.clone(), None));
-            state.edit_pin(oid, |pin| (pin.selections, pin.error) = (Vec::new(), None));
+            state.edit_pin(oid, |pin| {
+                (pin.selections, pin.inherited, pin.error) = (Vec::new(), Vec::new(), None);
+            });
         }
         // A backfill under way continues from its cursor.
         state.edit_pin(oid, |pin| {

@@ -19,6 +19,7 @@ mod wakeup;
 mod poller;
 mod tables;
 mod round;
+mod audit;
 mod reading;
 mod backfill;
 mod new_slot;

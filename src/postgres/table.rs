@@ -6,7 +6,10 @@ mod statements;
 mod index;
 mod column;
 mod mark;
+mod rewrite;
+mod baseline;
 mod progress;
+mod sequence;
 mod shard_key;
 mod catalog;
 pub mod page;
@@ -17,6 +20,7 @@ use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
 
+pub use self::baseline::Baseline;
 pub use self::catalog::Catalog;
 pub use self::chosen::{ChosenRow, read_chosen, until_seen};
 use self::column::TableColumn;
@@ -25,6 +29,8 @@ pub use self::incarnation::{Incarnation, RESTARTED};
 pub use self::index::Index;
 pub use self::mark::Mark;
 pub use self::progress::Progress;
+pub use self::rewrite::precedes_rewrite;
+pub use self::sequence::UnorderedSequence;
 pub use self::shard_key::ShardKey;
 pub use self::snapshot::PgSnapshot;
 pub use self::statements::mark_grant_sql;
@@ -47,6 +53,8 @@ pub struct Table {
     pub id: String,
     /// The identity or serial column.
     pub order: Option<String>,
+    /// Its sequence, if that may not follow the order of the inserts.
+    pub unordered_sequence: Option<UnorderedSequence>,
     /// The `xid8` column that defaults to the writer's transaction.
     pub xid: Option<String>,
     /// The columns of the primary key, or else of a unique index.

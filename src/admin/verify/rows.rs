@@ -92,8 +92,8 @@ impl RelayNotes {
         let of_shard = |View { stored, state, .. }: &View| {
             let origin = stored.row.published_from.as_ref().filter(|_| stored.is_trusted);
             let origin = origin.map(|it| Progress {
-                snapshot: it.clone(),
                 horizon: if table.xid.is_some() { it.xmin() } else { it.xmax },
+                ..Progress::polled(it.clone())
             });
             let earlier =
                 origin.map_or("false".to_owned(), |it| format!("NOT {}", it.unpublished(table)));

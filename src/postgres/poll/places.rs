@@ -47,7 +47,7 @@ impl<'a> NewRows<'a> {
             xid,
             order,
             ranges,
-            filter: format!("{} AND {}", from.is_recent(), state.selected(table)),
+            filter: format!("{} AND {}", from.is_new(table), state.selected(table)),
         })
     }
 

@@ -50,6 +50,8 @@ pub(super) struct Poller {
     pub(super) has_polled: bool,
     /// When to look for rows that polling cannot find; `None` until some transaction has ended.
     pub(super) audit_at: Option<Instant>,
+    /// The server's next transaction at the session's first audit.
+    pub(super) first_xmax: Option<u64>,
     /// The tables that had stored events when the session began; `None` before that is known.
     with_stored: Option<HashSet<TableName>>,
     /// Per table, the stored events that the current read must omit.
@@ -78,6 +80,7 @@ impl Poller {
             suspended: HashMap::new(),
             has_polled: false,
             audit_at: Some(Instant::now()),
+            first_xmax: None,
             with_stored: None,
             stored: HashMap::new(),
             locations: RowLocations::default(),

@@ -2,9 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::Instant;
 
 use super::places::NewRows;
 use super::poller::{Poller, SHORTEST};
@@ -17,8 +14,6 @@ use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, sele
 use crate::postgres::table::{Incarnation, PgSnapshot, Progress, Table};
 use crate::primitives::failure::Failure;
 
-/// Between two searches for rows that polling cannot find, plus 20 ms per table.
-const AUDIT: Duration = Duration::from_secs(10);
 /// A table is not read while this many of its settled rows wait for their mark.
 const MOST_UNMARKED: usize = 50_000;
 
@@ -102,43 +97,8 @@ impl Poller {
         Ok(tables.keys().copied().filter(|oid| found.get(oid) != Some(&false)).collect())
     }
 
-    /// Schedules a backfill for rows whose `xid` is NULL or comes from a server that was further ahead.
-    async fn audit(&mut self, session: &SqlSession, is_active: bool) -> Result<(), Failure> {
-        let began = Instant::now();
-        let next = began + AUDIT + Duration::from_millis(20 * self.catalog.tables.len() as u64);
-        self.audit_at = self.audit_at.or(is_active.then_some(next));
-        if self.audit_at.is_none_or(|at| began < at) {
-            return Ok(());
-        }
-        let (now, state) = (Progress::now(session).await?, &self.feed.ledger.state);
-        let condition = |table: &Table| {
-            state.entry(table.oid).filter(|entry| entry.pin.is_none() && entry.mark.is_none())?;
-            let (xid, _) = table.transaction_columns()?;
-            // A backfill could not publish more recent rows yet, and would be repeated.
-            Some(format!(
-                "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
-                now.snapshot.xmax,
-                state.unsent(table),
-                now.is_recent()
-            ))
-        };
-        let probed: Vec<_> = self
-            .catalog
-            .tables
-            .values()
-            .filter_map(|table| Some((&**table, condition(table)?)))
-            .collect();
-        for (oid, _) in probe(session, &probed).await?.into_iter().filter(|(_, has_rows)| *has_rows)
-        {
-            self.pin(oid, Repair::Backfill, "it has rows with a NULL or foreign transaction ID");
-        }
-        // A slow search is repeated less often.
-        self.audit_at = is_active.then(|| next + began.elapsed() * 100);
-        Ok(())
-    }
-
     fn end(&mut self, Round { to, at, has_events, .. }: Round) {
-        let progress = Progress { snapshot: to, horizon: 0 };
+        let progress = Progress::polled(to);
         // A resumed round has skipped tables.
         let is_whole = at.is_some();
         let advance = move |state: &mut State| {
@@ -212,7 +172,7 @@ impl Poller {
                     // A status column proves nothing about the snapshot.
                     let snapshot =
                         if mark.is_some() { PgSnapshot::default() } else { cursor.to.clone() };
-                    state.rejoin(oid, &Progress { snapshot, horizon: 0 });
+                    state.rejoin(oid, &Progress::polled(snapshot));
                 }
                 state.checkpoint.round = Some(cursor.clone());
             });

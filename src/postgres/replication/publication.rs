@@ -6,9 +6,11 @@
 
 mod coverage;
 mod fitting;
+mod stranger;
 
 pub use coverage::{Coverage, coverage, no_table};
 pub use fitting::{children, matching, tables};
+pub use stranger::{Stranger, StreamedTable, stranger};
 
 use std::collections::HashMap;
 
@@ -36,19 +38,8 @@ const TEMPLATE: &str = include_str!("../../../migrations/0003_publication.sql");
 
 const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1::text::name)";
 
-const ANCESTORS: &str = "\
-WITH RECURSIVE ancestor (relid) AS (
-    SELECT $1::oid
-    UNION SELECT inhparent FROM pg_inherits JOIN ancestor ON inhrelid = relid)
-SELECT schema.nspname AS schema, class.relname AS table
-FROM ancestor
-JOIN pg_class AS class ON class.oid = ancestor.relid
-JOIN pg_namespace AS schema ON schema.oid = class.relnamespace";
-
-const PUBLISHED: &str = "\
-SELECT EXISTS (SELECT FROM pg_publication_tables
-               WHERE pubname = $1::text::name AND schemaname = $2::text::name
-                 AND tablename = $3::text::name)";
+/// An SQL expression for the row filter in a row of `pg_publication_rel`.
+pub const ROW_FILTER: &str = include_str!("publication/row_filter.sql");
 
 /// The row filter that each table of a shard must have.
 pub type RowFilters = HashMap<TableName, String>;
@@ -119,63 +110,4 @@ pub fn publish_sql(publication: &str, operations: &str) -> String {
 pub async fn exists(session: &SqlSession, publication: &str) -> Result<bool, Failure> {
     let doing = format!("checking for publication `{publication}`");
     Ok(session.query_one(&doing, EXISTS, &[&publication]).await?.get(0))
-}
-
-/// What a table is whose rows come through the publication, though the configuration does not name it.
-#[derive(Clone, Debug)]
-pub enum Stranger {
-    /// A partition or inheritance child, newer than the stream, of this configured table; or its former name.
-    Partition(TableName),
-    /// The publication lists it for another reader.
-    Published,
-    /// A configured one that has another name now, or one that today's catalogue no longer has.
-    Gone(Failure),
-}
-
-/// Asks the catalogue about the table `name`, whose `pg_class.oid` the stream gives. `is_ours` if the relay has read
-/// it under a configured name.
-pub async fn stranger(
-    session: &SqlSession,
-    source: &SourceConfig,
-    oid: u32,
-    name: &TableName,
-    is_ours: bool,
-) -> Result<Stranger, Failure> {
-    let publication = &source.publication;
-    let doing = format!("identifying table `{name}`");
-    let ancestors: Vec<TableName> = session.read(&doing, ANCESTORS, &[&oid]).await?;
-    let is_root = |it: &TableName| source.table(&it.schema, &it.table).is_some();
-    if let Some(root) = ancestors.into_iter().find(is_root) {
-        return Ok(Stranger::Partition(root));
-    }
-    let TableName { schema, table } = name;
-    let is_published =
-        session.query_one(&doing, PUBLISHED, &[publication, schema, table]).await?.get(0);
-    if is_published && is_ours {
-        return Ok(Stranger::Gone(
-            Failure::fixable(format!(
-                "table `{name}` is an outbox table that was renamed, and this name is not \
-                 configured"
-            ))
-            .fix(format!(
-                "to publish its rows, add `{name}` to `source.postgres.tables`; to skip them, run \
-                 `pgoutbox init --prune`; then restart the relay"
-            )),
-        ));
-    }
-    if is_published {
-        return Ok(Stranger::Published);
-    }
-    let add = add_table_sql(publication, name);
-    Ok(Stranger::Gone(
-        Failure::fixable(format!(
-            "publication `{publication}` streams rows of table `{name}`, which has outbox columns \
-             but is neither configured nor currently published: it was detached, renamed or \
-             dropped after the rows were written"
-        ))
-        .fix(format!(
-            "to publish the rows, add `{name}` to `source.postgres.tables`; to skip them, leave \
-             it unlisted; in both cases, run `{add}` and restart the relay"
-        )),
-    ))
 }

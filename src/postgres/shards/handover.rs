@@ -214,7 +214,7 @@ impl<'a> Handover<'a> {
             shared = if mark.is_some() { shared } else { shared.min(&progress) };
             state.edit(oid, |entry| (entry.progress, entry.mark) = (progress, mark));
         }
-        state.checkpoint.progress = shared;
+        state.checkpoint.progress = Progress { baseline: None, ..shared };
         state.checkpoint.at = old().filter_map(|it| it.checkpoint.at.clone()).min();
         let (registry, of) =
             (state.registry_mut(), u32::try_from(self.old.len()).unwrap_or(u32::MAX));

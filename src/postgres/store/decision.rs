@@ -42,7 +42,12 @@ pub async fn judge(
     };
     let unsent = Unsent::count(session, source, Some(view));
     Ok(match view.state.checkpoint.source {
-        _ if !view.stored.is_trusted => Decision::Stop(copied(&view.stored, &unsent.await?)),
+        _ if !view.stored.is_trusted => {
+            let mut accepted = view.clone();
+            accepted.accept(source);
+            let accepted = Unsent::count(session, source, Some(&accepted)).await?;
+            Decision::Stop(copied(&view.stored, &unsent.await?, &accepted))
+        }
         Source::Tables => Decision::RunFromTables,
         Source::Slot if has_slot || source.mode == SourceMode::Table => Decision::Run,
         Source::Slot => {
@@ -51,7 +56,8 @@ pub async fn judge(
     })
 }
 
-fn copied(stored: &Stored, unsent: &Unsent) -> Failure {
+/// `accepted` are the rows that `recover --accept` would leave to send.
+fn copied(stored: &Stored, unsent: &Unsent, accepted: &Unsent) -> Failure {
     let (name, theirs, ours) = (&stored.row.slot, &stored.row.system_identifier, &stored.system);
     let (cause, harmless) = match stored.has_moved() {
         true => (
@@ -59,13 +65,16 @@ fn copied(stored: &Stored, unsent: &Unsent) -> Failure {
             "the server was only upgraded with `pg_upgrade`",
         ),
         false => (
-            "has relay state that pgoutbox did not write here: a copy of the database, `pg_repack` or a manual edit".to_owned(),
-            "`pgoutbox.relay` was only repacked or edited",
+            "has relay state that pgoutbox did not write here: a copy of the database or a manual edit".to_owned(),
+            "`pgoutbox.relay` was only edited",
         ),
     };
     Failure::definite(format!("slot `{name}` {cause}; {unsent}")).fix(format!(
-        "connect to the original server; to continue on this one: {}; if {harmless}, add `--accept` to keep the stored progress",
-        unsent.fix()
+        "connect to the original server; to continue on this one and send {}: {}; if {harmless}, add `--accept` to keep the \
+         stored progress and send {}",
+        unsent.rows(),
+        unsent.fix(),
+        accepted.rows()
     ))
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub use self::action::Action;
 pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Source};
 pub use self::registry::{
-    Entry, Membership, Pin, Registry, Repair, ReplacedSet, Selection, Target,
+    Entry, Inherited, Membership, Pin, Registry, Repair, ReplacedSet, Selection, Target,
 };
 use crate::postgres::table::Progress;
 use crate::primitives::failure::Failure;

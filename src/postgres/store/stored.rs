@@ -14,7 +14,7 @@ use super::state::{Entry, Repair, Source, State};
 use crate::config::SourceConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::schema::{TableState, table_state};
-use crate::postgres::table::Catalog;
+use crate::postgres::table::{Catalog, precedes_rewrite};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
@@ -31,12 +31,27 @@ SELECT first || jsonb_build_object(
        coalesce((first ->> 'home')::oid = relay.tableoid, true) AS is_home,
        (SELECT system_identifier::text FROM pg_control_system()) AS system,
        second ->> 'polled' AS checkpoint, second -> 'resend' AS registry, second -> 'epoch' AS writer,
-       state.xmin::text::bigint AS row_version
+       $is_original$ IS TRUE AS is_original
 FROM pgoutbox.relay
 LEFT JOIN pgoutbox.relay AS state ON state.slot = relay.slot || '/state',
 LATERAL to_jsonb(relay) AS first, LATERAL to_jsonb(state) AS second
 WHERE relay.slot = coalesce($1, relay.slot) AND relay.slot NOT LIKE '%/state'
 ORDER BY relay.slot";
+
+/// An SQL condition that the state row `row` was written in this database, by the transaction `writer`.
+///
+/// Its `xmin` survives freezing, VACUUM FULL and `pg_upgrade`, but not a dump and restore. An online repack changes it too,
+/// which is accepted on the server that the relay's first row names.
+pub(super) fn is_original(row: &str, writer: &str) -> String {
+    format!(
+        "({row}.xmin::text::bigint = {writer} & 4294967295
+          OR {writer} < pg_snapshot_xmax(pg_current_snapshot())::text::bigint AND {}
+             AND EXISTS (SELECT FROM pgoutbox.relay AS head, pg_control_system() AS server
+                         WHERE head.slot || '/state' = {row}.slot AND head.system_identifier = server.system_identifier::text
+                           AND to_jsonb(head) ->> 'home' = head.tableoid::text))",
+        precedes_rewrite(&format!("{row}.xmin"), "ARRAY['pgoutbox.relay'::regclass::oid]")
+    )
+}
 
 #[derive(Clone, Debug)]
 pub struct Stored {
@@ -59,7 +74,7 @@ struct JoinedRows {
     checkpoint: Option<String>,
     registry: Option<Box<RawValue>>,
     writer: Option<i64>,
-    row_version: Option<i64>,
+    is_original: bool,
 }
 
 /// The fields that every format keeps, in the first row and in the checkpoint.
@@ -84,7 +99,9 @@ impl Stored {
         if table_state(session, "relay", &[]).await? == TableState::Missing {
             return Ok(Vec::new());
         }
-        session.read(DOING, READ, &[&slot]).await?.into_iter().map(JoinedRows::parse).collect()
+        let sql =
+            READ.replace("$is_original$", &is_original("state", "(second ->> 'epoch')::bigint"));
+        session.read(DOING, &sql, &[&slot]).await?.into_iter().map(JoinedRows::parse).collect()
     }
 
     /// The format 2 state, unless a format 1 binary has run since it was written.
@@ -167,9 +184,8 @@ impl JoinedRows {
         }
         // The first row was deleted and created anew, which starts the relay afresh.
         documents.take_if(|state| row.epoch == 0 && state.checkpoint.epoch > Some(0));
-        // A row's `xmin` survives freezing, VACUUM FULL and `pg_upgrade`, but not a dump and restore.
         let is_original = match documents {
-            Some(_) => self.writer.map(|writer| writer & i64::from(u32::MAX)) == self.row_version,
+            Some(_) => self.is_original,
             None => row.system_identifier == self.system,
         };
         let is_trusted = is_original && self.is_home || sabotage::active(Fault::TrustCopies);

@@ -14,6 +14,7 @@ use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::shell;
+use crate::primitives::unit::counted;
 
 /// Events that one command leaves out at most.
 const MOST: usize = 20;
@@ -56,7 +57,9 @@ impl Unsent {
         let shared = &state.checkpoint.progress.snapshot;
         let snapshots = || {
             tables.iter().map(|table| {
-                state.mark(table).is_none().then(|| state.progress(table.oid).snapshot)
+                let is_uniform = state.pin_of(table.oid).is_none_or(|pin| pin.inherited.is_empty());
+                (is_uniform && state.mark(table).is_none())
+                    .then(|| state.progress(table.oid).snapshot)
             })
         };
         let extent = match &state.checkpoint.at {
@@ -83,6 +86,11 @@ impl Unsent {
 
     pub fn is_none(&self) -> bool {
         matches!(self.count, Ok(0))
+    }
+
+    /// `12 rows`.
+    pub fn rows(&self) -> String {
+        self.count.as_ref().map_or("an unknown number of rows".to_owned(), |it| counted(*it, "row"))
     }
 
     /// What no statement can bring back.

@@ -10,6 +10,7 @@ use super::mirror::{mirrored_fingerprints, mirrored_polling, mirrored_snapshot};
 use super::parked::{self, ParkingHolder};
 use super::process::ThisProcess;
 use super::state::{Checkpoint, State};
+use super::stored::is_original;
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::{Catalog, Incarnation, PgSnapshot};
 use crate::primitives::failure::Failure;
@@ -44,10 +45,10 @@ const SAVE: &str = "\
 WITH owner AS MATERIALIZED (
     SELECT FROM pgoutbox.relay WHERE slot = $1 AND epoch = $2 AND $incarnation$ FOR NO KEY UPDATE
 ), state AS (
-    UPDATE pgoutbox.relay
+    UPDATE pgoutbox.relay AS state
     SET polled = $4, resend = coalesce($5::text::jsonb, resend), epoch = pg_current_xact_id()::text::bigint, updated_at = now()
     WHERE slot = $1 || '/state' AND EXISTS (SELECT FROM owner)
-      AND ($3::bigint IS NULL OR epoch = $3 AND xmin::text::bigint = $3 & 4294967295)
+      AND ($3::bigint IS NULL OR epoch = $3 AND $is_original$)
     RETURNING epoch
 ), mirror AS (
     UPDATE pgoutbox.relay
@@ -96,7 +97,9 @@ impl Save<'_> {
             &(lease > 0).then(|| ThisProcess::new().name),
             &lease,
         ];
-        let sql = SAVE.replace("$incarnation$", self.incarnation.condition());
+        let sql = SAVE
+            .replace("$incarnation$", self.incarnation.condition())
+            .replace("$is_original$", &is_original("state", "$3"));
         Ok(session.query_opt(WRITING, &sql, &parameters).await?.map(|row| row.get(0)))
     }
 }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::column::TableColumn;
-use super::{ShardKey, Table};
+use super::{ShardKey, Table, UnorderedSequence};
 use crate::config::{ColumnConfig, SourceConfig, TableConfig};
 use crate::outbox::{Column, Role, Shape};
 use crate::postgres::client::SqlSession;
@@ -56,6 +56,7 @@ struct Described {
     is_granted: bool,
     hides_rows: bool,
     columns: Vec<TableColumn>,
+    unordered_sequences: Vec<UnorderedSequence>,
     key: Option<Vec<String>>,
     filter: Option<String>,
     fingerprint: Option<String>,
@@ -188,6 +189,7 @@ impl Described {
             is_granted,
             hides_rows,
             columns,
+            unordered_sequences,
             key,
             mut filter,
             mut fingerprint,
@@ -196,9 +198,10 @@ impl Described {
         } = self;
         let config = source.table(&name.schema, &name.table).unwrap_or_default();
         let column = |it: &TableColumn| Column { name: it.name.clone(), type_oid: it.type_oid };
-        let first = |is_it: fn(&TableColumn) -> bool| {
-            columns.iter().find(|it| is_it(it)).map(|it| it.name.clone())
-        };
+        let unordered =
+            |column: &TableColumn| unordered_sequences.iter().find(|it| it.column == column.number);
+        let order =
+            columns.iter().filter(|it| it.is_sequence()).min_by_key(|it| unordered(it).is_some());
         let shape = Arc::new(Shape {
             declarations: columns.iter().map(TableColumn::declaration).collect(),
             ..Shape::of(&config, columns.iter().map(column).collect())
@@ -224,8 +227,9 @@ impl Described {
                 Some(ColumnConfig::Name(column)) => column.clone(),
                 _ => Role::Id.name().to_owned(),
             },
-            order: first(TableColumn::is_sequence),
-            xid: first(TableColumn::is_writer),
+            order: order.map(|it| it.name.clone()),
+            unordered_sequence: order.and_then(unordered).cloned(),
+            xid: columns.iter().find(|it| it.is_writer()).map(|it| it.name.clone()),
             oid,
             name,
             config,
@@ -255,6 +259,7 @@ fn describe_sql(source: &SourceConfig, known: &[u32]) -> String {
         text_array(source.patterns.iter().map(|it| it.expressions().1)),
         format!("ARRAY{known:?}"),
         literal(&source.publication),
+        publication::ROW_FILTER.to_owned(),
     ];
     let value = |word: &str| values.get(word.parse::<usize>().ok()?.checked_sub(1)?);
     // A single pass, so that no inserted name is taken for a placeholder.

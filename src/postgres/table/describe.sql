@@ -1,5 +1,5 @@
 -- Describes the tables named by parameters 1 and 2, those that match the patterns 3 and 4, and those with the OIDs in 5.
--- Parameter 6 is the publication. Only a row filter takes a lock on its table, so a migration of one tenant does not block this.
+-- Parameter 6 is the publication, and 7 deparses a row filter. No table is locked, so a migration of one does not block this.
 WITH wanted AS MATERIALIZED (
     SELECT oid, bool_or(is_configured) AS is_configured FROM (
         SELECT class.oid, true AS is_configured
@@ -41,6 +41,17 @@ SELECT class.oid::bigint, wanted.is_configured,
            CROSS JOIN LATERAL (SELECT oid, typtype, typcategory, typbasetype, typdefault FROM pg_type WHERE oid = atttypid OFFSET 0) AS type
            WHERE attrelid = class.oid AND attnum > 0 AND NOT attisdropped
            ORDER BY attnum) AS columns,
+       ARRAY(
+           SELECT json_build_object('column', used.attnum, 'name', seqrelid::regclass::text, 'increment', seqincrement, 'cache', seqcache)
+           FROM (SELECT refobjsubid AS attnum, objid AS sequence FROM pg_depend
+                 WHERE refclassid = 'pg_class'::regclass AND refobjid = class.oid AND classid = 'pg_class'::regclass AND deptype = 'i'
+                 UNION ALL
+                 SELECT adnum, link.refobjid FROM pg_attrdef CROSS JOIN LATERAL (
+                     SELECT refobjid FROM pg_depend
+                     WHERE classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass OFFSET 0) AS link
+                 WHERE adrelid = class.oid) AS used
+           CROSS JOIN LATERAL (SELECT * FROM pg_sequence WHERE seqrelid = used.sequence OFFSET 0) AS own
+           WHERE seqincrement <> 1 OR seqcache > 1) AS unordered_sequences,
        -- A unique index does not span inheritance children.
        (SELECT ARRAY(SELECT attname::text FROM pg_attribute
                      WHERE attrelid = class.oid AND attnum = ANY (indkey[0:indnkeyatts - 1]) ORDER BY attnum)
@@ -49,7 +60,7 @@ SELECT class.oid::bigint, wanted.is_configured,
           AND (class.relkind = 'p' OR cardinality(tree.members) = 1)
         ORDER BY indisprimary DESC, indexrelid LIMIT 1) AS key,
        -- A row filter has no effect if the publication also has the table's schema.
-       (SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel
+       (SELECT @7@ FROM pg_publication_rel
         WHERE prpubid = publication.oid AND prrelid = class.oid AND prqual IS NOT NULL
           AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = publication.oid AND pnnspid = schema.oid)) AS filter,
        -- The part before `#` is the fingerprint of format 1.

@@ -3,7 +3,7 @@
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
-use super::{PgSnapshot, Table};
+use super::{Baseline, PgSnapshot, Table};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
@@ -16,6 +16,9 @@ pub struct Progress {
     /// Covers the row versions of all earlier transactions, whatever their `xid` column says. Polling never advances it,
     /// because it finds rows by that column alone. 0 covers none.
     pub horizon: u64,
+    /// Covers the rows that only the horizon covered, even after their `xmin` has changed. It belongs to one table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Box<Baseline>>,
 }
 
 impl Progress {
@@ -39,32 +42,52 @@ impl Progress {
 
     /// Everything that `snapshot` sees.
     pub fn of(snapshot: PgSnapshot) -> Self {
-        Self { horizon: if snapshot.is_empty() { 0 } else { snapshot.xmin() }, snapshot }
+        let horizon = if snapshot.is_empty() { 0 } else { snapshot.xmin() };
+        Self { horizon, ..Self::polled(snapshot) }
+    }
+
+    /// The rows whose `xid` column is visible in `snapshot`.
+    pub fn polled(snapshot: PgSnapshot) -> Self {
+        Self { snapshot, ..Self::default() }
     }
 
     /// The later of two results, both of which hold.
     pub fn max(&self, other: &Self) -> Self {
         let later = if other.snapshot.covers(&self.snapshot) { other } else { self };
-        Self { snapshot: later.snapshot.clone(), horizon: self.horizon.max(other.horizon) }
+        let baseline = self.baseline.iter().chain(&other.baseline).max_by_key(|it| it.extent());
+        Self {
+            snapshot: later.snapshot.clone(),
+            horizon: self.horizon.max(other.horizon),
+            baseline: baseline.cloned(),
+        }
     }
 
     /// What both cover.
     pub fn min(&self, other: &Self) -> Self {
         let snapshot = self.snapshot.intersection(&other.snapshot);
-        Self { snapshot, horizon: self.horizon.min(other.horizon) }
+        let baseline = self.baseline.clone().filter(|_| self.baseline == other.baseline);
+        Self { snapshot, horizon: self.horizon.min(other.horizon), baseline }
     }
 
     /// An SQL condition for the rows that are not covered. It is never NULL, and can use an index on the `xid` column.
     pub fn unpublished(&self, table: &Table) -> String {
         let Some(xid) = table.xid.as_deref().filter(|_| !self.snapshot.is_empty()) else {
-            return self.is_recent();
+            return self.is_new(table);
         };
         let xid = escape_identifier(xid);
         format!(
             "(({} OR {xid} IS NULL) AND {})",
             self.snapshot.unseen(&xid).join(" OR "),
-            self.is_recent()
+            self.is_new(table)
         )
+    }
+
+    /// An SQL condition for the rows that neither the horizon nor the baseline covers.
+    pub fn is_new(&self, table: &Table) -> String {
+        match self.baseline.as_ref().and_then(|baseline| baseline.covers(table)) {
+            Some(is_old) => format!("({} AND ({is_old}) IS NOT TRUE)", self.is_recent()),
+            None => self.is_recent(),
+        }
     }
 
     /// An SQL condition for row versions from the horizon on. After a wraparound it also holds for some ancient rows.

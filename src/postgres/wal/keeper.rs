@@ -135,8 +135,10 @@ impl Keeper {
         if self.owner.sees_activity(&self.checked, &now.progress.snapshot)
             && self.catalog.is_stale(session, source).await?
         {
-            self.catalog = Catalog::read(session, source, self.owner.state().oids()).await?;
-            self.has_new_catalog = true;
+            let catalog = Catalog::read(session, source, self.owner.state().oids()).await?;
+            // A rewrite gives every row a new `xmin`, which the statistics do not count.
+            self.has_writes |= catalog.signature != self.catalog.signature;
+            (self.catalog, self.has_new_catalog) = (catalog, true);
         }
         self.checked = now.progress.snapshot.clone();
         let mut state = self.owner.state().clone();
@@ -253,7 +255,7 @@ impl Keeper {
             .pending
             .as_ref()
             .map_or(&self.owner.state().checkpoint.progress, |it| &it.progress);
-        let (transactions, Progress { snapshot, horizon }) =
+        let (transactions, Progress { snapshot, horizon, .. }) =
             (self.marks.transactions.load(Ordering::Acquire), &now.progress);
         let has_events = transactions != self.transactions;
         if has_events || has_writes && self.owner.sees_activity(&last.snapshot, snapshot) {

@@ -113,7 +113,7 @@ impl Relations {
                 self.partitions.insert(table_name(&relation), root);
                 return self.set(relation);
             }
-            Stranger::Published => TableKind::Other,
+            Stranger::Unrelated => TableKind::Other,
             Stranger::Gone(failure) => TableKind::Unusable(failure),
         };
         self.known.insert(relation.id, known);

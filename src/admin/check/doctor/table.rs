@@ -2,7 +2,7 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::{Context, Finding, polling};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, dollar_quote, literal};
 use crate::postgres::store::{Stored, relays};
@@ -46,6 +46,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         let row = context.session.query_opt(&doing, TABLE, &[&table.schema, &table.table]).await?;
         // The coverage reports a table that does not exist.
         let Some(row) = row else { continue };
+        findings.extend(polling::unordered_sequence(rows, "backfilled events"));
         let mut warn = |message: String, fix: String| {
             let subject = format!("table `{}`", rows.name);
             findings.push(Finding::warning(subject, message).fix(fix));

@@ -1,5 +1,6 @@
 //! Rows that are there before the relay's first start, such as those that a poller has left.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::Init;
@@ -7,7 +8,7 @@ use crate::config::SourceMode;
 use crate::postgres::client::functions;
 use crate::postgres::setup::live;
 use crate::postgres::store::state::{Entry, Pin, Repair, Selection, State};
-use crate::postgres::table::{Catalog, Mark, Progress, Table};
+use crate::postgres::table::{Baseline, Catalog, Mark, Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -24,6 +25,8 @@ pub(super) struct Existing {
     pub(super) has_rows: bool,
     /// Each with the condition for the rows to send; `None` if its status column decides.
     tables: Vec<(Arc<Table>, Option<String>)>,
+    /// Of the skipped rows, by table.
+    baselines: HashMap<u32, Baseline>,
 }
 
 impl Existing {
@@ -46,7 +49,9 @@ impl Existing {
             let entry = match condition {
                 None => Entry::new(table, Progress::default(), Some(added)),
                 Some(_) if !self.sends => {
-                    Entry::new(table, self.now.clone(), is_added.then_some(added))
+                    let baseline = self.baselines.get(&table.oid).cloned().map(Box::new);
+                    let progress = Progress { baseline, ..self.now.clone() };
+                    Entry::new(table, progress, is_added.then_some(added))
                 }
                 Some(condition) => {
                     let selections = vec![Selection {
@@ -118,6 +123,13 @@ impl Init<'_> {
             existing.sends && table.may_select() && rows.is_none_or(|it| it >= MANY)
         }) {
             self.index(table, table.order_index()).await?;
+        }
+        // With an open transaction or a large table, the relay measures them later.
+        let now = &existing.now;
+        let is_due = !existing.sends && now.horizon == now.snapshot.xmax;
+        for (table, _) in found.iter().filter(|(_, rows)| is_due && rows.is_some()) {
+            let baseline = Baseline::measure(session, table, now, now.snapshot.xmax).await?;
+            existing.baselines.extend(baseline.map(|it| (table.oid, it)));
         }
         Ok(existing)
     }

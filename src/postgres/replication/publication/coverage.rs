@@ -181,6 +181,16 @@ impl Coverage {
     }
 }
 
+/// Whether the publication has rows arrive under this name.
+pub(super) async fn is_published(
+    session: &SqlSession,
+    publication: &str,
+    table: &TableName,
+) -> Result<bool, Failure> {
+    let found = Found::read(session, std::slice::from_ref(table), publication).await?;
+    Ok(found.iter().any(|it| it.is_published))
+}
+
 /// The failure of a configured table that does not exist; `now` is the name that it has today, if it was
 /// renamed.
 pub fn no_table(table: &TableName, now: Option<TableName>) -> Failure {

@@ -1,6 +1,6 @@
 //! Pins every table for which the configuration, the catalog or the slot leaves a doubt.
 
-use super::{Checkpoint, Entry, Membership, Pin, Repair, Source, State};
+use super::{Checkpoint, Entry, Inherited, Membership, Pin, Repair, Source, State};
 use crate::config::{SourceConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::{self, SlotInfo};
@@ -9,6 +9,7 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
 const NOT_CONFIGURED: &str = "the relay ran without it in its configuration";
+const MERGED: &str = "another table of the relay has become part of it";
 
 impl State {
     /// A shard that waits for `reshard`, and has published nothing.
@@ -35,6 +36,35 @@ impl State {
             self.pin(oid, Repair::Backfill, NOT_CONFIGURED);
         }
         catalog.tables.values().for_each(|table| self.observe_table(table));
+        for member in catalog.others.values() {
+            if let Some(root) = catalog.tables.values().find(|it| it.members.contains(&member.oid))
+            {
+                self.merge(member, root);
+            }
+        }
+    }
+
+    /// Hands a table that has become a partition or child over to its root, whose backfill then omits the published rows.
+    fn merge(&mut self, member: &Table, root: &Table) {
+        let Some(Entry { pin, key, .. }) = self.entry(member.oid).cloned() else { return };
+        let has_same_rows = key.as_ref().map(|it| (&it.column, &it.function))
+            == root.valid_shard_key().map(|it| (&it.column, &it.function));
+        // Another configuration of this relay may still read it under its own name.
+        if !has_same_rows || self.registry.matches(&member.name) {
+            return;
+        }
+        let Pin { repair, selections, mut inherited, .. } =
+            pin.unwrap_or_else(|| Pin::new(Repair::Backfill, MERGED));
+        inherited.push(Inherited {
+            members: member.members.clone(),
+            progress: self.progress(member.oid),
+        });
+        self.pin(root.oid, repair.max(Repair::Backfill), MERGED);
+        self.edit_pin(root.oid, |pin| {
+            pin.selections.extend(selections);
+            pin.inherited.extend(inherited);
+        });
+        self.forget(member.oid);
     }
 
     /// Adds the configured names and patterns, so that other relays do not clean matching tables.

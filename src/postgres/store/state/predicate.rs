@@ -1,6 +1,6 @@
 //! The state as SQL conditions on a table's rows.
 
-use super::{BackfillCursor, Phase, RoundCursor, Selection, State, Target};
+use super::{BackfillCursor, Inherited, Phase, RoundCursor, Selection, State, Target};
 use crate::postgres::table::{Mark, Table};
 use crate::primitives::failure::Failure;
 
@@ -23,7 +23,7 @@ impl State {
     pub fn published(&self, table: &Table) -> String {
         let is_published = match self.mark(table) {
             Some(mark) => format!("({} OR {} IS NOT TRUE)", mark.is_sent(), self.events(table)),
-            None => format!("NOT {}", self.progress(table.oid).unpublished(table)),
+            None => format!("NOT {}", self.unpublished(table)),
         };
         format!("({} AND {is_published})", table.is_same())
     }
@@ -40,9 +40,7 @@ impl State {
 
     /// Selected events that are not published.
     pub fn unsent(&self, table: &Table) -> String {
-        let is_unsent = self
-            .mark(table)
-            .map_or_else(|| self.progress(table.oid).unpublished(table), Mark::is_unsent);
+        let is_unsent = self.mark(table).map_or_else(|| self.unpublished(table), Mark::is_unsent);
         format!("{is_unsent} AND {}", self.selected(table))
     }
 
@@ -67,6 +65,20 @@ impl State {
         let filter = entry.filter.iter().map(|it| format!("restore the columns of the stored row filter `{it}`, or remove it with `pgoutbox init --prune`"));
         let fix = selections.chain(filter).collect::<Vec<_>>().join("; ");
         if fix.is_empty() { failure } else { failure.fix(fix) }
+    }
+
+    /// Rows that the table's progress does not cover. Never NULL.
+    fn unpublished(&self, table: &Table) -> String {
+        let own = self.progress(table.oid).unpublished(table);
+        let case = |Inherited { members, progress }: &Inherited| {
+            format!(
+                "WHEN tableoid = ANY (ARRAY{members:?}::oid[]) THEN {} ",
+                progress.unpublished(table)
+            )
+        };
+        let inherited = self.pin_of(table.oid).into_iter().flat_map(|pin| &pin.inherited);
+        let cases: String = inherited.map(case).collect();
+        if cases.is_empty() { own } else { format!("(CASE {cases}ELSE {own} END)") }
     }
 
     fn passed_by_round(&self, table: &Table) -> Option<String> {

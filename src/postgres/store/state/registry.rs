@@ -76,6 +76,17 @@ pub struct Pin {
     pub selections: Vec<Selection>,
     /// Set once the backfill can start.
     pub target: Option<Target>,
+    /// Replaces the table's progress for some of its partitions or children.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inherited: Vec<Inherited>,
+}
+
+/// The progress of a table that has become a partition or child of another.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Inherited {
+    /// The OIDs of that table and of its own partitions or children.
+    pub members: Vec<u32>,
+    pub progress: Progress,
 }
 
 /// What removes a pin, from the least to the most.
@@ -163,6 +174,7 @@ impl Pin {
             error: None,
             selections: Vec::new(),
             target: None,
+            inherited: Vec::new(),
         }
     }
 }

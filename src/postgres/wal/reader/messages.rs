@@ -13,7 +13,7 @@ use super::{Open, Reader};
 use crate::config::{OnOperation, Operation};
 use crate::outbox::{LogicalMessage, OutboxEvent, Position, Shape, Transaction, Tuple};
 use crate::postgres::pgoutput::{Message, Relation};
-use crate::postgres::replication::publication::{self, Stranger};
+use crate::postgres::replication::publication::{self, Stranger, StreamedTable};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::Stored;
 use crate::postgres::table::Catalog;
@@ -163,11 +163,20 @@ impl Reader {
                 None => None,
             };
             let known = stored.iter().flat_map(Stored::tables).find(|(oid, _)| *oid == relation.id);
-            let is_ours =
-                known.as_ref().is_some_and(|(_, it)| source.kind(&it.schema, &it.table).is_some());
-            let stranger =
-                publication::stranger(&session, source, relation.id, &name, is_ours).await?;
-            if known.is_some() && matches!(stranger, Stranger::Published) {
+            let state = stored.as_ref().and_then(Stored::current);
+            let table = StreamedTable {
+                oid: relation.id,
+                name: name.clone(),
+                xid: self.transaction.map_or(0, |open| open.transaction.xid),
+                is_renamed: known
+                    .as_ref()
+                    .is_some_and(|(_, it)| source.kind(&it.schema, &it.table).is_some()),
+                is_known: known.is_some()
+                    || self.subscription.names.contains_key(&relation.id)
+                    || state.is_some_and(|state| state.registry.matches(&name)),
+            };
+            let stranger = publication::stranger(&session, source, &table).await?;
+            if known.is_some() && matches!(stranger, Stranger::Unrelated) {
                 warn!(table = %name, "a table of this relay is not in this configuration; its rows stay unpublished");
             }
             Ok(stranger)

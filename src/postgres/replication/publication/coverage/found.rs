@@ -8,83 +8,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
-// `pg_publication_tables` has the names under which rows arrive: a partitioned table's own only with
-// `publish_via_partition_root`. Its columns `attnames` and `rowfilter` came with PostgreSQL 15, so
-// they are asked for by way of JSON. Generated columns are never replicated up to
-// PostgreSQL 17, whatever `attnames` says; from 18 on it is right. From 19 on a publication of all tables
-// may have exceptions; the last column is what keeps the others.
-const TABLES: &str = "\
-WITH names AS MATERIALIZED (
-    SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = $3::text::name),
-published AS MATERIALIZED (
-    SELECT schemaname, tablename, to_jsonb(entry) AS row
-    FROM pg_publication_tables AS entry
-    WHERE pubname = $3::text::name AND schemaname = ANY ($1::text[]) AND tablename = ANY ($2::text[]))
-SELECT wanted.index - 1 AS index,
-       class.relkind AS kind,
-       class.relpersistence AS persistence,
-       published.row IS NOT NULL AS is_published,
-       published.row ->> 'rowfilter' AS row_filter,
-       ARRAY(SELECT jsonb_array_elements_text(CASE jsonb_typeof(published.row -> 'attnames')
-                 WHEN 'array' THEN published.row -> 'attnames' END)) AS published_columns,
-       ARRAY(SELECT attname::text FROM pg_attribute
-             WHERE attrelid = class.oid AND attnum > 0 AND attgenerated <> '' AND NOT attisdropped
-               AND (current_setting('server_version_num')::integer < 180000
-                    OR NOT coalesce(published.row -> 'attnames' ? attname::text, false)))
-           AS generated_columns,
-       ARRAY(SELECT attname::text FROM pg_attribute
-             WHERE attrelid = class.oid AND attgenerated = 'v' AND NOT attisdropped) AS virtual_columns,
-       ARRAY(SELECT attname::text FROM pg_attribute
-             WHERE attrelid = class.oid AND attnum > 0 AND attgenerated = '' AND NOT attisdropped
-               AND NOT coalesce(published.row -> 'attnames' ? attname::text, true)
-             ORDER BY attnum)
-           AS unpublished_columns,
-       EXISTS (
-           SELECT FROM pg_partition_tree(class.oid) AS leaf
-           JOIN pg_class AS leaf_class ON leaf_class.oid = leaf.relid
-           JOIN pg_namespace AS leaf_schema ON leaf_schema.oid = leaf_class.relnamespace
-           JOIN names ON names.schemaname = leaf_schema.nspname
-                     AND names.tablename = leaf_class.relname
-           WHERE leaf.isleaf AND leaf.relid <> class.oid
-             AND NOT (SELECT pubviaroot FROM pg_publication WHERE pubname = $3::text::name)) AS publishes_partitions,
-       (SELECT json_build_object('schema', nspname, 'table', part.relname)
-        FROM pg_partition_tree(class.oid) AS tree
-        JOIN pg_class AS part ON part.oid = tree.relid
-        JOIN pg_namespace ON pg_namespace.oid = part.relnamespace
-        WHERE tree.isleaf AND part.relpersistence = 'u' LIMIT 1) AS unlogged_partition,
-       ARRAY(
-           SELECT json_build_object('schema', member_schema.nspname, 'table', member.relname)
-           FROM (SELECT class.oid AS relid
-                 UNION SELECT relid FROM pg_partition_tree(class.oid)) AS tree
-           JOIN pg_class AS member ON member.oid = tree.relid
-           JOIN pg_namespace AS member_schema ON member_schema.oid = member.relnamespace
-           WHERE member.relkind = 'r'
-             AND CASE member.relreplident
-                     WHEN 'f' THEN false
-                     WHEN 'n' THEN true
-                     WHEN 'd' THEN NOT EXISTS (SELECT FROM pg_index
-                                               WHERE indrelid = member.oid AND indisprimary)
-                     ELSE NOT EXISTS (SELECT FROM pg_index
-                                      WHERE indrelid = member.oid AND indisreplident)
-                 END) AS keyless,
-       ARRAY(SELECT json_build_object('schema', part_schema.nspname, 'table', part.relname)
-             FROM pg_partition_tree(class.oid) AS tree
-             JOIN pg_class AS part ON part.oid = tree.relid
-             JOIN pg_namespace AS part_schema ON part_schema.oid = part.relnamespace
-             WHERE tree.relid <> class.oid) AS partitions,
-       (SELECT 'SET ALL TABLES' || coalesce(' EXCEPT (TABLE ' || string_agg(
-                   entry.prrelid::regclass::text, ', ' ORDER BY entry.oid) || ')', '')
-        FROM pg_publication AS publication
-        LEFT JOIN pg_publication_rel AS entry
-          ON entry.prpubid = publication.oid
-         AND entry.prrelid <> class.oid
-         AND entry.prrelid NOT IN (SELECT relid FROM pg_partition_ancestors(class.oid))
-        WHERE publication.pubname = $3::text::name AND publication.puballtables
-        GROUP BY publication.oid) AS include
-FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS wanted (schema, name, index)
-JOIN pg_namespace AS schema ON schema.nspname = wanted.schema::name
-JOIN pg_class AS class ON class.relnamespace = schema.oid AND class.relname = wanted.name::name
-LEFT JOIN published ON published.schemaname = schema.nspname AND published.tablename = class.relname";
+const TABLES: &str = include_str!("found.sql");
 
 /// What the catalogue has of one table.
 #[derive(Deserialize)]
@@ -96,7 +20,6 @@ pub(super) struct Found {
     pub(super) is_published: bool,
     /// The condition for rows that are published, in SQL.
     row_filter: Option<String>,
-    /// Empty if the server does not say (PostgreSQL 14, which has no column lists).
     published_columns: Vec<String>,
     /// Generated ones that are not published.
     generated_columns: Vec<String>,
@@ -124,7 +47,8 @@ impl Found {
         let doing = format!("reading publication `{publication}`");
         let schemas: Vec<&str> = tables.iter().map(|table| &*table.schema).collect();
         let names: Vec<&str> = tables.iter().map(|table| &*table.table).collect();
-        session.read(&doing, TABLES, &[&schemas, &names, &publication]).await
+        let sql = TABLES.replace("$row_filter$", super::super::ROW_FILTER);
+        session.read(&doing, &sql, &[&schemas, &names, &publication]).await
     }
 
     /// The first thing that is missing, if anything is, and how to fix it.
@@ -160,7 +84,7 @@ impl Found {
         } else if !self.is_published {
             let include = self.include.as_deref().unwrap_or_default();
             (format!("is excluded from publication `{publication}`"), alter(publication, include))
-        } else if !self.published_columns.is_empty() && !left_out.is_empty() {
+        } else if !left_out.is_empty() {
             let what = format!("is published by `{publication}` without {}", backticked(&left_out));
             (what, self.publish_too(&left_out, &table, publication))
         } else if let Some(column) = generated.iter().find(|it| self.virtual_columns.contains(it)) {

@@ -1,0 +1,149 @@
+//! Identifies a streamed table that has outbox columns but a name that is not configured.
+
+use postgres_protocol::escape::escape_identifier;
+use serde::Deserialize;
+use tracing::info;
+
+use super::coverage::is_published;
+use super::{add_table_sql, tables};
+use crate::config::SourceConfig;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::{TableName, qualified};
+use crate::primitives::failure::Failure;
+
+const ANCESTORS: &str = "\
+WITH RECURSIVE ancestor (relid) AS (
+    SELECT $1::oid
+    UNION SELECT inhparent FROM pg_inherits JOIN ancestor ON inhrelid = relid)
+SELECT schema.nspname AS schema, class.relname AS table
+FROM ancestor
+JOIN pg_class AS class ON class.oid = ancestor.relid
+JOIN pg_namespace AS schema ON schema.oid = class.relnamespace";
+
+// A partition's rows have its own name unless `publish_via_partition_root` was set before their transaction ($4).
+const CIRCUMSTANCES: &str = "\
+SELECT puballtables OR EXISTS (SELECT FROM pg_publication_namespace JOIN pg_namespace ON pg_namespace.oid = pnnspid
+                               WHERE pnpubid = publication.oid AND nspname = $2::text::name) AS is_implicit,
+       EXISTS (SELECT FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+               WHERE nspname = $2::text::name AND relname = $3::text::name) AS exists,
+       EXISTS (SELECT FROM unnest($5::text[], $6::text[]) AS configured (schema, name)
+               JOIN pg_namespace ON nspname = configured.schema::name
+               JOIN pg_class ON relnamespace = pg_namespace.oid AND relname = configured.name::name
+               WHERE CASE relkind WHEN 'p' THEN NOT pubviaroot OR age(publication.xmin) BETWEEN 0 AND age($4::text::xid)
+                                  ELSE relhassubclass END) AS may_be_member
+FROM pg_publication AS publication WHERE pubname = $1::text::name";
+
+/// A table as the stream has it.
+#[derive(Debug)]
+pub struct StreamedTable {
+    pub oid: u32,
+    pub name: TableName,
+    /// The transaction that wrote the row.
+    pub xid: u32,
+    /// The relay has read this OID under a name that is still configured.
+    pub is_renamed: bool,
+    /// The stored state has its OID, or a name or pattern that matches it.
+    pub is_known: bool,
+}
+
+#[derive(Clone, Debug)]
+pub enum Stranger {
+    /// A partition or inheritance child, newer than the stream, of this configured table; or its former name.
+    Partition(TableName),
+    /// It is not an outbox of this relay.
+    Unrelated,
+    /// Its rows may be events, but the relay cannot tell of which table.
+    Gone(Failure),
+}
+
+#[derive(Default, Deserialize)]
+struct Circumstances {
+    /// The publication covers the schema's tables without listing them.
+    is_implicit: bool,
+    /// A table has this name now.
+    exists: bool,
+    /// It may have been a partition or inheritance child of a configured table.
+    may_be_member: bool,
+}
+
+pub async fn stranger(
+    session: &SqlSession,
+    source: &SourceConfig,
+    table: &StreamedTable,
+) -> Result<Stranger, Failure> {
+    let (publication, name) = (&source.publication, &table.name);
+    let doing = format!("identifying table `{name}`");
+    let ancestors: Vec<TableName> = session.read(&doing, ANCESTORS, &[&table.oid]).await?;
+    let is_root = |it: &TableName| source.table(&it.schema, &it.table).is_some();
+    if let Some(root) = ancestors.into_iter().find(is_root) {
+        return Ok(Stranger::Partition(root));
+    }
+    if is_published(session, publication, name).await? {
+        return Ok(if table.is_renamed {
+            Stranger::Gone(renamed(name))
+        } else {
+            Stranger::Unrelated
+        });
+    }
+    let configured = tables(session, source).await?;
+    let (schemas, names): (Vec<_>, Vec<_>) =
+        configured.iter().map(|it| (&*it.schema, &*it.table)).unzip();
+    let xid = table.xid.to_string();
+    let found = session
+        .read(
+            &doing,
+            CIRCUMSTANCES,
+            &[publication, &name.schema, &name.table, &xid, &schemas, &names],
+        )
+        .await?;
+    let found: Circumstances = found.into_iter().next().unwrap_or_default();
+    if !table.is_known && found.is_implicit && (!found.may_be_member || is_repack_copy(name)) {
+        info!(table = %name, "ignoring the rows of a table that no longer exists and was never configured");
+        return Ok(Stranger::Unrelated);
+    }
+    Ok(Stranger::Gone(vanished(publication, name, &found, configured.first().map(qualified))))
+}
+
+/// `pg_repack` copies the table with OID N to `repack.table_N`.
+fn is_repack_copy(name: &TableName) -> bool {
+    let oid = name.table.strip_prefix("table_");
+    name.schema == "repack" && oid.is_some_and(|oid| oid.parse::<u32>().is_ok())
+}
+
+fn renamed(name: &TableName) -> Failure {
+    Failure::fixable(format!(
+        "table `{name}` is an outbox table that was renamed, and this name is not configured"
+    ))
+    .fix(format!(
+        "to publish its rows, add `{name}` to `source.postgres.tables`; to skip them, run \
+         `pgoutbox init --prune`; then restart the relay"
+    ))
+}
+
+/// Either choice needs a published table of that name. `outbox` is a configured one, in SQL.
+fn vanished(
+    publication: &str,
+    name: &TableName,
+    found: &Circumstances,
+    outbox: Option<String>,
+) -> Failure {
+    let mut statements = Vec::new();
+    if !found.exists {
+        let like = outbox.map(|outbox| format!("LIKE {outbox} INCLUDING ALL"));
+        statements.push(format!("CREATE SCHEMA IF NOT EXISTS {}", escape_identifier(&name.schema)));
+        statements.push(format!("CREATE TABLE {} ({})", name.sql(), like.unwrap_or_default()));
+    }
+    if found.exists || !found.is_implicit {
+        statements.push(add_table_sql(publication, name));
+    }
+    Failure::fixable(format!(
+        "publication `{publication}` streams rows of table `{name}`, which has outbox columns \
+         but is neither configured nor currently published: it was detached, renamed or \
+         dropped after the rows were written"
+    ))
+    .fix(format!(
+        "to publish all its rows in the slot, add `{name}` to `source.postgres.tables`; to skip \
+         them, leave it unlisted; in both cases, run `{}` and restart the relay",
+        statements.join("; ")
+    ))
+}
