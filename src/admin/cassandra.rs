@@ -20,7 +20,7 @@ use crate::cassandra::teardown::Teardown;
 use crate::config::{CassandraConfig, Config};
 use crate::outbox::Transaction;
 use crate::postgres::preflight::{Finding, Level};
-use crate::postgres::retention::{CleaningReport, HeldBack};
+use crate::postgres::retention::{CleaningReport, HeldBack, HoldReason};
 use crate::primitives::failure::Failure;
 use crate::routing::{Destination, Routed, Router};
 
@@ -132,7 +132,7 @@ pub async fn clean(
             by: it.by,
             rows: it.rows,
             fix: it.fix,
-            is_relay: true,
+            reason: HoldReason::Unpublished,
         })),
         ..CleaningReport::default()
     };

@@ -47,6 +47,11 @@ pub trait InitObserver {
 
     /// Decides whether to backfill the existing rows that `rows` describes.
     fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure>;
+
+    /// Decides whether to make the rows unsent whose status is neither `unsent` nor `sent`.
+    fn confirm_reset(&mut self, _rows: &str) -> Result<bool, Failure> {
+        Ok(false)
+    }
 }
 
 /// The validated target state. Which objects already exist is determined when it is applied.

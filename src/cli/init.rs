@@ -179,11 +179,23 @@ impl InitObserver for Console<'_> {
     }
 
     fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure> {
+        let found = format!("{rows}, written before this relay was set up");
+        self.confirm(&found, "Backfill them before sending new events?")
+    }
+
+    fn confirm_reset(&mut self, rows: &str) -> Result<bool, Failure> {
+        self.confirm(rows, "Set them to the `unsent` value, and send all unsent rows?")
+    }
+}
+
+impl Console<'_> {
+    /// Asks only on a terminal.
+    fn confirm(&mut self, found: &str, question: &str) -> Result<bool, Failure> {
         if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
             return Ok(false);
         }
-        self.report("found", &format!("{rows}, written before this relay was set up"))?;
-        write(self.0, "Backfill them before sending new events? [y/N] ")?;
+        self.report("found", found)?;
+        write(self.0, &format!("{question} [y/N] "))?;
         let mut answer = String::new();
         io::stdin().lock().read_line(&mut answer).ok();
         Ok(answer.trim().eq_ignore_ascii_case("y"))

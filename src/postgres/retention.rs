@@ -16,6 +16,6 @@ mod work;
 
 pub use cleaner::Cleaner;
 pub use partitions::{AHEAD, Days};
-pub use readers::HeldBack;
+pub use readers::{HeldBack, HoldReason};
 pub use table::{CleanedTable, CleaningWay, drop_function};
 pub use work::{Cleaning, CleaningReport, CleaningStep};

@@ -112,6 +112,7 @@ impl Status {
             uptime_seconds: now.seconds_since(relay.started_at),
             events_received: self.metrics.events_received.get(),
             late_events: relay.group.as_ref().map(|_| self.metrics.late_events.get()),
+            overdue_rows: self.metrics.cleaning.overdue_rows.get().unsigned_abs(),
             confirmed_lag_bytes: confirmed_lag(&relay, &monitor),
             oldest_unacknowledged_seconds: oldest_age(&relay, now),
             monitor_age_seconds: monitor.looked_at.map(|at| now.seconds_since(at)),
@@ -143,6 +144,8 @@ pub struct StatusAnswer {
     /// Rows that sweeps have found in that time; only with Cassandra.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub late_events: Option<u64>,
+    /// Expired rows that the last retention pass has kept.
+    pub overdue_rows: u64,
     /// `None` if there is no slot, or the server has not reported anything yet.
     pub confirmed_lag_bytes: Option<u64>,
     /// `None` if nothing is unsettled.

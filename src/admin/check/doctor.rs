@@ -16,6 +16,7 @@ mod partition_key;
 mod local_time;
 mod default_partition;
 mod cleaning;
+mod other_status;
 
 use std::time::Duration;
 
@@ -65,6 +66,7 @@ pub(super) async fn in_any_mode(context: &Context<'_>) -> Vec<Finding> {
     let mut findings = Vec::from_iter(origin::ignored(&context.config.source));
     collect(&mut findings, "time zone", local_time::ask(context)).await;
     collect(&mut findings, "cleaning", cleaning::ask(context)).await;
+    collect(&mut findings, "status values", other_status::ask(context)).await;
     findings
 }
 

@@ -9,10 +9,11 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 use super::partitions::Days;
+use super::readers::HoldReason;
 use super::table::{CleanedTable, CleaningWay};
 use super::work::{Cleaning, CleaningReport, CleaningStep};
 use crate::config::{Config, TableConfig};
-use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::client::{LOCKED, Settings, SqlSession, connect};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::StateFormat;
@@ -214,6 +215,11 @@ impl CleaningWork {
         subject: Subject,
         failure: Failure,
     ) -> Result<(), Failure> {
+        if failure.peer_code() == Some(LOCKED) {
+            debug!(%table, %failure, "retention cleanup of a locked table postponed");
+            self.looks_again = true;
+            return Ok(());
+        }
         if failure.class() == Class::Transient {
             return Err(failure);
         }
@@ -236,19 +242,23 @@ impl CleaningWork {
         if *rows > 0 || !partitions.is_empty() {
             info!(%table, rows, ?partitions, "deleted expired rows");
         }
-        let relays: Vec<_> = held_back.iter().filter(|it| it.is_relay).collect();
-        if relays.is_empty() {
+        if held_back.iter().all(|it| it.reason != HoldReason::Unpublished) {
             self.behind.remove(table);
         } else if self.behind.insert(table.clone()) {
             self.looks_again = true;
             return;
         }
-        let by = relays.iter().map(|it| it.by.as_str()).collect::<Vec<_>>().join("; ");
+        let held: Vec<_> = held_back.iter().filter(|it| it.reason != HoldReason::Parked).collect();
+        let by = held.iter().map(|it| it.by.as_str()).collect::<Vec<_>>().join("; ");
         if self.is_news(table, Subject::Rows, by.clone())
-            && let Some(first) = relays.first()
+            && let Some(first) = held.first()
         {
             let fix = with_file(&first.fix, self.config.file.as_deref());
-            warn!(%table, rows = overdue, by, fix, "keeping expired rows: they are not known to be published");
+            let why = match first.reason {
+                HoldReason::Rejected => "they cannot be deleted",
+                _ => "they are not known to be published",
+            };
+            warn!(%table, rows = overdue, by, fix, "keeping expired rows: {why}");
         }
     }
 

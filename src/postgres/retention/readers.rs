@@ -49,9 +49,19 @@ pub struct HeldBack {
     pub rows: u64,
     /// What to type.
     pub fix: String,
-    /// It is a relay that lags behind, and not something that is kept on purpose.
     #[serde(skip)]
-    pub is_relay: bool,
+    pub reason: HoldReason,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HoldReason {
+    /// A relay has not published the rows.
+    Unpublished,
+    /// Parked events need their values.
+    Parked,
+    OtherStatus,
+    /// The database refuses to delete them.
+    Rejected,
 }
 
 impl TableReader {
@@ -130,7 +140,12 @@ impl TableReader {
         let slot = &self.slot;
         if let Self { set: Some(set), is_missing: true, .. } = self {
             let by = format!("the shards of `{set}`, one of which has no state for this table");
-            return HeldBack { by, rows, fix: "`pgoutbox init`".to_owned(), is_relay: true };
+            return HeldBack {
+                by,
+                rows,
+                fix: "`pgoutbox init`".to_owned(),
+                reason: HoldReason::Unpublished,
+            };
         }
         let drop = shell::command(["pgoutbox", "drop", "--slot", slot]);
         let (why, fix) = match self {
@@ -160,7 +175,12 @@ impl TableReader {
                 format!("start that relay, or remove it if it is no longer needed: `{drop}`"),
             ),
         };
-        HeldBack { by: format!("relay `{slot}`, {why}"), rows, fix, is_relay: true }
+        HeldBack {
+            by: format!("relay `{slot}`, {why}"),
+            rows,
+            fix,
+            reason: HoldReason::Unpublished,
+        }
     }
 }
 

@@ -9,11 +9,14 @@ use tokio::time::Instant;
 
 use super::readers::TableReader;
 use super::table::CleanedTable;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
+use crate::postgres::client::{CANCELED, LOCKED, SqlSession};
+use crate::postgres::replication::quote::{dollar_quote, literal};
 use crate::postgres::replication::rows::TRIGGER_PATH;
 use crate::postgres::store::parked::needed_rows;
+use crate::postgres::table::OtherStatus;
 use crate::primitives::failure::Failure;
+
+const DELETING: &str = "deleting expired rows";
 
 /// Blocks that are looked at at once: as many as take a moment.
 const BLOCKS: (i64, i64) = (8, 8192);
@@ -33,9 +36,11 @@ SET LOCAL enable_bitmapscan = off;
 /// Most rows of one DELETE, unless the fewest blocks have more.
 const ROWS: u64 = 5000;
 
-/// SQLSTATE of what took too long; and the same with those of locks that others have.
-const CANCELED: &str = "57014";
-const IN_THE_WAY: [&str; 3] = [CANCELED, "55P03", "40P01"];
+/// Rows per transaction when each needs a subtransaction. More than 64 would slow down every snapshot on the server.
+const SUBTRANSACTIONS: usize = 60;
+
+/// The SQLSTATEs of timeouts and deadlocks.
+const IN_THE_WAY: [&str; 3] = [CANCELED, LOCKED, "40P01"];
 
 /// A table's rows, or those of one partition.
 #[derive(Debug)]
@@ -46,6 +51,8 @@ pub(super) struct Sweep {
     is_published: String,
     /// A relay has not, or a parked event needs it: in the order of the readers, and then the events.
     needed: Vec<String>,
+    /// Its status is neither `unsent` nor `sent`.
+    has_other_status: String,
     lock: String,
     next: i64,
     end: i64,
@@ -62,12 +69,19 @@ pub(super) struct OldRows {
     pub(super) unpublished: u64,
     /// See [`Sweep::needed`]: a row may be in several.
     pub(super) needed: Vec<u64>,
+    pub(super) with_other_status: u64,
+    /// A constraint or a trigger has rejected their deletion, with this error.
+    pub(super) rejected: u64,
+    pub(super) rejection: Option<String>,
 }
 
 impl OldRows {
     pub(super) fn add(&mut self, more: &Self) {
         self.free += more.free;
         self.unpublished += more.unpublished;
+        self.with_other_status += more.with_other_status;
+        self.rejected += more.rejected;
+        self.rejection = self.rejection.take().or_else(|| more.rejection.clone());
         self.needed.resize(more.needed.len().max(self.needed.len()), 0);
         self.needed.iter_mut().zip(&more.needed).for_each(|(sum, more)| *sum += more);
     }
@@ -90,6 +104,8 @@ impl Sweep {
         let is_parked =
             format!("concat({}) IN ({})", escape_identifier(&rows.id), needed_rows(rows));
         let unpublished = published.iter().map(|it| format!("NOT {it}"));
+        let has_other_status =
+            OtherStatus::of(rows).map_or("false".to_owned(), |it| it.condition());
         let lock = literal(&format!("pgoutbox clean {name}"));
         Self {
             old: format!(
@@ -98,7 +114,8 @@ impl Sweep {
                 table.keep.as_secs()
             ),
             needed: unpublished.chain([is_parked]).collect(),
-            is_published: published.join(" AND "),
+            is_published: format!("{} AND NOT ({has_other_status})", published.join(" AND ")),
+            has_other_status,
             lock: format!("pg_try_advisory_xact_lock(hashtextextended({lock}, 0))"),
             next: 0,
             end,
@@ -175,7 +192,14 @@ impl Sweep {
              SELECT count(*) FROM gone",
             self.is_free()
         );
-        let answer = session.texts("deleting expired rows", &sql).await?;
+        let answer = match session.texts(DELETING, &sql).await {
+            Err(failure) if is_rejection(&failure) => {
+                let (free, rejected) = self.delete_singly(session, &there, is_current).await?;
+                let rejection = Some(failure.to_string());
+                return Ok(Swept::Found(OldRows { free, rejected, rejection, ..found }));
+            }
+            answer => answer?,
+        };
         let text = |row: usize| answer.get(row).and_then(|row| row.get(0)).unwrap_or_default();
         if text(0) != "t" {
             return Ok(Swept::Busy);
@@ -183,24 +207,66 @@ impl Sweep {
         Ok(Swept::Found(OldRows { free: text(1).parse().unwrap_or(0), ..found }))
     }
 
+    /// Deletes each free row in a subtransaction, and returns how many were deleted and how many remain.
+    async fn delete_singly(
+        &self,
+        session: &SqlSession,
+        there: &str,
+        is_current: &str,
+    ) -> Result<(u64, u64), Failure> {
+        let (lock, is_free) = (&self.lock, self.is_free());
+        let sql = format!("{PINNED}SELECT tableoid, ctid {there} AND {is_free}");
+        let rows = session.texts(DELETING, &sql).await?;
+        for chunk in rows.chunks(SUBTRANSACTIONS) {
+            let values = chunk.iter().filter_map(|row| {
+                Some(format!("({}::oid, {}::tid)", literal(row.get(0)?), literal(row.get(1)?)))
+            });
+            let body = format!(
+                "DECLARE pgoutbox_row record;
+                 BEGIN FOR pgoutbox_row IN SELECT * FROM (VALUES {}) AS found (part, location) WHERE {lock} AND {is_current} LOOP
+                     BEGIN
+                         DELETE {} AND ctid = pgoutbox_row.location AND tableoid = pgoutbox_row.part AND {is_free};
+                     EXCEPTION WHEN integrity_constraint_violation OR plpgsql_error THEN NULL;
+                     END;
+                 END LOOP; END",
+                values.collect::<Vec<_>>().join(", "),
+                self.old
+            );
+            let quote = dollar_quote(&body);
+            let sql = format!(
+                "{TRIGGER_PATH}{PINNED}SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"
+            );
+            session.batch(DELETING, &sql).await?;
+        }
+        let left = self.look(session, there).await?.free;
+        Ok(((rows.len() as u64).saturating_sub(left), left))
+    }
+
     async fn look(&self, session: &SqlSession, there: &str) -> Result<OldRows, Failure> {
         let count = |condition: &String| format!("count(*) FILTER (WHERE {condition})");
         let counts: Vec<_> = self.needed.iter().map(count).collect();
         let sql = format!(
-            "{PINNED}SELECT {}, {}, {} {there}",
+            "{PINNED}SELECT {}, {}, {}, {} {there}",
             count(&self.is_free()),
             count(&format!("NOT ({})", self.is_published)),
+            count(&self.has_other_status),
             counts.join(", ")
         );
         let answer = session.texts("counting expired rows", &sql).await?;
         let number = |column| answer.first()?.get(column)?.parse().ok();
         let number = |column: usize| number(column).unwrap_or(0);
-        let needed = (2..counts.len() + 2).map(number).collect();
-        Ok(OldRows { free: number(0), unpublished: number(1), needed })
+        let needed = (3..counts.len() + 3).map(number).collect();
+        let [free, unpublished, with_other_status] = [0, 1, 2].map(number);
+        Ok(OldRows { free, unpublished, with_other_status, needed, ..OldRows::default() })
     }
 
     fn is_free(&self) -> String {
         let is_parked = self.needed.last().map_or("false", String::as_str);
         format!("{} AND NOT ({is_parked})", self.is_published)
     }
+}
+
+/// Whether a constraint or a PL/pgSQL trigger has rejected a row.
+fn is_rejection(failure: &Failure) -> bool {
+    failure.peer_code().is_some_and(|code| code.starts_with("23") || code.starts_with("P0"))
 }

@@ -6,20 +6,20 @@ use serde::Serialize;
 use tracing::debug;
 
 use super::partitions::Leaf;
-use super::readers::{HeldBack, TableReader};
+use super::readers::{HeldBack, HoldReason, TableReader};
 use super::sweep::{OldRows, Sweep};
 use super::table::{CleanedTable, CleaningWay};
 use crate::config::SourceConfig;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{LOCKED, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::block_count;
 use crate::postgres::store::parked::needed_rows;
 use crate::postgres::store::relays;
-use crate::postgres::table::Incarnation;
+use crate::postgres::table::{Incarnation, OtherStatus};
 use crate::primitives::failure::Failure;
 
-/// SQLSTATE of a lock that others have.
-const LOCKED: &str = "55P03";
+/// The SQLSTATE of a DROP that other objects depend on.
+const HAS_DEPENDENTS: &str = "2BP01";
 
 #[derive(Debug)]
 pub struct Cleaning {
@@ -51,7 +51,7 @@ pub struct CleaningReport {
     pub rows: u64,
     /// Those that were dropped, as SQL.
     pub partitions: Vec<String>,
-    /// Old rows that some relay has not published.
+    /// Old rows that are not known to be published, or cannot be deleted.
     pub overdue: u64,
     pub held_back: Vec<HeldBack>,
     /// Partitions that could be dropped if nobody used them, as SQL.
@@ -142,8 +142,22 @@ impl Cleaning {
             if let Some(leaf) = part.leaf
                 && !part.sweep.has_skipped
                 && part.found.needed.iter().all(|rows| *rows == 0)
+                && part.found.with_other_status == 0
             {
-                self.drop(session, leaf.name).await?;
+                match self.drop(session, leaf.name.clone()).await {
+                    Err(failure) if failure.peer_code() == Some(HAS_DEPENDENTS) => {
+                        debug!(%failure, "deleting the rows of a partition that cannot be dropped");
+                        let rows = leaf.condition(&self.table.time);
+                        let sweep =
+                            Sweep::new(&self.table, &self.readers, &rows, leaf.blocks.max(1));
+                        self.parts.push_front(CleaningPart {
+                            sweep,
+                            leaf: None,
+                            found: OldRows::default(),
+                        });
+                    }
+                    dropped => dropped?,
+                }
             }
         }
         Ok(CleaningStep::On)
@@ -191,8 +205,9 @@ impl Cleaning {
     }
 
     fn hold_back(&mut self) {
-        let OldRows { unpublished, needed, .. } = &self.found;
-        self.report.overdue = *unpublished;
+        let OldRows { unpublished, needed, with_other_status, rejected, rejection, .. } =
+            &self.found;
+        self.report.overdue = unpublished + rejected;
         let by_relays = self.readers.iter().zip(needed).filter(|(_, rows)| **rows > 0);
         self.report.held_back = by_relays.map(|(reader, rows)| reader.holds_back(*rows)).collect();
         let parked = needed.get(self.readers.len()).copied().unwrap_or(0);
@@ -200,7 +215,22 @@ impl Cleaning {
             by: "parked events whose values are stored only in those rows".to_owned(),
             rows: parked,
             fix: "`pgoutbox parked list`".to_owned(),
-            is_relay: false,
+            reason: HoldReason::Parked,
+        }));
+        let other = OtherStatus::of(&self.table.table).filter(|_| *with_other_status > 0);
+        self.report.held_back.extend(other.map(|other| HeldBack {
+            by: "a status that is neither `unsent` nor `sent`".to_owned(),
+            rows: *with_other_status,
+            fix: other.fix(self.source.mode),
+            reason: HoldReason::OtherStatus,
+        }));
+        self.report.held_back.extend(rejection.as_ref().filter(|_| *rejected > 0).map(|error| {
+            HeldBack {
+                by: format!("the database ({error})"),
+                rows: *rejected,
+                fix: "delete the referencing rows, or change the constraint or trigger".to_owned(),
+                reason: HoldReason::Rejected,
+            }
         }));
     }
 }

@@ -21,7 +21,7 @@ impl CleaningMetrics {
             partitions: counter("partitions_dropped_total", "Partitions dropped by `retention`")?,
             overdue_rows: gauge(
                 "overdue_rows",
-                "Rows kept past their `retention` because they are not known to be published",
+                "Rows kept past their `retention` because they are not known to be published or cannot be deleted",
             )?,
             missing_partitions: gauge(
                 "missing_partitions",

@@ -23,6 +23,7 @@ pub fn lines(status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<Status
     lines.extend(gaps(&ranked));
     lines.extend([events(status, before), unsettled(status), held_by(&status.relay)]);
     lines.extend(parked::lines(status));
+    lines.extend(retention(status));
     lines.extend(slot::lines(status));
     lines.extend(status.relay.sinks.iter().flat_map(sink));
     lines.extend(alerts(&status.alerts));
@@ -95,6 +96,12 @@ fn gaps(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
     }
     lines.extend(gaps.omitted(LISTED_GAPS).map(|text| StatusLine::new("gaps", text)));
     lines
+}
+
+fn retention(status: &StatusAnswer) -> Option<StatusLine> {
+    let rows = counted(status.overdue_rows, "expired row");
+    let text = format!("{rows} kept; `pgoutbox clean` names the cause and the fix");
+    (status.overdue_rows > 0).then(|| StatusLine::new("retention", text).tone(Tone::Warning))
 }
 
 fn events(status: &StatusAnswer, before: Option<&StatusAnswer>) -> StatusLine {

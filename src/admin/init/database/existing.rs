@@ -8,7 +8,7 @@ use crate::config::SourceMode;
 use crate::postgres::client::functions;
 use crate::postgres::setup::live;
 use crate::postgres::store::state::{Entry, Pin, Repair, Selection, State};
-use crate::postgres::table::{Baseline, Catalog, Mark, Progress, Table};
+use crate::postgres::table::{Baseline, Catalog, Mark, OtherStatus, Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -91,6 +91,9 @@ impl Init<'_> {
         backfill: Option<bool>,
     ) -> Result<Existing, Failure> {
         let (source, session) = (&self.context.config.source, self.context.session);
+        for table in tables.iter().filter(|table| table.may_select()) {
+            self.other_status(table, backfill).await?;
+        }
         let at = Some(functions::now(session).await?);
         let (mut existing, mut found) = (
             Existing { at, now: Progress::now(session).await?, ..Existing::default() },
@@ -132,6 +135,28 @@ impl Init<'_> {
             existing.baselines.extend(baseline.map(|it| (table.oid, it)));
         }
         Ok(existing)
+    }
+
+    /// Offers to send the rows whose status is neither `unsent` nor `sent`, or else reports them.
+    async fn other_status(&mut self, table: &Table, backfill: Option<bool>) -> Result<(), Failure> {
+        let (source, session) = (&self.context.config.source, self.context.session);
+        let Some(other) = OtherStatus::of(table) else { return Ok(()) };
+        let Some(rows) = other.describe(session).await? else { return Ok(()) };
+        let rows = format!("table {} has {rows}", table.name);
+        let may_ask = self.options.is_manual
+            && self.options.existing_where.is_none()
+            && backfill.or(self.answer.get()) != Some(false);
+        if may_ask && self.observer.confirm_reset(&rows)? {
+            other.reset(session).await?;
+            self.answer.set(Some(true));
+            return self
+                .say("changed", &format!("table {}: these rows are unsent again", table.name));
+        }
+        let fix = other.fix(source.mode);
+        self.say(
+            "warning",
+            &format!("{rows}; they may be undelivered, so retention keeps them; {fix}"),
+        )
     }
 
     fn wants_existing(

@@ -1,0 +1,30 @@
+//! Rows whose status is neither `unsent` nor `sent`.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::table::{Catalog, OtherStatus};
+use crate::primitives::failure::Failure;
+
+/// Each table takes a scan, and none is started after this time.
+const BUDGET: Duration = Duration::from_secs(1);
+
+pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+    let (session, source) = (context.session, &context.config.source);
+    if source.kinds().all(|table| table.mark.is_none()) {
+        return Ok(Vec::new());
+    }
+    let (catalog, began) = (Catalog::read(session, source, Vec::new()).await?, Instant::now());
+    let mut findings = Vec::new();
+    for table in catalog.tables.values().take_while(|_| began.elapsed() < BUDGET) {
+        let Some(other) = OtherStatus::of(table).filter(|_| table.may_select()) else { continue };
+        if let Some(rows) = other.describe(session).await? {
+            let message = format!("has {rows}; they may be undelivered, so retention keeps them");
+            let subject = format!("table `{}`", table.name);
+            findings.push(Finding::warning(subject, message).fix(other.fix(source.mode)));
+        }
+    }
+    Ok(findings)
+}
