@@ -87,6 +87,8 @@ mod consumer;
 mod delay;
 #[path = "relay/drain.rs"]
 mod drain;
+#[path = "relay/gap.rs"]
+mod gap;
 #[path = "relay/load.rs"]
 mod load;
 #[path = "relay/many_tables.rs"]
@@ -159,6 +161,7 @@ fn main() {
         drain::all(&bench, &mut report).await;
         steady::all(&bench, &mut report).await;
         backfill::all(&bench, &mut report).await;
+        gap::all(&bench, &mut report).await;
         polling::all(&bench, &mut report).await;
         tenants::all(&bench, &mut report).await;
         many_tables::all(&bench, &mut report).await;

@@ -38,7 +38,7 @@ pub(super) struct RecoverArgs {
     /// Treat all existing rows as sent, and discard the slot's backlog
     #[arg(long)]
     skip: bool,
-    /// Keep the stored progress after `pg_repack` or a manual edit of `pgoutbox.relay`; never use it on a restored dump
+    /// Keep the stored progress after a manual edit of `pgoutbox.relay`; never use it on a restored dump
     #[arg(long)]
     accept: bool,
     /// Exclude the event with this ID from the backfill; can be repeated

@@ -3,4 +3,5 @@
 pub(crate) mod setup;
 pub(crate) mod doctor;
 pub(crate) mod verify;
+pub(crate) mod harmless;
 pub(crate) mod inbox;

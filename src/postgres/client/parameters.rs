@@ -54,7 +54,7 @@ impl Parameters {
     pub(super) fn for_transaction(self) -> String {
         let access = if self.is_standby { "" } else { ", READ WRITE" };
         format!(
-            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED{access}; {}",
+            "SET LOCAL TRANSACTION ISOLATION LEVEL READ COMMITTED{access}; {}",
             self.assignments("SET LOCAL")
         )
     }

@@ -32,7 +32,7 @@ impl UnorderedSequence {
                 ),
                 format!("`ALTER SEQUENCE {name} CACHE 1`"),
             ),
-            ..0 => (format!("sequence `{name}` descends"), add),
+            ..=0 => (format!("sequence `{name}` descends"), add),
             _ => (
                 format!(
                     "sequence `{name}` has INCREMENT BY {increment}, so each application instance may take a block of values"

@@ -27,3 +27,8 @@ mod servers;
 mod existing;
 mod polling;
 mod parked;
+mod defaults;
+mod maintenance;
+mod conversion;
+mod large_tables;
+mod other_status;

@@ -9,9 +9,6 @@ use super::process::{Process, give_away, server_command, server_directory};
 use super::services::pgbouncer;
 use super::{Cluster, Database, wait_until};
 
-/// So many server sessions are shared by all clients.
-const SESSIONS: u32 = 3;
-
 /// A pooler in transaction mode; dropping it kills it.
 pub(crate) struct PrivatePooler {
     port: u16,
@@ -20,6 +17,9 @@ pub(crate) struct PrivatePooler {
 }
 
 impl PrivatePooler {
+    /// So many server sessions are shared by all clients.
+    pub(crate) const SESSIONS: u32 = 3;
+
     /// Starts one before the server of `database`, for its role.
     pub(crate) async fn start(database: &Database) -> Self {
         let (dir, port) = (server_directory(), free_port());
@@ -28,8 +28,9 @@ impl PrivatePooler {
         let settings = format!(
             "[databases]\n* = host=127.0.0.1 port={server}\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
              listen_port = {port}\nunix_socket_dir =\nauth_type = trust\nauth_file = {}\n\
-             pool_mode = transaction\ndefault_pool_size = {SESSIONS}\n",
-            users.display()
+             pool_mode = transaction\ndefault_pool_size = {}\n",
+            users.display(),
+            Self::SESSIONS
         );
         let file = dir.path().join("pgbouncer.ini");
         for (path, text) in [(&users, format!("\"{role}\" \"relay\"\n")), (&file, settings)] {

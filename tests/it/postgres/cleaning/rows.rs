@@ -15,6 +15,7 @@ on_postgres!(
     a33_a_row_that_a_parked_event_needs_stays,
     check_names_what_keeps_rows_from_being_deleted,
     rows_go_once_what_ran_beside_them_has_ended,
+    a_referenced_row_stays_and_is_reported,
 );
 
 /// The broker is away for as long as the rows are old: none of them goes, and one warning says so.
@@ -180,4 +181,23 @@ async fn check_names_what_keeps_rows_from_being_deleted(server: Server) {
     sql.run(&typed(&fix)[0]).await;
     let fine = check(&settings).await.of("ok");
     assert!(fine.iter().any(|line| line.contains("once they are 1m old")), "{KEEP}: {fine:?}");
+}
+
+async fn a_referenced_row_stays_and_is_reported(server: Server) {
+    let database = outbox(server, "referenced").await;
+    insert_old(&database, 200).await;
+    let complaints = "CREATE TABLE complaint (event uuid REFERENCES outbox DEFERRABLE INITIALLY DEFERRED);
+                      INSERT INTO complaint SELECT id FROM outbox WHERE aggregate_id IN ('3', '150')";
+    database.sql().run(complaints).await;
+    let settings = with_retention(Settings::stdout(&database));
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    wait_count(&database, 2).await;
+    relay.wait_for_log(&["they cannot be deleted", "complaint_event_fkey"]).await;
+    wait_until("the rows in the status", async || {
+        Relay::follow(&settings, "pgoutbox status").contains("2 expired rows kept").then_some(())
+    })
+    .await;
+    relay.terminate().await;
+    assert_eq!(clean(&settings, &[])["held_back"][0]["rows"], 2);
 }

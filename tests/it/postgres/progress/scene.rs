@@ -40,7 +40,7 @@ pub(super) async fn run(
 }
 
 impl Scene {
-    async fn new(server: Server) -> Self {
+    pub(super) async fn new(server: Server) -> Self {
         let postgres = PrivatePostgres::start(server, &[("autovacuum", "off")]).await;
         let database = Database::create_on(&postgres.cluster(), "progress").await;
         database.create_outbox().await;
@@ -151,6 +151,18 @@ impl Scene {
         wait_until("every row to be published", async || {
             self.clean(table).await.is_empty().then_some(())
         })
+        .await;
+    }
+
+    /// Waits until the stored progress of every relay covers all rows that are committed now.
+    pub(super) async fn wait_published(&self) {
+        let xid = self.sql.value("SELECT max(xmin::text::bigint) FROM outbox").await.unwrap();
+        let covers = format!(
+            "pg_visible_in_snapshot('{xid}', (checkpoint #>> '{{progress,snapshot}}')::pg_snapshot)"
+        );
+        self.wait_for_state(&format!(
+            "{covers} AND NOT jsonb_path_exists(registry, '$.tables.*.pin')"
+        ))
         .await;
     }
 

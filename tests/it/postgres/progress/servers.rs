@@ -65,8 +65,11 @@ async fn edited_state_halts_until_it_is_accepted(scene: Scene) -> Verdict {
     scene.run("VACUUM (FULL, FREEZE) pgoutbox.relay").await;
     scene.admin(&["init"]);
     scene.run("UPDATE pgoutbox.relay SET timeline = timeline").await;
-    let refusal =
-        Refusal::of(&scene.settings, &[]).await.says(1, &["`pg_repack` or a manual edit"]);
+    let refusal = Refusal::of(&scene.settings, &[]).await.says(1, &["or a manual edit"]);
+    assert!(
+        refusal.fix.contains("send 2 rows: ") && refusal.fix.ends_with("send 1 row"),
+        "{refusal:?}"
+    );
     assert!(refusal.fix.contains("`--accept`"), "{refusal:?}");
     scene.admin(&["recover", "--accept"]);
     delivers(&scene.start().await, &[2]).await

@@ -1,0 +1,44 @@
+//! Rows that an earlier poller has left with a status that is neither `unsent` nor `sent`.
+
+use serde_json::json;
+
+use super::scene::{Scene, Verdict, delivers, equal};
+use crate::support::{Relay, typed, wait_until};
+
+scenarios!(they_are_reported_and_kept, a_terminal_offers_to_send_them);
+
+async fn leave_rows(scene: &mut Scene) {
+    scene.run("ALTER TABLE outbox ADD status text DEFAULT 'PENDING'").await;
+    for (n, status) in [(1, "'SENT'"), (2, "'RETRY'"), (3, "NULL"), (4, "'PENDING'")] {
+        scene.insert(n).await;
+        scene.run(&format!("UPDATE outbox SET status = {status} WHERE payload = '{n}'")).await;
+    }
+    let mark = json!({"column": "status", "unsent": "PENDING", "sent": "SENT"});
+    scene.set("tables", json!([{"table": "public.outbox", "mark": mark}]));
+}
+
+async fn they_are_reported_and_kept(mut scene: Scene) -> Verdict {
+    const ROWS: &str = "2 rows whose status is 'RETRY' or NULL";
+    leave_rows(&mut scene).await;
+    let (_, output) = scene.try_as(&scene.settings, &["init", "--existing", "send"]);
+    let (_, fix) = output.lines().find_map(|line| line.split_once(ROWS)).ok_or(output.clone())?;
+    equal(&Relay::follow(&scene.settings, "pgoutbox check").contains(ROWS), &true)?;
+    let relay = scene.start().await;
+    delivers(&relay, &[4]).await?;
+    let left = async || Some(scene.clean("outbox").await).filter(|left| !left.contains(&4));
+    equal(&wait_until("the backfilled row to be deleted", left).await, &[2, 3])?;
+    scene.run(typed(fix).last().unwrap()).await;
+    scene.wait_cleaned("outbox").await;
+    Ok(())
+}
+
+async fn a_terminal_offers_to_send_them(mut scene: Scene) -> Verdict {
+    leave_rows(&mut scene).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, scene.settings.text()).unwrap();
+    let (path, url) = (file.path().display(), scene.database.admin_url());
+    let mut init =
+        Relay::typed_on_a_terminal(&format!("pgoutbox init -c {path} --url {url}"), "y\n");
+    assert!(init.wait_exit().await.success(), "{}", init.log());
+    delivers(&scene.start().await, &[2, 3, 4]).await
+}
