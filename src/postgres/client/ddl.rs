@@ -10,14 +10,14 @@ use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_duration;
 
-const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '200ms'";
+const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
 const RETRY: Pauses = Pauses { first: Duration::from_millis(200), longest: Duration::from_secs(2) };
 
 const OLDEST_TRANSACTIONS: &str = "\
 SELECT pid, xact_start, query FROM pg_stat_activity WHERE datname = current_database() ORDER BY xact_start LIMIT 5";
 
 impl SqlSession {
-    /// Runs `sql` as one transaction that waits 200 ms for a lock, and retries it for up to `timeout`.
+    /// Runs `sql` as one transaction that waits 500 ms for a lock, and retries it for up to `timeout`.
     pub async fn ddl(&self, doing: &str, sql: &str, timeout: Duration) -> Result<(), Failure> {
         let (began, sql) = (Instant::now(), format!("{LOCK_TIMEOUT}; {sql}"));
         let mut retries = 0;

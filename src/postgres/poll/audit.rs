@@ -31,7 +31,8 @@ impl Poller {
         }
         let now = Progress::now(session).await?;
         let is_unsent = |state: &State, table: &Table| {
-            let (xid, _) = table.transaction_columns()?;
+            let (xid, _) =
+                table.transaction_columns().filter(|_| state.pin_of(table.oid).is_none())?;
             // A backfill could not publish more recent rows yet, and would be repeated.
             Some(format!(
                 "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
@@ -85,7 +86,8 @@ impl Poller {
     ) -> Result<Vec<u32>, Failure> {
         let state = &self.feed.ledger.state;
         let probed = self.catalog.tables.values().filter_map(|table| {
-            state.entry(table.oid).filter(|entry| entry.pin.is_none() && entry.mark.is_none())?;
+            let entry = state.entry(table.oid).filter(|entry| entry.mark.is_none())?;
+            entry.pin.as_ref().is_none_or(|pin| pin.repair == Repair::Poll).then_some(())?;
             Some((&**table, condition(state, table)?))
         });
         let probed: Vec<_> = probed.collect();

@@ -127,7 +127,10 @@ impl Application {
     async fn write_until(&self, mut is_done: impl AsyncFnMut() -> bool) {
         let (open, mut has_ended) = (self.database.connect().await, false);
         let is_waited_for = "SELECT 1 FROM pg_locks WHERE NOT granted";
+        // The insert outlasts the command's lock timeout, so every second transaction ends without it.
+        let mut inserts = false;
         while !has_ended {
+            inserts = !inserts;
             open.run(&format!("BEGIN; {INSERT}")).await;
             let mut checks = 0;
             has_ended = wait_until("the command to end or wait", async || {
@@ -137,7 +140,11 @@ impl Application {
                 Some(is_done().await).filter(|is_done| *is_done || waits)
             })
             .await;
-            self.writer.run(&format!("BEGIN; SELECT count(*) FROM outbox; {INSERT}; COMMIT")).await;
+            if inserts {
+                self.writer
+                    .run(&format!("BEGIN; SELECT count(*) FROM outbox; {INSERT}; COMMIT"))
+                    .await;
+            }
             open.run("COMMIT").await;
         }
     }

@@ -5,11 +5,11 @@ use std::process::Command;
 use serde_json::json;
 
 use super::scene::{Scene, Verdict, advance_xid, delivers, equal, event, numbers};
-use crate::support::{Refusal, Relay, Server, postgres_client, run_to_end, typed, wait_until};
+use crate::support::{Refusal, Relay, Server, run_to_end, typed, wait_until};
 
 on_each_postgres!(a_repack_changes_nothing, a_locked_tenant_delays_no_other_shard_or_start);
+on_postgres!(a_restore_into_the_same_tables_is_detected);
 scenarios!(
-    a_restore_into_the_same_tables_is_detected,
     a_scratch_copy_is_ignored,
     a_vanished_child_halts_with_a_fix_that_works,
     skipped_rows_stay_skipped_when_they_change,
@@ -48,11 +48,18 @@ async fn repack(scene: &Scene, server: Server) {
         }
         scene.run("CREATE EXTENSION IF NOT EXISTS pg_repack").await;
         let mut command = Command::new(server.programs().join("pg_repack"));
-        run_to_end(command.args(["-t", table, "-d", &scene.database.admin_url()]));
+        // It takes no URL.
+        let port = scene.postgres.cluster().port().to_string();
+        command
+            .args(["-h", "127.0.0.1", "-p", &port, "-U", "postgres"])
+            .env("PGPASSWORD", "postgres");
+        run_to_end(command.args(["-t", table, "-d", scene.database.name()]));
     }
 }
 
-async fn a_restore_into_the_same_tables_is_detected(scene: Scene) -> Verdict {
+async fn a_restore_into_the_same_tables_is_detected(server: Server) {
+    let scene = Scene::new(server).await;
+    let postgres_client = |program| Command::new(server.programs().join(program));
     scene.admin(&["init"]);
     let (url, dump) = (scene.database.admin_url(), tempfile::NamedTempFile::new().unwrap());
     run_to_end(
@@ -61,10 +68,9 @@ async fn a_restore_into_the_same_tables_is_detected(scene: Scene) -> Verdict {
     // An earlier rewrite does not excuse it.
     scene.run("ALTER TABLE pgoutbox.relay ALTER timeline TYPE bigint USING timeline + 0").await;
     // In one transaction, as an online repack copies its rows.
-    let truncate = ["-Xq1d", &url, "-c", "TRUNCATE pgoutbox.relay", "-f"];
+    let truncate = ["-Xq1vON_ERROR_STOP=1", "-d", &url, "-c", "TRUNCATE pgoutbox.relay", "-f"];
     run_to_end(postgres_client("psql").args(truncate).arg(dump.path()));
     Refusal::of(&scene.settings, &[]).await.says(1, &["a copy of the database"]);
-    Ok(())
 }
 
 async fn a_scratch_copy_is_ignored(scene: Scene) -> Verdict {
