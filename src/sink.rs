@@ -83,7 +83,11 @@ pub enum Report {
     /// reported as `Acknowledged` or `Rejected` must be handed over again, in order, at this pace. If
     /// nothing is out, only the pace changes. Acks before the reset do not count as a lane's first ack
     /// after it.
+    ///
+    /// The broker may have those deliveries, unless [`Report::Withdrawn`] named them.
     Reset(Pace),
+    /// Precedes a reset: the broker does not have these deliveries, and will never receive them.
+    Withdrawn(Vec<DeliveryId>),
     /// `enqueue` may take something again, after it took less than it was given.
     Room,
     /// [`Sink::lane`] may now give another answer for events that wait in this lane (a topic's partitions
@@ -207,9 +211,11 @@ impl Sink {
         }
     }
 
-    /// Gives everything back that is out, since it is to be parked: a [`Report::Reset`] follows soon. Nothing is
-    /// taken until the broker answers again; a [`Report::Room`] says so. Only for a sink that is away or blocked as
-    /// a whole. Once more, it does nothing unless something was handed over since.
+    /// Withdraws all deliveries from the client, so that they can be parked or skipped. A [`Report::Reset`] follows once
+    /// the client will transmit none of them again; the broker can still store what was transmitted before.
+    ///
+    /// Only for a sink that is unreachable or blocked as a whole. It accepts nothing until the broker answers again, and
+    /// then reports [`Report::Room`]. A repeated call does nothing unless something was enqueued in between.
     pub fn give_back(&mut self) {
         match self {
             Self::Kafka(sink) => sink.give_back(),

@@ -280,7 +280,15 @@ async fn skip(
     }
     let (reason, by) = (reason.unwrap_or_default(), by.unwrap_or_else(user));
     let answer = line?.ask(&ParkedRequest::Skip { filter, reason, by }).await?;
-    done(answer, "skipped")
+    done(answer, "skipped")?;
+    if answer.in_doubt > 0 {
+        note(&format!(
+            "warning: {} may already have reached the broker, so consumers may receive {} despite the skip",
+            counted(answer.in_doubt, "skipped event"),
+            if answer.in_doubt == 1 { "it" } else { "them" },
+        ));
+    }
+    Ok(())
 }
 
 /// Opens the table after asking the relay to store the events that it holds only in memory.
@@ -340,7 +348,7 @@ async fn preview(
             break;
         }
     }
-    done(ParkedAnswer { events, keys: keys.len() as u64 }, what)
+    done(ParkedAnswer { events, keys: keys.len() as u64, in_doubt: 0 }, what)
 }
 
 fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
@@ -358,7 +366,7 @@ fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
 }
 
 /// The last line of a command that was about some events; about none is a failure.
-fn done(ParkedAnswer { events, keys }: ParkedAnswer, what: &str) -> Result<(), Failure> {
+fn done(ParkedAnswer { events, keys, .. }: ParkedAnswer, what: &str) -> Result<(), Failure> {
     if events == 0 {
         return Err(Failure::definite("no matching events")
             .fix("list parked events: `pgoutbox parked list`"));

@@ -44,6 +44,14 @@ pub struct ParkedAnswer {
     pub events: u64,
     /// Their ordering keys; each event without one counts as a key.
     pub keys: u64,
+    /// Skipped events that a broker may have stored, or may still store.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub in_doubt: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// Why a request was not done, as JSON.
@@ -172,7 +180,7 @@ impl Asks {
 mod tests {
     use super::*;
 
-    const ANSWER: ParkedAnswer = ParkedAnswer { events: 2, keys: 1 };
+    const ANSWER: ParkedAnswer = ParkedAnswer { events: 2, keys: 1, in_doubt: 0 };
 
     fn everything() -> ParkedFilter {
         ParkedFilter { all: true, ..ParkedFilter::default() }

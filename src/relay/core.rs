@@ -12,9 +12,11 @@
 //! | [`lookahead`] | what was read past a full window during an outage |
 //! | [`resend`] | pages being resent, and live events that wait for them |
 //! | [`shutdown`] | the phase of the session and its deadline |
+//! | [`doubts`] | unacknowledged events that a broker may have |
 //! | [`ack`] | which position may be confirmed |
 
 mod ack;
+mod doubts;
 mod order;
 mod queues;
 mod unsettled;
@@ -82,7 +84,7 @@ impl<'a> Core<'a> {
         pipeline.set_active(true);
         let cx = Context::new(pipeline, start, now);
         Self {
-            parker: Parker::new(&cx, storage),
+            parker: Parker::new(&cx, start, storage),
             cx,
             intake: Intake::default(),
             health: Health::default(),

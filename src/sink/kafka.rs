@@ -156,7 +156,7 @@ impl KafkaSink {
                 true
             }
             Err(code) => {
-                producer.context().fail(Failed { id, lane, code, size });
+                producer.context().fail(Failed { id, lane, code, size, may_be_written: false });
                 false
             }
         }
@@ -209,7 +209,7 @@ impl KafkaSink {
         self.driver.unpark();
     }
 
-    /// Gives everything back that is out. Nothing is taken until a broker answers.
+    /// Purges the producer. Nothing is accepted until a broker answers.
     pub fn give_back(&mut self) {
         if !std::mem::replace(&mut self.is_given_back, true) {
             self.shared.gives_back.store(true, Ordering::Release);

@@ -26,6 +26,8 @@ pub enum Setting {
     SmallWindow,
     SmallStore,
     RateLimit,
+    /// A faulty Kafka client, which reports events as withdrawn and sends them anyway. Never generated.
+    LeakyClient,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,6 +20,8 @@ pub enum Check {
     Durability,
     Delivery,
     Order,
+    Duplicate,
+    Skip,
     Resend,
     Memory,
     Outage,
@@ -62,6 +64,10 @@ pub struct Facts {
     /// It was dropped by policy, skipped, or sent as a dead letter.
     pub is_disposed: bool,
     pub was_rejected: bool,
+    /// The outcome of an attempt was lost, or an operator's request has raced with one.
+    pub may_repeat: bool,
+    /// An operator has skipped it, and was not warned that a broker may have it.
+    pub is_retracted: bool,
     /// The WAL position after the write that stored it, while the row exists.
     pub stored_at: Option<Position>,
 }
@@ -114,6 +120,9 @@ impl World<'_> {
     pub fn observe_sink(&mut self, observation: Observation) -> Checked {
         match observation {
             Observation::Reached(situation) => self.coverage.mark(situation),
+            Observation::Abandoned(id) => {
+                self.facts.get_mut(id).into_iter().for_each(|facts| facts.may_repeat = true);
+            }
             Observation::RejectedAsPoison(message) => {
                 self.trace(("rejected", message.event));
                 let (abandons, drops) =
@@ -161,6 +170,7 @@ impl World<'_> {
         let barrier = self.wal.barrier().unwrap_or_default();
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
             let fate = self.store.rows.get(&event.place).map(|row| row.fate);
+            facts.is_retracted &= fate == Some(Fate::Skipped);
             let is_stored = fate.is_some_and(|fate| fate != Fate::Halted);
             facts.stored_at = is_stored.then_some(facts.stored_at.unwrap_or(barrier));
             self.coverage.mark(match fate {
@@ -194,11 +204,50 @@ impl World<'_> {
             self.coverage.mark(Reached::DeadLetterSent);
         } else if !message.is_resent {
             self.check_order(message)?;
+            self.check_wanted(id)?;
             self.facts[id].is_written = true;
             self.coverage.mark_if(Reached::Duplicate, facts.is_written);
             self.coverage.mark_if(Reached::DeliveredFromStore, facts.stored_at.is_some());
         }
         Ok(())
+    }
+
+    /// A skipped event does not arrive, and within a session an event is repeated only for a reason. A superseded relay
+    /// knows neither what was skipped nor what was sent.
+    fn check_wanted(&self, id: usize) -> Checked {
+        if self.has_takeover() {
+            return Ok(());
+        }
+        let facts = self.facts[id];
+        ensure!(Skip, !facts.is_retracted, "event {id} arrived after it was skipped");
+        ensure!(
+            Duplicate,
+            facts.may_repeat || !self.is_written_in_session(id),
+            "event {id} was sent twice although no attempt was in doubt"
+        );
+        Ok(())
+    }
+
+    /// When the relay has answered a request that skipped these stored events.
+    pub fn check_skip(&mut self, ids: &[usize], in_doubt: u64) -> Checked {
+        self.coverage.mark_if(Reached::SkippedInDoubt, in_doubt > 0);
+        if in_doubt > 0 || self.has_takeover() {
+            return Ok(());
+        }
+        for &id in ids {
+            ensure!(
+                Skip,
+                !self.is_written_in_session(id),
+                "event {id} was skipped without a warning, but a broker has it"
+            );
+            self.facts[id].is_retracted = true;
+        }
+        Ok(())
+    }
+
+    fn is_written_in_session(&self, id: usize) -> bool {
+        let messages = &self.messages[self.earlier_messages..];
+        messages.iter().any(|it| it.event == id && it.topic.is_some() && !it.is_resent)
     }
 
     /// Guarantee 5: per topic in Kafka, and across exchanges in RabbitMQ. An abandoned event may be retried out of order.

@@ -15,7 +15,7 @@ situations! {
     Parked, ParkedUnroutable, HaltedCopy, DeadLetterStored, Discarded, DeliveredFromStore, FailedJob, UncertainWrite,
     MissingRow, Fenced, Skipped, Retried, ResendChecked, ResendCaughtUp, WindowFull, CrashWithPendingJob,
     WriteAfterTakeover, CleanStop, Reconnect, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
-    Outage, Lookahead,
+    Outage, Lookahead, Withdrawn, SkippedInDoubt,
 }
 
 #[derive(Debug)]

@@ -20,6 +20,7 @@ mod shrink;
 mod batching;
 mod conformance;
 mod regressions;
+mod withdrawal;
 #[cfg(feature = "sabotage")]
 mod sabotage;
 

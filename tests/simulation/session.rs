@@ -50,6 +50,8 @@ pub struct Session<'a, 'h> {
     extra_events: usize,
     /// The end of the IDs that the core read before it began to look ahead.
     taken_until: usize,
+    /// Whether the operator's last request was a skip.
+    is_skipping: bool,
     exit: Option<Exit>,
 }
 
@@ -73,6 +75,7 @@ impl<'a, 'h> Session<'a, 'h> {
             resent_key: None,
             extra_events: 0,
             taken_until: 0,
+            is_skipping: false,
             exit: None,
         }
     }
@@ -236,6 +239,7 @@ impl<'a, 'h> Session<'a, 'h> {
         self.change(|it| {
             *it = Conditions {
                 accepts_poison: true,
+                is_leaky: it.is_leaky,
                 partitions: it.partitions,
                 ..Conditions::default()
             }
@@ -370,8 +374,7 @@ impl<'a, 'h> Session<'a, 'h> {
     }
 
     fn submit(&mut self, job: StoreJob) -> Checked {
-        let id =
-            |place: &Place| self.world.wal.events.partition_point(|event| event.place < *place);
+        let id = |place: &Place| self.id(place);
         let (name, ids): (_, Vec<usize>) = match &job {
             StoreJob::Park(events) => {
                 ("park", events.iter().map(|event| id(&event.place)).collect())
@@ -407,7 +410,30 @@ impl<'a, 'h> Session<'a, 'h> {
     fn answer(&mut self) -> Checked {
         let Some(answer) = self.worker.answers.pop_front() else { return Ok(()) };
         self.world.coverage.mark_if(Reached::Fenced, matches!(answer, StoreAnswer::Fenced(_)));
-        self.step(Input::Store(answer))
+        let affected = match &answer {
+            StoreAnswer::Asked(Ok((places, _))) => {
+                // A request stops waiting for slow retries, and has their rows loaded again.
+                self.clients.iter().for_each(|client| client.0.lock().abandon());
+                let unremoved = self
+                    .world
+                    .facts
+                    .iter_mut()
+                    .filter(|it| it.is_written && it.stored_at.is_some());
+                unremoved.for_each(|facts| facts.may_repeat = true);
+                places.iter().map(|it| self.id(it)).collect()
+            }
+            _ => Vec::new(),
+        };
+        self.effects.reply = None;
+        self.step(Input::Store(answer))?;
+        match self.effects.reply.take() {
+            Some(Ok(reply)) if self.is_skipping => self.world.check_skip(&affected, reply.in_doubt),
+            _ => Ok(()),
+        }
+    }
+
+    fn id(&self, place: &Place) -> usize {
+        self.world.wal.events.partition_point(|event| event.place < *place)
     }
 
     fn run_store(&mut self) -> Checked {
@@ -416,9 +442,9 @@ impl<'a, 'h> Session<'a, 'h> {
     }
 
     fn request(&mut self, request: Option<ParkedRequest>) -> Checked {
-        request
-            .filter(|_| self.core.accepts_request())
-            .map_or(Ok(()), |request| self.step(Input::Request(request)))
+        let Some(request) = request.filter(|_| self.core.accepts_request()) else { return Ok(()) };
+        self.is_skipping = matches!(request, ParkedRequest::Skip { .. });
+        self.step(Input::Request(request))
     }
 
     /// An event that an operator can know from the log or from `parked list`.

@@ -28,6 +28,7 @@ pub struct Conditions {
     pub is_unavailable: [bool; TOPICS],
     pub accepts_poison: bool,
     pub partitions: u64,
+    pub is_leaky: bool,
 }
 
 impl Conditions {
@@ -52,6 +53,8 @@ pub struct Message {
 pub enum Observation {
     Written(Message),
     RejectedAsPoison(Message),
+    /// The relay will never learn whether this transmitted event was written, so it may send it again.
+    Abandoned(usize),
     Reached(Reached),
 }
 
@@ -153,10 +156,15 @@ impl ScriptedSink for SharedClient {
 
     fn give_back(&mut self) {
         let mut client = self.0.lock();
-        // Messages in flight can still be written and acknowledged.
-        if !std::mem::replace(&mut client.is_given_back, true) {
-            client.report(Report::Reset(Pace::SlowStart));
+        if std::mem::replace(&mut client.is_given_back, true) {
+            return;
         }
+        match client.broker {
+            Broker::Kafka => client.purge(),
+            // Published messages can still be written and acknowledged.
+            Broker::RabbitMq => client.abandon(),
+        }
+        client.report(Report::Reset(Pace::SlowStart));
     }
 }
 
@@ -243,10 +251,28 @@ impl Client {
     pub fn reset(&mut self, pace: Pace) {
         self.observations
             .extend(self.in_flight.first().map(|_| Observation::Reached(Reached::ResetInFlight)));
+        self.abandon();
         self.in_flight.clear();
         self.sequenced.clear();
         self.report(Report::Reset(pace));
         self.gate = self.reported;
+    }
+
+    /// Notes that the relay no longer waits for the messages in flight.
+    pub fn abandon(&mut self) {
+        let events = self.in_flight.iter().map(|it| it.message.event);
+        self.observations.extend(events.map(Observation::Abandoned));
+    }
+
+    /// Replaces the producer, and reports the messages that it has not transmitted.
+    fn purge(&mut self) {
+        let unwritten: Vec<_> = self.in_flight.extract_if(.., |it| !it.is_written).collect();
+        self.observations
+            .extend(unwritten.first().map(|_| Observation::Reached(Reached::Withdrawn)));
+        self.report(Report::Withdrawn(unwritten.iter().map(|it| it.id).collect()));
+        self.abandon();
+        self.sequenced.clear();
+        self.in_flight = if self.conditions.is_leaky { unwritten } else { Vec::new() };
     }
 
     fn enqueue(&mut self, id: DeliveryId, message: Message) -> bool {

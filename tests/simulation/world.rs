@@ -45,6 +45,8 @@ pub struct World<'h> {
     pub routing: Routing,
     /// What the brokers have stored, in order.
     pub messages: Vec<Message>,
+    /// How many of them there were when the last session began.
+    pub earlier_messages: usize,
     /// Indexed by event ID.
     pub facts: Vec<Facts>,
     pub confirmed_events: usize,
@@ -89,9 +91,14 @@ impl<'h> World<'h> {
             now: Now { instant: Instant::now(), wall: Timestamp::from_micros(0) },
             wal: Wal::default(),
             store: MemoryStore::default(),
-            conditions: Conditions { partitions: 1, ..Conditions::default() },
+            conditions: Conditions {
+                partitions: 1,
+                is_leaky: history.settings.contains(&Setting::LeakyClient),
+                ..Conditions::default()
+            },
             routing: Routing::default(),
             messages: Vec::new(),
+            earlier_messages: 0,
             facts: Vec::new(),
             confirmed_events: 0,
             coverage: Coverage::default(),
@@ -129,6 +136,8 @@ impl<'h> World<'h> {
         loop {
             self.trace(("session", start));
             self.prepare_store();
+            self.earlier_messages = self.messages.len();
+            clients.iter().for_each(|client| client.0.lock().abandon());
             start = match Session::open(self, &mut pipeline, &clients, start).run()? {
                 Exit::Reconnect(_) if self.wal.table_read.is_some() => self.wal.slot,
                 Exit::Reconnect(position) => position,

@@ -33,7 +33,9 @@ impl RelayLine {
         for url in &self.urls {
             match self.ask_one(url, request).await {
                 Ok(it) => {
-                    sum = ParkedAnswer { events: sum.events + it.events, keys: sum.keys + it.keys }
+                    sum.events += it.events;
+                    sum.keys += it.keys;
+                    sum.in_doubt += it.in_doubt;
                 }
                 Err(failure) => failures.push(failure),
             }

@@ -56,6 +56,12 @@ pub struct Delivery<E> {
     stage: Stage,
 }
 
+impl<E> Delivery<E> {
+    pub fn is_in_flight(&self) -> bool {
+        self.stage == Stage::Out
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// In its lane's queue.
@@ -271,6 +277,12 @@ impl<E> Order<E> {
             delivery.lane = lane;
             self.admit(id, lane, open, now);
         }
+    }
+
+    /// The deliveries whose events are `wanted`, in order, whether or not they are with the sink.
+    pub fn find(&self, mut wanted: impl FnMut(&E) -> bool) -> Vec<DeliveryId> {
+        let is_wanted = |id: &DeliveryId| self.get(*id).is_some_and(|it| wanted(&it.event));
+        self.ids().into_iter().map(DeliveryId).filter(is_wanted).collect()
     }
 
     /// Deliveries that are with the sink.

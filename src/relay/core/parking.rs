@@ -18,6 +18,7 @@ pub(super) use self::convert::{prefix_key, unroutable_key};
 use self::requests::PendingRequest;
 use super::context::Context;
 use super::dispatch::Outcomes;
+use super::doubts::Doubts;
 use super::interface::Effects;
 use super::queues::{Parking, QueueId, Ripe, Waits, behind};
 use super::unsettled::Unsettled;
@@ -43,6 +44,8 @@ pub(super) struct Parker {
     /// Stored events that were permanently rejected. The next removal marks them as dead.
     dead: Vec<(Place, Refusal)>,
     request: Option<PendingRequest>,
+    /// Events that an earlier session stored, and may have transmitted before.
+    inherited: Doubts,
     /// Something has changed that may allow a retry.
     may_retry: bool,
     /// As of the last sweep.
@@ -55,10 +58,12 @@ pub(super) struct Parker {
 }
 
 impl Parker {
-    pub(super) fn new(cx: &Context<'_>, mut storage: Storage) -> Self {
-        let queues = match &mut storage {
-            Storage::Ready(content) => convert::queues(cx, std::mem::take(content)),
-            Storage::Ephemeral(_) | Storage::Unavailable(_) => Parking::default(),
+    pub(super) fn new(cx: &Context<'_>, start: Position, mut storage: Storage) -> Self {
+        let (inherited, queues) = match &mut storage {
+            Storage::Ready(content) => {
+                (convert::doubts(content, start), convert::queues(cx, std::mem::take(content)))
+            }
+            Storage::Ephemeral(_) | Storage::Unavailable(_) => Default::default(),
         };
         let drop_log = LogLimit::new(DROP_LOG_INTERVAL);
         Self {
@@ -67,6 +72,7 @@ impl Parker {
             jobs: Vec::new(),
             dead: Vec::new(),
             request: None,
+            inherited,
             may_retry: true,
             was_outage: false,
             rejected_probes: Vec::new(),

@@ -127,13 +127,10 @@ impl Driver {
         });
     }
 
-    /// Lets the relay have everything back. The producer keeps what is out: a broker that is cut off may still write it,
-    /// long after the connection was given up, and only from this producer does it know a second copy. So all of it is
-    /// settled before anything new is taken.
+    /// Has the producer replaced: it would otherwise send its events when a broker returns, although the relay has
+    /// parked them, and an operator may have skipped them.
     fn give_back(&mut self) {
-        let mut in_force = self.in_force.lock();
-        in_force.iter_mut().for_each(|it| it.reset_by = NEVER);
-        self.shared.mailbox.put(Report::Reset(self.pace));
+        self.health.replacement = Some(Replacement::Withdrawn);
         self.health.away = Some(Instant::now());
     }
 
@@ -196,11 +193,13 @@ impl Driver {
         );
         diagnosis.codes.iter().for_each(|code| self.shared.metrics.failed(&error::name(*code)));
         self.learn_limits(&diagnosis, batch_size);
-        let rejected = self.act_on(&diagnosis);
+        let mut reports = self.act_on(&diagnosis);
+        let unwritten = failures.iter().filter(|failed| !failed.may_be_written);
+        reports.push(Report::Withdrawn(unwritten.map(|failed| failed.id).collect()));
         let is_explained = !diagnosis.culprits.is_empty()
             || !diagnosis.suspects.is_empty()
             || !diagnosis.closed.is_empty()
-            || why == Replacement::Planned;
+            || matches!(why, Replacement::Planned | Replacement::Withdrawn);
         if diagnosis.unexplained.is_some() || !is_explained {
             let code = diagnosis.unexplained.or(fatal.map(|(code, _)| code));
             if self.back_off(code.filter(|_| why == Replacement::Failed)) {
@@ -212,7 +211,7 @@ impl Driver {
         self.tried = Instant::now();
         self.pace = if suspects == 0 { Pace::SlowStart } else { Pace::OneByOne };
         let fresh = self.make()?;
-        self.put_in_force(Arc::clone(&fresh), rejected);
+        self.put_in_force(Arc::clone(&fresh), reports);
         Some(fresh)
     }
 

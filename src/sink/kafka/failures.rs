@@ -20,6 +20,8 @@ pub(super) struct Failed {
     pub(super) code: Code,
     /// Bytes of a batch that holds it alone.
     pub(super) size: usize,
+    /// It was transmitted, and the broker did not reject it.
+    pub(super) may_be_written: bool,
 }
 
 impl Failed {
@@ -139,7 +141,8 @@ mod tests {
     use super::*;
 
     fn failed(id: u64, partition: u32, code: Code) -> Failed {
-        Failed { id: DeliveryId(id), lane: partition::lane(0, partition), code, size: 100 }
+        let (id, lane) = (DeliveryId(id), partition::lane(0, partition));
+        Failed { id, lane, code, size: 100, may_be_written: false }
     }
 
     #[test]

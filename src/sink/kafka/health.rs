@@ -63,6 +63,8 @@ pub(super) enum Replacement {
     Deaf,
     /// Its batches are too large for a topic, a topic was closed, or the pace changes: nothing failed.
     Planned,
+    /// The relay withdraws its events. Purging them leaves gaps in the producer's sequence numbers.
+    Withdrawn,
 }
 
 pub(super) struct TopicHealth {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rdkafka::ClientContext;
+use rdkafka::bindings::{rd_kafka_message_status, rd_kafka_msg_status_t};
 use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{BorrowedMessage, DeliveryResult, Headers as _, Message};
@@ -171,6 +172,7 @@ impl ProducerContext for Callbacks {
                     lane: partition::lane(topic.index, partition),
                     code: error::code(error),
                     size: size_of(message),
+                    may_be_written: may_be_written(message),
                 });
             }
         }
@@ -210,6 +212,14 @@ impl ClientContext for Callbacks {
             code => self.shared.client_error(code, reason),
         }
     }
+}
+
+/// The error code does not tell: a message whose request timed out returns to the queue, and is purged from there.
+#[expect(unsafe_code, reason = "rdkafka does not expose the status")]
+fn may_be_written(message: &BorrowedMessage<'_>) -> bool {
+    // SAFETY: the pointer is valid while the message is borrowed, and the call only reads a field.
+    let status = unsafe { rd_kafka_message_status(message.ptr()) };
+    status != rd_kafka_msg_status_t::RD_KAFKA_MSG_STATUS_NOT_PERSISTED
 }
 
 /// Bytes of a batch that holds this message alone.

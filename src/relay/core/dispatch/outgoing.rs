@@ -1,5 +1,6 @@
 //! One sink as the relay sees it: the events on their way to it, and what it reports.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -17,6 +18,7 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::core::doubts::Doubts;
 use crate::relay::core::interface::Now;
 use crate::relay::core::order::{Delivery, Order};
 use crate::relay::core::queues::{Tried, is_unavailability};
@@ -54,6 +56,9 @@ pub struct Outgoing {
     batch_due: Option<Instant>,
     blocked: Blocked,
     acceptance: Acceptance,
+    doubts: Doubts,
+    /// The deliveries that the next reset does not leave in doubt.
+    withdrawn: HashSet<DeliveryId>,
     /// Its events were taken since it was away, and it still is.
     is_emptied: bool,
     /// Lines about events that were refused and are sent again.
@@ -95,6 +100,8 @@ impl Outgoing {
             order: Order::new(sink.lanes()),
             blocked: Blocked::new(name.clone()),
             acceptance: Acceptance::default(),
+            doubts: Doubts::default(),
+            withdrawn: HashSet::new(),
             index,
             name,
             sink,
@@ -119,6 +126,7 @@ impl Outgoing {
 
     /// A new session: no event of an earlier one is sent any more, and reports about them are ignored.
     pub fn begin_session(&mut self) {
+        self.doubt_in_flight();
         self.order.clear();
     }
 
@@ -158,6 +166,36 @@ impl Outgoing {
         self.sink.give_back();
         self.is_emptied = true;
         Some((self.order.take_if(now, |_, _| true), failure))
+    }
+
+    /// Withdraws retries from the client of an unreachable broker. They stay queued here.
+    pub fn withdraw_retries(&mut self) {
+        if self.is_away() && self.order.is_any_out(|event| event.tried.is_some()) {
+            self.sink.give_back();
+        }
+    }
+
+    /// Removes events for good. The outcome of one that is in flight will be ignored.
+    pub fn cancel(
+        &mut self,
+        is_cancelled: impl FnMut(&Unsettled) -> bool,
+        now: Instant,
+    ) -> Vec<Unsettled> {
+        let mut cancelled = Vec::new();
+        // From the last, so that none of them moves up in its lane.
+        for id in self.order.find(is_cancelled).into_iter().rev() {
+            let Some(delivery) = self.order.settle(id, false, now) else { continue };
+            if delivery.is_in_flight() {
+                self.doubts.add(delivery.event.place);
+            }
+            cancelled.push(delivery.event);
+        }
+        cancelled
+    }
+
+    /// Whether this process has transmitted the event without learning the outcome.
+    pub fn is_in_doubt(&self, place: Place) -> bool {
+        self.doubts.contains(place)
     }
 
     /// Whether an event is on its way to this destination.
@@ -276,6 +314,7 @@ impl Outgoing {
                     self.returned(id, failure, outcomes, now, jitter);
                 }
                 Report::Reset(pace) => self.reset(pace, outcomes, now),
+                Report::Withdrawn(ids) => self.withdrawn.extend(ids),
                 Report::Room => self.is_full = false,
                 Report::Relane(lane) => self.relane(lane, now.instant),
                 Report::Blocked { destination, failure } => {
@@ -347,6 +386,9 @@ impl Outgoing {
     ) {
         let Some(Delivery { event, returns, .. }) = self.order.get(id) else { return };
         self.board.failed(&event.event.destination, &failure);
+        if returned::may_be_written(&failure) {
+            self.doubts.add(event.place);
+        }
         let (event, returns) = (event.event.id.clone(), returns.saturating_add(1));
         if sabotage::IS_POSSIBLE && self.sabotage_returned(id, &failure, outcomes, now) {
             return;
@@ -400,10 +442,18 @@ impl Outgoing {
             self.order.out().into_iter().for_each(|id| self.acknowledged(id, outcomes, now));
         }
         outcomes.has_returns = true;
+        self.doubt_in_flight();
         let again = self.order.reset(pace, now.instant);
         self.is_full = false;
         self.metrics.resent.inc_by(again);
         info!(sink = self.name, again, ?pace, "retrying unacknowledged events");
+    }
+
+    /// The deliveries in flight will get no outcome.
+    fn doubt_in_flight(&mut self) {
+        let withdrawn = std::mem::take(&mut self.withdrawn);
+        let lost = self.order.out().into_iter().filter(|id| !withdrawn.contains(id));
+        lost.filter_map(|id| self.order.get(id)).for_each(|it| self.doubts.add(it.event.place));
     }
 
     fn relane(&mut self, lane: Lane, now: Instant) {

@@ -37,6 +37,11 @@ pub fn is_lasting(failure: &Failure, returns: u16) -> bool {
     failure.class() != Class::Transient || is_silent || returns >= PATIENCE
 }
 
+/// Whether a queue may have the message all the same: a nack comes from one of the bound queues, and a confirm can be late.
+pub fn may_be_written(failure: &Failure) -> bool {
+    matches!(failure.peer_code(), Some("nack" | "unconfirmed"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,9 +1,10 @@
 //! Conversions between the forms of a waiting event: with a sink, held in memory, and stored.
 
-use crate::outbox::{OutboxEvent, Place, Transaction, Value};
+use crate::outbox::{OutboxEvent, Place, Position, Transaction, Value};
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
 use crate::relay::core::context::Context;
+use crate::relay::core::doubts::Doubts;
 use crate::relay::core::queues::{Cause, HeldEvent, Parking, QueueId, StoredQueue, Tried, behind};
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::parked::{Fate, ParkedEvent, ParkedUnit, Refusal};
@@ -93,6 +94,20 @@ pub(super) fn queues(cx: &Context<'_>, content: StoreContent) -> Parking {
         (kept, barrier.unwrap_or_default()),
         cx.now.instant,
     )
+}
+
+/// The stored events that a broker may have, for a session from `start`. The store does not record that, so it is assumed
+/// of all from the first queue that waits for its destination rather than for an invalid event.
+pub(super) fn doubts(content: &StoreContent, start: Position) -> Doubts {
+    let is_invalid =
+        |unit: &&ParkedUnit| unit.refusal.as_ref().is_some_and(|it| it.failure.is_of_event());
+    let mut doubts = Doubts::default();
+    if let Some(first) = content.units.iter().filter(|it| !is_invalid(it)).map(|it| it.first).min()
+    {
+        let kept = content.kept.iter().map(|(place, _)| *place);
+        doubts.add_range(first, kept.fold(start.next_row(), Place::max));
+    }
+    doubts
 }
 
 fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {

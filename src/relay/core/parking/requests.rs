@@ -16,8 +16,10 @@ use crate::primitives::unit::counted;
 use crate::relay::backend::Storage;
 use crate::relay::control::{ParkedAnswer, ParkedRequest};
 use crate::relay::core::context::Context;
+use crate::relay::core::dispatch::Outgoing;
 use crate::relay::core::interface::Effects;
 use crate::relay::core::queues::{HeldEvent, Ripe};
+use crate::relay::core::unsettled::Unsettled;
 use crate::relay::parked::{EventName, qualified_name};
 use crate::relay::report::journal::Tone;
 use crate::relay::store::{StoreContent, StoreJob};
@@ -82,6 +84,9 @@ impl Parker {
         };
         let rebuilds_queues = *request != ParkedRequest::Refresh || self.queues.is_unsure();
         let is_overdue = cx.now.instant >= *deadline;
+        if self.has_skip_request() {
+            cx.pipeline.dispatch.sinks_mut().for_each(Outgoing::withdraw_retries);
+        }
         self.recall_blocked(cx);
         self.store_waiting(cx, Ripe::Copies);
         self.remove_delivered();
@@ -117,28 +122,29 @@ impl Parker {
                 }
                 ParkedRequest::Retry(_) => self.complete_retry(cx, &affected, content),
                 ParkedRequest::Skip { filter, reason, by } => {
-                    let events =
-                        affected.len() as u64 + self.rebuild_queues(cx, content, &filter.held);
-                    info!(events, reason, by, "an operator skipped parked events");
-                    cx.pipeline.journal.note(
-                        Tone::Warning,
-                        format!("{by} skipped {}: {reason}", counted(events, "event")),
-                    );
+                    let answer = self.complete_skip(cx, affected, &filter.held, content);
+                    let ParkedAnswer { events, in_doubt, .. } = answer;
+                    info!(events, in_doubt, reason, by, "an operator skipped parked events");
+                    let mut note = format!("{by} skipped {}: {reason}", counted(events, "event"));
+                    if in_doubt > 0 {
+                        note += &format!(" ({in_doubt} may already have reached the broker)");
+                    }
+                    cx.pipeline.journal.note(Tone::Warning, note);
                     cx.pipeline.metrics.events_skipped.inc_by(events);
-                    ParkedAnswer { events, keys: 0 }
+                    answer
                 }
             }
         }))
     }
 
     fn complete_refresh(&mut self, cx: &mut Context<'_>, content: StoreContent) -> ParkedAnswer {
-        let answer =
-            ParkedAnswer { events: content.totals.events, keys: content.units.len() as u64 };
+        let (events, keys) = (content.totals.events, content.units.len() as u64);
         self.queues.recount(content.totals);
         if self.queues.is_unsure() {
             self.rebuild_queues(cx, content, &[]);
+            self.recall_blocked(cx);
         }
-        answer
+        ParkedAnswer { events, keys, in_doubt: 0 }
     }
 
     fn complete_retry(
@@ -149,8 +155,8 @@ impl Parker {
     ) -> ParkedAnswer {
         let units = content.units.iter().filter(|unit| firsts.contains(&unit.first));
         let keys = firsts.len() as u64;
-        let answer =
-            ParkedAnswer { events: units.map(|unit| unit.events).sum::<u64>().max(keys), keys };
+        let events = units.map(|unit| unit.events).sum::<u64>().max(keys);
+        let answer = ParkedAnswer { events, keys, in_doubt: 0 };
         info!(?answer, "retrying parked events at an operator's request");
         cx.pipeline.journal.note(
             Tone::Plain,
@@ -159,33 +165,73 @@ impl Parker {
         // A sink would otherwise answer from its cache of rejections.
         cx.pipeline.dispatch.sinks_mut().for_each(|it| it.sink.hurry());
         self.rebuild_queues(cx, content, &[]);
+        self.recall_blocked(cx);
         self.queues.retry(firsts);
         answer
     }
 
-    /// Replaces the queues with the store's content plus the events in memory. Of the latter, it settles and counts those
+    /// `stored` are the rows that the store has skipped, and `held` the selected events in memory.
+    fn complete_skip(
+        &mut self,
+        cx: &mut Context<'_>,
+        stored: HashSet<Place>,
+        held: &[EventName],
+        content: StoreContent,
+    ) -> ParkedAnswer {
+        let unstored = self.rebuild_queues(cx, content, held);
+        self.cancel_deliveries(cx, &stored);
+        self.recall_blocked(cx);
+        let events = (stored.len() + unstored.len()) as u64;
+        let delivered: HashSet<&Place> = self.queues.delivered_places().iter().collect();
+        let is_in_doubt = |place: &Place| {
+            delivered.contains(place)
+                || self.inherited.contains(*place)
+                || cx.pipeline.dispatch.sinks().any(|sink| sink.is_in_doubt(*place))
+        };
+        let in_doubt = stored.into_iter().chain(unstored).filter(is_in_doubt).count() as u64;
+        ParkedAnswer { events, keys: 0, in_doubt }
+    }
+
+    /// Takes skipped events from the sinks, which would otherwise send them.
+    fn cancel_deliveries(&mut self, cx: &mut Context<'_>, skipped: &HashSet<Place>) {
+        for index in cx.pipeline.dispatch.indexes() {
+            // A place can be another event's too. A stored one is loaded again, but a live one must match by its ID.
+            let is_skipped = |it: &Unsettled| {
+                skipped.contains(&it.place)
+                    && it.again.is_none()
+                    && (it.number.is_none() || self.queues.kept(it.place, &it.event.id).is_some())
+            };
+            for event in cx.pipeline.dispatch.sink_mut(index).cancel(is_skipped, cx.now.instant) {
+                if let Some(number) = event.number {
+                    self.settle_if_stored(cx, number, event.place, &event.event.id);
+                }
+            }
+        }
+    }
+
+    /// Replaces the queues with the store's content plus the events in memory. Of the latter, it settles and returns those
     /// named in `skipped`: the store could not take them, for example because an oversized event's row is gone.
+    ///
+    /// Stored events that are queued for a sink will be loaded again, so the caller must recall them.
     fn rebuild_queues(
         &mut self,
         cx: &mut Context<'_>,
         content: StoreContent,
         skipped: &[EventName],
-    ) -> u64 {
-        let mut skipped_in_memory = 0;
+    ) -> Vec<Place> {
+        let mut skipped_in_memory = Vec::new();
         for (queue, cause, event) in self.queues.replace(convert::queues(cx, content)) {
             if self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
                 continue;
             }
             if skipped.contains(&event_name(&event)) {
                 cx.marks.settle(event.number);
-                skipped_in_memory += 1;
+                skipped_in_memory.push(event.place);
             } else {
                 self.queues.hold(queue, event, cause, cx.now.instant);
             }
         }
         self.queues.hurry_all(cx.now.instant);
-        // Stored events that were queued for a sink are loaded again.
-        self.recall_blocked(cx);
         skipped_in_memory
     }
 }

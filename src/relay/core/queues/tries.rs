@@ -374,6 +374,11 @@ impl Parking {
         !self.delivered.0.is_empty()
     }
 
+    /// The events that [`Parking::has_delivered`] refers to.
+    pub fn delivered_places(&self) -> &[Place] {
+        &self.delivered.0
+    }
+
     /// Delivered events to be removed from the table, if that is not under way; at the end of a queue that may be none.
     pub fn take_delivered(&mut self) -> Option<Vec<Place>> {
         let (places, queues) = &mut self.delivered;

@@ -3,14 +3,18 @@
 use serde_json::{Value, json};
 
 use super::destinations::{drains, parks};
+use super::number;
 use crate::checker::{Workload, judge_queues, judge_topics, read_all, read_queues};
 use crate::support::{
     Database, EXCHANGE, PrivateKafka, PrivateRabbit, QueueKind, Rabbit, RabbitReader,
-    RabbitVersion, Reader, Relay, Server, Settings, Topics, kafka_brokers,
+    RabbitVersion, Reader, Relay, Server, Settings, Topics, kafka_brokers, run_parked,
 };
 
 on_rabbitmq!(kafka_may_be_away_while_rabbitmq_flows, rabbitmq_may_be_away_while_kafka_flows);
-on_postgres!(while_no_broker_answers_the_wal_is_the_buffer);
+on_postgres!(
+    while_no_broker_answers_the_wal_is_the_buffer,
+    events_parked_during_an_outage_arrive_once_unless_skipped,
+);
 
 async fn kafka_may_be_away_while_rabbitmq_flows(version: RabbitVersion) {
     let mut kafka = PrivateKafka::lent().await;
@@ -81,6 +85,36 @@ async fn while_no_broker_answers_the_wal_is_the_buffer(server: Server) {
     assert!(database.parked("parked").await.is_empty());
     kafka.start_again(0).await;
     assert_eq!(Reader::new(&topics).read_count(50).len(), 50);
+}
+
+async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Server) {
+    let mut kafka = PrivateKafka::lent().await;
+    let mut scene = super::Scene::with_topics(server, "once", &kafka.brokers(), &["order"]).await;
+    let orders = json!({
+        "match": {"aggregate_type": "order"}, "sink": "events", "topic": scene.topics.name("order"),
+    });
+    let settings = scene
+        .settings
+        .clone()
+        .with("sinks.other", json!({"stdout": {}}))
+        .with("routes", json!([orders, {"sink": "other"}]))
+        .with("source.postgres.window", json!({"events": 40}));
+    let mut relay = Relay::streaming(&settings).await;
+    scene.write("order", "a", 0..=0).await;
+    scene.all_is_confirmed().await;
+    kafka.kill(0);
+    relay.wait_status("a lost connection", |it| it["sinks"][0]["connected"] == false).await;
+    scene.write("order", "a", 1..=30).await;
+    scene.database.wait_parked(1..=30).await;
+
+    let id = scene.database.id(7).await;
+    let skipped = run_parked(&settings, &["skip", "--id", &id, "--reason", "a test"]);
+    assert!(skipped.status.success() && skipped.stderr.is_empty(), "{skipped:?}");
+    kafka.start_again(0).await;
+    scene.database.wait_parked([]).await;
+    let records = scene.reader.read_to_end();
+    let numbers: Vec<u32> = records.iter().map(|record| number(record.text())).collect();
+    assert_eq!(numbers, Vec::from_iter((0..=30).filter(|n| *n != 7)));
 }
 
 /// Orders go to Kafka, payments to RabbitMQ.

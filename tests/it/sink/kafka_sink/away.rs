@@ -22,6 +22,7 @@ async fn what_is_out_comes_back_from_a_broker_that_hangs() {
     assert!(relay.out() > 0);
     relay.give_back();
     relay.run_until(|relay| relay.resets > resets).await;
+    assert!(!relay.withdrawn.contains(&100), "the broker's socket has it");
     relay.push((200..300).map(numbered));
     relay.run_for(Duration::from_millis(500)).await;
     assert_eq!((relay.out(), relay.settled()), (0, 100), "nothing is taken");

@@ -48,6 +48,8 @@ pub(crate) struct Relay {
     pub(crate) policy: Policy,
     pub(crate) poison: Vec<(u64, Failure)>,
     pub(crate) resets: usize,
+    /// Events that the sink has reported as never written.
+    pub(crate) withdrawn: Vec<u64>,
 }
 
 impl Relay {
@@ -99,6 +101,7 @@ impl Relay {
             policy: Policy::Halt,
             poison: Vec::new(),
             resets: 0,
+            withdrawn: Vec::new(),
         })
     }
 
@@ -209,6 +212,7 @@ impl Relay {
                     }
                 }
             }
+            Report::Withdrawn(ids) => self.withdrawn.extend(ids.iter().map(|id| id.0)),
             Report::Room | Report::Relane(_) => {}
             Report::Blocked { destination, failure } => {
                 let code = failure.peer_code().unwrap_or("?").to_owned();

@@ -235,7 +235,7 @@ impl Relay {
                     }
                 }
             }
-            Report::Room => {}
+            Report::Room | Report::Withdrawn(_) => {}
             Report::Relane(_) => panic!("lanes never change"),
             Report::Blocked { destination, failure } => {
                 let code = failure.peer_code().unwrap_or("?").to_owned();
