@@ -8,6 +8,7 @@ pub mod terminal;
 pub mod shell;
 pub mod failure;
 pub mod backoff;
+pub mod binding_key;
 pub mod log_limit;
 pub mod window;
 pub mod metrics;

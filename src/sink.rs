@@ -29,6 +29,10 @@ use crate::primitives::failure::Failure;
 use crate::routing::RoutedEvent;
 pub use mailbox::Mailbox;
 
+/// The code of a message that RabbitMQ returned because no queue is bound for it. The class is `Transient` if the sink is
+/// about to declare such a queue.
+pub const NO_ROUTE: &str = "NO_ROUTE";
+
 /// Number of a delivery (one event to one sink), given by the relay in commit order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeliveryId(pub u64);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::field::{Field, Yaml};
 use super::{ConfigError, MAX_AMQP_NAME};
+use crate::primitives::binding_key;
 
 /// Stands for the exchange's name in that of a queue.
 const EXCHANGE: &str = "${exchange}";
@@ -38,6 +39,19 @@ impl CreateExchanges {
     /// The queues that `exchange` must have, and the keys that bind each.
     pub fn queues_of(&self, exchange: &str) -> impl Iterator<Item = (String, &[String])> {
         self.queues.iter().map(move |(name, keys)| (name.replace(EXCHANGE, exchange), &**keys))
+    }
+
+    /// The first configured queue that should receive such a message.
+    pub fn queue_for(&self, exchange: &str, routing_key: &str) -> Option<String> {
+        if exchange.is_empty() {
+            return Some(routing_key.to_owned());
+        }
+        let binds = |key: &String| match self.exchange_type {
+            "topic" => binding_key::matches(key, routing_key),
+            "direct" => key == routing_key,
+            _ => true,
+        };
+        self.queues_of(exchange).find(|(_, keys)| keys.iter().any(binds)).map(|(name, _)| name)
     }
 }
 
@@ -129,6 +143,7 @@ mod tests {
         let queues =
             create.queues_of("x").map(|(name, keys)| format!("{name}: {}", keys.join(" ")));
         assert_eq!(queues.collect::<Vec<_>>(), ["x.all: #", "mail: a.* b"]);
+        assert_eq!(create.queue_for("x", "c").as_deref(), Some("x.all"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What becomes of an event that cannot be delivered: `refused` and `dead_letter` of a route, and `parking`.
+//! What becomes of an event that cannot be delivered: `refused`, `dead_letter` and `unroutable` of a route, and `parking`.
 
 use super::field::{Field, Fields};
 use super::target::dead_letter;
@@ -62,6 +62,17 @@ pub(super) fn refused(
         ("drop", None) => Ok(Refused::Drop),
         _ => Ok(Refused::Park),
     }
+}
+
+/// `unroutable` of a route to `target`.
+pub(super) fn drops_unroutable(
+    fields: &Fields<'_>,
+    target: &TargetConfig,
+) -> Result<bool, ConfigError> {
+    if !matches!(target, TargetConfig::Exchange { .. }) {
+        return Ok(false);
+    }
+    fields.read_or("unroutable", "keep", |field| field.choice(&[("keep", false), ("drop", true)]))
 }
 
 /// Cassandra keeps parked events in one partition, with a range tombstone between any two.

@@ -3,7 +3,7 @@
 use super::condition::conditions;
 use super::field::{Field, Fields};
 use super::message::{self, MessageConfig};
-use super::parking::refused;
+use super::parking::{drops_unroutable, refused};
 use super::schema::schema;
 use super::target::target;
 use super::{
@@ -40,7 +40,7 @@ pub(super) const CASSANDRA: RouteDefaults = RouteDefaults {
 };
 
 /// The keys of a route, but for those of its [`message`]; those that say where to depend on the sink's kind.
-const KEYS: [&str; 12] = [
+const KEYS: [&str; 13] = [
     "match",
     "drop",
     "sink",
@@ -53,6 +53,7 @@ const KEYS: [&str; 12] = [
     "schema",
     "refused",
     "dead_letter",
+    "unroutable",
 ];
 
 #[derive(Clone, Debug)]
@@ -70,6 +71,8 @@ pub struct RouteConfig {
     /// Whose id goes in front of the value.
     pub schema: Option<SchemaConfig>,
     pub refused: Refused,
+    /// `unroutable: drop`: events for which RabbitMQ has no bound queue are discarded.
+    pub drops_unroutable: bool,
 }
 
 impl RouteConfig {
@@ -191,6 +194,7 @@ fn route(
         matches,
         sink,
         refused: refused(&fields, name, &target)?,
+        drops_unroutable: drops_unroutable(&fields, &target)?,
         target,
         headers: fields.read_or("headers", "{}", |field| headers(field, defaults))?,
         headers_from: match (fields.get("headers_from"), defaults.headers_from) {
@@ -220,6 +224,7 @@ fn dropping(fields: &Fields<'_>, matches: Vec<Condition>) -> Result<RouteConfig,
         message: MessageConfig::default(),
         schema: None,
         refused: Refused::default(),
+        drops_unroutable: false,
     })
 }
 

@@ -48,7 +48,8 @@ pub(super) fn target(
 ) -> Result<TargetConfig, ConfigError> {
     match sink {
         SinkConfig::Kafka(_) | SinkConfig::Stdout | SinkConfig::Null => {
-            refuse(fields, &["exchange", "routing_key"], of, "`topic` and `key`")?;
+            let keys = ["exchange", "routing_key", "unroutable"];
+            refuse(fields, &keys, of, "`topic` and `key`")?;
             let topic = fields.read_or("topic", default, name)?;
             topic.check_topic()?;
             let key = fields.read_or("key", "${aggregate_id}", key)?;

@@ -45,6 +45,8 @@ pub struct Metrics {
     pub events_unmatched: IntCounter,
     /// By a route with `refused: drop`.
     pub events_refused: IntCounter,
+    /// By a route with `unroutable: drop`.
+    pub events_unroutable: IntCounter,
     /// By a route with `refused: dead_letter`.
     pub events_dead: IntCounter,
     pub events_skipped: IntCounter,
@@ -166,6 +168,7 @@ impl Metrics {
             events_dropped: dropped.with_label_values(&["drop"]),
             events_unmatched: dropped.with_label_values(&["on_unmatched"]),
             events_refused: dropped.with_label_values(&["refused"]),
+            events_unroutable: dropped.with_label_values(&["unroutable"]),
             events_dead: counter(
                 "events_dead_total",
                 "Events dead-lettered to a topic, an exchange or the table of parked events",

@@ -178,7 +178,8 @@ impl<'a> Core<'a> {
     fn on_sink_reports(&mut self) {
         let Self { cx, parker, outcomes, .. } = self;
         outcomes.counts_refusals = parker.queues().counts_refusals();
-        cx.pipeline.dispatch.collect_reports(outcomes, cx.now);
+        cx.pipeline.dispatch.collect_reports(&cx.pipeline.router, outcomes, cx.now);
+        cx.pipeline.metrics.events_unroutable.inc_by(std::mem::take(&mut outcomes.unroutable));
         outcomes.settled.drain(..).for_each(|number| cx.marks.settle(number));
         outcomes.again.drain(..).for_each(|page| cx.resending.settle(page, None, cx.now.instant));
         parker.on_outcomes(cx, outcomes);

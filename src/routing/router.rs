@@ -126,6 +126,11 @@ impl Router {
         }
     }
 
+    /// Whether the route discards events for which RabbitMQ has no bound queue. Dead letters are never discarded.
+    pub fn drops_unroutable(&self, route: RouteIndex) -> bool {
+        self.routes.get(usize::from(route.0)).is_some_and(|route| route.drops_unroutable)
+    }
+
     /// The event for where its route sends what was refused for good, after so many attempts.
     ///
     /// `None` if the route names no such place, or if the row gives no legal name for it.

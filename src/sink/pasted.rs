@@ -27,6 +27,8 @@ done"#;
 pub(super) fn paste(failure: &Failure) -> Vec<Vec<String>> {
     let fix = failure.known_fix().unwrap();
     let commands = fix.split('`').skip(1).step_by(2).filter(|code| code.contains(' '));
+    // A setting for the configuration file.
+    let commands = commands.filter(|code| !code.starts_with("unroutable: "));
     let script = [STUBS].into_iter().chain(commands).collect::<Vec<_>>().join("\n");
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new("bash").args(["-ec", &script]).current_dir(&dir).output().unwrap();

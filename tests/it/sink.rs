@@ -4,3 +4,4 @@ pub(crate) mod kafka_sink;
 pub(crate) mod rabbitmq_sink;
 pub(crate) mod mixed;
 pub(crate) mod created;
+pub(crate) mod subscribers;

@@ -99,6 +99,7 @@ routes:
     routing_key: *rewrite
     refused: dead_letter
     dead_letter: {exchange: dead, routing_key: dead}
+    unroutable: drop
 monitor: {wal_volume_path: /}
 alerts: {alertmanager: "https://127.0.0.1", webhook: {url: "https://127.0.0.1", bearer_token: secret}}
 ---

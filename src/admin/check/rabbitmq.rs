@@ -2,14 +2,13 @@
 
 mod bindings;
 mod management;
-mod pattern;
 mod queue;
 mod topology;
 
 use std::collections::BTreeSet;
 
 use super::surveyed::Surveyed;
-use crate::config::{RabbitMqConfig, TargetConfig};
+use crate::config::{RabbitMqConfig, RouteConfig, TargetConfig};
 use crate::postgres::preflight::Finding;
 use crate::routing::Destination;
 use crate::sink::start::FixedDestinations;
@@ -32,19 +31,8 @@ pub(super) async fn ask(
         findings.push(Finding::ok(sink.subject.clone(), message));
         return findings;
     };
-    let literal = sink.config.targets(sink.index).filter_map(|target| match target {
-        TargetConfig::Exchange { exchange, routing_key } => {
-            Some((exchange.literal()?, routing_key.literal()?))
-        }
-        TargetConfig::Topic { .. } | TargetConfig::Nowhere => None,
-    });
-    let of_rows = sink.of_rows.iter().filter_map(|destination| match destination {
-        Destination::Exchange { exchange, routing_key } => {
-            Some((exchange.to_string(), routing_key.to_string()))
-        }
-        Destination::Topic(_) => None,
-    });
-    let destinations: BTreeSet<_> = literal.chain(of_rows).collect();
+    let literals = sink.config.targets(sink.index).filter_map(literal);
+    let destinations: BTreeSet<_> = literals.chain(sink.of_rows.iter().filter_map(names)).collect();
     let targets = destinations.iter().map(|(exchange, _)| exchange.clone()).collect();
     let mut topology = match management::topology(api, &rabbitmq.tls, &server.vhost, targets).await
     {
@@ -58,8 +46,30 @@ pub(super) async fn ask(
     if let Some(how) = &rabbitmq.create {
         topology.create(how, &destinations);
     }
-    findings.extend(bindings::judge(&sink.subject, &topology, &destinations));
+    findings.extend(bindings::judge(&sink.subject, &topology, &destinations, &optional(sink)));
     findings
+}
+
+/// The exchanges and routing keys that need no queue, because all their routes have `unroutable: drop`.
+fn optional(sink: &Surveyed<'_>) -> BTreeSet<(String, String)> {
+    let routes = || sink.config.routes.iter().filter(|route| route.sink == sink.index);
+    let targets =
+        |drops| routes().filter(move |it| it.drops_unroutable == drops).map(|it| &it.target);
+    let required = targets(false).chain(routes().filter_map(RouteConfig::dead_letter));
+    let of_rows = sink.of_rows.iter().filter(|it| !sink.optional.contains(it)).filter_map(names);
+    let required: BTreeSet<_> = required.filter_map(literal).chain(of_rows).collect();
+    let optional = targets(true).filter_map(literal).chain(sink.optional.iter().filter_map(names));
+    optional.filter(|it| !required.contains(it)).collect()
+}
+
+fn literal(target: &TargetConfig) -> Option<(String, String)> {
+    let TargetConfig::Exchange { exchange, routing_key } = target else { return None };
+    Some((exchange.literal()?, routing_key.literal()?))
+}
+
+fn names(destination: &Destination) -> Option<(String, String)> {
+    let Destination::Exchange { exchange, routing_key } = destination else { return None };
+    Some((exchange.to_string(), routing_key.to_string()))
 }
 
 /// A warning where the broker takes bodies of `limit` bytes at most, and an event may be larger.

@@ -11,7 +11,7 @@ use crate::postgres::preflight::table::columns;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
-use crate::routing::{Destination, Routed, Router};
+use crate::routing::{Destination, RouteIndex, Routed, RoutedEvent, Router};
 
 /// Rows of each table that are looked at, in whatever order they lie.
 const MAX_ROWS: usize = 10_000;
@@ -19,11 +19,11 @@ const MAX_ROWS: usize = 10_000;
 /// Different rows of each table that are routed.
 const MAX_DIFFERENT: usize = 1_000;
 
-/// The destinations, each with the index of its sink.
+/// The destinations, each with its route.
 pub(super) async fn destinations(
     config: &Config,
     session: &SqlSession,
-) -> Result<Vec<(usize, Destination)>, Failure> {
+) -> Result<Vec<(RouteIndex, Destination)>, Failure> {
     let mut router = Router::new(config);
     let mut destinations = Vec::new();
     for table in &publication::tables(session, &config.source).await? {
@@ -31,12 +31,13 @@ pub(super) async fn destinations(
         let shape = Arc::new(Shape::resolve(table, columns)?);
         let rest = format!("LIMIT {MAX_ROWS}");
         let name = TableName::from(table);
-        destinations.extend(destinations_of(session, &mut router, &shape, &name, &rest).await?);
+        let events = route_rows(session, &mut router, &shape, &name, &rest).await?;
+        destinations.extend(events.into_iter().map(|it| (it.route, it.destination)));
     }
     Ok(destinations)
 }
 
-/// The same for some rows of one table; `rest` follows its name in SQL.
+/// The destinations of some rows of one table, each with the index of its sink; `rest` follows its name in SQL.
 pub async fn destinations_of(
     session: &SqlSession,
     router: &mut Router,
@@ -44,17 +45,29 @@ pub async fn destinations_of(
     table: &TableName,
     rest: &str,
 ) -> Result<Vec<(usize, Destination)>, Failure> {
+    let events = route_rows(session, router, shape, table, rest).await?;
+    Ok(events.into_iter().map(|it| (usize::from(it.sink.0), it.destination)).collect())
+}
+
+/// One event for each combination of the values that decide the destination.
+async fn route_rows(
+    session: &SqlSession,
+    router: &mut Router,
+    shape: &Arc<Shape>,
+    table: &TableName,
+    rest: &str,
+) -> Result<Vec<RoutedEvent>, Failure> {
     let sql = different(shape, &router.deciding_columns(shape), table, rest);
-    let mut destinations = Vec::new();
+    let mut events = Vec::new();
     for row in session.query(&format!("reading rows of `{table}`"), &sql, &[]).await? {
         let text = |index| row.get::<_, Option<&str>>(index).map(str::as_bytes);
         let values = (0..row.len()).map(|index| text(index).map_or(Value::Null, Value::Text));
         let event = OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) };
         if let Routed::Deliver(event) = router.route(event, &Transaction::default()) {
-            destinations.push((usize::from(event.sink.0), event.destination));
+            events.push(event);
         }
     }
-    Ok(destinations)
+    Ok(events)
 }
 
 /// The query for rows that differ in the columns that decide, all others being NULL.

@@ -33,10 +33,20 @@ pub(super) async fn ask(
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
         findings.push(of_schema(schema).await);
     }
+    let mut optional = Vec::new();
     let depends_on_events = config.routes.iter().any(|route| route.target.depends_on_events());
     if let Some(session) = session.filter(|_| depends_on_events) {
         match within(PATIENCE, rows::destinations(config, session)).await {
-            Ok(found) => rows = found,
+            Ok(found) => {
+                let mut required = Vec::new();
+                for (index, destination) in found {
+                    let Some(route) = config.routes.get(usize::from(index.0)) else { continue };
+                    let list = if route.drops_unroutable { &mut optional } else { &mut required };
+                    list.push((route.sink, destination));
+                }
+                optional.retain(|it| !required.contains(it));
+                rows = [required, optional.clone()].concat();
+            }
             // A table or a grant that is missing has its own line.
             Err(failure) if failure.class() == Class::Fixable => {}
             Err(failure) => {
@@ -51,9 +61,11 @@ pub(super) async fn ask(
     for (index, (name, sink)) in config.sinks.iter().enumerate() {
         let known = trials.iter().find(|trial| trial.sink == *name);
         let known = known.and_then(|trial| trial.outcome.as_ref().ok());
-        let of_rows = rows.iter().filter(|(sink, _)| *sink == index).map(|(_, it)| it.clone());
-        let (subject, of_rows) = (format!("sink `{name}`"), of_rows.collect());
-        let surveyed = Surveyed { config, index, subject, of_rows };
+        let [of_rows, optional] = [&rows, &optional].map(|all| {
+            all.iter().filter(|(sink, _)| *sink == index).map(|(_, it)| it.clone()).collect()
+        });
+        let subject = format!("sink `{name}`");
+        let surveyed = Surveyed { config, index, subject, of_rows, optional };
         match sink {
             SinkConfig::RabbitMq(broker) => {
                 findings.extend(rabbitmq::ask(&surveyed, broker, known).await);

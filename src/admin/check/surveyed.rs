@@ -9,4 +9,6 @@ pub(super) struct Surveyed<'a> {
     pub(super) index: usize,
     pub(super) subject: String,
     pub(super) of_rows: Vec<Destination>,
+    /// Those of them that only routes with `unroutable: drop` lead to.
+    pub(super) optional: Vec<Destination>,
 }

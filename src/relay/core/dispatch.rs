@@ -21,7 +21,7 @@ use crate::primitives::metrics::SinkMetrics;
 use crate::relay::report::board::Board;
 use crate::relay::report::journal::Journal;
 use crate::relay::report::state::SinkStatus;
-use crate::routing::SinkIndex;
+use crate::routing::{Router, SinkIndex};
 use crate::sink::{Mailbox, Sink};
 
 #[derive(Debug)]
@@ -112,9 +112,9 @@ impl Dispatch {
     }
 
     /// Empties the mailboxes, and adds to `outcomes` what concerns other parts.
-    pub(super) fn collect_reports(&mut self, outcomes: &mut Outcomes, now: Now) {
+    pub(super) fn collect_reports(&mut self, router: &Router, outcomes: &mut Outcomes, now: Now) {
         for outgoing in &mut self.sinks {
-            outgoing.take_reports(outcomes, now, &mut self.jitter);
+            outgoing.take_reports(router, outcomes, now, &mut self.jitter);
         }
     }
 

@@ -89,6 +89,7 @@ impl Connector {
                 Sasl::External => "the client certificate".to_owned(),
             },
             management: self.config.management.as_ref().map(|it| it.url.clone()),
+            create: self.config.create.clone(),
         };
         let late = || {
             let message = format!("timed out connecting to RabbitMQ at `{}`", site.server);

@@ -18,13 +18,29 @@ use crate::config::{CreateExchanges, MAX_AMQP_NAME};
 use crate::primitives::failure::{Class, Failure};
 
 /// Exchanges, and queues behind the default one, that are known to be there.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct CreatedRoutes {
+    how: CreateExchanges,
     exchanges: HashSet<Arc<str>, foldhash::fast::RandomState>,
     queues: HashSet<Arc<str>, foldhash::fast::RandomState>,
 }
 
 impl CreatedRoutes {
+    pub(super) fn new(how: CreateExchanges) -> Self {
+        Self { how, exchanges: HashSet::default(), queues: HashSet::default() }
+    }
+
+    /// The broker had no route for a message. If a configured queue should have received it, returns that queue, and has
+    /// the exchange's objects declared again before its next message.
+    pub(super) fn on_no_route(&mut self, envelope: &Envelope) -> Option<String> {
+        let queue = self.how.queue_for(&envelope.exchange, &envelope.routing_key)?;
+        match &*envelope.exchange {
+            "" => self.queues.remove(&envelope.routing_key),
+            exchange => self.exchanges.remove(exchange),
+        };
+        Some(queue)
+    }
+
     pub(super) fn has(&self, envelope: &Envelope) -> bool {
         match &*envelope.exchange {
             "" => self.queues.contains(&envelope.routing_key),

@@ -20,12 +20,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::create::CreatedRoutes;
+use super::error;
 use super::gates::{Gates, MOST, Way};
 use super::message::Envelope;
 use super::probe::Probed;
 use super::publish::Unconfirmed;
+use crate::config::CreateExchanges;
 use crate::routing::Destination;
-use crate::sink::{DeliveryId, Outcome};
+use crate::sink::{DeliveryId, NO_ROUTE, Outcome};
 
 /// Suspects of which none comes for this long are gone. The longest pause in a lane, and the longest probe, are
 /// shorter.
@@ -50,9 +52,9 @@ pub(super) struct Destinations {
 }
 
 impl Destinations {
-    /// `creates`: what is missing for a message is created when it is tried.
-    pub(super) fn new(sink: &str, creates: bool) -> Self {
-        let created = creates.then(CreatedRoutes::default);
+    /// With `create`, what is missing for a message is created when it is tried.
+    pub(super) fn new(sink: &str, create: Option<CreateExchanges>) -> Self {
+        let created = create.map(CreatedRoutes::new);
         Self { sink: sink.to_owned(), created, ..Self::default() }
     }
 
@@ -116,6 +118,19 @@ impl Destinations {
         let name = name(envelope);
         self.proven.remove(&name);
         self.in_doubt.suspect(&name);
+    }
+
+    /// Learns from a message on the shared channel; returns the outcome to report.
+    pub(super) fn confirmed(&mut self, envelope: &Envelope, outcome: Outcome) -> Outcome {
+        match (&outcome, &mut self.created) {
+            (Outcome::Returned(failure), Some(created))
+                if failure.peer_code() == Some(NO_ROUTE) =>
+            {
+                let queue = created.on_no_route(envelope);
+                queue.map_or(outcome, |it| Outcome::Returned(error::undeclared(envelope, &it)))
+            }
+            _ => outcome,
+        }
     }
 
     /// Learns from a message that was tried; how its delivery ended.
@@ -184,6 +199,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::config::{Config, SinkConfig};
     use crate::primitives::failure::Failure;
 
     fn to(routing_key: &str) -> Envelope {
@@ -221,8 +237,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_first_to_an_exchange_goes_alone_if_that_may_have_to_be_created() {
+        let text = "{source: {postgres: {url: x, slot: s}}, sinks: {s: {rabbitmq: {url: amqp://h, create: {}}}}}";
+        let mut config = Config::parse(text, None, &|_| None).unwrap();
+        let (_, SinkConfig::RabbitMq(sink)) = config.sinks.remove(0) else { panic!() };
         let (mut destinations, now, id) =
-            (Destinations::new("s", true), Instant::now(), DeliveryId(1));
+            (Destinations::new("s", sink.create), Instant::now(), DeliveryId(1));
         let way = |it: &Destinations, may_try| it.way(id, &to("k"), may_try, now);
         assert!(matches!(way(&destinations, true), Way::Try(0)));
         assert!(matches!(way(&destinations, false), Way::Wait));

@@ -76,7 +76,7 @@ impl Driver {
             shared,
             metrics,
             connector,
-            destinations: Destinations::new(name, config.create.is_some()),
+            destinations: Destinations::new(name, config.create.clone()),
             create: config.create.clone().map(Arc::new),
             confirm_timeout: config.confirm_timeout,
             confirms_since: Instant::now(),

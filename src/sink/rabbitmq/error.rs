@@ -4,9 +4,11 @@ use lapin::protocol::basic;
 use lapin::{Error, ErrorKind};
 
 use super::message::Envelope;
+use crate::config::CreateExchanges;
 use crate::net::tls;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::shell;
+use crate::sink::NO_ROUTE;
 
 const IS_AMQP: &str = "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
 
@@ -19,6 +21,7 @@ pub(super) struct Site {
     pub(super) username: String,
     /// The configured URL of the management API.
     pub(super) management: Option<String>,
+    pub(super) create: Option<CreateExchanges>,
 }
 
 /// The reply code that closed a channel or a connection, if one did.
@@ -67,15 +70,23 @@ impl Site {
         if exchange.is_empty() {
             return self.declare("queue", &[("name", routing_key)]);
         }
-        // Any name will do; this one says what is in it.
-        let queue = self.declare("queue", &[("name", exchange)]);
+        let configured = self.create.as_ref().and_then(|how| {
+            let first = || how.queues_of(exchange).next().map(|(name, _)| name);
+            how.queue_for(exchange, routing_key).or_else(first)
+        });
         let binding = [
             ("source", exchange),
             ("destination-type", "queue"),
-            ("destination", exchange),
+            // Without a configured queue any name will do; this one says what is in it.
+            ("destination", configured.as_deref().unwrap_or(exchange)),
             ("routing-key", routing_key),
         ];
-        [queue, self.declare("binding", &binding)].join("; ")
+        let binding = self.declare("binding", &binding);
+        match configured {
+            // The relay declares it, with the configured type.
+            Some(_) => binding,
+            None => format!("{}; {binding}", self.declare("queue", &[("name", exchange)])),
+        }
     }
 
     /// The command that sets the user's permissions, each a regular expression.
@@ -230,10 +241,20 @@ impl Site {
             let message = format!("RabbitMQ returned a message to {to}: {}", returned.reply_text);
             return Failure::transient(message).code(returned.reply_code.to_string());
         }
-        Failure::fixable(format!("no queue is bound for {to}"))
-            .code("NO_ROUTE")
-            .fix(format!("`{}`", self.bind(&envelope.exchange, &envelope.routing_key)))
+        Failure::fixable(format!("no queue is bound for {to}")).code(NO_ROUTE).fix(format!(
+            "`{}`; or, if these events need no subscriber, set `unroutable: drop` on their route",
+            self.bind(&envelope.exchange, &envelope.routing_key)
+        ))
     }
+}
+
+/// A message that was returned although the configured `queue` should have received it.
+pub(super) fn undeclared(envelope: &Envelope, queue: &str) -> Failure {
+    let to = place(envelope);
+    Failure::transient(format!(
+        "queue `{queue}` is missing or not bound for {to}; declaring it again"
+    ))
+    .code(NO_ROUTE)
 }
 
 /// A message that a queue refused.
@@ -283,7 +304,7 @@ mod tests {
 
     fn site(name: &str) -> Site {
         let (vhost, username) = (name.to_owned(), name.to_owned());
-        Site { server: "mq:5672".to_owned(), vhost, username, management: None }
+        Site { server: "mq:5672".to_owned(), vhost, username, management: None, create: None }
     }
 
     fn reply(code: u16) -> Error {

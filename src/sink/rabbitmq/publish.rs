@@ -12,6 +12,7 @@ use lapin::types::ShortString;
 use lapin::{Channel, Confirmation, Error};
 use tokio::time::Instant;
 
+use super::destinations::Destinations;
 use super::error;
 use super::link::{BrokerConnection, Link};
 use super::message::{AmqpMessage, Envelope};
@@ -71,14 +72,21 @@ impl PublishChannel {
     /// # Errors
     ///
     /// The channel ended: whatever is out then comes to nothing.
-    pub(super) async fn confirmed(&mut self, reports: &mut Vec<Report>) -> Result<(), Error> {
+    pub(super) async fn confirmed(
+        &mut self,
+        destinations: &mut Destinations,
+        reports: &mut Vec<Report>,
+    ) -> Result<(), Error> {
         let Some(mut ended) = self.publishes.next().await else { return pending().await };
         let mut failed: Option<Error> = None;
         loop {
             match ended {
                 (number, Ok(outcome)) => {
-                    let sent = self.unconfirmed.remove(&number);
-                    reports.extend(sent.map(|sent| Report::Outcome(sent.id, outcome)));
+                    if let Some(Unconfirmed { id, envelope, .. }) = self.unconfirmed.remove(&number)
+                    {
+                        reports
+                            .push(Report::Outcome(id, destinations.confirmed(&envelope, outcome)));
+                    }
                 }
                 // What is published on a channel that is being closed fails without the reason.
                 (_, Err(error)) => {

@@ -57,7 +57,7 @@ impl Driver {
             }
             let ended = tokio::select! {
                 () = shared.bell.notified() => None,
-                confirmed = publisher.confirmed(&mut self.reports) => confirmed.err(),
+                confirmed = publisher.confirmed(&mut self.destinations, &mut self.reports) => confirmed.err(),
                 event = link.events.next() => self.event(link, event),
                 Some((id, envelope, tried)) = OptionFuture::from(self.probe.as_mut()) => {
                     self.probe = None;
@@ -163,7 +163,7 @@ impl Driver {
 
     /// Reports what was acknowledged to the last: it need not be sent again.
     fn report_last(&mut self, publisher: &mut PublishChannel) {
-        publisher.confirmed(&mut self.reports).now_or_never();
+        publisher.confirmed(&mut self.destinations, &mut self.reports).now_or_never();
         self.report();
     }
 

@@ -8,15 +8,17 @@ use crate::postgres::preflight::Finding;
 /// Most findings of one kind, and most queues, that are named.
 const NAMED: usize = 20;
 
-/// One line for each fault, and one for what is well. `destinations` are exchanges with routing keys.
+/// One line for each fault, and one for what is well. `destinations` are exchanges with routing keys; the
+/// `optional` ones need no queue.
 pub(super) fn judge(
     subject: &str,
     topology: &Topology,
     destinations: &BTreeSet<(String, String)>,
+    optional: &BTreeSet<(String, String)>,
 ) -> Vec<Finding> {
-    let (mut errors, mut unknown) = (Vec::new(), Vec::new());
+    let (mut errors, mut unknown, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
     let (mut queues, mut routed) = (BTreeSet::new(), 0);
-    for (exchange, routing_key) in destinations {
+    for destination @ (exchange, routing_key) in destinations {
         match topology.reach(exchange, routing_key) {
             Reach::Queues(found) => {
                 routed += 1;
@@ -28,6 +30,13 @@ pub(super) fn judge(
                      exchanges of type `{kind}` do not route by key alone"
                 );
                 unknown.push(Finding::ok(subject, message));
+            }
+            Reach::Nowhere if optional.contains(destination) => {
+                let message = format!(
+                    "no queue is bound to exchange `{exchange}` for the routing key `{routing_key}`: \
+                     these events are dropped (`unroutable: drop`)"
+                );
+                dropped.push(Finding::ok(subject, message));
             }
             fault => errors.push(error(subject, exchange, routing_key, &fault)),
         }
@@ -45,6 +54,7 @@ pub(super) fn judge(
     }
     findings.extend(first(errors));
     findings.extend(first(unknown));
+    findings.extend(first(dropped));
     let names: Vec<&str> = queues.iter().map(String::as_str).take(NAMED).collect();
     let message = match destinations.len() {
         0 => {
@@ -83,7 +93,10 @@ fn error(subject: &str, exchange: &str, routing_key: &str, fault: &Reach) -> Fin
                 "no queue is bound to exchange `{exchange}` for the routing key `{routing_key}`: \
                  the broker would return these events as unroutable"
             ),
-            format!("bind a queue to `{exchange}` with the routing key `{routing_key}`"),
+            format!(
+                "bind a queue to `{exchange}` with the routing key `{routing_key}`; or, if these \
+                 events need no subscriber, set `unroutable: drop` on their route"
+            ),
         ),
     };
     Finding::error(subject, message).fix(fix)
@@ -144,7 +157,7 @@ mod tests {
 
     fn lines(topology: &Topology, asked: &[(&str, &str)]) -> Vec<String> {
         let asked = asked.iter().map(|(exchange, key)| ((*exchange).into(), (*key).into()));
-        let findings = judge("sink `tasks`", topology, &asked.collect());
+        let findings = judge("sink `tasks`", topology, &asked.collect(), &BTreeSet::new());
         findings.iter().map(|it| format!("{} {}", it.severity, it.message)).collect()
     }
 

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::pattern;
 use super::queue::Queue;
 use crate::config::CreateExchanges;
+use crate::primitives::binding_key;
 
 /// An exchange as the management API shows it.
 #[derive(Clone, Debug, Deserialize)]
@@ -208,7 +208,7 @@ fn rule(kind: &str) -> Option<fn(&str, &str) -> bool> {
     match kind {
         "direct" => Some(|binding, key| binding == key),
         "fanout" => Some(|_, _| true),
-        "topic" => Some(pattern::matches),
+        "topic" => Some(binding_key::matches),
         _ => None,
     }
 }

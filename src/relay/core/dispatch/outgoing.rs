@@ -26,7 +26,7 @@ use crate::relay::core::unsettled::Unsettled;
 use crate::relay::report::board::Board;
 use crate::relay::report::journal::Traffic;
 use crate::relay::report::state::{HoldsBack, SinkStatus, State};
-use crate::routing::{Destination, RoutedEvent, SinkIndex};
+use crate::routing::{Destination, RoutedEvent, Router, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, Sink};
 
 /// A queue that stays full may refuse a thousand aggregates at once.
@@ -78,6 +78,8 @@ pub struct Outcomes {
     /// Destinations that have taken something, if anybody wants to know.
     pub took: Vec<(SinkIndex, Destination)>,
     pub counts_refusals: bool,
+    /// How many events were dropped under `unroutable: drop`.
+    pub unroutable: u64,
     /// Events that the broker does not take, each with how often it was tried.
     pub refused: Vec<(Unsettled, Failure, u32)>,
     /// Later events of a refused one may be back.
@@ -299,7 +301,13 @@ impl Outgoing {
     }
 
     /// Acts on what the sink has reported, and adds to `outcomes` what is for others to do.
-    pub fn take_reports(&mut self, outcomes: &mut Outcomes, now: Now, jitter: &mut SmallRng) {
+    pub fn take_reports(
+        &mut self,
+        router: &Router,
+        outcomes: &mut Outcomes,
+        now: Now,
+        jitter: &mut SmallRng,
+    ) {
         let mut reports = std::mem::take(&mut self.reports);
         self.mailbox.take(&mut reports);
         for report in reports.drain(..) {
@@ -308,6 +316,11 @@ impl Outgoing {
                 Report::Outcome(id, Outcome::Rejected(failure)) => {
                     self.metrics.failed(failure.peer_code().unwrap_or("rejected"));
                     self.refused(id, failure, outcomes, now);
+                }
+                Report::Outcome(id, Outcome::Returned(failure))
+                    if returned::is_unroutable(&failure) && self.drops_unroutable(id, router) =>
+                {
+                    outcomes.unroutable += u64::from(self.settle(id, outcomes, now).is_some());
                 }
                 Report::Outcome(id, Outcome::Returned(failure)) => {
                     self.metrics.failed(failure.peer_code().unwrap_or("returned"));
@@ -334,9 +347,14 @@ impl Outgoing {
         self.reports = reports;
     }
 
-    fn acknowledged(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) {
-        let Some(delivery) = self.order.settle(id, true, now.instant) else { return };
-        let Unsettled { number, place, event, tried, again, .. } = delivery.event;
+    fn drops_unroutable(&self, id: DeliveryId, router: &Router) -> bool {
+        self.order.get(id).is_some_and(|it| router.drops_unroutable(it.event.event.route))
+    }
+
+    /// The broker has accepted the event. `None` if it was settled before.
+    fn settle(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) -> Option<Unsettled> {
+        let settled = self.order.settle(id, true, now.instant)?.event;
+        let Unsettled { number, place, ref event, tried, again, .. } = settled;
         self.batching.iter_mut().for_each(|it| it.acknowledged(id, now.instant));
         self.acceptance.on_acknowledged(&event.destination, now.instant);
         outcomes.settled.extend(number);
@@ -345,6 +363,11 @@ impl Outgoing {
         if outcomes.counts_refusals {
             outcomes.took.push((self.index, event.destination.clone()));
         }
+        Some(settled)
+    }
+
+    fn acknowledged(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) {
+        let Some(Unsettled { event, again, .. }) = self.settle(id, outcomes, now) else { return };
         let (acknowledged, metrics) = (now.wall, &self.metrics);
         let since = |micros| acknowledged.seconds_since(Timestamp::from_micros(micros));
         let delay = since(event.transaction.commit_time_micros);

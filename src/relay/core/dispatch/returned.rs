@@ -7,6 +7,7 @@ use rand::Rng;
 
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure};
+use crate::sink::NO_ROUTE;
 
 /// The return that is worth a line in the log: some tenths of a second after the first. A queue that is full
 /// for a moment is none of an operator's business.
@@ -35,6 +36,11 @@ pub fn is_lasting(failure: &Failure, returns: u16) -> bool {
     // A queue that does not answer has had seconds for that already, and minutes the next times.
     let is_silent = failure.peer_code() == Some("unconfirmed");
     failure.class() != Class::Transient || is_silent || returns >= PATIENCE
+}
+
+/// Whether no queue is bound for the message, and the sink will not declare one.
+pub fn is_unroutable(failure: &Failure) -> bool {
+    failure.class() == Class::Fixable && failure.peer_code() == Some(NO_ROUTE)
 }
 
 /// Whether a queue may have the message all the same: a nack comes from one of the bound queues, and a confirm can be late.

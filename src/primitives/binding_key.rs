@@ -2,7 +2,7 @@
 //! word, `#` for any number of them.
 
 /// Whether a message with `routing_key` goes by a binding with `pattern`.
-pub(super) fn matches(pattern: &str, routing_key: &str) -> bool {
+pub fn matches(pattern: &str, routing_key: &str) -> bool {
     let (pattern, words) = (words(pattern), words(routing_key));
     let (mut at, mut word) = (0, 0);
     // Where to go on if what follows the last `#` does not fit: it takes a word more.

@@ -1,0 +1,116 @@
+//! RabbitMQ queues that are deleted, unbound or full, beside others that are healthy.
+
+use serde_json::{Value, json};
+
+use crate::admin::setup::check;
+use crate::support::{
+    Database, EXCHANGE, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay, Settings, listed,
+    run_parked, wait_until,
+};
+
+on_rabbitmq!(
+    a_deleted_queue_is_declared_again_and_misses_nothing,
+    events_without_a_subscriber_are_dropped_only_if_the_route_says_so,
+    a_skip_warns_of_an_event_that_an_earlier_process_parked,
+);
+
+/// `unroutable: drop` must not take the returned events for ones without a subscriber.
+async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVersion) {
+    let scene = Scene::new(version, "deleted").await;
+    scene.rabbit.allow_everything();
+    let create = json!({"queues": {"billing": "order"}, "queue_type": "classic"});
+    let settings = scene.settings.clone().with("sinks.tasks.rabbitmq.create", create);
+    let mut relay = Relay::streaming(&settings).await;
+    scene.database.insert("view", "a", 0).await;
+    relay.wait_for_log(&["NO_ROUTE", "--destination=billing --routing-key=view"]).await;
+    relay.terminate().await;
+
+    let _relay = Relay::streaming(&settings.with("routes", routes("drop"))).await;
+    scene.database.insert("order", "a", 1).await;
+    scene.wait_settled().await;
+    scene.rabbit.delete_queue("billing");
+    for n in 2..=4 {
+        scene.database.insert("order", "a", n).await;
+    }
+    scene.wait_settled().await;
+    assert_eq!(scene.read("billing").await, [2, 3, 4]);
+}
+
+async fn events_without_a_subscriber_are_dropped_only_if_the_route_says_so(version: RabbitVersion) {
+    let scene = Scene::new(version, "unroutable").await;
+    let api = json!({"url": scene.rabbit.node().management.url(), "username": "guest", "password": "guest"});
+    let settings = scene.settings.clone().with("sinks.tasks.rabbitmq.management", api);
+    let mut relay = Relay::streaming(&settings).await;
+    scene.database.insert("view", "a", 1).await;
+    relay.wait_for_log(&["NO_ROUTE", "`unroutable: drop`"]).await;
+    check(&settings).await.fix("error", &["no queue is bound", "`view`"]);
+    relay.terminate().await;
+
+    let settings = settings.with("routes", routes("drop"));
+    let relay = Relay::streaming(&settings).await;
+    scene.database.insert("view", "a", 2).await;
+    scene.database.insert("order", "a", 3).await;
+    scene.wait_settled().await;
+    assert_eq!(scene.read("billing").await, [3]);
+    let dropped = relay.metric("pgoutbox_events_dropped_total", &[r#"by="unroutable""#]).await;
+    assert_eq!(dropped, Some(2.0));
+    check(&settings).await.fix("ok", &["`view`", "these events are dropped"]);
+}
+
+async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: RabbitVersion) {
+    let scene = Scene::new(version, "doubt").await;
+    let mut relay = Relay::streaming(&scene.settings).await;
+    scene.database.insert("view", "a", 1).await;
+    scene.database.insert("view", "b", 2).await;
+    wait_until("two parked events", async || {
+        (listed(&scene.settings, &[]).len() == 2).then_some(())
+    })
+    .await;
+    let skip = |key| {
+        let output = run_parked(&scene.settings, &["skip", "--key", key, "--reason", "a test"]);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    assert_eq!(skip("b"), "", "this process knows that the broker returned it");
+    relay.terminate().await;
+    let _relay = Relay::streaming(&scene.settings).await;
+    let warning = skip("a");
+    assert!(warning.contains("1 skipped event may already have reached the broker"), "{warning}");
+}
+
+fn routes(unroutable: &str) -> Value {
+    json!([{"exchange": EXCHANGE, "routing_key": "${aggregate_type}", "unroutable": unroutable}])
+}
+
+/// A topic exchange, and the queue `billing` for orders.
+struct Scene {
+    settings: Settings,
+    database: Database,
+    rabbit: Rabbit,
+}
+
+impl Scene {
+    async fn new(version: RabbitVersion, hint: &str) -> Self {
+        let database = Database::create(version.postgres(), hint).await;
+        database.create_outbox().await;
+        let rabbit = Rabbit::create(version, hint);
+        rabbit.create_exchange(EXCHANGE, "topic", json!({}));
+        rabbit.create_queue("billing", QueueKind::Classic, json!({}));
+        rabbit.bind(EXCHANGE, "billing", "order");
+        let settings = Settings::rabbit(&database, &rabbit);
+        Relay::init(&settings, &database.admin_url());
+        Self { settings, database, rabbit }
+    }
+
+    async fn wait_settled(&self) {
+        self.database.wait_confirmed(self.database.wal_end().await).await;
+        self.database.wait_parked([]).await;
+    }
+
+    /// The numbers of the events in a queue, with duplicates.
+    async fn read(&self, queue: &str) -> Vec<u64> {
+        let mut reader = RabbitReader::new(&self.rabbit, &[queue]).await;
+        let number = |text| serde_json::from_str::<Value>(text).unwrap()["n"].as_u64().unwrap();
+        reader.read_to_end().await.iter().map(|message| number(message.text())).collect()
+    }
+}
