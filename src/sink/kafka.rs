@@ -33,6 +33,7 @@ mod properties;
 mod settings;
 mod shared;
 mod size;
+pub mod size_settings;
 mod start;
 mod time;
 mod token;
@@ -156,7 +157,14 @@ impl KafkaSink {
                 true
             }
             Err(code) => {
-                producer.context().fail(Failed { id, lane, code, size, may_be_written: false });
+                producer.context().fail(Failed {
+                    id,
+                    lane,
+                    code,
+                    size,
+                    has_key: event.key.is_some(),
+                    may_be_written: false,
+                });
                 false
             }
         }
@@ -185,10 +193,7 @@ impl KafkaSink {
         }
         match state.limit.judge(size, self.shared.is_compressed, now) {
             Fit::Fits => None,
-            Fit::TooLarge => {
-                let limit = state.limit.bytes();
-                Some(site.poison(&topic.name, Code::MessageSizeTooLarge, size, limit))
-            }
+            Fit::TooLarge => Some(site.too_large(&topic.name, size, &state.limit)),
             Fit::Unsure => Some(site.unsure(&topic.name, size)),
             Fit::Unanswered => Some(site.unanswered(&topic.name, size)),
         }

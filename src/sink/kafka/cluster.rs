@@ -28,7 +28,7 @@ use super::{error, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::Failure;
 
-pub use super::error::{Site, with_overhead};
+pub use super::error::Site;
 pub use super::settings::number;
 
 /// How long each step may take.

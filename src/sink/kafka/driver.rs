@@ -20,8 +20,8 @@ use super::error;
 use super::failures::{Diagnosis, Failed, is_size};
 use super::health::{HOPELESS, Replacement, TopicHealth};
 use super::producer::{CurrentProducer, InForce, NEVER, Producer, drain, make, purge, serve};
-use super::settings::number;
 use super::shared::Shared;
+use super::size_settings::{MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeSettings};
 use super::time::TimeLimit;
 use super::topic::Topic;
 use super::watch::Gate;
@@ -225,10 +225,10 @@ impl Driver {
         };
         for (index, refused) in &diagnosis.too_large {
             let Some(topic) = topics.at(*index) else { continue };
-            let told = number(&settings(topic), "max.message.bytes");
+            let told = SizeSettings::of(&settings(topic));
             let mut state = topic.lock();
             state.limit.learn(told);
-            if told.is_none() && *refused > 0 {
+            if told.lowest().is_none() && *refused > 0 {
                 // It may not be read: halve until nothing is refused as a batch any more.
                 let half = u32::try_from(refused / 2).unwrap_or(u32::MAX);
                 state.limit.guess(half.max(1024).min(batch_size));
@@ -236,7 +236,9 @@ impl Driver {
         }
         for culprit in diagnosis.culprits.iter().filter(|culprit| is_size(culprit.code)) {
             if let Some(topic) = topics.at(culprit.topic()) {
-                topic.lock().limit.refuse(culprit.size, Instant::now());
+                let is_segment = culprit.code == Code::MessageBatchTooLarge;
+                let setting = if is_segment { SEGMENT_BYTES } else { MAX_MESSAGE_BYTES };
+                topic.lock().limit.refuse(culprit.size, setting, Instant::now());
             }
         }
         let untimely = diagnosis.culprits.iter().filter(|it| it.code == Code::InvalidTimestamp);
@@ -263,10 +265,9 @@ impl Driver {
             let (name, size) = (&topic.name, culprit.size);
             let failure = match culprit.code {
                 Code::InvalidTimestamp => site.topic(name, culprit.code),
-                code if !is_size(code) && state.refused_in_a_row() >= ALL => {
-                    site.refuses_all(name, code)
-                }
-                code => site.poison(name, code, size, state.limit.bytes()),
+                code if is_size(code) => site.too_large(name, size, &state.limit),
+                _ if state.refused_in_a_row() >= ALL => site.refuses_all(name, culprit),
+                _ => site.invalid(name, culprit),
             };
             Some(Report::Outcome(culprit.id, Outcome::Rejected(failure)))
         });

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
-use super::failures::is_size;
-use super::size::MAX_REQUEST;
+use super::failures::Failed;
+use super::size::{MAX_REQUEST, SizeLimit};
+use super::size_settings::raised;
 use crate::config::{KafkaConfig, TokenSource};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::shell;
@@ -133,40 +134,41 @@ impl Site {
         shell::command([tool, "--bootstrap-server", &self.brokers].iter().chain(arguments))
     }
 
-    /// An event of `size` bytes that its topic, whose limit may be known, never takes.
-    pub(super) fn poison(
-        &self,
-        topic: &str,
-        code: Code,
-        size: usize,
-        limit: Option<u32>,
-    ) -> Failure {
-        if !is_size(code) {
-            let message = format!("topic `{topic}` rejected the event: {code}");
-            return Failure::new(Class::Poison, message).code(name(code));
-        }
-        let limit = limit.map_or_else(String::new, |limit| format!(" of {limit} bytes"));
-        let message =
-            format!("an event of {size} bytes exceeds the size limit{limit} for topic `{topic}`");
-        let raise = self.configure(topic, &format!("max.message.bytes={}", with_overhead(size)));
+    /// An event of `size` bytes that exceeds its topic's `limit`.
+    pub(super) fn too_large(&self, topic: &str, size: usize, limit: &SizeLimit) -> Failure {
+        let (settings, bytes) = limit.culprits(size);
+        let bytes = bytes.map_or_else(String::new, |bytes| format!(" of {bytes} bytes"));
+        let message = format!(
+            "an event of {size} bytes exceeds the size limit{bytes} for topic `{topic}` (`{}`)",
+            settings.join("`, `")
+        );
         Failure::new(Class::Poison, message)
             .code(name(Code::MessageSizeTooLarge))
-            .fix(format!("`{raise}`"))
+            .fix(format!("`{}`", self.configure(topic, &raised(&settings, size))))
     }
 
-    /// A topic that refuses one event after the other, whatever their size.
-    pub(super) fn refuses_all(&self, topic: &str, code: Code) -> Failure {
-        let failure = Failure::fixable(format!("topic `{topic}` rejects all events: {code}"));
-        match code {
-            Code::InvalidRecord => {
-                let settings = "cleanup.policy=delete";
-                let change = self.configure(topic, settings);
-                failure
-                    .fix(format!("a compacted topic requires a `key`; set one, or run `{change}`"))
-            }
-            _ => failure,
+    /// An event that failed the broker's validation.
+    pub(super) fn invalid(&self, topic: &str, failed: &Failed) -> Failure {
+        self.rejection(Class::Poison, "rejected the event", topic, failed)
+    }
+
+    /// A topic that refuses one event after the other, whatever their size; `failed` is the last.
+    pub(super) fn refuses_all(&self, topic: &str, failed: &Failed) -> Failure {
+        self.rejection(Class::Fixable, "rejects all events", topic, failed)
+    }
+
+    fn rejection(&self, class: Class, what: &str, topic: &str, failed: &Failed) -> Failure {
+        let failure = |why: String| {
+            Failure::new(class, format!("topic `{topic}` {what}: {why}")).code(name(failed.code))
+        };
+        if !failed.lacks_key() {
+            return failure(failed.code.to_string());
         }
-        .code(name(code))
+        let why = "the message key is null, but a compacted topic requires one (`cleanup.policy`)";
+        failure(why.to_owned()).fix(format!(
+            "set the route's `key` to a value that is never NULL, or turn off compaction: `{}`",
+            self.configure(topic, "cleanup.policy=delete")
+        ))
     }
 
     /// An event that waits since its topic has just refused one that was no larger: compressed, this one may
@@ -317,11 +319,6 @@ fn allow_in_iam(operations: &[&str], resource: &str) -> String {
     format!("allow {} on {resource} in the IAM policy of the relay's role", actions.join(" and "))
 }
 
-/// A limit for records whose key and value have `size` bytes: what a record adds is a fraction of this.
-pub fn with_overhead(size: usize) -> usize {
-    size + size / 8 + 1024
-}
-
 /// TLS alerts 42 (bad certificate) and 116 (certificate required) come as a transport failure
 /// with nothing but OpenSSL's text to tell them apart by.
 fn asks_for_certificate(reason: &str) -> bool {
@@ -341,6 +338,7 @@ fn speaks_otherwise(reason: &str) -> bool {
 mod tests {
     use super::*;
     use crate::sink::pasted::{AWKWARD_NAMES, paste};
+    use crate::sink::{DeliveryId, Lane};
 
     #[test]
     fn pasted_fixes_pass_each_name_as_one_argument() {
@@ -364,9 +362,14 @@ mod tests {
             runs(denied, "acls", &format!("{add} IdempotentWrite --cluster"));
 
             let alter = "--alter --entity-type topics --entity-name @ --add-config";
-            let large = site.poison(name, Code::MessageSizeTooLarge, 8, None);
+            let large = site.too_large(name, 8, &SizeLimit::default());
             runs(large, "configs", &format!("{alter} max.message.bytes=1033"));
-            let compacted = site.refuses_all(name, Code::InvalidRecord);
+            let (id, lane, code) = (DeliveryId(0), Lane(0), Code::InvalidRecord);
+            let keyless = Failed { id, lane, code, size: 8, has_key: false, may_be_written: false };
+            assert!(
+                site.refuses_all(name, &Failed { has_key: true, ..keyless }).known_fix().is_none()
+            );
+            let compacted = site.refuses_all(name, &keyless);
             runs(compacted, "configs", &format!("{alter} cleanup.policy=delete"));
         }
     }

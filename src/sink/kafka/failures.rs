@@ -20,6 +20,7 @@ pub(super) struct Failed {
     pub(super) code: Code,
     /// Bytes of a batch that holds it alone.
     pub(super) size: usize,
+    pub(super) has_key: bool,
     /// It was transmitted, and the broker did not reject it.
     pub(super) may_be_written: bool,
 }
@@ -28,6 +29,11 @@ impl Failed {
     /// The topic's place in the table.
     pub(super) fn topic(&self) -> u32 {
         partition::parts(self.lane).0
+    }
+
+    /// Whether a compacted topic rejected it for its null key. Before version 2.4, Kafka answers `CORRUPT_MESSAGE`.
+    pub(super) fn lacks_key(&self) -> bool {
+        !self.has_key && matches!(self.code, Code::InvalidRecord | Code::InvalidMessage)
     }
 }
 
@@ -142,7 +148,7 @@ mod tests {
 
     fn failed(id: u64, partition: u32, code: Code) -> Failed {
         let (id, lane) = (DeliveryId(id), partition::lane(0, partition));
-        Failed { id, lane, code, size: 100, may_be_written: false }
+        Failed { id, lane, code, size: 100, has_key: true, may_be_written: false }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use super::inspector::{Inspected, inspect};
 use super::producer::Producer;
 use super::settings::{TopicSettings, number};
 use super::shared::Shared;
+use super::size_settings::SizeSettings;
 use super::topic::{Topic, TopicState};
 use super::watch::Gate;
 use super::{error, partition, properties};
@@ -232,7 +233,7 @@ impl TopicHealth {
     /// Whether the topic takes batches of `batch_size` bytes. Where it does not, the producer is replaced.
     fn learn_limit(&mut self, topic: &Topic, settings: &TopicSettings, batch_size: u32) -> bool {
         let mut state = topic.lock();
-        state.limit.learn(number(settings, "max.message.bytes"));
+        state.limit.learn(SizeSettings::of(settings));
         let is_small = state.limit.bytes().is_some_and(|limit| (1..batch_size).contains(&limit));
         if is_small {
             self.replacement = Some(Replacement::Planned);

@@ -172,6 +172,7 @@ impl ProducerContext for Callbacks {
                     lane: partition::lane(topic.index, partition),
                     code: error::code(error),
                     size: size_of(message),
+                    has_key: message.key().is_some(),
                     may_be_written: may_be_written(message),
                 });
             }

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::size_settings::{MAX_MESSAGE_BYTES, SizeSettings};
+
 /// What a batch has beside its records, in format 2, which idempotence needs.
 const BATCH: usize = 61;
 
@@ -79,8 +81,10 @@ pub(super) enum Fit {
 /// What is known of the size that a topic takes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SizeLimit {
-    /// `max.message.bytes`, if it may be read. 0 refuses every event, and says nothing about batches.
-    told: Option<u32>,
+    /// The topic's settings, if they may be read. 0 refuses every event, and says nothing about batches.
+    told: SizeSettings,
+    /// The setting that the broker's last rejection stands for.
+    blamed: Option<&'static str>,
     /// Batches of this size may pass: a guess where the limit may not be read.
     guessed: Option<u32>,
     /// The smallest event that a broker has refused under this limit, and when it last refused one.
@@ -96,13 +100,27 @@ pub(super) struct SizeLimit {
 impl SizeLimit {
     /// The limit as far as it is known, for a batch too.
     pub(super) fn bytes(&self) -> Option<u32> {
-        self.told.or(self.guessed)
+        self.configured().or(self.guessed)
     }
 
-    /// Takes note of `max.message.bytes`, unless it could not be read.
-    pub(super) fn learn(&mut self, told: Option<u32>) {
-        self.is_doubtful &= told.is_none();
-        if told.is_some() && told != self.told {
+    /// The lowest of the topic's settings, if they may be read.
+    pub(super) fn configured(&self) -> Option<u32> {
+        self.told.lowest().map(|(_, limit)| limit)
+    }
+
+    /// The settings to raise for a rejected event, and the lowest value among them if that is known.
+    pub(super) fn culprits(&self, size: usize) -> (Vec<&'static str>, Option<u32>) {
+        match self.told.exceeded_by(size) {
+            names if names.is_empty() => (vec![self.blamed.unwrap_or(MAX_MESSAGE_BYTES)], None),
+            names => (names, self.configured()),
+        }
+    }
+
+    /// Takes note of the topic's settings, unless they could not be read.
+    pub(super) fn learn(&mut self, told: SizeSettings) {
+        let is_read = told.lowest().is_some();
+        self.is_doubtful &= !is_read;
+        if is_read && told != self.told {
             *self = Self {
                 told,
                 disputed: self.disputed,
@@ -128,8 +146,9 @@ impl SizeLimit {
         self.unanswered = Some(now);
     }
 
-    /// A broker has refused an event for its size, which was alone in its batch.
-    pub(super) fn refuse(&mut self, size: usize, now: Instant) {
+    /// A broker has refused an event that was alone in its batch, because of this size `setting`.
+    pub(super) fn refuse(&mut self, size: usize, setting: &'static str, now: Instant) {
+        self.blamed = Some(setting);
         self.is_doubtful = false;
         let smallest = self.refused.map_or(size, |(smallest, _)| smallest.min(size));
         self.refused = Some((smallest, now));
@@ -144,7 +163,10 @@ impl SizeLimit {
         let is_unanswered =
             is_large(size) && self.unanswered.is_some_and(|at| now < at + UNANSWERED);
         let fit = match is_compressed {
-            false if !self.is_doubtful && (is_like_refused || self.told.is_some_and(is_above)) => {
+            false
+                if !self.is_doubtful
+                    && (is_like_refused || self.configured().is_some_and(is_above)) =>
+            {
                 Fit::TooLarge
             }
             _ if is_unanswered => return Fit::Unanswered,
@@ -169,6 +191,18 @@ impl SizeLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sink::kafka::size_settings::SEGMENT_BYTES;
+
+    #[test]
+    fn a_rejection_is_blamed_on_the_settings_below_the_size_or_else_by_its_code() {
+        let (mut limit, now) = (SizeLimit::default(), Instant::now());
+        limit.refuse(3000, SEGMENT_BYTES, now);
+        assert_eq!(limit.culprits(3000), (vec![SEGMENT_BYTES], None));
+        limit.learn(SizeSettings::new(Some(8000), Some(2000)));
+        assert_eq!(limit.judge(3000, false, now), Fit::TooLarge);
+        assert_eq!(limit.culprits(3000), (vec![SEGMENT_BYTES], Some(2000)));
+        assert_eq!(limit.culprits(9000).0, [MAX_MESSAGE_BYTES, SEGMENT_BYTES]);
+    }
 
     #[test]
     fn a_batch_is_as_large_as_the_client_makes_it() {
@@ -184,18 +218,18 @@ mod tests {
     fn what_is_above_the_limit_is_never_sent() {
         let (mut limit, now) = (SizeLimit::default(), Instant::now());
         assert_eq!(limit.judge(usize::MAX, false, now), Fit::Fits, "nothing is known");
-        limit.learn(Some(2000));
+        limit.learn(SizeSettings::new(Some(2000), None));
         assert_eq!(limit.judge(2000, false, now), Fit::Fits);
         assert!(!limit.is_disputed(now));
         assert_eq!(limit.judge(2001, false, now), Fit::TooLarge);
         assert!(limit.is_disputed(now) && !limit.is_disputed(now + DISPUTED));
-        limit.learn(None);
+        limit.learn(SizeSettings::new(None, None));
         assert_eq!(limit.judge(2001, false, now), Fit::TooLarge, "it could not be read again");
         limit.doubt();
         assert_eq!(limit.judge(2001, false, now), Fit::Fits, "the broker is asked");
-        limit.learn(Some(2000));
+        limit.learn(SizeSettings::new(Some(2000), None));
         assert_eq!(limit.judge(2001, false, now), Fit::TooLarge);
-        limit.learn(Some(3000));
+        limit.learn(SizeSettings::new(Some(3000), None));
         assert_eq!(limit.judge(2001, false, now), Fit::Fits);
     }
 
@@ -204,7 +238,7 @@ mod tests {
         let (mut limit, now) = (SizeLimit::default(), Instant::now());
         assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Fits);
         limit.stall(now);
-        limit.learn(Some(2_000_000));
+        limit.learn(SizeSettings::new(Some(2_000_000), None));
         assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Unanswered);
         assert_eq!(limit.judge(1_000_000, false, now), Fit::Fits);
         assert_eq!(limit.judge(MAX_REQUEST, false, now + UNANSWERED), Fit::Fits);
@@ -215,15 +249,15 @@ mod tests {
     #[test]
     fn where_events_are_compressed_the_broker_decides_now_and_then() {
         let (mut limit, now) = (SizeLimit::default(), Instant::now());
-        limit.learn(Some(2000));
+        limit.learn(SizeSettings::new(Some(2000), None));
         assert_eq!(limit.judge(9000, true, now), Fit::Fits);
-        limit.refuse(9000, now);
+        limit.refuse(9000, MAX_MESSAGE_BYTES, now);
         assert_eq!(limit.judge(9000, true, now), Fit::Unsure);
         assert_eq!(limit.judge(8999, true, now), Fit::Fits);
         assert_eq!(limit.judge(9000, true, now + FRESH), Fit::Fits);
-        limit.learn(Some(2000));
+        limit.learn(SizeSettings::new(Some(2000), None));
         assert_eq!(limit.judge(9000, true, now), Fit::Unsure, "the limit is the same");
-        limit.learn(Some(10_000));
+        limit.learn(SizeSettings::new(Some(10_000), None));
         assert_eq!(limit.judge(9000, true, now), Fit::Fits);
     }
 }

@@ -226,6 +226,7 @@ impl Topics {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sink::kafka::size_settings::SizeSettings;
 
     #[test]
     fn a_changed_partition_count_waits_until_it_is_taken_over() {
@@ -254,7 +255,7 @@ mod tests {
     fn a_topic_that_takes_nothing_does_not_shrink_the_batches_of_others() {
         let mut topics = Topics::default();
         for (name, limit) in [("none", Some(0)), ("small", Some(500)), ("unknown", None)] {
-            topics.add(&Arc::from(name)).lock().limit.learn(limit);
+            topics.add(&Arc::from(name)).lock().limit.learn(SizeSettings::new(limit, None));
         }
         assert_eq!(topics.batch_size(1000), 500);
     }

@@ -9,6 +9,7 @@ mod page;
 mod summary;
 mod limits;
 mod brokers;
+mod settings;
 mod restarts;
 mod rerouting;
 mod marks;

@@ -6,7 +6,8 @@
 
 use crate::postgres::preflight::Level;
 use crate::primitives::unit::show_seconds;
-use crate::sink::kafka::cluster::{FoundTopic, number, with_overhead};
+use crate::sink::kafka::cluster::{FoundTopic, number};
+use crate::sink::kafka::size_settings::{SizeSettings, raised};
 
 /// How old events may be when they arrive, in ms: an outage over a night and its morning.
 const OUTAGE: i64 = 24 * 3_600_000;
@@ -129,14 +130,15 @@ fn unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
 }
 
 fn too_small(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
-    let limit: usize = number(&topic.settings, "max.message.bytes")?;
-    (max_event_size > limit).then(|| {
+    let settings = SizeSettings::of(&topic.settings);
+    let (name, limit) = settings.lowest()?;
+    (max_event_size > limit as usize).then(|| {
         let message = format!(
-            "`max.message.bytes` is {limit}, but `max_event_size` is {max_event_size}: an event \
+            "`{name}` is {limit}, but `max_event_size` is {max_event_size}: an event \
              between these sizes is undeliverable and blocks its ordering key (raise the topic \
              limit or set `max_event_size: {limit}`)"
         );
-        setting(message, format!("max.message.bytes={}", with_overhead(max_event_size)))
+        setting(message, raised(&settings.exceeded_by(max_event_size), max_event_size))
     })
 }
 

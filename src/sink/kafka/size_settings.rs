@@ -1,0 +1,59 @@
+//! The topic settings that limit the size of a batch, and how to raise them.
+
+use super::settings::{TopicSettings, number};
+
+pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+/// A batch must fit into one log segment. The broker answers `RECORD_LIST_TOO_LARGE` if it does not.
+pub const SEGMENT_BYTES: &str = "segment.bytes";
+
+/// Kafka 4 accepts no smaller `segment.bytes`.
+const MIN_SEGMENT: usize = 1 << 20;
+
+/// Each is `None` if it could not be read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SizeSettings {
+    message: Option<u32>,
+    segment: Option<u32>,
+}
+
+impl SizeSettings {
+    pub fn of(settings: &TopicSettings) -> Self {
+        Self {
+            message: number(settings, MAX_MESSAGE_BYTES),
+            segment: number(settings, SEGMENT_BYTES),
+        }
+    }
+
+    /// The effective limit, with its setting.
+    pub fn lowest(self) -> Option<(&'static str, u32)> {
+        self.message.and(self.known().min_by_key(|(_, limit)| *limit))
+    }
+
+    /// The settings that reject a batch of `size` bytes.
+    pub fn exceeded_by(self, size: usize) -> Vec<&'static str> {
+        self.known().filter(|(_, limit)| size > *limit as usize).map(|(name, _)| name).collect()
+    }
+
+    fn known(self) -> impl Iterator<Item = (&'static str, u32)> {
+        let both = [(MAX_MESSAGE_BYTES, self.message), (SEGMENT_BYTES, self.segment)];
+        both.into_iter().filter_map(|(name, limit)| Some((name, limit?)))
+    }
+}
+
+/// The argument of `--add-config` that raises these settings for records whose key and value have `size` bytes.
+pub fn raised(names: &[&str], size: usize) -> String {
+    // What a record adds is a fraction of this.
+    let limit = size + size / 8 + 1024;
+    let setting = |name: &&str| match *name {
+        SEGMENT_BYTES => format!("{name}={}", limit.max(MIN_SEGMENT)),
+        _ => format!("{name}={limit}"),
+    };
+    names.iter().map(setting).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+impl SizeSettings {
+    pub(super) fn new(message: Option<u32>, segment: Option<u32>) -> Self {
+        Self { message, segment }
+    }
+}
