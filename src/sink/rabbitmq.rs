@@ -20,6 +20,7 @@ mod error;
 mod gates;
 mod link;
 mod message;
+mod nacks;
 mod probe;
 mod publish;
 mod runtime;

@@ -23,6 +23,7 @@ use super::create::CreatedRoutes;
 use super::error;
 use super::gates::{Gates, MOST, Way};
 use super::message::Envelope;
+use super::nacks::Nacks;
 use super::probe::Probed;
 use super::publish::Unconfirmed;
 use crate::config::CreateExchanges;
@@ -45,6 +46,7 @@ pub(super) struct Destinations {
     exchanges: Gates,
     /// Destinations that may not confirm, by their names.
     in_doubt: Gates,
+    nacks: Nacks,
     /// What is known to be there, if it is our task to create what is missing.
     created: Option<CreatedRoutes>,
     /// Those that have confirmed something since there is a doubt.
@@ -83,6 +85,11 @@ impl Destinations {
         }
     }
 
+    /// Whether a message that may go on the shared channel is exempt from [throttling](super::nacks).
+    pub(super) fn admit(&mut self, envelope: &Envelope, now: Instant) -> bool {
+        self.nacks.admit(envelope, now)
+    }
+
     /// RabbitMQ closed a channel while these were out: over one of the messages, or one of the exchanges.
     pub(super) fn suspect(&mut self, is_about_message: bool, out: &[Unconfirmed], now: Instant) {
         if is_about_message {
@@ -106,6 +113,7 @@ impl Destinations {
     pub(super) fn hurry(&mut self, now: Instant) {
         self.exchanges.hurry(now);
         self.in_doubt.hurry(now);
+        self.nacks.clear();
     }
 
     /// Whether there are messages that must go alone.
@@ -121,15 +129,23 @@ impl Destinations {
     }
 
     /// Learns from a message on the shared channel; returns the outcome to report.
-    pub(super) fn confirmed(&mut self, envelope: &Envelope, outcome: Outcome) -> Outcome {
-        match (&outcome, &mut self.created) {
-            (Outcome::Returned(failure), Some(created))
-                if failure.peer_code() == Some(NO_ROUTE) =>
-            {
-                let queue = created.on_no_route(envelope);
-                queue.map_or(outcome, |it| Outcome::Returned(error::undeclared(envelope, &it)))
-            }
-            _ => outcome,
+    pub(super) fn confirmed(
+        &mut self,
+        envelope: &Envelope,
+        outcome: Outcome,
+        now: Instant,
+    ) -> Outcome {
+        let code =
+            if let Outcome::Returned(failure) = &outcome { failure.peer_code() } else { None };
+        if code == Some("nack") {
+            self.nacks.on_nack(envelope, now);
+            return outcome;
+        }
+        self.nacks.on_other_outcome(envelope);
+        let created = self.created.as_mut().filter(|_| code == Some(NO_ROUTE));
+        match created.and_then(|created| created.on_no_route(envelope)) {
+            Some(queue) => Outcome::Returned(error::undeclared(envelope, &queue)),
+            None => outcome,
         }
     }
 

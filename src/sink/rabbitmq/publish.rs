@@ -78,14 +78,17 @@ impl PublishChannel {
         reports: &mut Vec<Report>,
     ) -> Result<(), Error> {
         let Some(mut ended) = self.publishes.next().await else { return pending().await };
+        let now = Instant::now();
         let mut failed: Option<Error> = None;
         loop {
             match ended {
                 (number, Ok(outcome)) => {
                     if let Some(Unconfirmed { id, envelope, .. }) = self.unconfirmed.remove(&number)
                     {
-                        reports
-                            .push(Report::Outcome(id, destinations.confirmed(&envelope, outcome)));
+                        reports.push(Report::Outcome(
+                            id,
+                            destinations.confirmed(&envelope, outcome, now),
+                        ));
                     }
                 }
                 // What is published on a channel that is being closed fails without the reason.

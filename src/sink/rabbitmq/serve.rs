@@ -132,7 +132,13 @@ impl Driver {
             return Some(message);
         }
         match self.destinations.way(message.id, &message.envelope, may_try, now) {
-            Way::Open => publisher.publish(message, now),
+            Way::Open if self.destinations.admit(&message.envelope, now) => {
+                publisher.publish(message, now);
+            }
+            Way::Open => {
+                let outcome = Outcome::Returned(error::nacked(&message.envelope));
+                self.reports.push(Report::Outcome(message.id, outcome));
+            }
             Way::Try(tries) => {
                 let (broker, create) = (Arc::clone(&link.broker), self.create.clone());
                 self.probe = Some(Box::pin(probe(broker, message, tries, create)));

@@ -12,6 +12,7 @@ on_rabbitmq!(
     a_deleted_queue_is_declared_again_and_misses_nothing,
     events_without_a_subscriber_are_dropped_only_if_the_route_says_so,
     a_skip_warns_of_an_event_that_an_earlier_process_parked,
+    a_full_queue_does_not_flood_a_healthy_one_with_duplicates,
 );
 
 /// `unroutable: drop` must not take the returned events for ones without a subscriber.
@@ -76,6 +77,29 @@ async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: Rabbit
     let _relay = Relay::streaming(&scene.settings).await;
     let warning = skip("a");
     assert!(warning.contains("1 skipped event may already have reached the broker"), "{warning}");
+}
+
+async fn a_full_queue_does_not_flood_a_healthy_one_with_duplicates(version: RabbitVersion) {
+    let scene = Scene::new(version, "flood").await;
+    let limits = json!({"x-max-length": 0, "x-overflow": "reject-publish"});
+    scene.rabbit.create_queue("full", QueueKind::Classic, limits);
+    scene.rabbit.bind(EXCHANGE, "full", "order");
+    let relay = Relay::streaming(&scene.settings).await;
+    let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+                  SELECT 'order', n, 'happened', jsonb_build_object('n', n) FROM generate_series(1, 100) n";
+    scene.database.sql().run(insert).await;
+    wait_until("five rejections of each event", async || {
+        let nacks = relay.metric("pgoutbox_events_failed_total", &[r#"reason="nack""#]).await;
+        (nacks >= Some(500.0)).then_some(())
+    })
+    .await;
+    scene.rabbit.delete_queue("full");
+    scene.wait_settled().await;
+    let mut received = scene.read("billing").await;
+    assert!(received.len() < 350, "{} messages", received.len());
+    received.sort_unstable();
+    received.dedup();
+    assert_eq!(received, Vec::from_iter(1..=100));
 }
 
 fn routes(unroutable: &str) -> Value {

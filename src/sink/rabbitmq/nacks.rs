@@ -1,0 +1,92 @@
+//! Throttles publishing to destinations that nack.
+//!
+//! One full queue nacks a message that the other bound queues have stored, so each retry gives those a duplicate. After a
+//! nack, the destination's events are therefore returned without being published, except for one per backoff interval.
+//!
+//! Pure: the time is an argument.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::gates::MOST;
+use super::message::Envelope;
+use crate::primitives::backoff::Pauses;
+
+/// No longer than the relay's backoff for one event, so that recovery is not delayed.
+const BACKOFF: Pauses =
+    Pauses { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
+
+#[derive(Debug, Default)]
+pub(super) struct Nacks {
+    /// By exchange and routing key.
+    throttled: HashMap<(Arc<str>, Arc<str>), Throttle, foldhash::fast::RandomState>,
+}
+
+#[derive(Debug)]
+struct Throttle {
+    attempts: u32,
+    next_at: Instant,
+}
+
+impl Nacks {
+    /// Whether the message may be published now. If so, it counts as its destination's attempt.
+    pub(super) fn admit(&mut self, envelope: &Envelope, now: Instant) -> bool {
+        if self.throttled.is_empty() {
+            return true;
+        }
+        let Some(throttle) = self.throttled.get_mut(&key(envelope)) else { return true };
+        let is_due = now >= throttle.next_at;
+        if is_due {
+            throttle.attempts = throttle.attempts.saturating_add(1);
+            throttle.next_at = now + BACKOFF.whole(throttle.attempts);
+        }
+        is_due
+    }
+
+    pub(super) fn on_nack(&mut self, envelope: &Envelope, now: Instant) {
+        if self.throttled.len() >= MOST {
+            self.throttled.clear();
+        }
+        let throttle = Throttle { attempts: 0, next_at: now + BACKOFF.first };
+        self.throttled.entry(key(envelope)).or_insert(throttle);
+    }
+
+    pub(super) fn on_other_outcome(&mut self, envelope: &Envelope) {
+        if !self.throttled.is_empty() {
+            self.throttled.remove(&key(envelope));
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.throttled.clear();
+    }
+}
+
+fn key(envelope: &Envelope) -> (Arc<str>, Arc<str>) {
+    (Arc::clone(&envelope.exchange), Arc::clone(&envelope.routing_key))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn to(routing_key: &str) -> Envelope {
+        Envelope { exchange: "x".into(), routing_key: routing_key.into(), message_id: Bytes::new() }
+    }
+
+    #[test]
+    fn a_destination_that_nacks_gets_one_message_per_interval_until_it_acks() {
+        let (mut nacks, start) = (Nacks::default(), Instant::now());
+        nacks.on_nack(&to("full"), start);
+        let times = (0..10_000).map(|millis| start + Duration::from_millis(millis));
+        assert_eq!(times.filter(|now| nacks.admit(&to("full"), *now)).count(), 13);
+        assert!(nacks.admit(&to("other"), start));
+        nacks.on_other_outcome(&to("full"));
+        assert!(nacks.admit(&to("full"), start));
+    }
+}
