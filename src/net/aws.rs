@@ -3,6 +3,7 @@
 
 mod connector;
 mod refusal;
+mod session_name;
 mod identity;
 mod signature;
 

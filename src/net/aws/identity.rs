@@ -3,6 +3,7 @@
 use std::env;
 use std::time::{Duration, SystemTime};
 
+use aws_config::profile::ProfileSet;
 use aws_config::sts::AssumeRoleProvider;
 use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::Credentials;
@@ -11,6 +12,7 @@ use tokio::time::timeout;
 
 use super::connector::Connector;
 use super::refusal::failure;
+use super::session_name;
 use crate::config::{AwsIam, AwsRole};
 use crate::primitives::failure::Failure;
 
@@ -38,10 +40,15 @@ impl Identity {
     }
 
     async fn look_up(iam: &AwsIam, of_host: Option<&str>) -> Result<Self, Failure> {
-        check_profile().await?;
         let connector = Connector::default();
         let mut loader =
             aws_config::defaults(BehaviorVersion::latest()).http_client(connector.clone());
+        let (disk, variables, files) = Default::default();
+        // The chain reports a file that is invalid.
+        if let Ok(profiles) = aws_config::profile::load(&disk, &variables, &files, None).await {
+            check_profile(&profiles)?;
+            loader = loader.profile_files(session_name::profile_files(&profiles));
+        }
         if let Some(region) = of_host.or(iam.region.as_deref()) {
             loader = loader.region(Region::new(region.to_owned()));
         }
@@ -84,18 +91,13 @@ async fn assume(
 }
 
 /// Without any profile file the SDK ignores `AWS_PROFILE`, and would fall back to the instance's role: another identity.
-async fn check_profile() -> Result<(), Failure> {
+fn check_profile(profiles: &ProfileSet) -> Result<(), Failure> {
     let is_set = |name| env::var(name).ok().filter(|value| !value.is_empty());
-    let (Some(name), None) = (is_set("AWS_PROFILE"), is_set("AWS_ACCESS_KEY_ID")) else {
-        return Ok(());
-    };
-    let (disk, variables, files) = Default::default();
-    match aws_config::profile::load(&disk, &variables, &files, None).await {
-        Ok(profiles) if profiles.get_profile(&name).is_none() => {
+    match (is_set("AWS_PROFILE"), is_set("AWS_ACCESS_KEY_ID")) {
+        (Some(name), None) if profiles.get_profile(&name).is_none() => {
             Err(Failure::fixable(format!("AWS profile `{name}` does not exist"))
                 .fix("correct `AWS_PROFILE`, or set `AWS_CONFIG_FILE` to the file that defines it"))
         }
-        // The chain reports a file that is invalid.
         _ => Ok(()),
     }
 }

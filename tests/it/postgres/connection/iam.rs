@@ -139,6 +139,39 @@ async fn a_web_identity_token_goes_to_sts_in_the_body() {
         .await;
 }
 
+/// MSK refuses to re-authenticate a connection under another session name.
+#[tokio::test]
+async fn a_role_session_has_a_constant_name_unless_one_is_set() {
+    let scene = Scene::new().await;
+    let token = scene.write("token", "hush-token");
+    let profiles = format!(
+        "[default]\nregion = eu-west-1\n\
+         [profile keys]\naws_access_key_id = FILE\naws_secret_access_key = hush\n\
+         [profile role]\nrole_arn = {ROLE}\nsource_profile = keys\n\
+         [profile web]\nrole_arn = {ROLE}\nweb_identity_token_file = {token}\n\
+         [profile named]\nrole_arn = {ROLE}\nsource_profile = keys\nrole_session_name = own\n"
+    );
+    let file = scene.write("config", &profiles);
+    let web = [("AWS_WEB_IDENTITY_TOKEN_FILE", &*token), ("AWS_ROLE_ARN", ROLE)];
+    let of = |profile| vec![("AWS_CONFIG_FILE", &*file), ("AWS_PROFILE", profile)];
+    for (variables, key, name) in [
+        (Vec::new(), "WEB", Some("pgoutbox")),
+        (of("default"), "WEB", Some("pgoutbox")),
+        (of("web"), "WEB", Some("pgoutbox")),
+        (of("role"), "ASSUMED", Some("pgoutbox")),
+        (of("named"), "ASSUMED", Some("own")),
+        (of("keys"), "FILE", None),
+    ] {
+        assert_eq!(scene.signer(json!({}), &[&web[..], &variables].concat()).await.unwrap(), key);
+        let requests = scene.aws.take_requests();
+        let sent =
+            requests.first().and_then(|it| it.split_once("RoleSessionName=")?.1.split('&').next());
+        assert_eq!(sent, name, "{variables:?}");
+    }
+    let missing = [(web[0].0, "/no/such"), web[1]];
+    scene.refuses(json!({}), &missing, "cannot read the web identity or container token").await;
+}
+
 #[tokio::test]
 async fn the_pods_and_the_instances_endpoints_are_asked_without_the_proxy() {
     let scene = Scene::new().await;
