@@ -113,7 +113,13 @@ impl Direct {
             // As it was typed, which may be with a variable.
             Layout::Unknown => return (Vec::new(), Node::from(&*self.table)),
             Layout::Missing => NO_TABLE.to_owned(),
-            Layout::Standard => format!("Columns: {columns}."),
+            Layout::Standard { event_type: None } => format!("Columns: {columns}."),
+            Layout::Standard { event_type: Some(column) } => {
+                let mut table = Mapping::of("table", name);
+                table.set("columns", Mapping::of("event_type", literal(column)));
+                let note = format!("Columns: {columns}. `event_type` is guessed from these names.");
+                return (vec![note], table.into());
+            }
             Layout::Unmapped => format!(
                 "The table has the columns {columns}. Map them to their roles, for example:\n\
                  - {{table: {name}, columns: {{aggregate_id: key, payload: body}}}}"

@@ -19,8 +19,11 @@ pub(super) enum Layout {
     Missing,
     /// `--table` is a pattern, or names a table that does not exist yet.
     Unknown,
-    /// They need no mapping.
-    Standard,
+    /// The default route needs no mapping.
+    Standard {
+        /// A column that looks like the event type, but does not have a default name.
+        event_type: Option<String>,
+    },
     Guessed(Guess),
     /// None looks like an ID, or none like a payload.
     Unmapped,
@@ -71,7 +74,14 @@ impl Direct {
         let needed: Vec<Role> = STANDARD.into_iter().filter(is_needed).collect();
         let is_enough = self.options.table.is_some() && has_default_columns(table, &needed);
         self.layout = match Guess::of(table) {
-            _ if is_enough || has_default_columns(table, &STANDARD) => Layout::Standard,
+            guess if is_enough || has_default_columns(table, &STANDARD) => {
+                let guess = guess.filter(|_| !has_default_columns(table, &[Role::EventType]));
+                let event_type = guess.and_then(|it| it.column(Role::EventType).map(str::to_owned));
+                if let Some(column) = &event_type {
+                    say("guessed", &format!("table {}: event_type = {column}", table.name));
+                }
+                Layout::Standard { event_type }
+            }
             Some(guess) => {
                 say("guessed", &format!("table {}: {}", table.name, mapping::summary(&guess)));
                 say("note", mapping::caveat(&guess));

@@ -75,6 +75,15 @@ async fn a_named_table_is_mapped_whatever_its_name_contains() {
     assert_eq!((record.key.as_deref(), record.text()), (Some(&b"k"[..]), "b"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_type_is_mapped_beside_standard_columns() {
+    let columns = "id int, aggregatetype text, aggregateid text, eventtype text, payload text";
+    let database = database(&format!("CREATE TABLE outbox ({columns})")).await;
+    let row = "INSERT INTO outbox VALUES (1, 'order', 'k', 'Changed', 'b')";
+    let records = relayed(&database, &example(&database, &[]), row).await;
+    assert_eq!(records[0].header("eventType"), Some("Changed"));
+}
+
 async fn database(tables: &str) -> Database {
     let database = Database::create(Server::Newest, "frameworks").await;
     database.sql().run(tables).await;
