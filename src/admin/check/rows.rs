@@ -19,6 +19,15 @@ const MAX_ROWS: usize = 10_000;
 /// Different rows of each table that are routed.
 const MAX_DIFFERENT: usize = 1_000;
 
+/// The columns and roles of each outbox table.
+pub(super) async fn shapes(config: &Config, session: &SqlSession) -> Result<Vec<Shape>, Failure> {
+    let mut shapes = Vec::new();
+    for table in &publication::tables(session, &config.source).await? {
+        shapes.push(Shape::of(table, columns(session, table).await?));
+    }
+    Ok(shapes)
+}
+
 /// The destinations, each with its route.
 pub(super) async fn destinations(
     config: &Config,

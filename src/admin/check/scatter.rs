@@ -1,7 +1,7 @@
 //! Routes that may scatter the events of one ordering key: over several destinations, between which
 //! there is no order, or over the partitions of one topic.
 //!
-//! Judged by the configuration alone, before there are events. Order is promised for events of one
+//! Judged by the configuration and the tables' columns, before there are events. Order is promised for events of one
 //! ordering key in one destination (guarantee 5), so a destination and a message key should be
 //! functions of the ordering key; whatever else they are made of may change within it.
 
@@ -11,18 +11,32 @@ mod route;
 use key::OrderingKey;
 use route::{TableRoute, show};
 
-use crate::config::{Config, TableConfig, TargetConfig};
+use crate::config::{ColumnConfig, Config, TableConfig, TargetConfig};
+use crate::outbox::{Role, RoleSource, Shape};
 use crate::postgres::preflight::Finding;
 
-/// All that `config` scatters, each case once, by table and route.
-pub(super) fn scatters(config: &Config) -> Vec<Finding> {
+/// All that `config` scatters, each case once, by table and route. `shapes` are the tables whose columns are known.
+pub(super) fn scatters(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
-    for finding in config.source.kinds().flat_map(|table| of_table(config, table)) {
+    let tables = config.source.kinds().map(|table| with_missing_roles(config, table, shapes));
+    for finding in tables.flat_map(|table| of_table(config, &table)) {
         if !findings.contains(&finding) {
             findings.push(finding);
         }
     }
     findings
+}
+
+/// `table` with `null` for each role that its tables have no column for.
+fn with_missing_roles(config: &Config, table: &TableConfig, shapes: &[Shape]) -> TableConfig {
+    let is_of_table = |it: &&Shape| config.source.kind(&it.schema, &it.table) == Some(table);
+    let mut completed = table.clone();
+    for shape in shapes.iter().filter(is_of_table) {
+        for role in Role::ALL.into_iter().filter(|role| *shape.role(*role) == RoleSource::Missing) {
+            completed.columns.insert(role.name().to_owned(), ColumnConfig::Null);
+        }
+    }
+    completed
 }
 
 fn of_table(config: &Config, table: &TableConfig) -> Vec<Finding> {
@@ -32,7 +46,8 @@ fn of_table(config: &Config, table: &TableConfig) -> Vec<Finding> {
         .filter_map(|(number, route)| TableRoute::new(config, &key, number, route))
         .collect();
     let alone = routes.iter().flat_map(|route| within(&key, route));
-    alone.chain(between(&key, &routes)).collect()
+    let shared = if key.is_absent() { Vec::new() } else { between(&key, &routes) };
+    alone.chain(shared).collect()
 }
 
 /// What one route does by itself.
@@ -43,18 +58,17 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
         return Vec::new();
     };
     let (mut findings, subject) = (Vec::new(), format!("route {}", route.number));
-    if let Some(name) = route.unsteady(key, topic) {
+    // Events without an ordering key have no order to lose between topics or routes.
+    if let Some(name) = route.unsteady(key, topic).filter(|_| !key.is_absent()) {
         let message = format!(
             "topic `{}` depends on `{name}`, which is not part of the ordering key ({key}): \
              events with the same key may go to several topics, with no ordering between them",
             show(topic)
         );
         let mut fix = format!("remove `${{{name}}}` from `topic`");
-        if !name.starts_with('@') {
+        if let Some(order_by) = key.extended_by(name) {
             fix.push_str(&format!(
-                "; or, if it is constant for each key, add it to the ordering key: `order_by: \
-                 [{}, {name}]`",
-                key.names().join(", ")
+                "; or, if it is constant for each key, add it to the ordering key: `{order_by}`"
             ));
         }
         findings.push(Finding::warning(&subject, message).fix(fix));
@@ -66,11 +80,12 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
                 "`partition: {name}` is not part of the ordering key ({key}): events with the \
                  same ordering key may go to several partitions, with no ordering between them"
             );
-            let names = key.names().join(", ");
-            let fix = format!(
-                "if the column is constant for each key, add it to the ordering key: `order_by: \
-                 [{names}, {name}]`"
-            );
+            let fix = match key.extended_by(name) {
+                Some(order_by) => format!(
+                    "if the column is constant for each key, add it to the ordering key: `{order_by}`"
+                ),
+                None => "remove `partition`".to_owned(),
+            };
             findings.push(Finding::warning(subject, message).fix(fix));
         }
     } else if let Some(name) = message_key.as_ref().and_then(|it| route.unsteady(key, it))
@@ -82,9 +97,10 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
              ordering between them",
             show(message_key)
         );
-        let fix = match key.is_absent() {
-            true => format!("in the table's settings, `order_by: [{name}]`"),
-            false => format!("`key: {}`", key.message_key()),
+        let fix = match (key.is_absent(), key.extended_by(name)) {
+            (true, Some(order_by)) => format!("in the table's settings, `{order_by}`"),
+            (true, None) => "`key: null`".to_owned(),
+            (false, _) => format!("`key: {}`", key.message_key()),
         };
         findings.push(Finding::warning(subject, message).fix(fix));
     }

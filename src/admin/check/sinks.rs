@@ -28,7 +28,13 @@ pub(super) async fn ask(
     mut rows: Vec<(usize, Destination)>,
 ) -> Result<Vec<Finding>, Failure> {
     let trials = try_sinks(config).await?;
-    let mut findings = scatter::scatters(config);
+    let mut findings = scatter::scatters(config, &[]);
+    if let Some(session) = session.filter(|_| !findings.is_empty())
+        && let Ok(shapes) = within(PATIENCE, rows::shapes(config, session)).await
+    {
+        // A fix must name only columns that exist.
+        findings = scatter::scatters(config, &shapes);
+    }
     findings.extend(super::cloudevents::invalid_sources(config));
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
         findings.push(of_schema(schema).await);

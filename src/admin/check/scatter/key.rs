@@ -23,16 +23,25 @@ pub(super) struct OrderingKey<'a> {
 impl<'a> OrderingKey<'a> {
     pub(super) fn new(table: &'a TableConfig) -> Self {
         let mut key = Self { table, parts: Vec::new() };
-        key.parts = key.names().into_iter().map(|name| key.meaning(name)).collect();
+        key.parts = table.ordering_key().into_iter().map(|name| key.meaning(name)).collect();
         key
     }
 
-    /// The roles and columns that it is made of, as the configuration names them.
+    /// The roles and columns that it is made of, as the configuration names them. Roles without a column are left out.
     pub(super) fn names(&self) -> Vec<&'a str> {
-        if self.table.order_by.is_empty() {
-            return vec![Role::AggregateType.name(), Role::AggregateId.name()];
-        }
-        self.table.order_by.iter().map(String::as_str).collect()
+        self.table.ordering_key().into_iter().filter(|name| self.is_column(name)).collect()
+    }
+
+    /// Neither metadata such as `@lsn`, nor a role without a column.
+    fn is_column(&self, name: &str) -> bool {
+        !name.starts_with('@') && self.table.columns.get(name) != Some(&ColumnConfig::Null)
+    }
+
+    /// The setting that adds `name` to the key, if it can be part of one.
+    pub(super) fn extended_by(&self, name: &str) -> Option<String> {
+        let names = if self.is_absent() { Vec::new() } else { self.names() };
+        let names: Vec<_> = names.into_iter().chain([name]).map(scalar).collect();
+        self.is_column(name).then(|| format!("order_by: [{}]", names.join(", ")))
     }
 
     /// Names are equal where they lead to one column: a role first, else the column's own name.
@@ -77,6 +86,12 @@ impl<'a> OrderingKey<'a> {
         }
         format!("${{{}}}", self.table.order_by.join("}-${"))
     }
+}
+
+/// A name as an item of a YAML list.
+fn scalar(name: &str) -> String {
+    let is_plain = name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.'));
+    if is_plain { name.to_owned() } else { serde_json::Value::from(name).to_string() }
 }
 
 impl fmt::Display for OrderingKey<'_> {

@@ -1,8 +1,15 @@
 use super::*;
+use crate::outbox::{Column, types};
 
 /// What is found in the routes of one Kafka sink `k` beside one RabbitMQ sink `r`.
 #[track_caller]
 fn found(table: &str, routes: &str) -> Vec<String> {
+    found_in(None, table, routes)
+}
+
+/// The same if the table's columns may be known.
+#[track_caller]
+fn found_in(columns: Option<&str>, table: &str, routes: &str) -> Vec<String> {
     let text = format!(
         "source: {{postgres: {{url: x, slot: s, tables: [{{table: public.outbox{table}}}]}}}}\n\
          sinks: {{k: {{kafka: {{brokers: [b:9092]}}}}, r: {{rabbitmq: {{url: amqp://h}}}}}}\n\
@@ -10,7 +17,10 @@ fn found(table: &str, routes: &str) -> Vec<String> {
     );
     let config = Config::parse(&text, None, &|_| None).unwrap();
     let line = |it: Finding| format!("{}: {} | {}", it.subject, it.message, it.fix.unwrap());
-    scatters(&config).into_iter().map(line).collect()
+    let column = |name: &str| Column { name: name.to_owned(), type_oid: types::TEXT };
+    let shape =
+        |names: &str| Shape::of(&config.source.tables[0], names.split(' ').map(column).collect());
+    scatters(&config, columns.map(shape).as_slice()).into_iter().map(line).collect()
 }
 
 #[track_caller]
@@ -64,6 +74,19 @@ fn a_partition_by_what_changes_within_a_key_is_named() {
     let route = "{sink: k, topic: t, key: '${id}', partition: shard}";
     insta::assert_snapshot!(found("", route).join("\n"), @"route 1: `partition: shard` is not part of the ordering key (aggregate type and id): events with the same ordering key may go to several partitions, with no ordering between them | if the column is constant for each key, add it to the ordering key: `order_by: [aggregate_type, aggregate_id, shard]`");
     is_silent(", order_by: [aggregate_type, aggregate_id, shard]", route);
+}
+
+#[test]
+fn an_advised_ordering_key_has_only_columns_of_the_table() {
+    let (topic, key) =
+        ("{sink: k, topic: '${topic}', key: null}", "{sink: k, topic: t, key: '${topic}'}");
+    let advice = |columns, route| {
+        let found = found_in(Some(columns), "", route).pop()?;
+        Some(found.split_once("`order_by: ")?.1.to_owned())
+    };
+    assert_eq!(advice("id aggregate_id topic payload", topic).unwrap(), "[aggregate_id, topic]`");
+    assert_eq!(advice("id topic payload", key).unwrap(), "[topic]`");
+    assert_eq!(found_in(Some("id topic payload"), "", topic), [""; 0], "there is no order to lose");
 }
 
 #[test]
