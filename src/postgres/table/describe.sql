@@ -26,7 +26,13 @@ SELECT class.oid::bigint, wanted.is_configured,
            SELECT json_build_object(
                'name', attname, 'number', attnum, 'own_type', atttypid::text, 'is_short', attlen > 0, 'is_nullable', NOT attnotnull,
                'category', type.typcategory, 'is_custom', type.typtype = 'd' OR attcollation >= 16384,
-               'modifier', nullif(atttypmod, -1), 'is_computed', attidentity <> '' OR attgenerated <> '',
+               -- The modifier of a domain is on the innermost one.
+               'modifier', CASE WHEN type.typtype <> 'd' THEN nullif(atttypmod, -1) ELSE (
+                   WITH RECURSIVE base AS (
+                       SELECT type.oid AS next, -1 AS typtypmod
+                       UNION ALL SELECT own.typbasetype, own.typtypmod FROM base JOIN pg_type AS own ON own.oid = base.next)
+                   SELECT nullif(max(typtypmod), -1) FROM base) END,
+               'is_computed', attidentity <> '' OR attgenerated <> '',
                'labels', CASE WHEN type.typtype = 'e' THEN ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = type.oid ORDER BY enumsortorder) END,
                -- pgoutput reports the base type of a domain.
                'type_oid', CASE WHEN type.typtype <> 'd' THEN type.oid::bigint ELSE (

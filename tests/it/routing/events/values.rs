@@ -169,3 +169,21 @@ async fn the_table_that_init_creates_works_and_so_does_one_without_xid(server: S
         assert_eq!(record.header("id"), id.as_deref());
     }
 }
+
+/// The expected values are those of Debezium 3.7.1.
+#[tokio::test(flavor = "multi_thread")]
+async fn converters_keep_the_scale_of_a_domain_and_ignore_a_computed_default() {
+    let tables = "CREATE DOMAIN price AS numeric(10,2); CREATE DOMAIN net AS price;
+        CREATE TABLE outbox (id int, aggregate_type text, aggregate_id text, payload text, price price, net net,
+                             millis bigint DEFAULT (extract(epoch FROM now()) * 1000)::bigint)";
+    let scene = Scene::start(Server::Newest, tables, |settings, topics| {
+        let headers = json!({"price": "${price}", "net": "${net}", "millis": "${millis}"});
+        let route = json!({"topic": topics.name("t"), "headers": headers, "converters": {"headers": "json"}});
+        settings.with("routes", json!([route]))
+    })
+    .await;
+    let insert = "INSERT INTO outbox VALUES (1, 'order', 'k', 'p', 1.5, 1.5, NULL)";
+    let record = scene.records(insert, 1).await.remove(0);
+    let headers = ["price", "net", "millis"].map(|name| record.header(name).unwrap_or("null"));
+    assert_eq!(headers, [r#""AJY=""#, r#""AJY=""#, "null"]);
+}
