@@ -7,7 +7,7 @@ use std::{fs, io};
 use super::conninfo::Pairs;
 use crate::primitives::failure::Failure;
 
-/// libpq's variables for the keys that the relay honors, and for those that it must refuse rather than ignore: they
+/// libpq's variables for the keys that the relay honors, and for those that it must not ignore without a warning: they
 /// decide on security, or on which server is reached.
 const VARIABLES: [(&str, &str); 29] = [
     ("PGHOST", "host"),

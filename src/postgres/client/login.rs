@@ -51,6 +51,7 @@ pub(super) async fn log_in(
     options: &str,
     doing: &str,
 ) -> Result<LoggedIn, Failure> {
+    settings.warnings.log();
     let config = config(settings, application_name, options);
     let deadline = Instant::now() + settings.connect_timeout;
     let fallback = match Box::pin(attempt(settings, &config, deadline, doing)).await {

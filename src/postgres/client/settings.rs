@@ -1,9 +1,11 @@
 //! Where a PostgreSQL server is and how to log in to it.
 
 mod auth;
+mod inherited;
 mod keepalive;
 mod keys;
 mod ssl;
+mod warnings;
 mod written;
 
 use std::collections::BTreeMap;
@@ -19,6 +21,7 @@ pub use auth::{AuthMethod, AuthMethods};
 pub use keepalive::Keepalive;
 pub(super) use keys::is_key;
 pub use ssl::{ClientIdentity, Encryption, SslMode, TlsVersion};
+use warnings::Warnings;
 
 const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,6 +52,8 @@ pub struct Settings {
     pub encryption: Encryption,
     pub require_auth: AuthMethods,
     pub keepalive: Keepalive,
+    /// Logged at the first login.
+    pub warnings: Warnings,
     /// A pooler may be in between, which gives each transaction whichever of its own sessions is free.
     pub may_be_pooled: bool,
     pub history: super::history::LoginHistory,
@@ -95,7 +100,10 @@ impl Settings {
         if let Some(key) = conninfo::printable_unknown_key(&own) {
             return Err(keys::unknown(key, true));
         }
-        let values: BTreeMap<_, _> = defaults::complete(own, environment)?.into_iter().collect();
+        let all = defaults::complete(own.clone(), environment)?.into_iter().collect();
+        let ignored = inherited::unusable(&all, environment);
+        let usable = |name: &str| environment(name).filter(|_| !ignored.contains_key(name));
+        let values: BTreeMap<_, _> = defaults::complete(own, &usable)?.into_iter().collect();
         values.iter().try_for_each(|(key, value)| keys::check(key, value))?;
         // As in libpq, an empty value is none.
         let value = |key: &str| values.get(key).map(String::as_str).filter(|it| !it.is_empty());
@@ -113,6 +121,8 @@ impl Settings {
         let user = required("user")?;
         let target = value("target_session_attrs").map(SessionTarget::parse).transpose()?;
         let usual = SessionTarget::usual(!others.is_empty());
+        let (encryption, warnings) = (Encryption::parse(value)?, Warnings::default());
+        ignored.into_values().chain(encryption.warning()).for_each(|it| warnings.add(it));
         Ok(Self {
             host,
             port,
@@ -126,9 +136,10 @@ impl Settings {
             connect_timeout,
             application_name: value("application_name").map(str::to_owned),
             options: value("options").map(str::to_owned),
-            encryption: Encryption::parse(value)?,
+            encryption,
             require_auth: value("require_auth").map_or(Ok(AuthMethods::ALL), AuthMethods::parse)?,
             keepalive: Keepalive::parse(value)?,
+            warnings,
             may_be_pooled: false,
             history: Default::default(),
         })
@@ -288,21 +299,6 @@ mod tests {
         let harmless = "gssencmode=disable&sslsni=1&client_encoding=utf8&connect_timeout=0";
         assert_eq!(parse(&format!("postgres://u@h/d?{harmless}")), parse("postgres://u@h/d"));
         is_refused("host=h user=u client_encoding=hush", "supported only as UTF8");
-    }
-
-    #[test]
-    fn a_security_setting_of_the_environment_is_refused_by_its_name() {
-        for (name, value) in [
-            ("PGGSSENCMODE", "require"),
-            ("PGREQUIREPEER", "postgres"),
-            ("PGSSLCERTMODE", "require"),
-            ("PGMINPROTOCOLVERSION", "3.2"),
-            ("PGHOSTADDR", "127.0.0.1"),
-        ] {
-            let environment = |it: &str| (it == name).then(|| value.to_owned());
-            let failure = Settings::complete("host=h user=u", None, &environment).unwrap_err();
-            assert!(failure.known_fix().unwrap().contains(name), "{failure:?}");
-        }
     }
 
     #[test]

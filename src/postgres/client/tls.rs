@@ -2,6 +2,7 @@
 //!
 //! Nothing here reads or writes a socket: the two kinds of connection do that, one blocking and one not.
 
+mod chain;
 mod context;
 mod failures;
 mod fallback;
@@ -66,6 +67,7 @@ pub fn accept(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
             format!("`{host}` accepted direct TLS without the ALPN protocol `postgresql`");
         return Err(Failure::fixable(message).code(CODE).fix("use `sslnegotiation=postgres`"));
     }
+    chain::verify(settings, session)?;
     if settings.encryption.mode != SslMode::VerifyFull {
         return Ok(());
     }
@@ -123,7 +125,8 @@ mod tests {
 
     #[test]
     fn a_path_with_a_nul_is_an_error() {
-        let failure = session_of("postgres://u@db/shop?sslrootcert=a%00b").unwrap_err();
+        let failure =
+            session_of("postgres://u@db/shop?sslmode=require&sslrootcert=a%00b").unwrap_err();
         assert!(failure.to_string().contains("`sslrootcert`"), "{failure}");
     }
 }

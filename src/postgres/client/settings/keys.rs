@@ -1,7 +1,6 @@
 //! Which of libpq's keys the relay honors, which it accepts because they change nothing, and which it refuses.
 
 use crate::config::nearest;
-use crate::postgres::client::defaults;
 use crate::primitives::failure::Failure;
 
 pub(super) const HONORED: &str = "\
@@ -51,9 +50,7 @@ pub(super) fn check(key: &str, value: &str) -> Result<(), Failure> {
         }
         Some((_, values)) => format!("`{key}` is supported only as {}", values.join(", ")),
     };
-    let variable = defaults::variable(key).map(|name| format!(", and unset `{name}`"));
-    let fix = format!("remove it from the connection string{}", variable.unwrap_or_default());
-    Err(Failure::configuration(message).fix(fix))
+    Err(Failure::configuration(message).fix("remove it from the connection string"))
 }
 
 fn lists(keys: &str, key: &str) -> bool {

@@ -15,7 +15,7 @@ const SYSTEM: &str = "system";
 pub struct Encryption {
     /// Of no effect on a unix socket, where PostgreSQL has no TLS.
     pub mode: SslMode,
-    /// A PEM file, read at every connect. Without one, `verify-full` trusts the operating system's authorities.
+    /// A PEM file, read at every connect. Without one, `verify-ca` and `verify-full` trust the system's CAs.
     pub root_cert: Option<PathBuf>,
     /// Certificate revocation lists, read at every connect: a PEM file, and a directory after `openssl rehash`.
     pub crl: Option<PathBuf>,
@@ -72,6 +72,18 @@ impl Encryption {
         })
     }
 
+    pub(super) fn warning(&self) -> Option<Failure> {
+        let message = "`sslmode=verify-ca` without a CA file accepts any server that has a \
+                       certificate from one of the system's CAs";
+        let warning = Failure::configuration(message)
+            .fix("use `sslmode=verify-full`, or set `sslrootcert=/path/to/ca.pem`");
+        (self.mode == SslMode::VerifyCa && self.root_cert.is_none()).then_some(warning)
+    }
+
+    pub(in crate::postgres::client) fn checks_revocation(&self) -> bool {
+        self.crl.is_some() || self.crl_directory.is_some()
+    }
+
     /// For a unix socket, and for a second attempt without TLS.
     #[must_use]
     pub fn none(&self) -> Self {
@@ -85,7 +97,7 @@ pub enum SslMode {
     Disable,
     /// Plain, or TLS if the server rejects that.
     Allow,
-    /// TLS, or plain if the server lacks or rejects that. Only a root file makes these two verify the chain.
+    /// TLS, or plain if the server lacks or rejects that. These two only warn about a chain that a root file does not verify.
     #[default]
     Prefer,
     /// TLS or nothing; the certificate is not verified.
@@ -152,7 +164,7 @@ fn identity<'a>(
         })),
         ("allow", ..) => Err(Failure::configuration("`sslcert` and `sslkey` must be set together")),
         _ => Err(Failure::configuration("`sslcertmode` is supported only as allow, disable")
-            .fix("remove it from the connection string, and unset `PGSSLCERTMODE`")),
+            .fix("remove it from the connection string")),
     }
 }
 

@@ -6,12 +6,12 @@ use std::path::Path;
 use openssl::error::ErrorStack;
 use openssl::pkey::{PKey, Private};
 use openssl::ssl::{
-    self, SslContext, SslContextBuilder, SslFiletype, SslMethod, SslOptions, SslVerifyMode,
-    SslVersion,
+    self, SslContext, SslContextBuilder, SslFiletype, SslMethod, SslOptions, SslVersion,
 };
 use openssl::x509::X509;
 use openssl::x509::store::{X509Lookup, X509StoreBuilderRef};
 use openssl::x509::verify::X509VerifyFlags;
+use tracing::warn;
 
 use super::failures::{internal, reasons};
 use super::{CODE, PROTOCOL};
@@ -45,21 +45,23 @@ fn protocol(encryption: &Encryption) -> Result<SslContextBuilder, ErrorStack> {
     Ok(builder)
 }
 
-/// As in libpq, a root file makes every mode verify the chain.
+/// Loads the CAs. The handshake only records the result of the verification, and [`super::chain`] decides.
 fn trust(builder: &mut SslContextBuilder, encryption: &Encryption) -> Result<(), Failure> {
-    let checks_revocation = encryption.crl.is_some() || encryption.crl_directory.is_some();
+    let checks_revocation = encryption.checks_revocation();
     match (&encryption.root_cert, encryption.mode) {
-        (Some(path), _) => {
+        (Some(path), mode) => {
             let fix = "the file must contain a PEM certificate";
-            load("sslrootcert", path, fix, || builder.set_ca_file(path))?;
+            match load("sslrootcert", path, fix, || builder.set_ca_file(path)) {
+                Err(error) if mode == SslMode::Prefer => warn!(%error, "ignoring the CA file"),
+                loaded => loaded?,
+            }
         }
-        (None, SslMode::VerifyFull) => add_system_roots(builder.cert_store_mut())?,
-        // Anybody can get a certificate for some name from a public CA.
-        (None, SslMode::VerifyCa) => return Err(needs_root("`sslmode=verify-ca`")),
-        (None, _) if checks_revocation => return Err(needs_root("a certificate revocation list")),
+        (None, SslMode::VerifyCa | SslMode::VerifyFull) => {
+            add_system_roots(builder.cert_store_mut())?;
+        }
+        (None, _) if checks_revocation => return Err(revocation_needs_root()),
         (None, _) => return Ok(()),
     }
-    builder.set_verify(SslVerifyMode::PEER);
     let store = builder.cert_store_mut();
     add_revocation_lists(store, encryption)?;
     let flags = match checks_revocation {
@@ -148,8 +150,8 @@ fn unusable(setting: &str, path: &Path) -> Failure {
     Failure::fixable(format!("`{setting}` {} cannot be used", path.display())).code(CODE)
 }
 
-fn needs_root(what: &str) -> Failure {
-    Failure::fixable(format!("{what} requires a CA file")).code(CODE).fix(
+fn revocation_needs_root() -> Failure {
+    Failure::fixable("a certificate revocation list requires a CA file").code(CODE).fix(
         "set `sslrootcert=/path/to/ca.pem`, or use `sslmode=verify-full` with the system's CAs",
     )
 }

@@ -5,12 +5,12 @@ use std::{io, iter};
 
 use openssl::error::{Error, ErrorStack};
 use openssl::ssl::{self, SslRef};
+use openssl::x509::X509VerifyResult;
 
 use super::CODE;
-use crate::postgres::client::settings::Settings;
+use crate::postgres::client::settings::{Settings, SslMode};
 use crate::primitives::failure::Failure;
 
-const CERTIFICATE_VERIFY_FAILED: i32 = 134;
 const UNSUPPORTED_PROTOCOL: i32 = 258;
 const UNEXPECTED_EOF: i32 = 294;
 /// The reason for an alert of the server is this plus the alert's number (RFC 8446, section 6).
@@ -19,6 +19,13 @@ const INTERNAL_ERROR_ALERT: i32 = ALERT + 80;
 
 /// Why the handshake of `session` ended with `error`.
 pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error) -> Failure {
+    // An untrusted certificate is reported before whatever its server objects to.
+    if session.peer_certificate().is_some()
+        && settings.encryption.mode != SslMode::Prefer
+        && let Err(untrusted) = super::chain::verify(settings, session)
+    {
+        return untrusted;
+    }
     let is_lost = has_reason(&error, UNEXPECTED_EOF) || has_reason(&error, INTERNAL_ERROR_ALERT);
     let cause = match error.ssl_error() {
         Some(errors) if is_lost => return handshake_interrupted(settings, reasons(errors)),
@@ -28,13 +35,16 @@ pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error
             return handshake_interrupted(settings, cause);
         }
     };
-    let (cause, fix) = if has_reason(&error, CERTIFICATE_VERIFY_FAILED) {
-        let result = session.verify_result();
-        let cause = io::Error::other(format!("{cause}: {}", result.error_string()));
-        (cause, certificate_fix(result.as_raw()))
-    } else {
-        (cause, fix(&error))
-    };
+    refusal(settings, cause, fix(&error))
+}
+
+/// The verification of the server's chain ended with `result`.
+pub(super) fn untrusted(settings: &Settings, result: X509VerifyResult) -> Failure {
+    let cause = io::Error::other(format!("certificate verify failed: {}", result.error_string()));
+    refusal(settings, cause, certificate_fix(result.as_raw()))
+}
+
+fn refusal(settings: &Settings, cause: io::Error, fix: Option<&str>) -> Failure {
     let failure = Failure::fixable(failed(settings)).code(CODE).cause(cause);
     match fix {
         Some(fix) => failure.fix(fix),

@@ -45,7 +45,16 @@ async fn server_certificates_are_judged_as_by_psql() {
     stage.agree("sslmode=verify-full&sslrootcert=$/server.pem", Encrypted).await;
     stage.agree(CHAIN, Refused).await;
     stage.agree("sslmode=require&sslrootcert=$/ca.pem", Refused).await;
-    stage.agree("sslmode=prefer&sslrootcert=$/ca.pem", Plain).await;
+    stage.compare(&[], "sslmode=prefer&sslrootcert=$/ca.pem", Plain, Encrypted).await;
+
+    stage.present(&Leaf { has_issuers_subject: true, ..Leaf::usual() }).await;
+    stage.compare(&[], FULL, Refused, Encrypted).await;
+    stage.agree(&format!("{FULL}&host=127.0.0.1"), Refused).await;
+    stage.agree(&format!("{FULL}&sslcrl=$/revoked.crl"), Refused).await;
+    let other = Files::new();
+    stage.agree(&other.expand(FULL), Refused).await;
+    stage.present(&Leaf { has_issuers_subject: true, is_expired: true, ..Leaf::usual() }).await;
+    stage.agree(FULL, Refused).await;
     stage.finish();
 }
 
@@ -111,12 +120,16 @@ async fn encryption_is_negotiated_as_by_psql() {
         stage.agree(parameters, verdict).await;
     }
     stage.agree_with(&[("PGREQUIRESSL", "1")], "user=plain", Refused).await;
-    stage.agree_with(&[("PGGSSENCMODE", "require")], "", Refused).await;
+    stage.compare(&[("PGGSSENCMODE", "require")], "", Refused, Encrypted).await;
+    stage.agree_with(&[("PGHOSTADDR", "127.0.0.1")], "", Encrypted).await;
+    stage.agree_with(&[("PGSSLCRL", "$/revoked.crl")], "sslmode=require", Encrypted).await;
+    stage.agree("sslrootcert=$/missing", Encrypted).await;
 
     stage.set("ssl_min_protocol_version", "TLSv1.3").await;
     let old = [("PGSSLMAXPROTOCOLVERSION", "TLSv1.2")];
     stage.agree_with(&old, "sslmode=require", Refused).await;
-    stage.agree_with(&old, "sslmode=prefer", Plain).await;
+    stage.compare(&old, "sslmode=prefer", Plain, Encrypted).await;
+    stage.agree("sslmode=prefer&ssl_max_protocol_version=TLSv1.2", Plain).await;
     stage.set("ssl_min_protocol_version", "TLSv1.2").await;
     stage.set("ssl_max_protocol_version", "TLSv1.2").await;
     stage.agree("sslmode=require&ssl_min_protocol_version=TLSv1.3", Refused).await;
@@ -169,7 +182,7 @@ async fn the_documented_differences_from_psql_exist() {
     let readable = "user=certified&sslcert=$/client.pem&sslkey=$/readable.pem";
     // The verdicts of psql and of the relay.
     for (parameters, theirs, ours) in [
-        ("sslrootcert=$/missing", Encrypted, Refused),
+        ("sslmode=require&sslrootcert=$/missing", Encrypted, Refused),
         ("sslcert=$/missing&sslkey=$/missing", Encrypted, Refused),
         (&format!("{FULL}&sslcrl=$/missing"), Encrypted, Refused),
         ("sslmode=require&sslcrl=$/revoked.crl", Encrypted, Refused),
@@ -186,7 +199,7 @@ async fn the_documented_differences_from_psql_exist() {
 
 /// In a process of its own, since the system's roots are found through the process's environment.
 #[tokio::test(flavor = "multi_thread")]
-async fn verify_full_without_a_root_file_trusts_the_system() {
+async fn verification_without_a_root_file_trusts_the_system() {
     let stage = Stage::start().await;
     let database = Database::create_on(&stage.postgres.cluster(), "system").await;
     database.create_outbox().await;
@@ -197,10 +210,16 @@ async fn verify_full_without_a_root_file_trusts_the_system() {
         let roots = files.expand("$/ca.pem");
         Relay::start_with(&with(mode), &[], &[("SSL_CERT_FILE", &roots)])
     };
-    for (mode, files) in [("verify-ca", &stage.files), ("verify-full", &Files::new())] {
-        let mut relay = start(mode, files);
+    let other = Files::new();
+    for mode in ["verify-ca", "verify-full"] {
+        let mut relay = start(mode, &other);
         assert_eq!(relay.wait_exit().await.code(), Some(1));
-        assert!(relay.whole_log().contains("sslrootcert"), "{}", relay.whole_log());
+        assert!(relay.whole_log().contains("certificate verify failed"), "{}", relay.whole_log());
     }
+    let mut relay = start("verify-ca", &stage.files);
+    relay.wait_state("streaming").await;
+    relay.terminate().await;
+    let log = relay.whole_log();
+    assert_eq!(log.matches("without a CA file accepts any server").count(), 1, "{log}");
     start("verify-full", &stage.files).wait_state("streaming").await;
 }

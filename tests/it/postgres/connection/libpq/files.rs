@@ -30,6 +30,8 @@ pub(super) struct Leaf {
     pub(super) is_version_1: bool,
     pub(super) is_p521: bool,
     pub(super) is_expired: bool,
+    /// Instead of the common name. OpenSSL takes such a certificate for a self-signed one.
+    pub(super) has_issuers_subject: bool,
     /// And a CA, as `openssl req -x509` makes it.
     pub(super) is_self_signed: bool,
 }
@@ -86,7 +88,10 @@ impl Files {
         let key = PKey::from_ec_key(key).unwrap();
         let mut subject = X509Name::builder().unwrap();
         subject.append_entry_by_nid(Nid::COMMONNAME, leaf.common_name).unwrap();
-        let subject = subject.build();
+        let subject = match leaf.has_issuers_subject {
+            true => self.root().subject_name().to_owned().unwrap(),
+            false => subject.build(),
+        };
         let end = if leaf.is_expired { "20210101000000Z" } else { "29990101000000Z" };
 
         let mut builder = X509::builder().unwrap();

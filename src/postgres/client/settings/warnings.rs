@@ -1,0 +1,37 @@
+//! Connection settings that are accepted, but unwise or without effect.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tracing::warn;
+
+use crate::primitives::failure::Failure;
+
+/// Shared by all copies of the settings, and ignored when they are compared.
+#[derive(Clone, Debug, Default)]
+pub struct Warnings(Arc<Mutex<Vec<Failure>>>);
+
+impl Warnings {
+    pub(super) fn add(&self, warning: Failure) {
+        self.0.lock().push(warning);
+    }
+
+    /// Logs each warning once, however many connections use the settings.
+    pub(in crate::postgres::client) fn log(&self) {
+        for warning in self.take() {
+            warn!(fix = warning.known_fix(), "{warning}");
+        }
+    }
+
+    pub(super) fn take(&self) -> Vec<Failure> {
+        std::mem::take(&mut self.0.lock())
+    }
+}
+
+impl PartialEq for Warnings {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Warnings {}
