@@ -5,6 +5,7 @@ mod connector;
 mod refusal;
 mod session_name;
 mod identity;
+mod container;
 mod signature;
 
 use std::time::SystemTime;
@@ -15,13 +16,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use super::http_client::path_segment;
 use crate::config::{AwsIam, Secret};
 use crate::primitives::failure::Failure;
+use container::Container;
 use identity::Identity;
 use signature::LIFETIME;
 
 /// A token for the MSK cluster of these `brokers`, and when it expires.
 pub async fn msk_token(iam: &AwsIam, brokers: &[String]) -> Result<(Secret, SystemTime), Failure> {
     let region = brokers.iter().find_map(|broker| region_of(broker));
-    msk(&Identity::find(iam, region).await?, SystemTime::now())
+    msk(&find(iam, region).await?, SystemTime::now())
 }
 
 /// The password of `user` for each of the `servers`, in their order.
@@ -31,8 +33,17 @@ pub async fn rds_tokens(
     user: &str,
 ) -> Result<Vec<Secret>, Failure> {
     let region = servers.iter().find_map(|(host, _)| region_of(host));
-    let (identity, now) = (Identity::find(iam, region).await?, SystemTime::now());
+    let (identity, now) = (find(iam, region).await?, SystemTime::now());
     servers.iter().map(|(host, port)| rds(&identity, host, *port, user, now)).collect()
+}
+
+async fn find(iam: &AwsIam, region: Option<&str>) -> Result<Identity, Failure> {
+    match Identity::find(iam, region).await {
+        Err(failure) if failure.peer_code() == Some(refusal::INVALID_TOKEN) => {
+            Box::pin(Container::from_env(iam, region).ok_or(failure)?.identity()).await
+        }
+        found => found,
+    }
 }
 
 fn msk(identity: &Identity, now: SystemTime) -> Result<(Secret, SystemTime), Failure> {

@@ -87,7 +87,9 @@ impl Peer<'_> {
             client.redirect(redirect::policy(is_get, has_credentials))
         })?;
         let method = if is_get { Method::GET } else { Method::POST };
-        let attempt = || transport.send(method.clone(), |request| self.complete(request, content));
+        let is_repeatable = is_retried(StatusCode::BAD_GATEWAY);
+        let attempt =
+            || transport.send(method.clone(), is_repeatable, |it| self.complete(it, content));
         Box::pin(retry::repeat(attempt, is_retried)).await
     }
 

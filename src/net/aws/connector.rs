@@ -46,7 +46,7 @@ impl Connector {
         let may_use_proxy = url.scheme() == "https";
         let transport = Transport::new(&url, "AWS", &files, may_use_proxy, |it| self.adjust(it))?;
         let body = request.body().bytes().unwrap_or_default().to_vec();
-        let sending = transport.send(method, move |ours| {
+        let sending = transport.send(method, true, move |ours| {
             let headers = request.headers().iter();
             headers.fold(ours, |ours, (name, value)| ours.header(name, value)).body(body)
         });

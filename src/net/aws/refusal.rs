@@ -14,6 +14,9 @@ use crate::primitives::failure::Failure;
 /// What follows these in an error about `credential_process` is the program's own output.
 const BEFORE_OUTPUT: [&str; 2] = [". Stderr:", ", could not parse response"];
 
+/// The code of a container's authorization token that cannot be sent in a header.
+pub(super) const INVALID_TOKEN: &str = "InvalidAuthToken";
+
 /// `doing` begins the message. `fix` is shown unless the failure `is_temporary`.
 pub(super) fn failure(
     error: &CredentialsError,
@@ -27,6 +30,11 @@ pub(super) fn failure(
              and `AWS_SECRET_ACCESS_KEY`",
         );
     }
+    if find::<InvalidHeaderValue>(error).is_some() {
+        let reason =
+            "the container's authorization token contains a line break or control character";
+        return Failure::fixable(format!("{doing}: {reason}")).code(INVALID_TOKEN).fix(fix);
+    }
     let message = format!("{doing}: {}", reason(error));
     match find::<HttpError>(error) {
         _ if is_temporary => Failure::transient(message),
@@ -37,10 +45,6 @@ pub(super) fn failure(
 }
 
 fn reason(error: &CredentialsError) -> String {
-    if find::<InvalidHeaderValue>(error).is_some() {
-        return "the container's authorization token contains a line break or control character"
-            .to_owned();
-    }
     if let Some(refusal) = find::<ErrorMetadata>(error)
         && let Some(code) = refusal.code()
     {

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use serde_json::json;
 use tokio::process::Command;
 
-use crate::support::{Certificates, HttpMock};
+use crate::support::{Certificates, HttpMock, free_port};
 
 /// All that a command prints, with only these variables set.
 async fn printed(words: &[&str], receiver: &str, environment: &[(&str, &str)]) -> String {
@@ -44,12 +44,24 @@ async fn requests_use_the_proxy_unless_the_host_is_exempt() {
 }
 
 #[tokio::test]
+async fn a_request_that_the_proxy_fails_is_sent_directly_with_a_warning() {
+    let server = HttpMock::start(|_| (200, String::new())).await;
+    let refusing = HttpMock::start(|_| (403, String::new())).await;
+    let failing = HttpMock::start(|_| (502, String::new())).await;
+    for proxy in [&refusing.url, &failing.url, &format!("http://127.0.0.1:{}", free_port())] {
+        let text = printed(&["alerts", "test"], &server.url, &[("http_proxy", proxy)]).await;
+        assert!(text.contains("add the host to `NO_PROXY`"), "{text}");
+        assert!(server.take_requests()[0].starts_with("POST /api/v2/alerts "));
+    }
+}
+
+#[tokio::test]
 async fn a_proxy_that_refuses_a_tunnel_is_named_without_its_password() {
     let proxy = HttpMock::start(|_| (407, String::new())).await;
     let with_login = proxy.url.replace("//", "//relay:hush@");
     let certificates = Certificates::new("proxy", "localhost");
     let authority = certificates.authority();
-    let receiver = proxy.url.replace("http:", "https:") + "/hush";
+    let receiver = format!("https://127.0.0.1:{}/hush", free_port());
     let environment =
         [("HTTPS_PROXY", &*with_login), ("SSL_CERT_FILE", authority.to_str().unwrap())];
     let text = printed(&["alerts", "test"], &receiver, &environment).await;

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 use crate::support::{
-    Certificates, Database, HttpMock, Process, Relay, Server, Settings, wait_until,
+    Certificates, Database, HttpMock, Process, Relay, Server, Settings, free_port, wait_until,
 };
 use rds::Rds;
 
@@ -20,7 +20,7 @@ const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "ENV"), ("AWS_SECRET_ACCE
 
 struct Scene {
     aws: HttpMock,
-    /// Refuses everything, so that no request for a real endpoint can leave this host.
+    /// Refuses everything.
     proxy: HttpMock,
     rds: Rds,
     home: TempDir,
@@ -177,6 +177,7 @@ async fn the_pods_and_the_instances_endpoints_are_asked_without_the_proxy() {
     let scene = Scene::new().await;
     let url = format!("{}/pod", scene.aws.url);
     let (token, garbled) = (scene.write("token", "hush-token"), scene.write("other", "hush\nhush"));
+    let echoed = scene.write("echoed", "hush-token\n");
     let of = |file| {
         [
             ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url),
@@ -184,6 +185,7 @@ async fn the_pods_and_the_instances_endpoints_are_asked_without_the_proxy() {
         ]
     };
     assert_eq!(scene.signer(json!({}), &of(&*token)).await.unwrap(), "POD");
+    assert_eq!(scene.signer(json!({}), &of(&*echoed)).await.unwrap(), "POD");
     scene.refuses(json!({}), &of(&*garbled), "authorization token contains a line break").await;
     let instance = [("AWS_EC2_METADATA_DISABLED", "false")];
     assert_eq!(scene.signer(json!({}), &instance).await.unwrap(), "INSTANCE");
@@ -211,7 +213,7 @@ async fn the_instances_role_never_replaces_an_identity_that_is_unavailable() {
 async fn sts_over_https_uses_the_proxy() {
     let scene = Scene::new().await;
     let certificates = Certificates::new("aws", "localhost");
-    let (authority, sts) = (certificates.authority(), scene.aws.url.replace("http:", "https:"));
+    let (authority, sts) = (certificates.authority(), format!("https://127.0.0.1:{}", free_port()));
     let more = [("AWS_ENDPOINT_URL_STS", &*sts), ("AWS_CA_BUNDLE", authority.to_str().unwrap())];
     let environment = [&KEYS[..], &more, &[("AWS_MAX_ATTEMPTS", "1")]].concat();
     scene

@@ -1,0 +1,83 @@
+//! The container's credentials if its authorization token ends with a line break, as a file written by `echo` does. The
+//! SDK refuses such a token and offers no way to supply another.
+
+use std::{env, fs};
+
+use aws_credential_types::Credentials;
+use reqwest::header::{AUTHORIZATION, HeaderValue};
+use reqwest::redirect::Policy;
+use reqwest::{Method, Url};
+use serde::Deserialize;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::identity::Identity;
+use crate::config::{AwsIam, TlsFiles};
+use crate::net::http_client::{HttpError, Transport, is_temporary};
+use crate::primitives::failure::Failure;
+
+/// What `AWS_CONTAINER_CREDENTIALS_RELATIVE_URI` is relative to.
+const ECS_ENDPOINT: &str = "http://169.254.170.2";
+
+const DOING: &str = "cannot get the container's AWS credentials";
+
+pub(super) struct Container {
+    url: Url,
+    token: HeaderValue,
+    region: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Keys {
+    access_key_id: String,
+    secret_access_key: String,
+    token: String,
+    expiration: Option<String>,
+}
+
+impl Container {
+    /// `None` if the trimmed token is invalid too, or if the login needs the SDK for its role or region.
+    pub(super) fn from_env(iam: &AwsIam, of_host: Option<&str>) -> Option<Self> {
+        let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+        let url = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
+            .map(|path| format!("{ECS_ENDPOINT}{path}"))
+            .or_else(|| variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"))?;
+        let token = match variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
+            Some(file) => fs::read_to_string(file).ok()?,
+            None => variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")?,
+        };
+        let mut token = HeaderValue::try_from(token.trim_end()).ok()?;
+        token.set_sensitive(true);
+        let region = of_host.or(iam.region.as_deref()).map(str::to_owned);
+        let region =
+            region.or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION"))?;
+        iam.role.is_none().then_some(Self { url: url.parse().ok()?, token, region })
+    }
+
+    pub(super) async fn identity(self) -> Result<Identity, Failure> {
+        let failed = |error: HttpError| Failure::transient(format!("{DOING}: {error}"));
+        let no_redirects = |client: reqwest::ClientBuilder| client.redirect(Policy::none());
+        let transport = Transport::new(&self.url, "AWS", &TlsFiles::default(), false, no_redirects)
+            .map_err(failed)?;
+        let sending = transport.send(Method::GET, true, |it| it.header(AUTHORIZATION, self.token));
+        let response = sending.await.map_err(failed)?;
+        let status = response.status();
+        if !status.is_success() {
+            let failure = if is_temporary(status) { Failure::transient } else { Failure::fixable };
+            return Err(failure(format!("{DOING}: HTTP status {status}")));
+        }
+        // Serde's errors may quote the keys.
+        let keys: Keys = serde_json::from_slice(response.body())
+            .map_err(|_| Failure::transient(format!("{DOING}: the response is not valid")))?;
+        let expiry = keys.expiration.and_then(|it| OffsetDateTime::parse(&it, &Rfc3339).ok());
+        let credentials = Credentials::new(
+            keys.access_key_id,
+            keys.secret_access_key,
+            Some(keys.token),
+            expiry.map(Into::into),
+            "container",
+        );
+        Ok(Identity { credentials, region: self.region })
+    }
+}
