@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 
 use regex::{Error, Regex, RegexBuilder};
+use tracing::warn;
 
 use super::pattern::with_whole;
 
@@ -13,8 +14,12 @@ const ORDINARY: usize = 256 << 10;
 /// The next power of two above the crate's own limit for one expression.
 const MAX_SINGLE: usize = 16 << 20;
 
-/// The most that the larger ones may take together, each rounded up to a power of two.
-const MAX_TOTAL: usize = 64 << 20;
+/// What the larger ones may take together, each rounded up to a power of two: without a warning, and at most.
+const ADVISED_TOTAL: usize = 64 << 20;
+const MAX_TOTAL: usize = 1 << 30;
+
+const FIX: &str =
+    "write `+` instead of a count such as `{1,100}`, or `[A-Za-z0-9_]` instead of `\\w`";
 
 /// The expressions of one file. Equal ones share their compiled form.
 #[derive(Default)]
@@ -31,13 +36,15 @@ impl Regexes {
         }
         let (part, size) = measured(&pattern);
         let both = with_whole(&pattern, part)?;
-        self.total.set(self.total.get() + if size > ORDINARY { size } else { 0 });
-        if self.total.get() > MAX_TOTAL {
+        let total = self.total.get() + if size > ORDINARY { size } else { 0 };
+        if total > MAX_TOTAL {
+            let limit = MAX_TOTAL >> 20;
             return Err(format!(
-                "takes the file's large regular expressions above {} MiB; write `+` instead of a \
-                 count such as `{{1,100}}`, or `[A-Za-z0-9_]` instead of `\\w`",
-                MAX_TOTAL >> 20
+                "takes the file's large regular expressions above {limit} MiB; {FIX}"
             ));
+        }
+        if self.total.replace(total) <= ADVISED_TOTAL && total > ADVISED_TOTAL {
+            warn!(fix = FIX, "regular expressions take more than {} MiB", ADVISED_TOTAL >> 20);
         }
         self.compiled.borrow_mut().insert(pattern, both.clone());
         Ok(both)
@@ -65,6 +72,12 @@ mod tests {
         for pattern in [r"\w{8}", r"\w{8}", r"Order\w+"] {
             regexes.get(pattern.to_owned()).unwrap();
         }
-        assert!(regexes.get(r"a\w{8}".to_owned()).unwrap_err().contains("above 64 MiB"));
+        assert!(regexes.get(r"a\w{8}".to_owned()).unwrap_err().contains("above 1024 MiB"));
+    }
+
+    #[test]
+    fn expressions_may_exceed_the_advised_total() {
+        let regexes = Regexes { total: Cell::new(ADVISED_TOTAL), ..Regexes::default() };
+        regexes.get(r"\w{8}".to_owned()).unwrap();
     }
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use tracing::warn;
+
 use super::command::command;
 use super::create::create_topics;
 use super::field::Field;
@@ -150,6 +152,11 @@ fn properties(
             let message = format!("`{name}` cannot be set: {reason}");
             return Err(ConfigError::invalid(property.key_location, message));
         }
+        // librdkafka removes this prefix from a name that it does not know. Releases before 0.3.0 accepted such names.
+        if let Some(reason) = name.strip_prefix("topic.").and_then(refused) {
+            warn!(fix = "remove the property", "ignoring the Kafka property `{name}`: {reason}");
+            continue;
+        }
         let value = match name {
             "sasl.password" => {
                 let (password, file) = secret_and_file(property)?;
@@ -228,8 +235,7 @@ fn refused(name: &str) -> Option<&'static str> {
         _ if kafka_token::is_refused(name) => {
             "tokens are obtained with `token_command` or OAuth client credentials"
         }
-        // librdkafka removes this prefix from a name that it does not know.
-        _ => return name.strip_prefix("topic.").and_then(refused),
+        _ => return None,
     })
 }
 

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The size limit of a file, in bytes. A configuration with 2,000 routes has less than 1 MiB.
+/// The size limit of a stream or an imported file, in bytes. A configuration with 2,000 routes has less than 1 MiB.
 pub(crate) const MAX_FILE_SIZE: u64 = 8 << 20;
 
 /// Why a file cannot be used as text. No variant shows its content.
@@ -24,20 +24,30 @@ pub(crate) enum TextError {
 
 /// The text of a file; see [`decode`].
 pub(crate) fn read(path: &Path) -> Result<String, TextError> {
-    decode(&read_bytes(File::open(path)?)?)
+    decode(&read_file(File::open(path)?)?)
 }
 
 /// The text of a UTF-8 file, byte for byte, as a secret needs it.
 pub(super) fn read_verbatim(path: &Path) -> io::Result<String> {
-    let text = read_bytes(File::open(path)?).and_then(|bytes| utf8(&bytes));
+    let text = read_file(File::open(path)?).and_then(|bytes| utf8(&bytes));
     text.map_err(io::Error::other)
 }
 
 /// The content of a file or stream. Stops reading at [`MAX_FILE_SIZE`], so an endless stream is refused too.
 pub(crate) fn read_bytes(stream: impl Read) -> Result<Vec<u8>, TextError> {
+    read_up_to(stream, MAX_FILE_SIZE)
+}
+
+/// A regular file ends, so it may have any size. A device or a pipe reports a size of 0.
+fn read_file(file: File) -> Result<Vec<u8>, TextError> {
+    let size = file.metadata()?.len();
+    read_up_to(file, size.max(MAX_FILE_SIZE))
+}
+
+fn read_up_to(stream: impl Read, limit: u64) -> Result<Vec<u8>, TextError> {
     let mut bytes = Vec::new();
-    let size = stream.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes)?;
-    if size as u64 > MAX_FILE_SIZE { Err(TextError::TooLarge) } else { Ok(bytes) }
+    let size = stream.take(limit.saturating_add(1)).read_to_end(&mut bytes)?;
+    if size as u64 > limit { Err(TextError::TooLarge) } else { Ok(bytes) }
 }
 
 /// Decodes UTF-8 or UTF-16, and removes a byte order mark.
@@ -136,6 +146,14 @@ mod tests {
         assert!(error(decode(b"\xFF\xFE\0\0a\0\0\0")).contains("UTF-32"));
         assert!(error(decode(b"a: 1\n\0b: 2")).starts_with("line 2 contains a NUL"));
         assert!(error(decode_or_latin1(b"\x1F\x8B\x08\0")).contains("not a text file"));
+    }
+
+    #[test]
+    fn only_a_regular_file_may_exceed_the_size_limit() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(MAX_FILE_SIZE + 1).unwrap();
+        assert_eq!(read_verbatim(file.path()).unwrap().len() as u64, MAX_FILE_SIZE + 1);
+        assert!(error(read(Path::new("/dev/zero"))).contains("size limit"));
     }
 
     #[test]

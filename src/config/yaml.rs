@@ -18,8 +18,8 @@ use super::{ConfigError, Location};
 /// enough to stop a file made of aliases of aliases.
 const MAX_VALUES: usize = 100_000;
 
-/// The most bytes of text in the tree, counting aliases each time. The path of each value counts too, since it
-/// repeats the keys above it.
+/// The most bytes of text that the tree may have beyond the size of the file, counting aliases each time. The path of
+/// each value counts too, since it repeats the keys above it.
 const MAX_BYTES: usize = 32 << 20;
 
 /// Reads one document.
@@ -84,7 +84,7 @@ impl<'a> Builder<'a> {
         path: String,
         key: Option<Location>,
     ) -> Result<Field<'a>, ConfigError> {
-        self.total.add(Size { values: 1, bytes: path.len() }, span)?;
+        self.total.add(Size { values: 1, bytes: path.len() }, self.text, span)?;
         if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema() && !self.is_foreign)
         {
             let message = format!("unsupported YAML tag `{}`", tag.original());
@@ -97,13 +97,13 @@ impl<'a> Builder<'a> {
                 let Some(anchored) = self.anchors.get(&id) else {
                     return Err(wrong(span, "recursive YAML alias"));
                 };
-                self.total.add(Size::of(anchored, path.len()), span)?;
+                self.total.add(Size::of(anchored, path.len()), self.text, span)?;
                 let mut field = anchored.clone();
                 field.set_path(path);
                 return Ok(Field { key_location: key.unwrap_or(field.location), ..field });
             }
             Event::Scalar(text, style, _, tag) => {
-                self.total.add(Size { values: 0, bytes: text.len() }, span)?;
+                self.total.add(Size { values: 0, bytes: text.len() }, self.text, span)?;
                 let plain = style == ScalarStyle::Plain && tag.is_none();
                 match &*text {
                     "" | "~" | "null" | "Null" | "NULL" if plain => Yaml::Null,
@@ -118,7 +118,7 @@ impl<'a> Builder<'a> {
         let field = Field { path, key_location: key.unwrap_or(location), location, yaml, expander };
         if let Some(anchor) = anchor {
             // It is kept a second time, with all that is in it.
-            self.total.add(Size::of(&field, 0), span)?;
+            self.total.add(Size::of(&field, 0), self.text, span)?;
             self.anchors.insert(anchor, field.clone());
         }
         Ok(field)
@@ -210,13 +210,13 @@ impl Size {
         Self { values, bytes: self.bytes.saturating_add(more.bytes) }
     }
 
-    /// Fails at `span` if the sum exceeds a limit.
-    fn add(&mut self, more: Self, span: &Span) -> Result<(), ConfigError> {
+    /// Fails at `span` if the sum exceeds a limit for this `file`.
+    fn add(&mut self, more: Self, file: &str, span: &Span) -> Result<(), ConfigError> {
         *self = self.plus(more);
         if self.values > MAX_VALUES {
             return Err(wrong(span, format!("the file has more than {MAX_VALUES} values")));
         }
-        if self.bytes > MAX_BYTES {
+        if self.bytes.saturating_sub(file.len()) > MAX_BYTES {
             let limit = MAX_BYTES >> 20;
             let message =
                 format!("the file's aliases and nested keys expand to more than {limit} MiB");

@@ -140,7 +140,7 @@ pub(super) fn number<T: FromStr>(config: &ClientConfig, name: &str) -> Option<T>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Secret};
+    use crate::config::{Config, Secret, SinkConfig};
     use crate::primitives::failure::Class;
     use crate::sink::kafka::error;
 
@@ -176,12 +176,17 @@ mod tests {
         names.retain(|name| client.get(name) != producer.get(name));
         assert!(names.contains(&"enable.idempotence"));
         names.push("bootstrap.servers");
-        for name in names.into_iter().flat_map(|name| [name.to_owned(), format!("topic.{name}")]) {
+        let parse = |name: &str| {
             let source = "source: {postgres: {url: postgres://localhost/shop, slot: orders}}";
             let kafka = format!("{{brokers: h:1, properties: {{{name}: 1}}}}");
             let file = format!("{source}\nsinks: {{events: {{kafka: {kafka}}}}}\n");
-            let error = Config::parse(&file, None, &|_| None).unwrap_err().to_string();
+            Config::parse(&file, None, &|_| None)
+        };
+        for name in names {
+            let error = parse(name).unwrap_err().to_string();
             assert!(error.contains(&format!("`{name}` cannot be set")), "{error}");
+            let (_, sink) = parse(&format!("topic.{name}")).unwrap().sinks.remove(0);
+            assert!(matches!(sink, SinkConfig::Kafka(it) if it.properties.is_empty()), "{name}");
         }
     }
 
