@@ -45,7 +45,8 @@ fn listen(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigError> {
             return Some(None);
         }
         let address = match text.rsplit_once(':')? {
-            ("", port) => format!("{any}:{port}"),
+            // The chart writes `0.0.0.0` for an image that may be older, and probes use the pod's address family.
+            ("" | "0.0.0.0", port) => format!("{any}:{port}"),
             (host, port) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
             _ => text.to_owned(),
         };
@@ -84,6 +85,7 @@ mod tests {
         assert_eq!(listen("", "10.0.0.7").unwrap().unwrap(), "0.0.0.0:7432");
         assert_eq!(listen("http: {token: a}", "fd00::7").unwrap().unwrap(), "[::]:7432");
         assert_eq!(listen("http: 127.0.0.1:80", "fd00::7").unwrap().unwrap(), "127.0.0.1:80");
+        assert_eq!(listen("http: 0.0.0.0:7432", "fd00::7").unwrap().unwrap(), "[::]:7432");
         assert_eq!(listen("http: false", "fd00::7").unwrap(), None);
         assert!(listen("", "pod").unwrap_err().to_string().contains("must be an IP address"));
     }

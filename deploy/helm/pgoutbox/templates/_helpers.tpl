@@ -39,7 +39,20 @@ pgoutbox/shard: {{ index . 1 | quote }}
 
 {{/* The relay's file. Text is passed unchanged; a map has been through Helm's YAML reader. */}}
 {{- define "pgoutbox.config" -}}
-{{- if kindIs "string" .Values.config }}{{ .Values.config }}{{ else }}{{ toYaml .Values.config }}{{ end -}}
+{{- if kindIs "string" .Values.config -}}
+{{- .Values.config -}}
+{{- else if and (include "pgoutbox.image.mayBeOld" .) (kindIs "map" (.Values.config.http | default dict)) (ne (toString .Values.config.http) "false") -}}
+{{- mergeOverwrite (dict "http" (dict "listen" "0.0.0.0:7432")) (deepCopy .Values.config) | toYaml -}}
+{{- else -}}
+{{- toYaml .Values.config -}}
+{{- end -}}
+{{- end }}
+
+{{/* Not empty unless the image is known to read PGOUTBOX_POD_IP. Releases before 0.3.0 need `http.listen` for the probes. */}}
+{{- define "pgoutbox.image.mayBeOld" -}}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion | toString -}}
+{{- $version := regexFind "^v?(0|[1-9][0-9]*)([.](0|[1-9][0-9]*)){2}" $tag | default "0.0.0" -}}
+{{- if semverCompare "<0.3.0" $version }}true{{ end -}}
 {{- end }}
 
 {{/* The same as a YAML value. Quoting preserves text byte for byte, which a block scalar does not. */}}

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use super::{path, read};
 
 const CHART: &str = "deploy/helm/pgoutbox";
-const RENDERED: [&str; 3] = ["small", "full", "shards"];
+const RENDERED: [&str; 4] = ["small", "full", "shards", "older"];
 
 /// The objects that Helm makes of `tests/helm/NAME.values.yaml`.
 fn objects(name: &str) -> Vec<Value> {
@@ -120,8 +120,20 @@ fn the_relay_takes_the_configuration_of_each_config_map() {
             assert!(output.status.success(), "{name}: {errors}");
             let shown = String::from_utf8(output.stdout).unwrap();
             let shown: Value = serde_saphyr::from_str(&shown).unwrap();
-            assert_eq!(shown["http"]["listen"], "[::]:7432");
+            let listen = if name == "older" { "0.0.0.0:7432" } else { "[::]:7432" };
+            assert_eq!(shown["http"]["listen"], listen);
         }
+    }
+}
+
+#[test]
+fn only_an_image_that_may_be_older_gets_a_listen_address() {
+    for (name, listen) in [("older", json!("0.0.0.0:7432")), ("full", Value::Null)] {
+        let map = objects(name).into_iter().find(|it| it["kind"] == "ConfigMap").unwrap();
+        let config: Value =
+            serde_saphyr::from_str(map["data"]["pgoutbox.yaml"].as_str().unwrap()).unwrap();
+        assert_eq!(config["http"]["listen"], listen, "{name}");
+        assert_eq!(config["http"]["token"], "${env:HTTP_TOKEN}", "{name}");
     }
 }
 
