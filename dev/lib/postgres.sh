@@ -31,7 +31,10 @@ postgres_is_fallback() { [[ ! -d $POSTGRES_NEWEST_HOME && -x $POSTGRES_FALLBACK_
 postgres_fallback_version() { basename "$(readlink "$POSTGRES_FALLBACK_HOME")"; }
 
 postgres_packages() {
-    if wants_oldest; then want_command "postgresql-$POSTGRES_OLDEST" test -x "$POSTGRES_OLDEST_BIN/postgres"; fi
+    if wants_oldest; then
+        want_command "postgresql-$POSTGRES_OLDEST" test -x "$POSTGRES_OLDEST_BIN/postgres"
+        want_command "postgresql-$POSTGRES_OLDEST-repack" test -x "$POSTGRES_OLDEST_BIN/pg_repack"
+    fi
     [[ -d $(postgres_bin postgres) ]] && return
     want_debian "PostgreSQL $POSTGRES_NEWEST"
     want_command patchelf command -v patchelf

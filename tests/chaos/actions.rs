@@ -2,6 +2,8 @@
 
 mod commands;
 mod deployment;
+mod maintenance;
+mod outage;
 mod parking;
 mod processes;
 mod releases;
@@ -55,11 +57,13 @@ pub static ACTIONS: &[Action] = actions![
     writes::rollback 20,
     writes::update 25,
     writes::lock_rows 15,
+    writes::read_and_write 20,
     parking::unrouted 18,
     parking::oversized 18,
     parking::unpark 12,
     parking::skip 50,
     parking::retry 20,
+    outage::sink_outage 7,
     tables::add_table 10,
     tables::add_tenant 18,
     tables::lock_table 25,
@@ -69,6 +73,10 @@ pub static ACTIONS: &[Action] = actions![
     tables::add_partition 15,
     tables::add_child 15,
     tables::change_publication 30,
+    maintenance::repack 14,
+    maintenance::rewrite 12,
+    maintenance::scratch_copy 8,
+    maintenance::convert_to_partitions 10,
     deployment::rename_sink 12,
     deployment::move_route 12,
     deployment::switch_mode 14,

@@ -5,12 +5,19 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::ledger::size_limit;
+use crate::relay::Relay;
 use crate::table::Mark;
 use crate::walk::Walk;
 
 impl Walk<'_> {
     /// The configuration that new instances get, without the HTTP address and the shard index.
-    pub fn config(&self, index: usize, postgres_port: u16) -> Value {
+    pub fn config(&self, index: usize) -> Value {
+        let Relay { polls, has_only_polled, .. } = self.relays[index];
+        let pooler = self.pooler.as_ref().filter(|_| polls && has_only_polled);
+        self.config_with_port(index, pooler.map_or(self.proxy.port, |pooler| pooler.port))
+    }
+
+    pub fn config_with_port(&self, index: usize, postgres_port: u16) -> Value {
         let relay = &self.relays[index];
         let mut source = json!({
             "url": format!("postgres://relay@127.0.0.1:{postgres_port}/postgres?sslmode=disable"),
@@ -21,6 +28,9 @@ impl Walk<'_> {
         });
         if relay.shards > 1 {
             source["shard"] = json!({"of": relay.shards});
+        }
+        if let Some(events) = relay.window {
+            source["window"] = json!({"events": events});
         }
         if relay.polls {
             source["mode"] = json!("table");

@@ -8,6 +8,8 @@ use crate::postgres::Session;
 use crate::proxy::Proxy;
 use crate::walk::Walk;
 
+pub const POSTGRES_LINK: usize = 2;
+
 pub enum Fault {
     Transaction { session: Session, events: Vec<usize>, commits: bool },
     TableLock { session: Session, table: usize },

@@ -35,6 +35,8 @@ pub struct Event {
     pub key: String,
     pub kind: Kind,
     pub has_sequence: bool,
+    /// Its sequence hands out blocks to sessions, so the values do not follow insertion order.
+    pub has_cached_sequence: bool,
     pub outcome: Outcome,
     pub history: Vec<String>,
     /// By relay.
@@ -52,6 +54,8 @@ pub struct Duty {
     pub was_late: bool,
     /// The sink of each delivery.
     pub deliveries: Vec<usize>,
+    /// How many of the deliveries `resend` asked for.
+    pub resends: usize,
 }
 
 /// How a source departs from uninterrupted streaming, until the next settle point.
@@ -124,6 +128,8 @@ impl Event {
             duty.may_be_late = Some("deleted row overtaken by a table read");
         } else if has_row && !self.has_sequence {
             duty.may_be_late = Some("table read without a sequence");
+        } else if has_row && self.has_cached_sequence {
+            duty.may_be_late = Some("table read with a sequence cache");
         } else if exposure == Exposure::ChildGap {
             duty.may_be_late = Some("table with an unpublished inheritance child");
         }

@@ -5,11 +5,14 @@
 mod actions;
 mod brokers;
 mod config;
+mod database;
 mod faults;
+mod harmless;
 mod ledger;
 mod operator;
 mod options;
 mod oracle;
+mod pooler;
 mod postgres;
 mod proxy;
 mod relay;

@@ -151,7 +151,7 @@ impl Walk<'_> {
             self.generation += 1;
         }
         for relay in self.live_relays() {
-            let (config, of) = (self.config(relay, self.proxy.port), self.relays[relay].shards);
+            let (config, of) = (self.config(relay), self.relays[relay].shards);
             let is_outdated = |it: &Instance| it.shard.of == of && it.config != config;
             if self.relays[relay].instances.iter().any(is_outdated) {
                 self.stop(relay);
@@ -188,11 +188,12 @@ impl Walk<'_> {
             relay.exposed_tables.clear();
             relay.exit_message.clear();
         }
+        self.settled_at = self.step;
         self.totals.add("walks", "settle points", 1);
         self.consume(true)
     }
 
-    fn await_delivery(&mut self) -> Result {
+    pub fn await_delivery(&mut self) -> Result {
         let (mut progressed, mut fewest) = (Instant::now(), usize::MAX);
         let (mut next_visit, mut visits) = (progressed + Duration::from_millis(500), 0);
         loop {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::Result;
 use crate::actions::{ACTIONS, Action};
+use crate::database::Database;
 
 pub struct Options {
     pub seeds: Vec<u64>,
@@ -12,6 +13,8 @@ pub struct Options {
     pub actions: u64,
     pub faults: String,
     pub enabled: Vec<&'static Action>,
+    /// `None` lets each seed choose.
+    pub database: Option<Database>,
     pub binary: PathBuf,
     pub old_binary: Option<PathBuf>,
     pub logs: PathBuf,
@@ -23,14 +26,19 @@ impl Options {
     pub fn from_env() -> Result<Self> {
         let seeds = variable("CHAOS_SEED").or_else(|_| variable("CHAOS_SEEDS"));
         let faults = text("CHAOS_FAULTS", "all");
+        let old_binary = variable("CHAOS_OLD_BIN").ok().map(absolute).transpose()?;
+        // Released versions are known to fail with other settings.
+        let database =
+            text("CHAOS_DATABASE", if old_binary.is_some() { "default" } else { "random" });
         Ok(Self {
             seeds: parse_seeds(seeds.as_deref().unwrap_or("1-8"))?,
             jobs: positive("CHAOS_JOBS", "4")?,
             actions: positive("CHAOS_ACTIONS", "100")?,
             enabled: select(&faults)?,
             faults,
+            database: (database != "random").then(|| Database::parse(&database)).transpose()?,
             binary: absolute(text("CHAOS_BIN", env!("CARGO_BIN_EXE_pgoutbox")))?,
-            old_binary: variable("CHAOS_OLD_BIN").ok().map(absolute).transpose()?,
+            old_binary,
             logs: absolute(text("CHAOS_LOGS", "target/chaos"))?,
             timeout: Duration::from_secs(positive("CHAOS_TIMEOUT", "60")?),
         })

@@ -132,6 +132,7 @@ impl Walk<'_> {
         let is_first = event.is_pending(relay);
         let Some(duty) = event.duties.get_mut(&relay) else { return Ok(None) };
         duty.deliveries.push(sink);
+        duty.resends += usize::from(resent);
         if event.kind == Kind::NullKey || event.outcome != Outcome::Committed {
             return Ok(None);
         }

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use rustix::process::{Signal, geteuid};
 use tempfile::TempDir;
-use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
+use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::Result;
 use crate::options::variable;
@@ -18,8 +18,9 @@ use crate::system::{Process, RUNTIME, command, free_port, pause, run, wait};
 const SETTINGS: &str = "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''\nfsync = off
 wal_level = logical\nshared_buffers = 16MB\nfull_page_writes = off\njit = off\nmax_wal_senders = 40
 max_replication_slots = 20\nmax_connections = 250\nlog_line_prefix = '%m %p %a '\n";
-const ROLE: &str =
-    "CREATE ROLE relay LOGIN REPLICATION IN ROLE pg_read_all_data, pg_write_all_data, pg_monitor";
+
+/// The SQLSTATE `lock_not_available`.
+pub const LOCK_TIMEOUT: &str = "55P03";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Version {
@@ -55,7 +56,7 @@ impl Session {
     pub fn attempt(&self, sql: &str) -> Result<bool> {
         match self.execute(sql) {
             Err(error)
-                if ["55P03", "40P01"].iter().any(|code| error.to_string().contains(code)) =>
+                if [LOCK_TIMEOUT, "40P01"].iter().any(|code| error.to_string().contains(code)) =>
             {
                 Ok(false)
             }
@@ -91,11 +92,15 @@ impl Cluster {
         Ok(this)
     }
 
+    pub fn directory(&self) -> &Path {
+        self.dir.path()
+    }
+
     fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    fn as_owner(&self, program: impl AsRef<OsStr>) -> Result<Command> {
+    pub fn as_owner(&self, program: impl AsRef<OsStr>) -> Result<Command> {
         let (mut command, owner) = (command(program), fs::metadata(&self.dir)?);
         command.uid(owner.uid()).gid(owner.gid()).current_dir(&self.dir);
         Ok(command)
@@ -126,13 +131,15 @@ pub struct Server {
     pub cluster: Cluster,
     pub port: u16,
     log: PathBuf,
+    /// Statements for each new cluster.
+    setup: String,
 }
 
 impl Server {
-    pub fn create(cluster: Cluster, logs: &Path) -> Result<Self> {
+    pub fn create(cluster: Cluster, setup: String, logs: &Path) -> Result<Self> {
         let log = logs.join("postgres.log");
-        let mut this = Self { process: None, cluster, port: free_port()?, log };
-        this.start()?.execute(ROLE)?;
+        let mut this = Self { process: None, cluster, port: free_port()?, log, setup };
+        this.start()?.execute(&this.setup)?;
         Ok(this)
     }
 
@@ -140,9 +147,19 @@ impl Server {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
     }
 
+    /// A session that gives up on a lock quickly, whatever the database's isolation level.
     pub fn connect(&self) -> Result<Session> {
-        let url = format!("{}?options=-clock_timeout%3D300", self.url());
-        let (client, connection) = wait(tokio_postgres::connect(&url, NoTls))?;
+        self.connect_with(r"-c lock_timeout=300 -c default_transaction_isolation=read\ committed")
+    }
+
+    /// A session with the database's isolation level. A relay may block it for 1 s; the rest is for a loaded machine.
+    pub fn connect_as_application(&self) -> Result<Session> {
+        self.connect_with("-c lock_timeout=2500")
+    }
+
+    fn connect_with(&self, options: &str) -> Result<Session> {
+        let mut config: Config = self.url().parse()?;
+        let (client, connection) = wait(config.options(options).connect(NoTls))?;
         RUNTIME.spawn(connection);
         Ok(Session(client))
     }
@@ -186,7 +203,7 @@ impl Server {
 
     pub fn restore_into(&mut self, target: Cluster) -> Result {
         run(target.tool("pg_dump")?.args(["-Fc", "--no-sync", "-f", "dump", &self.url()]))?;
-        self.replace(target)?.execute(ROLE)?;
+        self.replace(target)?.execute(&self.setup)?;
         run(self.cluster.tool("pg_restore")?.args(["-d", &self.url(), "dump"])).map(drop)
     }
 

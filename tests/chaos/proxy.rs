@@ -1,4 +1,4 @@
-//! A TCP proxy between the relays and one server, which can stall or cut connections.
+//! A TCP proxy between the relays and one server, which can stall, cut or refuse connections.
 
 use std::io;
 
@@ -9,22 +9,31 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::Result;
-use crate::system::{RUNTIME, wait};
+use crate::system::{RUNTIME, free_port, wait};
 
 pub struct Proxy {
     pub port: u16,
+    upstream: u16,
     stalled: watch::Sender<bool>,
     cuts: watch::Sender<()>,
-    task: JoinHandle<()>,
+    /// Owns the listener and all connections.
+    task: Option<JoinHandle<()>>,
 }
 
 impl Proxy {
     pub fn start(upstream: u16) -> Result<Self> {
-        let listener = wait(TcpListener::bind("127.0.0.1:0"))?;
-        let port = listener.local_addr()?.port();
-        let (stalled, gate) = watch::channel(false);
-        let (cuts, mut cut) = watch::channel(());
-        let task = RUNTIME.spawn(async move {
+        let (stalled, cuts) = (watch::Sender::new(false), watch::Sender::new(()));
+        // No outgoing connection takes such a port while the listener is closed.
+        let mut this = Self { port: free_port()?, upstream, stalled, cuts, task: None };
+        this.listen()?;
+        Ok(this)
+    }
+
+    pub fn listen(&mut self) -> Result {
+        let Self { port, upstream, .. } = *self;
+        let listener = wait(TcpListener::bind(("127.0.0.1", port)))?;
+        let (gate, mut cut) = (self.stalled.subscribe(), self.cuts.subscribe());
+        self.task = Some(RUNTIME.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
                 tokio::select! {
@@ -35,8 +44,16 @@ impl Proxy {
                     else => break,
                 }
             }
-        });
-        Ok(Self { port, stalled, cuts, task })
+        }));
+        Ok(())
+    }
+
+    /// Closes all connections, and refuses new ones until [`Self::listen`].
+    pub fn close(&mut self) {
+        if let Some(task) = self.task.take() {
+            task.abort();
+            RUNTIME.block_on(task).ok();
+        }
     }
 
     /// Returns the previous setting.
@@ -51,7 +68,7 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.task.abort();
+        self.close();
     }
 }
 

@@ -42,6 +42,10 @@ pub struct Relay {
     pub sink: usize,
     pub sink_renames: usize,
     pub keeps_unused_sink: bool,
+    /// Connects through the walk's pooler, if there is one. Draining a slot needs a direct connection.
+    pub has_only_polled: bool,
+    /// `window.events`, if it is not the default.
+    pub window: Option<usize>,
     pub has_standby: bool,
     pub dropped: bool,
     pub instances: Vec<Instance>,
@@ -163,7 +167,7 @@ impl Walk<'_> {
         if ["parked", "resend"].contains(&args[0]) && ports.iter().any(|&port| port != ports[0]) {
             args.extend(["--url", &urls]);
         }
-        self.spawn(relay, &args, self.config(relay, self.server.port), ports[0])
+        self.spawn(relay, &args, self.config_with_port(relay, self.server.port), ports[0])
     }
 
     pub fn end_command(
@@ -218,7 +222,7 @@ impl Walk<'_> {
             if missing.is_empty() {
                 continue;
             }
-            let (config, port) = (self.config(relay, self.proxy.port), free_port()?);
+            let (config, port) = (self.config(relay), free_port()?);
             for shard in missing {
                 let index = shard.index.to_string();
                 let args: &[&str] =

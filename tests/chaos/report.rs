@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::Result;
 use crate::ledger::{Event, Outcome};
-use crate::options::Options;
+use crate::options::{Options, variable};
 use crate::postgres::Templates;
 use crate::relay::Instance;
 use crate::system::run;
@@ -81,12 +81,14 @@ pub fn run_walk(
     };
     let Options { actions, faults, .. } = options;
     let old = options.old_binary.as_ref().map(|path| format!(" CHAOS_OLD_BIN={}", path.display()));
+    let database = variable("CHAOS_DATABASE").map(|list| format!(" CHAOS_DATABASE={list}"));
     let report = format!(
         "{error}\n  {:?}\n  steps:{}\n  logs: {}\n  \
-         repeat: make chaos CHAOS_SEED={seed} CHAOS_ACTIONS={actions} CHAOS_FAULTS={faults}{}",
+         repeat: make chaos CHAOS_SEED={seed} CHAOS_ACTIONS={actions} CHAOS_FAULTS={faults}{}{}",
         walk.scenario,
         walk.steps,
         logs.display(),
+        database.unwrap_or_default(),
         old.unwrap_or_default(),
     );
     if let Err(error) = save_evidence(&walk, &report) {

@@ -67,6 +67,7 @@ pub struct Table {
     pub shape: Shape,
     /// Partitions or children, not counting the default partition.
     pub children: usize,
+    pub has_cached_sequence: bool,
 }
 
 impl Table {
@@ -105,6 +106,27 @@ impl Table {
             );
         }
         sql
+    }
+
+    /// Makes a plain table, whose primary key is named `key`, the default partition of a new table with its name.
+    pub fn conversion_sql(&self, key: &str) -> String {
+        let Self { name, index, .. } = self;
+        let (old, new) = (self.converted(), self.child(1));
+        let new_key = Shape { layout: Layout::Partitioned, ..self.shape }.primary_key();
+        format!(
+            "ALTER TABLE {name} DROP CONSTRAINT {key}, ALTER part SET NOT NULL; \
+             ALTER TABLE {name} RENAME TO child_{index}_0; \
+             CREATE TABLE {name} (LIKE {old} INCLUDING DEFAULTS, {new_key}) \
+             PARTITION BY LIST (part); \
+             ALTER TABLE {name} ATTACH PARTITION {old} DEFAULT; \
+             CREATE TABLE {new} PARTITION OF {name} FOR VALUES IN (1)"
+        )
+    }
+
+    /// The name of the original table after a conversion.
+    pub fn converted(&self) -> String {
+        let (schema, _) = self.name.split_once('.').unwrap_or_default();
+        format!("{schema}.child_{}_0", self.index)
     }
 
     pub fn child(&self, number: usize) -> String {

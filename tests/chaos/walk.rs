@@ -7,13 +7,16 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use time::OffsetDateTime;
+use tokio::time::Instant;
 
 use crate::Result;
 use crate::actions::Action;
 use crate::brokers::{Broker, Destination};
+use crate::database::Database;
 use crate::faults::Fault;
 use crate::ledger::Event;
 use crate::options::Options;
+use crate::pooler::Pooler;
 use crate::postgres::{Server, Session, Templates, Version};
 use crate::proxy::Proxy;
 use crate::relay::Relay;
@@ -31,6 +34,7 @@ pub struct Scenario {
     pub tenants: bool,
     pub messages: bool,
     pub retention: bool,
+    pub database: Database,
 }
 
 pub struct Walk<'a> {
@@ -49,11 +53,18 @@ pub struct Walk<'a> {
     pub generation: usize,
     pub runs_old_binary: bool,
     pub sql: Session,
+    /// Commits the events of transactions that do not stay open.
+    pub application: Session,
+    pub pooler: Option<Pooler>,
     pub proxy: Proxy,
     pub server: Server,
     pub destinations: [Destination; 2],
     /// Actions performed, including the current one.
     pub step: u64,
+    /// The step of the last settle point.
+    pub settled_at: u64,
+    /// The name of the current action.
+    pub action: &'static str,
     pub steps: String,
     pub processes: usize,
     pub logs: PathBuf,
@@ -77,8 +88,18 @@ impl<'a> Walk<'a> {
             tenants: rng.random_bool(0.6),
             messages: rng.random_bool(0.4),
             retention: rng.random_bool(0.3),
+            // With a generator of its own, so that `CHAOS_DATABASE` changes nothing else.
+            database: (options.database.clone())
+                .unwrap_or_else(|| Database::random(&mut StdRng::seed_from_u64(!seed))),
         };
-        let server = Server::create(templates.copy(scenario.postgres)?, &logs)?;
+        let server = Server::create(
+            templates.copy(scenario.postgres)?,
+            scenario.database.setup_sql(),
+            &logs,
+        )?;
+        let proxy = Proxy::start(server.port)?;
+        let pooler =
+            scenario.database.pooler.then(|| Pooler::start(&server.cluster, proxy.port, &logs));
         Ok(Self {
             options,
             templates,
@@ -90,13 +111,17 @@ impl<'a> Walk<'a> {
             generation: 0,
             runs_old_binary: rng.random_bool(0.7) && options.old_binary.is_some(),
             sql: server.connect()?,
-            proxy: Proxy::start(server.port)?,
+            application: server.connect_as_application()?,
+            pooler: pooler.transpose()?,
+            proxy,
             server,
             destinations: [
                 Destination::create(scenario.sinks[0])?,
                 Destination::create(scenario.sinks[1])?,
             ],
             step: 0,
+            settled_at: 0,
+            action: "",
             steps: String::new(),
             processes: 0,
             logs,
@@ -125,7 +150,7 @@ impl<'a> Walk<'a> {
             self.check()?;
             if self.step == self.options.actions {
                 break;
-            } else if self.step.is_multiple_of(ACTIONS_PER_SETTLE_POINT) {
+            } else if self.step >= self.settled_at + ACTIONS_PER_SETTLE_POINT {
                 self.settle()?;
             }
         }
@@ -156,6 +181,8 @@ impl<'a> Walk<'a> {
         let shards = relay.shards.to_string();
         let before = self.steps.len();
         self.step += 1;
+        self.action = action.name;
+        let started = Instant::now();
         self.begin_step(&format!("{} r{index} ({mode})", action.name));
         let heading = self.steps.len();
         // Written just before the fault, so that events are in flight.
@@ -170,6 +197,8 @@ impl<'a> Walk<'a> {
             return Ok(false);
         }
         self.totals.add("actions", action.name, 1);
+        let milliseconds = started.elapsed().as_millis().try_into()?;
+        self.totals.add("milliseconds by group", action.group, milliseconds);
         self.totals.add("actions by mode and broker", format!("{mode}, {broker:?}"), 1);
         self.totals.add("actions by relay state", state, 1);
         self.totals.add("actions by shard count", shards, 1);
@@ -208,6 +237,12 @@ impl<'a> Walk<'a> {
             }
             pause(100);
         }
+    }
+
+    pub fn reconnect(&mut self) -> Result {
+        self.sql = self.server.connect()?;
+        self.application = self.server.connect_as_application()?;
+        Ok(())
     }
 
     pub fn live_relays(&self) -> Vec<usize> {

@@ -6,7 +6,9 @@ use rand::Rng;
 use serde_json::json;
 
 use crate::Result;
+use crate::faults::{Fault, POSTGRES_LINK};
 use crate::ledger::{Duty, Event, Kind, Outcome, Source};
+use crate::postgres::LOCK_TIMEOUT;
 use crate::table::Layout;
 use crate::walk::Walk;
 
@@ -50,6 +52,7 @@ impl Walk<'_> {
             key,
             kind,
             has_sequence: table.is_some_and(|table| table.shape.seq),
+            has_cached_sequence: table.is_some_and(|table| table.has_cached_sequence),
             outcome: Outcome::Uncommitted,
             history: vec![format!("written {}", self.now())],
             duties: BTreeMap::new(),
@@ -91,9 +94,24 @@ impl Walk<'_> {
         batch
     }
 
+    /// Fails on any error, except a lock timeout that a frozen or cut-off relay explains; then it returns false.
+    ///
+    /// No other session of the harness has the database's isolation level, or holds a lock that this one needs.
+    pub fn run_as_application(&mut self, sql: &str) -> Result<bool> {
+        let Err(error) = self.application.execute(sql) else { return Ok(true) };
+        self.application.execute("ROLLBACK")?;
+        let is_explained = self.has_fault(|fault| {
+            matches!(fault, Fault::Frozen { .. } | Fault::Stalled { link: POSTGRES_LINK })
+        });
+        if is_explained && error.to_string().contains(LOCK_TIMEOUT) {
+            return Ok(false);
+        }
+        Err(format!("disturbed: a writer failed: {error}").into())
+    }
+
     /// Runs a batch as one transaction, and returns whether it committed.
     pub fn commit(&mut self, batch: &Batch) -> Result<bool> {
-        let committed = !batch.events.is_empty() && self.sql.attempt(&batch.sql)?;
+        let committed = !batch.events.is_empty() && self.run_as_application(&batch.sql)?;
         if committed {
             self.record_commit(&batch.events);
         }

@@ -16,7 +16,12 @@ impl Walk<'_> {
         let is_sharded = self.may_shard() && self.rng.random();
         let shards = if is_sharded { self.rng.random_range(2..=MAX_SHARDS) } else { 1 };
         self.note(format!("add r{relay} (polls: {polls}, sink {sink}, shards: {shards})"));
-        self.relays.push(Relay { polls, shards, sink, ..Relay::default() });
+        self.relays.push(Relay { polls, has_only_polled: polls, shards, sink, ..Relay::default() });
+        if self.scenario.database.all_tables && shards == 1 {
+            self.alter(&format!(
+                "CREATE PUBLICATION r{relay} FOR ALL TABLES WITH (publish_via_partition_root)"
+            ))?;
+        }
         self.register(relay, &Vec::from_iter(0..self.tables.len()), send)?;
         self.write()?;
         self.supervise(relay)
@@ -57,6 +62,7 @@ pub fn switch_mode(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     }
     walk.relays[relay].polls ^= true;
+    walk.relays[relay].has_only_polled = false;
     walk.expose(relay, None, Exposure::Gap);
     if !walk.relays[relay].polls || walk.rng.random() {
         walk.init(relay, &[])?;
@@ -72,7 +78,7 @@ pub fn rolling_restart(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// A relay may reject a reload, so the next settle point restarts it if the configuration changed.
 pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let (config, mut signalled) = (walk.config(relay, walk.proxy.port), false);
+    let (config, mut signalled) = (walk.config(relay), false);
     for instance in &mut walk.relays[relay].instances {
         signalled |= instance.reload(&config)?;
         if instance.config != config {

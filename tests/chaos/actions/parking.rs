@@ -4,6 +4,17 @@ use crate::Result;
 use crate::ledger::Kind;
 use crate::walk::Walk;
 
+impl Walk<'_> {
+    /// Returns whether the command succeeded within `milliseconds`.
+    pub fn skip_event(&mut self, relay: usize, number: usize, milliseconds: u64) -> Result<bool> {
+        let event = &mut self.events[number];
+        event.duties.entry(relay).or_default().skip_requested = true;
+        let (id, key) = (event.id.clone(), event.key.clone());
+        let args = ["parked", "skip", "--id", &id, "--key", &key, "--reason", "chaos"];
+        Ok(self.cli(relay, &args, milliseconds)?.code == Some(0))
+    }
+}
+
 fn write(walk: &mut Walk, kind: Kind) -> Result<bool> {
     let table = walk.pick_table(|_| true);
     Ok(table.is_some() && walk.write_to(table, kind, 1)?)
@@ -33,12 +44,10 @@ pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
     else {
         return Ok(false);
     };
-    let event = &mut walk.events[number];
-    event.duties.entry(relay).or_default().skip_requested = true;
-    let (id, key) = (event.id.clone(), event.key.clone());
     // Listing flushes the events that still wait in memory.
     walk.try_command(relay, &["parked", "list"])?;
-    walk.try_command(relay, &["parked", "skip", "--id", &id, "--key", &key, "--reason", "chaos"])
+    let limit = walk.command_limit();
+    walk.skip_event(relay, number, limit).map(|_| true)
 }
 
 pub fn retry(walk: &mut Walk, relay: usize) -> Result<bool> {

@@ -4,10 +4,8 @@ use rand::Rng;
 use rustix::process::Signal;
 
 use crate::Result;
-use crate::faults::Fault;
+use crate::faults::{Fault, POSTGRES_LINK};
 use crate::walk::Walk;
-
-const POSTGRES_LINK: usize = 2;
 
 /// Signals a random instance, and returns its index if it was running.
 fn signal(walk: &mut Walk, relay: usize, signal: Signal) -> Option<usize> {
@@ -74,6 +72,6 @@ pub fn terminate_backend(walk: &mut Walk, _: usize) -> Result<bool> {
 pub fn crash_postgres(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.server.stop(Signal::QUIT);
     walk.abort_transactions();
-    walk.sql = walk.server.start()?;
-    Ok(true)
+    walk.server.start()?;
+    walk.reconnect().map(|()| true)
 }

@@ -28,7 +28,7 @@ impl Walk<'_> {
         self.proxy.cut();
         self.abort_transactions();
         replace(&mut self.server)?;
-        self.sql = self.server.connect()?;
+        self.reconnect()?;
         for relay in self.live_relays() {
             self.record_slot_loss(relay);
         }

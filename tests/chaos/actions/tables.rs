@@ -25,11 +25,15 @@ impl Walk<'_> {
             format!("public.outbox_{index}")
         };
         self.note(format!("t{index} is {name} {shape:?}"));
-        let mut table = Table { index, name, shape, children: 0 };
+        let has_cached_sequence = shape.seq && self.scenario.database.sequence_cache;
+        let mut table = Table { index, name, shape, children: 0, has_cached_sequence };
         let mut sql = table.create_sql();
         if shape.layout != Layout::Plain {
             sql += &format!("; {}", table.next_child_sql());
             table.children = 1;
+        }
+        if has_cached_sequence {
+            sql += &format!("; ALTER SEQUENCE {}_seq_seq CACHE 20", table.name);
         }
         self.sql.execute(&sql)?;
         self.tables.push(table);
@@ -75,13 +79,24 @@ impl Walk<'_> {
     /// Publishes a new tenant or child before its first rows, after them, or not at all.
     fn publish_sometime(&mut self, table: usize, name: &str, gap: Exposure) -> Result<bool> {
         let is_late = self.rng.random();
+        let mut listing = Vec::new();
         for relay in self.live_relays() {
-            self.expose(relay, Some(table), if is_late { gap } else { Exposure::TableRead });
+            let sql = format!(
+                "SELECT 1 FROM pg_publication WHERE pubname = '{}' AND puballtables",
+                self.slots(relay)[0]
+            );
+            let is_listing = self.sql.rows(&sql)?.is_empty();
+            listing.extend(is_listing.then_some(relay));
+            self.expose(
+                relay,
+                Some(table),
+                if is_late && is_listing { gap } else { Exposure::TableRead },
+            );
         }
         if is_late {
             self.write_to(Some(table), Kind::Plain, 3)?;
         }
-        for relay in self.live_relays() {
+        for relay in listing {
             // Only `init` knows a shard's row filter. The operator runs it when a relay asks.
             if self.relays[relay].shards > 1 {
                 let is_early = !is_late && !self.relays[relay].polls;

@@ -4,6 +4,8 @@ use rand::Rng;
 
 use crate::Result;
 use crate::faults::Fault;
+use crate::ledger::Kind;
+use crate::system::pause;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
@@ -34,6 +36,23 @@ pub fn rollback(walk: &mut Walk, _: usize) -> Result<bool> {
     let written = !sql.is_empty() && walk.sql.attempt(&format!("BEGIN; {sql}"))?;
     walk.sql.execute("ROLLBACK")?;
     Ok(written)
+}
+
+/// A transaction that reads the outbox before it writes. Under SERIALIZABLE, it conflicts with any serializable relay.
+pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
+    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let read = format!("BEGIN; SELECT count(*) FROM {}", walk.tables[table].name);
+    if !walk.run_as_application(&read)? {
+        return Ok(false);
+    }
+    pause(300);
+    let mut batch = Batch::default();
+    walk.append(&mut batch, Some(table), Kind::Plain);
+    let committed = walk.run_as_application(&format!("{} COMMIT", batch.sql))?;
+    if committed {
+        walk.record_commit(&batch.events);
+    }
+    Ok(committed)
 }
 
 /// A table's name, and a condition that selects some of its recent rows.

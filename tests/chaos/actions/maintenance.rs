@@ -1,0 +1,154 @@
+//! Routine maintenance. Each action is harmless: it must need no operator and resend no history.
+
+use std::thread;
+
+use rand::Rng;
+
+use crate::Result;
+use crate::ledger::{Exposure, Kind};
+use crate::postgres::{Session, Version};
+use crate::system::{Process, pause};
+use crate::table::Layout;
+use crate::walk::Walk;
+use crate::writer::Batch;
+
+/// The first version with `REPACK`.
+const REPACK_VERSION: &str = "19";
+
+/// Repacks an outbox or the `pgoutbox` schema, online or with `VACUUM FULL`.
+pub fn repack(walk: &mut Walk, _: usize) -> Result<bool> {
+    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let (is_state, is_online) = (walk.rng.random(), walk.rng.random_bool(0.75));
+    walk.harmless(table, |walk| {
+        let name = &walk.tables[table].name;
+        let condition = if is_state {
+            "relnamespace = 'pgoutbox'::regnamespace".to_owned()
+        } else {
+            format!(
+                "(oid = '{name}'::regclass \
+                 OR oid IN (SELECT inhrelid FROM pg_inherits WHERE inhparent = '{name}'::regclass))"
+            )
+        };
+        let tables = walk.sql.rows(&format!(
+            "SELECT relnamespace::regnamespace || '.' || relname FROM pg_class \
+             WHERE relkind = 'r' AND {condition} \
+             AND oid IN (SELECT indrelid FROM pg_index WHERE indisprimary)"
+        ))?;
+        let tables = tables.concat();
+        if is_online && walk.server.cluster.version == Version::Oldest {
+            return pg_repack(walk, &tables);
+        }
+        let version = walk.sql.rows("SHOW server_version_num")?.concat().concat();
+        let is_online = is_online && *version >= *REPACK_VERSION;
+        let command = if is_online { "REPACK (CONCURRENTLY)" } else { "VACUUM FULL" };
+        let mut any = false;
+        for name in tables {
+            any |= walk.alter(&format!("{command} {name}"))?;
+        }
+        Ok(any)
+    })
+}
+
+fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
+    walk.sql.execute("CREATE EXTENSION pg_repack")?;
+    let mut command = walk.server.cluster.tool("pg_repack")?;
+    command.args(["--no-order", "--no-kill-backend", "--no-analyze", "--wait-timeout=5"]);
+    command.args(["-h", "127.0.0.1", "-U", "postgres", "-d", "postgres"]);
+    command.args(["-p", &walk.server.port.to_string()]);
+    command.args(tables.iter().flat_map(|name| ["-t", name]));
+    walk.note(format!("pg_repack {}", tables.join(" ")));
+    let status = Process::start(&mut command, &walk.logs.join("pg_repack.log"))?.wait(60_000);
+    if !status.is_some_and(|status| status.success()) {
+        return Err("pg_repack failed or waits for a relay; see pg_repack.log".into());
+    }
+    // The newest server does not have the extension, so `pg_upgrade` would fail.
+    walk.sql.execute("DROP EXTENSION pg_repack CASCADE").map(|()| true)
+}
+
+/// A migration that queues behind an open writer, and commits while a relay waits for its lock.
+pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
+    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    walk.harmless(table, |walk| {
+        let (writer, migration) = (walk.server.connect()?, walk.server.connect()?);
+        let mut batch = Batch::default();
+        for _ in 0..3 {
+            walk.append(&mut batch, Some(table), Kind::Plain);
+        }
+        if !writer.attempt(&format!("BEGIN; {}", batch.sql))? {
+            return Ok(false);
+        }
+        let name = &walk.tables[table].name;
+        let alter = format!("ALTER TABLE {name} ALTER note TYPE bigint USING note + 1");
+        let rewritten = thread::scope(|scope| -> Result<bool> {
+            let sql = format!("BEGIN; SET LOCAL lock_timeout = '10s'; {alter}");
+            let migration = &migration;
+            let altering =
+                scope.spawn(move || migration.attempt(&sql).map_err(|it| it.to_string()));
+            await_lock_wait(&walk.sql, "query LIKE '%ALTER note%'")?;
+            writer.execute("COMMIT")?;
+            Ok(altering.join().map_err(|_| "the migration panicked")??)
+        })?;
+        walk.record_commit(&batch.events);
+        if rewritten {
+            // Such a read has a snapshot that sees the writer's commit, but not the rewritten rows.
+            let now = walk.sql.rows("SELECT clock_timestamp()")?.concat().concat();
+            await_lock_wait(&walk.sql, &format!("usename = 'relay' AND xact_start > '{now}'"))?;
+            migration.execute("COMMIT")?;
+            walk.note(format!("{alter} behind events {:?}", batch.events));
+        }
+        Ok(rewritten)
+    })
+}
+
+/// Waits about a second for a session to wait for a lock. A relay in WAL mode may never ask for one.
+fn await_lock_wait(sql: &Session, condition: &str) -> Result {
+    let waiting =
+        format!("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND {condition}");
+    for _ in 0..100 {
+        if !sql.rows(&waiting)?.is_empty() {
+            break;
+        }
+        pause(10);
+    }
+    Ok(())
+}
+
+/// Copies an outbox to a table that is dropped again. Only a `FOR ALL TABLES` publication streams its rows.
+pub fn scratch_copy(walk: &mut Walk, _: usize) -> Result<bool> {
+    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    walk.harmless(table, |walk| {
+        let name = &walk.tables[table].name;
+        walk.alter(&format!("CREATE TABLE scratch AS SELECT * FROM {name}; DROP TABLE scratch"))
+    })
+}
+
+/// Renames a table, creates a partitioned one in its place and attaches the old one, in one transaction.
+pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
+    let Some(table) = walk.pick_table(|it| it.shape.layout == Layout::Plain) else {
+        return Ok(false);
+    };
+    walk.harmless(table, |walk| {
+        let name = &walk.tables[table].name;
+        let key = walk.sql.rows(&format!(
+            "SELECT conname FROM pg_constraint WHERE conrelid = '{name}'::regclass AND contype = 'p'"
+        ))?;
+        let mut sql = walk.tables[table].conversion_sql(&key.concat().concat());
+        let publications = walk.sql.rows(&format!(
+            "SELECT pubname, ' WHERE (' || pg_get_expr(prqual, prrelid) || ')' \
+             FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
+             WHERE prrelid = '{name}'::regclass"
+        ))?;
+        for row in publications {
+            let (alter, old) = (format!("ALTER PUBLICATION {}", row[0]), walk.tables[table].converted());
+            sql += &format!("; {alter} DROP TABLE {old}; {alter} ADD TABLE {name}{}", row[1]);
+        }
+        if !walk.alter(&sql)? {
+            return Ok(false);
+        }
+        (walk.tables[table].shape.layout, walk.tables[table].children) = (Layout::Partitioned, 1);
+        for relay in walk.live_relays() {
+            walk.expose(relay, Some(table), Exposure::TableRead);
+        }
+        Ok(true)
+    })
+}

@@ -1,0 +1,80 @@
+//! An outage of one sink while another is available, so that its events are parked.
+
+use rand::Rng;
+
+use crate::Result;
+use crate::ledger::Kind;
+use crate::operator::UNINTERRUPTED;
+use crate::relay::Instance;
+use crate::system::pause;
+use crate::walk::Walk;
+use crate::writer::Batch;
+
+/// A relay parks an unreachable sink's events without delay once its window is half full.
+const WINDOW: usize = 24;
+const EVENTS: usize = 16;
+
+pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    walk.relays[relay].keeps_unused_sink = true;
+    walk.relays[relay].window = Some(WINDOW / usize::from(walk.relays[relay].shards));
+    // This deploys the configuration, and leaves nothing in flight that the broker could have received.
+    walk.settle()?;
+    let sink = walk.relays[relay].sink;
+    walk.begin_step(&format!("sink {sink} refuses connections"));
+    walk.destinations[sink].proxy.close();
+    let written = park_and_skip(walk, relay, table)?;
+    walk.destinations[sink].proxy.listen()?;
+    walk.relays[relay].window = None;
+    let once = written.into_iter().map(|number| ((relay, number), 1)).collect::<Vec<_>>();
+    // The relay keeps its window until the events have arrived: a restart would discard what its Kafka client holds.
+    walk.await_delivery()?;
+    walk.write_to(Some(table), Kind::Plain, 1)?;
+    walk.await_delivery()?;
+    walk.consume(true)?;
+    walk.reject_mass_redelivery("sink_outage", &once).map(|()| true)
+}
+
+/// Returns the events that it wrote.
+fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usize>> {
+    let is_disconnected = |instance: &Instance| {
+        let Some(status) = instance.status().filter(|it| it["state"] != "standby") else {
+            return true;
+        };
+        status["sinks"].as_array().is_some_and(|all| all.iter().any(|it| it["connected"] == false))
+    };
+    wait_up_to(5, || Ok(walk.relays[relay].instances.iter().all(is_disconnected)))?;
+    let mut batch = Batch::default();
+    for _ in 0..EVENTS {
+        walk.append(&mut batch, Some(table), Kind::Plain);
+    }
+    if !walk.commit(&batch)? {
+        return Ok(Vec::new());
+    }
+    let mut parked = Vec::new();
+    // A Kafka sink counts as unreachable after 10 to 20 s.
+    wait_up_to(30, || {
+        let all = walk.parked()?;
+        parked = batch.events.iter().copied().filter(|&n| all.contains_key(&(relay, n))).collect();
+        Ok(2 * parked.len() > EVENTS)
+    })?;
+    walk.note(format!("{} of events {:?} are parked", parked.len(), batch.events));
+    walk.totals.add("sink outages", "events parked", parked.len());
+    if let Some(number) = walk.pick(&parked).filter(|_| walk.rng.random_bool(0.7)) {
+        let skipped = walk.skip_event(relay, number, UNINTERRUPTED)?;
+        walk.totals.add("sink outages", "events skipped", skipped.into());
+        walk.parked()?;
+    }
+    Ok(batch.events)
+}
+
+/// The action continues either way, and the totals show how often it had an effect.
+fn wait_up_to(seconds: u32, mut is_done: impl FnMut() -> Result<bool>) -> Result {
+    for _ in 0..seconds * 10 {
+        if is_done()? {
+            break;
+        }
+        pause(100);
+    }
+    Ok(())
+}
