@@ -208,11 +208,19 @@ impl Server {
     }
 
     pub fn upgrade_into(&mut self, target: Cluster) -> Result {
+        // PostgreSQL 15.20 gives each column the option `pg_attver`, which 19rc1 refuses to restore. Walks set no other.
+        let reset = "UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL";
+        self.connect()?.execute(reset)?;
         self.stop(Signal::INT);
         let mut upgrade = target.tool("pg_upgrade")?;
         upgrade.arg("-b").arg(self.cluster.version.programs()?).arg("-d").arg(self.cluster.data());
         upgrade.arg("-B").arg(target.version.programs()?).arg("-D").arg(target.data());
-        run(upgrade.args(["-U", "postgres", "--no-sync"]))?;
+        run(upgrade.args(["-U", "postgres", "--no-sync"])).map_err(|error| {
+            // Its logs are deleted with the cluster.
+            let mut grep = command("grep");
+            grep.args(["-rh", "-A3", "error:"]).arg(target.data().join("pg_upgrade_output.d"));
+            format!("{error}{}", run(&mut grep).unwrap_or_default())
+        })?;
         self.replace(target).map(drop)
     }
 }

@@ -103,9 +103,11 @@ impl Link {
             if length == 0 || self.gate.wait_for(|stalled| !stalled).await.is_err() {
                 return Ok(());
             }
-            let head = &buffer[..length.min(48)];
-            if let Some(at) = head.windows(own.len()).position(|bytes| bytes == advertised) {
-                buffer[at..at + own.len()].copy_from_slice(&own);
+            // One read can hold several responses.
+            for at in 0..(length + 1).saturating_sub(own.len()) {
+                if buffer[at..].starts_with(&advertised) {
+                    buffer[at..at + own.len()].copy_from_slice(&own);
+                }
             }
             to.write_all(&buffer[..length]).await?;
         }
