@@ -78,9 +78,10 @@ impl Deployment {
         }
         let arguments = ["--aggregate-type", "shipment", "--rate", rate, "--no-wait"];
         succeed(&self.released(), "resend", &arguments);
-        self.wait_for("SELECT (resend->>'sent')::int > 0 FROM pgoutbox.relay").await;
+        self.wait_for("SELECT bool_or((resend->>'sent')::int > 0) FROM pgoutbox.relay").await;
         stop(relay).await;
-        let unfinished = format!("SELECT (resend->>'sent')::int < {SHIPMENTS} FROM pgoutbox.relay");
+        let unfinished =
+            format!("SELECT bool_or((resend->>'sent')::int < {SHIPMENTS}) FROM pgoutbox.relay");
         assert_eq!(self.database.sql().value(&unfinished).await.unwrap(), "t", "the resend ended");
     }
 

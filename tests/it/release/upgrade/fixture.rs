@@ -4,6 +4,8 @@
 //!
 //! - `${lsn:N}` is N bytes from the slot's position, or from the end of the WAL if the relay polls.
 //! - `${before_seed}` and `${after_seed}` are snapshots that see none or all of the seeded events.
+//! - `${before_seed_xid}` and `${after_seed_xid}` are the same as transaction IDs.
+//! - `${writer}` is the transaction that loads the state. Format 2 stores it to detect a restore.
 //! - `${yesterday}` replaces every date.
 //! - The others are names, OIDs and transaction IDs: see [`identifiers`].
 
@@ -22,6 +24,9 @@ use crate::support::{Database, Server, run_to_end};
 const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.\n";
 const STATE: &str = "\n-- State\n";
 const RESENT: &str = "\n-- Already resent: ";
+
+/// The WAL starts above this. Smaller values are a polling relay's counters, which no server determines.
+const FIRST_LSN: u64 = 1 << 24;
 
 pub(super) async fn save(deployment: &Deployment, server: Server) {
     let database = &deployment.database;
@@ -47,8 +52,12 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     }
     let yesterday = sql.value("SELECT current_date - 1").await.unwrap();
     let mut values = identifiers(deployment).await;
+    let xmax = |snapshot: &str| snapshot.split(':').nth(1).unwrap().to_owned();
+    values.extend([("before_seed_xid", xmax(&before)), ("after_seed_xid", xmax(&after))]);
     values.extend([("before_seed", before), ("after_seed", after), ("yesterday", yesterday)]);
     let base = base_lsn(&deployment.database).await;
+    sql.run("BEGIN").await;
+    values.insert("writer", sql.value("SELECT pg_current_xact_id()").await.unwrap());
     let state = regex(r"\$\{(.+?)\}").replace_all(state, |found: &Captures<'_>| {
         match found[1].strip_prefix("lsn:") {
             Some(offset) => {
@@ -57,7 +66,7 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
             None => values[&found[1]].clone(),
         }
     });
-    sql.run(&state).await;
+    sql.run(&format!("{state} COMMIT")).await;
     serde_json::from_str(resent).unwrap()
 }
 
@@ -91,6 +100,14 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
         let sees_seed = database.sql().value(&query).await.unwrap() == "t";
         state.replace_range(range, if sees_seed { "${after_seed}" } else { "${before_seed}" });
     }
+    let seed = database.sql().value("SELECT xid FROM outbox LIMIT 1").await.unwrap();
+    let horizon = |found: &Captures<'_>| {
+        let is_after = found[2].parse::<u64>().unwrap() > seed.parse().unwrap();
+        format!("{}${{{}_seed_xid}}", &found[1], if is_after { "after" } else { "before" })
+    };
+    state = regex(r#"("horizon\\?": ?)(\d+)"#).replace_all(&state, horizon).into_owned();
+    state =
+        regex(r#"(/state",\s+"epoch": )\d+"#).replace_all(&state, "${1}$${writer}").into_owned();
     state = regex(r"\b\d{4}-\d\d-\d\d([T ])").replace_all(&state, "$${yesterday}$1").into_owned();
     // The polling lease names the recording machine and its boot ID.
     let other_machine = format!(" on example, process {}", Uuid::nil());
@@ -101,7 +118,7 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
     }
     let base = base_lsn(database).await;
     let relative = |found: &Captures<'_>| match found[1].parse::<Lsn>().unwrap() {
-        Lsn::ZERO => found[0].to_owned(),
+        lsn if !(FIRST_LSN..u64::MAX).contains(&lsn.as_u64()) => found[0].to_owned(),
         lsn => format!("\"${{lsn:{}}}", i128::from(lsn.as_u64()) - i128::from(base)),
     };
     regex(r#""([0-9A-F]+/[0-9A-F]+)\b"#).replace_all(&state, relative).into_owned()

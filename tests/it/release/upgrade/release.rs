@@ -16,9 +16,11 @@ impl Release {
     /// Had no parked events, polling or resend.
     pub(super) const FIRST: Self = Self("08730b5");
 
-    /// The releases that support a source mode.
+    /// The releases that support a source mode. A commit in `PGOUTBOX_RELEASE` selects only that one.
     pub(super) fn with(mode: Mode) -> impl Iterator<Item = Self> {
         let all = include_str!("../../../upgrade/releases.txt").lines().map(Self);
+        let only = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
+        let all = all.filter(move |release| only.is_empty() || only == release.0);
         all.filter(move |release| mode == Mode::Wal || *release != Self::FIRST)
     }
 
@@ -27,7 +29,16 @@ impl Release {
     }
 
     pub(super) fn supports_format(self, format: u32) -> bool {
-        format <= u32::from(self != Self::FIRST)
+        format <= self.format()
+    }
+
+    /// The state format that it writes.
+    pub(super) fn format(self) -> u32 {
+        match self.0 {
+            "08730b5" => 0,
+            "a9d4912" | "2892459" => 1,
+            _ => 2,
+        }
     }
 
     pub(super) fn binary(self) -> PathBuf {

@@ -20,7 +20,7 @@ const TABLES: &str = "
 
 pub(super) struct Scenario {
     pub(super) database: Database,
-    release: Release,
+    pub(super) release: Release,
     settings: Settings,
     /// The ordering key of each event that must arrive.
     pub(super) expected: BTreeMap<u32, String>,

@@ -55,7 +55,9 @@ async fn a_backfill_survives_a_rollback(mut it: Scenario) {
     it.init(&it.current(), &["--existing", "send"]);
     it.stop(halted(it.current(), 5001).await, "TERM").await;
     it.write("outbox", "live", 9001..=9010).await;
-    it.stop(halted(it.released(), 5001).await, "TERM").await;
+    // A release with an earlier format restarts the backfill. The others continue it.
+    let sent_again = if it.release.format() < 2 { 5001 } else { 0 };
+    it.stop(halted(it.released(), sent_again).await, "TERM").await;
     it.finish(Relay::start(&it.current()), 2 * 6500).await;
 }
 

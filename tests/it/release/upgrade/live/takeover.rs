@@ -46,7 +46,7 @@ async fn with_a_held_table(mut it: Scenario) {
     it.write("outbox", "live", 11..=20).await;
     old.wait_printed(20).await;
     it.stop(old, "TERM").await;
-    it.wait_for("SELECT polled::jsonb ? 'held' FROM pgoutbox.relay").await;
+    it.wait_for("SELECT bool_or(polled::jsonb ? 'held') FROM pgoutbox.relay").await;
     it.sql("GRANT SELECT ON app.outbox2 TO $name").await;
     it.finish(Relay::start(&it.current()), 10).await;
 }
