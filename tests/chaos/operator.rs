@@ -21,6 +21,19 @@ fn gaps(status: &Value) -> Vec<&Value> {
     tables.flatten().chain([&status["publication_gap"]]).filter(|gap| !gap.is_null()).collect()
 }
 
+/// Each `ALTER PUBLICATION` in `text`. Those between `BEGIN` and `COMMIT` stay together, and so run as one transaction.
+fn publication_fixes(mut text: &str) -> Vec<&str> {
+    let mut fixes = Vec::new();
+    while let Some(start) = text.find("ALTER PUBLICATION") {
+        let end = if text[..start].ends_with("BEGIN; ") { "; COMMIT" } else { ";" };
+        let span = text[start..].split(['`', '\n']).next().unwrap_or_default();
+        let fix = span.split(end).next().unwrap_or_default();
+        fixes.push(fix);
+        text = &text[start + fix.len()..];
+    }
+    fixes
+}
+
 impl Walk<'_> {
     /// Runs `init` until it succeeds. Faults may obstruct or interrupt the first attempt.
     pub fn init(&mut self, relay: usize, flags: &[&str]) -> Result {
@@ -100,9 +113,9 @@ impl Walk<'_> {
         self.relays[relay].exit_message.clear();
         let limit = if self.faults.is_empty() { UNINTERRUPTED } else { 2000 };
         let is_halted = text.contains("\nhalted");
-        for (start, _) in text.match_indices("ALTER PUBLICATION") {
-            // The statement may be a repeat or out of date. If it is needed, it is reported again.
-            self.alter(text[start..].split([';', '`', '\n']).next().unwrap_or_default()).ok();
+        for statements in publication_fixes(&text) {
+            // The fix may be a repeat or out of date. If it is needed, it is reported again.
+            self.alter(statements).ok();
         }
         if self.relays[relay].polls && text.contains("with its previous configuration") {
             self.note(format!("r{relay} returns to WAL mode to drain its slot"));
