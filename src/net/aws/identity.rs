@@ -95,6 +95,14 @@ fn check_profile(profiles: &ProfileSet) -> Result<(), Failure> {
     let is_set = |name| env::var(name).ok().filter(|value| !value.is_empty());
     match (is_set("AWS_PROFILE"), is_set("AWS_ACCESS_KEY_ID")) {
         (Some(name), None) if profiles.get_profile(&name).is_none() => {
+            // A web identity precedes the instance's role, and was preferred to any profile before 0.3.0.
+            if is_set("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
+                tracing::warn!(
+                    profile = name,
+                    "the profile in `AWS_PROFILE` does not exist; trying the web identity"
+                );
+                return Ok(());
+            }
             Err(Failure::fixable(format!("AWS profile `{name}` does not exist"))
                 .fix("correct `AWS_PROFILE`, or set `AWS_CONFIG_FILE` to the file that defines it"))
         }

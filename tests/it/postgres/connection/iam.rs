@@ -156,6 +156,7 @@ async fn a_role_session_has_a_constant_name_unless_one_is_set() {
     let of = |profile| vec![("AWS_CONFIG_FILE", &*file), ("AWS_PROFILE", profile)];
     for (variables, key, name) in [
         (Vec::new(), "WEB", Some("pgoutbox")),
+        (vec![("AWS_PROFILE", "missing")], "WEB", Some("pgoutbox")),
         (of("default"), "WEB", Some("pgoutbox")),
         (of("web"), "WEB", Some("pgoutbox")),
         (of("role"), "ASSUMED", Some("pgoutbox")),
