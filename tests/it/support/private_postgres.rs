@@ -78,6 +78,7 @@ impl PrivatePostgres {
 
     /// What `pg_upgrade` makes of this server with the programs of `server`.
     pub(crate) async fn upgrade(mut self, server: Server) -> Self {
+        self.clear_column_options().await;
         assert!(self.stop("fast").done);
         let (dir, programs, port) = (server_directory(), server.programs(), free_port());
         let data = dir.path().join("data");
@@ -102,6 +103,16 @@ impl PrivatePostgres {
             .env("PGPASSWORD", PASSWORD)
             .current_dir(dir.path()));
         Self::start_in(dir, server, &[]).await
+    }
+
+    /// PostgreSQL 15.20 gives each column the option `pg_attver`, which 19rc1 refuses to restore. Tests set no other.
+    async fn clear_column_options(&self) {
+        let (cluster, query) =
+            (self.cluster(), "SELECT datname FROM pg_database WHERE datallowconn");
+        for row in cluster.connect("postgres").await.rows(query).await {
+            let sql = cluster.connect(row[0].as_ref().unwrap()).await;
+            sql.run("UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL").await;
+        }
     }
 
     async fn start_in(dir: TempDir, server: Server, settings: &[(&str, &str)]) -> Self {
