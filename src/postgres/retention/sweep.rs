@@ -215,7 +215,8 @@ impl Sweep {
         is_current: &str,
     ) -> Result<(u64, u64), Failure> {
         let (lock, is_free) = (&self.lock, self.is_free());
-        let sql = format!("{PINNED}SELECT tableoid, ctid {there} AND {is_free}");
+        // Newest first, because an event may reference an earlier one.
+        let sql = format!("{PINNED}SELECT tableoid, ctid {there} AND {is_free} ORDER BY ctid DESC");
         let rows = session.texts(DELETING, &sql).await?;
         for chunk in rows.chunks(SUBTRANSACTIONS) {
             let values = chunk.iter().filter_map(|row| {

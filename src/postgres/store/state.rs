@@ -131,6 +131,12 @@ impl State {
         self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
         self.edit(oid, |entry| {
             (entry.progress, entry.mark) = (entry.progress.max(progress), None);
+            // Every row that a partition's baseline could match is published now.
+            for Inherited { progress, .. } in entry.pin.iter().flat_map(|pin| &pin.inherited) {
+                let baseline =
+                    Progress { baseline: progress.baseline.clone(), ..Progress::default() };
+                entry.progress = entry.progress.max(&baseline);
+            }
             // The slot has retained the later rows, whereas polling has passed them.
             entry.pin = (source == Source::Tables)
                 .then(|| Pin::new(Repair::Poll, "its backfill has just ended"));

@@ -32,15 +32,15 @@ impl State {
         }
         registry.publication.clone_from(&source.publication);
         registry.tables.retain(|oid, _| !catalog.dropped.contains(oid));
-        for oid in self.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
-            self.pin(oid, Repair::Backfill, NOT_CONFIGURED);
-        }
         catalog.tables.values().for_each(|table| self.observe_table(table));
         for member in catalog.others.values() {
             if let Some(root) = catalog.tables.values().find(|it| it.members.contains(&member.oid))
             {
                 self.merge(member, root);
             }
+        }
+        for oid in self.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
+            self.pin(oid, Repair::Backfill, NOT_CONFIGURED);
         }
     }
 
@@ -53,8 +53,9 @@ impl State {
         if !has_same_rows || self.registry.matches(&member.name) {
             return;
         }
-        let Pin { repair, selections, mut inherited, .. } =
+        let Pin { repair, mut selections, mut inherited, .. } =
             pin.unwrap_or_else(|| Pin::new(Repair::Backfill, MERGED));
+        selections.extend(self.after_cursor(member));
         inherited.push(Inherited {
             members: member.members.clone(),
             progress: self.progress(member.oid),

@@ -67,6 +67,23 @@ impl State {
         if fix.is_empty() { failure } else { failure.fix(fix) }
     }
 
+    /// Excludes the rows that the table's backfill has settled, in a form that also holds for the table's root.
+    pub(super) fn after_cursor(&self, table: &Table) -> Option<Selection> {
+        let entry = self.entry(table.oid).filter(|it| it.order == table.order_number())?;
+        let cursor = self.checkpoint.backfill.as_ref();
+        let cursor = cursor.filter(|it| it.oid == table.oid && it.phase == Phase::Ordered)?;
+        let condition = format!(
+            "(tableoid = ANY (ARRAY{:?}::oid[]) AND {} <= {}) IS NOT TRUE",
+            table.members,
+            table.order_sql()?,
+            cursor.after?
+        );
+        Some(Selection {
+            condition,
+            scope: Some(entry.pin.as_ref()?.target.as_ref()?.progress.clone()),
+        })
+    }
+
     /// Rows that the table's progress does not cover. Never NULL.
     fn unpublished(&self, table: &Table) -> String {
         let own = self.progress(table.oid).unpublished(table);

@@ -137,7 +137,8 @@ async fn skipped_rows_stay_skipped_when_they_change(mut scene: Scene) -> Verdict
     relay.terminate().await;
     scene.run(REWRITE).await;
     insert_without_xid(&scene, 4).await;
-    delivers(&scene.start().await, &[4]).await?;
+    let relay = scene.start().await;
+    delivers(&relay, &[4]).await?;
     scene.wait_cleaned("outbox").await;
     Ok(())
 }
