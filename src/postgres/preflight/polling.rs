@@ -222,12 +222,14 @@ async fn without_index(
 }
 
 /// Whether the relay hears of new rows, if a trigger tells of them.
-pub async fn wakeup(context: &Context<'_>) -> Option<Finding> {
+pub async fn wakeup(context: &Context<'_>) -> Vec<Finding> {
     let trigger =
         WakeupTrigger::of(context.config.source.sharding.set.as_deref().unwrap_or_default());
     let subject = format!("trigger {}", trigger.name());
     let found = hears(context, &trigger, &subject).await;
-    found.unwrap_or_else(|failure| Some(Finding::from_failure(subject, &failure)))
+    let two_phase = breaks_two_phase_commit(context.session, &trigger).await;
+    let failed = |failure| Some(Finding::from_failure(subject.clone(), &failure));
+    [found, two_phase].into_iter().filter_map(|it| it.unwrap_or_else(failed)).collect()
 }
 
 async fn hears(
@@ -238,9 +240,6 @@ async fn hears(
     let Context { config, settings, session } = context;
     let told = trigger.tables(session).await?;
     let Some(first) = told.first() else { return Ok(None) };
-    if let Some(warning) = breaks_two_phase_commit(session, trigger, &told).await? {
-        return Ok(Some(warning));
-    }
     let tables = publication::tables(session, &config.source).await?;
     if let Some(other) = tables.iter().map(TableName::from).find(|it| !told.contains(it)) {
         let message = format!(
@@ -265,8 +264,8 @@ async fn hears(
 pub async fn breaks_two_phase_commit(
     session: &SqlSession,
     trigger: &WakeupTrigger,
-    tables: &[TableName],
 ) -> Result<Option<Finding>, Failure> {
+    let tables = trigger.tables(session).await?;
     let sql = "SELECT current_setting('max_prepared_transactions') <> '0'";
     let may_prepare: bool = session.query_one("reading server settings", sql, &[]).await?.get(0);
     let Some(first) = tables.first().filter(|_| may_prepare) else { return Ok(None) };

@@ -129,7 +129,7 @@ impl IndexBuilder {
             match failure.peer_code() {
                 Some(CANCELED | LOCKED) if self.is_pooled => failure.fix(
                     "the role's timeouts apply behind a pooler; connect directly with `pgoutbox init --url ADMIN`, \
-                     then run `pgoutbox check`, which reports any invalid index",
+                     then drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it",
                 ),
                 _ => failure,
             }

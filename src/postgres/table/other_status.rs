@@ -78,7 +78,8 @@ impl OtherStatus {
             }
             // An update is not an event.
             SourceMode::Wal => format!(
-                "send those that are undelivered with `pgoutbox resend --id ID`; then treat all as sent: `{accept}`"
+                "send those that are undelivered with `pgoutbox resend --id ID` (setting them to {} does not send them); then treat all as sent: `{accept}`",
+                self.unsent
             ),
         }
     }

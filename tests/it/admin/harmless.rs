@@ -89,7 +89,7 @@ impl Application {
         for line in [
             "check",
             "status",
-            "parked",
+            "parked list",
             "resend --all --no-wait",
             "resend --cancel",
             "verify --until 1h",
@@ -105,9 +105,8 @@ impl Application {
     }
 
     async fn run(&mut self, settings: &Settings, line: &str) {
-        let words: Vec<_> = line.split(' ').collect();
-        self.commands.insert(words[0].to_owned());
-        let mut command = Relay::start_command(settings, words[0], &words[1..]);
+        self.commands.extend(line.split(' ').next().map(str::to_owned));
+        let mut command = Relay::start_command(settings, line, &[]);
         self.write_until(async || command.ended().is_some()).await;
         // The replay may have finished already.
         let may_fail = line == "resend --cancel";

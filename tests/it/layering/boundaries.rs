@@ -11,7 +11,7 @@ const OWNERS: [(&str, &[&str]); 12] = [
     ("tokio_postgres", &["postgres", "admin"]),
     ("scylla", &["cassandra/client", "cassandra/offset"]),
     ("clap", &["cli"]),
-    ("reqwest", &["net/http_client", "net/aws/connector"]),
+    ("reqwest", &["net/http_client", "net/aws/connector", "net/aws/container"]),
     ("aws_config", &["net/aws"]),
     ("aws_credential_types", &["net/aws"]),
     ("aws_sigv4", &["net/aws"]),

@@ -353,7 +353,7 @@ impl ConfigFile {
 
     fn command(&self, command: &str) -> Command {
         let mut process = Command::new(&self.program);
-        process.arg(command).arg("-c").arg(&self.path);
+        process.args(command.split(' ')).arg("-c").arg(&self.path);
         process.envs(self.sabotage.map(|fault| ("PGOUTBOX_SABOTAGE", fault)));
         process
     }

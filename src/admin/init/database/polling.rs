@@ -86,7 +86,7 @@ impl Init<'_> {
             }
             self.say(verb, &format!("trigger {} on table {table}", trigger.name()))?;
         }
-        match breaks_two_phase_commit(session, &trigger, &trigger.tables(session).await?).await? {
+        match breaks_two_phase_commit(session, &trigger).await? {
             Some(warning) => self.warn(&warning),
             None => Ok(()),
         }

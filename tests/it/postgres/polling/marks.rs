@@ -67,9 +67,9 @@ async fn a_table_that_says_nothing_is_refused(server: Server) {
     let settings = Settings::new(&database, &topics).with("source.postgres.mode", "table");
     let refusal = Refusal::of(&settings, &[]).await;
     let refusal = refusal.says(1, &["public.outbox", "cannot be polled"]);
-    for statement in typed(&refusal.fix).iter().take(2) {
-        database.sql().run(statement).await;
-    }
+    let fix = typed(&refusal.fix);
+    database.sql().run(&fix[0]).await;
+    assert!(fix[1].starts_with("pgoutbox init"), "{fix:?}");
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
     database.insert("order", "a", 2).await;
