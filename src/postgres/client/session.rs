@@ -96,13 +96,19 @@ impl SqlSession {
 
     /// Runs a query of the extended protocol. The first poll queues all three requests, so cancellation leaves no
     /// transaction open.
-    async fn extended<T>(&self, query: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let Some(preamble) = self.due_preamble() else { return query.await };
-        let begin = format!("BEGIN; {preamble}");
-        let (begin, commit) =
-            (self.client.batch_execute(&begin), self.client.batch_execute("COMMIT"));
-        let (begun, answer, committed) = Box::pin(join3(begin, query, commit)).await;
-        begun.and(answer).and_then(|answer| committed.map(|()| answer))
+    fn extended<T>(
+        &self,
+        query: impl Future<Output = Result<T, Error>>,
+    ) -> impl Future<Output = Result<T, Error>> {
+        // Boxed, because it is part of nearly every caller's future.
+        Box::pin(async move {
+            let Some(preamble) = self.due_preamble() else { return query.await };
+            let begin = format!("BEGIN; {preamble}");
+            let (begin, commit) =
+                (self.client.batch_execute(&begin), self.client.batch_execute("COMMIT"));
+            let (begun, answer, committed) = join3(begin, query, commit).await;
+            begun.and(answer).and_then(|answer| committed.map(|()| answer))
+        })
     }
 
     /// Makes the session on `server` end once another server of `cluster` is found to be the primary.
