@@ -67,10 +67,10 @@ async fn every_command_is_harmless(server: Server) {
     let indexes = "SELECT count(*) FROM pg_index WHERE indisvalid AND pg_get_indexdef(indexrelid) LIKE '%(xid, seq)'";
     assert_eq!(application.writer.value(indexes).await.unwrap(), "4");
     application.run(&polled, "init --notify").await;
-    application.operate(&polled).await;
+    application.operate(&polled, "tables").await;
     application.run(&streamed, "init --existing send").await;
     application.run(&streamed, "tail --for 1s").await;
-    application.operate(&streamed).await;
+    application.operate(&streamed, "slot").await;
 
     let help = run_to_end(Command::new(&streamed.program).arg("--help"));
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
@@ -82,10 +82,16 @@ async fn every_command_is_harmless(server: Server) {
 
 impl Application {
     /// Everything from the relay's start to its removal.
-    async fn operate(&mut self, settings: &Settings) {
+    async fn operate(&mut self, settings: &Settings, source: &str) {
         let mut relay = Relay::start(settings);
         self.commands.insert("run".to_owned());
         self.write_until(async || relay.state().await.as_deref() == Some("streaming")).await;
+        let is_backfilled = format!(
+            "SELECT 1 FROM pgoutbox.relay WHERE slot LIKE '%/state' AND polled::jsonb ->> 'source' = '{source}'
+             AND NOT jsonb_path_exists(resend, '$.tables.*.pin')"
+        );
+        self.write_until(async || self.writer.value(&is_backfilled).await.is_some()).await;
+        relay.wait_state("streaming").await;
         for line in [
             "check",
             "status",
@@ -98,10 +104,9 @@ impl Application {
         ] {
             self.run(settings, line).await;
         }
-        for line in ["reshard --to 2", "drop --force"] {
-            self.run(settings, line).await;
-            relay.kill();
-        }
+        self.run(settings, "reshard --to 2").await;
+        relay.kill();
+        self.run(&settings.clone().with_shards(2), "drop --force").await;
     }
 
     async fn run(&mut self, settings: &Settings, line: &str) {

@@ -19,6 +19,7 @@ const MIB: f64 = 1_048_576.0;
 
 fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
     StatusAnswer {
+        overdue_rows: 0,
         name: "orders".to_owned(),
         version: "0.1.0".to_owned(),
         hint: None,

@@ -108,7 +108,7 @@ async fn a_backfill_continues_from_its_cursor(mut scene: Scene) -> Verdict {
     equal(&numbers(&second).contains(&1), &false)
 }
 
-async fn skipped_rows_without_an_xid_keep_their_baseline(mut scene: Scene) -> Verdict {
+async fn skipped_rows_without_an_xid_keep_their_baseline(scene: Scene) -> Verdict {
     scene.run(&format!("{}; UPDATE outbox SET xid = NULL", event("outbox", 1))).await;
     scene.admin(&["init", "--existing", "skip"]);
     scene.run(&format!("{REPLACE}; {ATTACH}")).await;
