@@ -47,9 +47,10 @@ impl PrivateRegistry {
     pub(crate) async fn register(&self, subject: &str, kind: &str, schema: &str) -> u32 {
         let path = format!("{API}/subjects/{subject}/versions");
         let body = json!({"schemaType": kind, "schema": schema}).to_string();
-        // The first request can time out on a busy machine. Registering the same schema again returns the same ID.
-        let (code, answer) =
-            wait_until("a registration", async || http::post(self.port, &path, &body).await).await;
+        // The first request can time out on a busy machine, and a retry that overlaps it gets a 500. Registering the same
+        // schema again returns the same ID.
+        let post = async || http::post(self.port, &path, &body).await.filter(|it| it.0 != 500);
+        let (code, answer) = wait_until("a registration", post).await;
         assert_eq!(code, 200, "{answer}");
         let answer: Value = serde_json::from_str(&answer).unwrap();
         answer["id"].as_u64().unwrap().try_into().unwrap()
