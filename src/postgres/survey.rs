@@ -63,6 +63,8 @@ struct SurveyJob {
     goal: Goal,
     /// An SQL condition for the rows.
     unsent: String,
+    /// A status column selects them.
+    is_by_mark: bool,
     outcome: Mutex<Outcome>,
 }
 
@@ -96,6 +98,7 @@ impl Surveys {
         for (table, goal) in wanted {
             let fresh = SurveyJob {
                 unsent: state.unsent(&table),
+                is_by_mark: state.mark(&table).is_some(),
                 table,
                 goal,
                 outcome: Mutex::new(Outcome::Running),

@@ -46,7 +46,10 @@ impl Poller {
         if may_poll && self.round.is_some() {
             return Ok(true);
         }
-        let is_stuck = |oid: u32| state.pin_of(oid).is_some_and(|pin| pin.error.is_some());
+        // A new slot would restart a backfill that has begun.
+        let has_cursor = |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|it| it.oid == oid);
+        let is_stuck =
+            |oid: u32| !has_cursor(oid) && state.pin_of(oid).is_some_and(|pin| pin.error.is_some());
         let has_caught_up = self.has_polled && self.pinned().all(|table| is_stuck(table.oid));
         if self.new_slot.since.is_none() && (has_caught_up || !may_poll) {
             self.new_slot.since = Some(Instant::now());

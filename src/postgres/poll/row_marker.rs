@@ -114,9 +114,10 @@ impl RowMarker {
         relays::mark_conflict(relays, slot, table, table.filter.as_ref(), &mark)
             .map_or(Ok(()), Err)?;
         let is_due = format!(
-            "{} AND {} AND concat({}) NOT IN ({})",
+            "{} AND {} AND NOT {} AND concat({}) NOT IN ({})",
             state.published(table),
             state.events(table),
+            state.reset_rows(table).as_deref().unwrap_or("false"),
             escape_identifier(&table.id),
             parked_ids(table, slot)
         );

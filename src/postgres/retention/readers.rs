@@ -10,7 +10,7 @@ use crate::postgres::replication::quote::literal;
 use crate::postgres::shards;
 use crate::postgres::store::state::{Source, State};
 use crate::postgres::store::{Stored, no_relay};
-use crate::postgres::table::{Catalog, PgSnapshot, Table};
+use crate::postgres::table::{Catalog, OtherStatus, PgSnapshot, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
@@ -37,6 +37,8 @@ pub(super) struct TableReader {
     is_pinned: bool,
     /// An SQL condition for the rows that it no longer needs.
     pub(super) published: String,
+    /// See [`State::reset_rows`].
+    reset: Option<String>,
     /// An SQL literal for a snapshot that sees no row written since.
     pub(super) snapshot: String,
 }
@@ -115,6 +117,7 @@ impl TableReader {
                 } else {
                     "false".to_owned()
                 },
+                reset: state.reset_rows(table),
                 snapshot: literal(
                     &state.checkpoint.progress.max(&state.progress(table.oid)).snapshot.to_string(),
                 ),
@@ -134,6 +137,11 @@ impl TableReader {
             });
         }
         Ok(readers)
+    }
+
+    /// The rows whose status leaves it open whether they were delivered.
+    pub(super) fn other_status(readers: &[Self], table: &Table) -> Option<OtherStatus> {
+        Some(OtherStatus::of(table)?.with_reset(readers.iter().filter_map(|it| it.reset.clone())))
     }
 
     pub(super) fn holds_back(&self, rows: u64) -> HeldBack {

@@ -13,7 +13,6 @@ use crate::postgres::client::{CANCELED, LOCKED, SqlSession};
 use crate::postgres::replication::quote::{dollar_quote, literal};
 use crate::postgres::replication::rows::TRIGGER_PATH;
 use crate::postgres::store::parked::needed_rows;
-use crate::postgres::table::OtherStatus;
 use crate::primitives::failure::Failure;
 
 const DELETING: &str = "deleting expired rows";
@@ -105,7 +104,7 @@ impl Sweep {
             format!("concat({}) IN ({})", escape_identifier(&rows.id), needed_rows(rows));
         let unpublished = published.iter().map(|it| format!("NOT {it}"));
         let has_other_status =
-            OtherStatus::of(rows).map_or("false".to_owned(), |it| it.condition());
+            TableReader::other_status(readers, rows).map_or("false".to_owned(), |it| it.condition());
         let lock = literal(&format!("pgoutbox clean {name}"));
         Self {
             old: format!(

@@ -15,7 +15,7 @@ use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::block_count;
 use crate::postgres::store::parked::needed_rows;
 use crate::postgres::store::relays;
-use crate::postgres::table::{Incarnation, OtherStatus};
+use crate::postgres::table::Incarnation;
 use crate::primitives::failure::Failure;
 
 /// The SQLSTATE of a DROP that other objects depend on.
@@ -217,9 +217,9 @@ impl Cleaning {
             fix: "`pgoutbox parked list`".to_owned(),
             reason: HoldReason::Parked,
         }));
-        let other = OtherStatus::of(&self.table.table).filter(|_| *with_other_status > 0);
+        let other = TableReader::other_status(&self.readers, &self.table.table).filter(|_| *with_other_status > 0);
         self.report.held_back.extend(other.map(|other| HeldBack {
-            by: "a status that is neither `unsent` nor `sent`".to_owned(),
+            by: "a status that is or was neither `unsent` nor `sent`".to_owned(),
             rows: *with_other_status,
             fix: other.fix(self.source.mode),
             reason: HoldReason::OtherStatus,

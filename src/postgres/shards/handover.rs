@@ -212,7 +212,10 @@ impl<'a> Handover<'a> {
             let (progress, mark) = (common(&|it| it.progress(oid)), polls_by_mark(oid));
             // An old shard without the mark yet would leave published rows unmarked, which only repeats them.
             shared = if mark.is_some() { shared } else { shared.min(&progress) };
-            state.edit(oid, |entry| (entry.progress, entry.mark) = (progress, mark));
+            let leftovers = old().find_map(|it| it.entry(oid)?.leftovers.clone());
+            state.edit(oid, |entry| {
+                (entry.progress, entry.mark, entry.leftovers) = (progress, mark, leftovers);
+            });
         }
         state.checkpoint.progress = Progress { baseline: None, ..shared };
         state.checkpoint.at = old().filter_map(|it| it.checkpoint.at.clone()).min();

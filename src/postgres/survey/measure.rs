@@ -4,7 +4,7 @@ use super::{Outcome, SurveyJob};
 use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::store::state::Target;
 use crate::postgres::table::page::{KEPT_VALUE, LONG_READ, PageLimits, PageQuery, select};
-use crate::postgres::table::{Incarnation, Progress, digest};
+use crate::postgres::table::{Incarnation, Leftovers, Progress, digest};
 use crate::primitives::failure::Failure;
 
 const INVENTORY: PageLimits = PageLimits { rows: 5000, bytes: 8 << 20, event: KEPT_VALUE };
@@ -18,17 +18,19 @@ impl SurveyJob {
     ) -> Result<Target, Failure> {
         let (table, order) =
             (&self.table, self.table.order_sql().unwrap_or("NULL::bigint".to_owned()));
+        let leftovers = if self.is_by_mark { Leftovers::measure(table) } else { "NULL".to_owned() };
         let sql = format!(
-            "{LONG_READ}SELECT json_build_array({}, {}, {}, min({order})::bigint, max({order})::bigint, count(*) > count({order}))
+            "{LONG_READ}SELECT json_build_array({}, {}, {}, {leftovers}, min({order})::bigint, max({order})::bigint, count(*) > count({order}))
              FROM {} WHERE {}",
             incarnation.condition(), table.is_same(), Progress::NOW, table.name.sql(), self.unsent
         );
         let doing = format!("finding the rows to backfill in `{}`", table.name);
         let rows = session.texts(&doing, &sql).await?;
-        let (is_here, is_same, progress, first, last, has_unordered): (
+        let (is_here, is_same, progress, leftovers, first, last, has_unordered): (
             bool,
             bool,
             Progress,
+            Option<Leftovers>,
             Option<i64>,
             Option<i64>,
             bool,
@@ -38,8 +40,8 @@ impl SurveyJob {
         if !is_same {
             return Err(Failure::transient(format!("{doing}: the table was renamed")));
         }
-        let range = first.zip(last);
-        Ok(Target { writers_before: progress.snapshot.xmax, progress, range, has_unordered })
+        let (range, writers_before) = (first.zip(last), progress.snapshot.xmax);
+        Ok(Target { progress, range, has_unordered, writers_before, leftovers })
     }
 
     pub(super) async fn inventory(

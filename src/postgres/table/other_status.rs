@@ -22,6 +22,8 @@ pub struct OtherStatus {
     column: String,
     unsent: String,
     sent: String,
+    /// Conditions for rows that had such a status, and were set to `unsent` when that no longer sent them.
+    reset: Vec<String>,
 }
 
 impl OtherStatus {
@@ -29,13 +31,20 @@ impl OtherStatus {
     pub fn of(table: &Table) -> Option<Self> {
         let Mark { column, values } = Mark::of(table).ok()??;
         let [unsent, sent] = values?.map(|value| literal(&value));
-        Some(Self { table: table.name.sql(), column: escape_identifier(&column), unsent, sent })
+        let (table, column) = (table.name.sql(), escape_identifier(&column));
+        Some(Self { table, column, unsent, sent, reset: Vec::new() })
+    }
+
+    /// Includes the rows that meet one of these conditions, which come from [`super::Leftovers::reset_rows`].
+    pub fn with_reset(self, reset: impl IntoIterator<Item = String>) -> Self {
+        Self { reset: reset.into_iter().collect(), ..self }
     }
 
     /// An SQL condition for the rows. Never NULL.
     pub fn condition(&self) -> String {
-        let Self { column, unsent, sent, .. } = self;
-        format!("({column} IN ({unsent}, {sent})) IS NOT TRUE")
+        let Self { column, unsent, sent, reset, .. } = self;
+        let other = format!("({column} IN ({unsent}, {sent})) IS NOT TRUE");
+        reset.iter().fold(other, |all, reset| format!("({all} OR {reset})"))
     }
 
     /// `20 rows whose status is 'RETRY' or NULL`. `None` if there are none, or if the table cannot be scanned within 3 s.

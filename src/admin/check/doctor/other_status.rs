@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::store::Stored;
 use crate::postgres::table::{Catalog, OtherStatus};
 use crate::primitives::failure::Failure;
 
@@ -17,9 +18,12 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         return Ok(Vec::new());
     }
     let (catalog, began) = (Catalog::read(session, source, Vec::new()).await?, Instant::now());
+    // Another check reports an unreadable state.
+    let relays = Stored::all(session).await.unwrap_or_default();
     let mut findings = Vec::new();
     for table in catalog.tables.values().take_while(|_| began.elapsed() < BUDGET) {
         let Some(other) = OtherStatus::of(table).filter(|_| table.may_select()) else { continue };
+        let other = other.with_reset(relays.iter().filter_map(|it| it.current()?.reset_rows(table)));
         if let Some(rows) = other.describe(session).await? {
             let message = format!("has {rows}; they may be undelivered, so retention keeps them");
             let subject = format!("table `{}`", table.name);

@@ -59,10 +59,15 @@ impl State {
 
     /// Stores the extent of a backfill. An empty one is complete.
     pub fn set_target(&mut self, oid: u32, target: &Target) {
+        let mut target = target.clone();
+        let leftovers = target.leftovers.take();
+        if self.entry(oid).is_some_and(|entry| entry.mark.is_some()) {
+            self.edit(oid, |entry| entry.leftovers = leftovers);
+        }
         match target.is_empty() {
             true => self.backfilled(oid, &target.progress),
             false => {
-                self.edit_pin(oid, |pin| (pin.target, pin.error) = (Some(target.clone()), None));
+                self.edit_pin(oid, |pin| (pin.target, pin.error) = (Some(target), None));
             }
         }
     }

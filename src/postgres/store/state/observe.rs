@@ -4,7 +4,7 @@ use super::{Checkpoint, Entry, Inherited, Membership, Pin, Repair, Source, State
 use crate::config::{SourceConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::table::{Catalog, Progress, Table};
+use crate::postgres::table::{Catalog, Leftovers, Progress, Table};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
@@ -46,7 +46,7 @@ impl State {
 
     /// Hands a table that has become a partition or child over to its root, whose backfill then omits the published rows.
     fn merge(&mut self, member: &Table, root: &Table) {
-        let Some(Entry { pin, key, .. }) = self.entry(member.oid).cloned() else { return };
+        let Some(Entry { pin, key, leftovers, .. }) = self.entry(member.oid).cloned() else { return };
         let has_same_rows = key.as_ref().map(|it| (&it.column, &it.function))
             == root.valid_shard_key().map(|it| (&it.column, &it.function));
         // Another configuration of this relay may still read it under its own name.
@@ -65,6 +65,7 @@ impl State {
             pin.selections.extend(selections);
             pin.inherited.extend(inherited);
         });
+        self.edit(root.oid, |entry| entry.leftovers = entry.leftovers.take().or(leftovers));
         self.forget(member.oid);
     }
 
@@ -147,7 +148,8 @@ impl State {
             let entry =
                 known.cloned().unwrap_or_else(|| Entry::new(table, Progress::default(), None));
             let key = entry.key.as_ref().map(|key| key.in_copy(table));
-            (table.oid, Entry { progress: Progress::default(), pin, key, ..entry })
+            let leftovers = entry.leftovers.as_ref().map(Leftovers::in_copy);
+            (table.oid, Entry { progress: Progress::default(), pin, key, leftovers, ..entry })
         };
         let mut copy = Self {
             checkpoint: Checkpoint { source: Source::Tables, ..Checkpoint::default() },

@@ -28,6 +28,12 @@ impl State {
         format!("({} AND {is_published})", table.is_same())
     }
 
+    /// Rows that count as published, but were set to `unsent` after a backfill had left them out.
+    pub fn reset_rows(&self, table: &Table) -> Option<String> {
+        let entry = self.entry(table.oid).filter(|entry| entry.mark.is_none())?;
+        entry.leftovers.as_ref()?.reset_rows(table)
+    }
+
     /// Events that no operator has excluded.
     pub fn selected(&self, table: &Table) -> String {
         let term = |Selection { condition, scope }: &Selection| match scope {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Shard, SourceConfig};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Mark, Progress, ShardKey, Table};
+use crate::postgres::table::{Leftovers, Mark, Progress, ShardKey, Table};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Registry {
@@ -65,6 +65,9 @@ pub struct Entry {
     /// The status column that defines what is published, in place of `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<Mark>,
+    /// What the last backfill by `mark` has left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leftovers: Option<Leftovers>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -121,6 +124,9 @@ pub struct Target {
     pub has_unordered: bool,
     /// The writers of all rows within `range` precede this transaction.
     pub writers_before: u64,
+    /// Moves to the entry when the target is stored.
+    #[serde(skip)]
+    pub leftovers: Option<Leftovers>,
 }
 
 impl Registry {
@@ -162,6 +168,7 @@ impl Entry {
             filter,
             key: table.valid_shard_key().cloned(),
             mark: None,
+            leftovers: None,
         }
     }
 }

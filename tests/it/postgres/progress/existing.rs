@@ -2,13 +2,15 @@
 
 use serde_json::json;
 
-use super::scene::{Scene, Verdict, delivers, event, message};
+use super::scene::{Scene, Verdict, delivers, equal, event, message, numbers};
+use crate::support::{Relay, wait_until};
 
 scenarios!(
     rows_without_xid_or_order_come_first,
     a_corrected_condition_applies_to_existing_rows_only,
     a_table_without_unsent_rows_sends_no_history,
     messages_written_before_the_first_run_are_kept,
+    a_lock_does_not_restart_the_backfill,
 );
 
 async fn rows_without_xid_or_order_come_first(mut scene: Scene) -> Verdict {
@@ -71,4 +73,28 @@ async fn messages_written_before_the_first_run_are_kept(mut scene: Scene) -> Ver
     let mut relay = scene.start().await;
     relay.wait_printed(2).await;
     delivers(&relay, &[1]).await
+}
+
+async fn a_lock_does_not_restart_the_backfill(mut scene: Scene) -> Verdict {
+    let expected: Vec<_> = (1..=60).collect();
+    scene.run(&expected.iter().map(|n| event("outbox", *n)).collect::<Vec<_>>().join(";")).await;
+    scene.run("CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL)").await;
+    scene.set("tables", json!(["public.outbox*"]));
+    scene.admin(&["init", "--existing", "send"]);
+    let mut relay = Relay::start(&scene.throttled());
+    relay.wait_printed(10).await;
+    let lock = scene.begin("LOCK outbox").await;
+    scene.wait_for_state("jsonb_path_exists(registry, '$.tables.*.pin.error[0]')").await;
+    // Each takes a polling round, after which the relay considers creating its slot.
+    for n in 101..=103 {
+        scene.run(&event("outbox_2", n)).await;
+        wait_for_event(&relay, n).await;
+    }
+    lock.run("COMMIT").await;
+    wait_for_event(&relay, 60).await;
+    equal(&numbers(&relay).into_iter().filter(|n| *n <= 60).collect::<Vec<_>>(), &expected)
+}
+
+async fn wait_for_event(relay: &Relay, n: u32) {
+    wait_until(&format!("event {n}"), async || numbers(relay).contains(&n).then_some(())).await;
 }

@@ -5,7 +5,12 @@ use serde_json::json;
 use super::scene::{Scene, Verdict, delivers, equal};
 use crate::support::{Relay, typed, wait_until};
 
-scenarios!(they_are_reported_and_kept, a_terminal_offers_to_send_them);
+scenarios!(
+    they_are_reported_and_kept,
+    a_terminal_offers_to_send_them,
+    a_row_that_is_reset_after_the_backfill_is_kept,
+    one_of_many_rows_that_is_reset_is_kept,
+);
 
 async fn leave_rows(scene: &mut Scene) {
     scene.run("ALTER TABLE outbox ADD status text DEFAULT 'PENDING'").await;
@@ -28,6 +33,41 @@ async fn they_are_reported_and_kept(mut scene: Scene) -> Verdict {
     let left = async || Some(scene.clean("outbox").await).filter(|left| !left.contains(&4));
     equal(&wait_until("the backfilled row to be deleted", left).await, &[2, 3])?;
     scene.run(typed(fix).last().unwrap()).await;
+    scene.wait_cleaned("outbox").await;
+    Ok(())
+}
+
+async fn a_row_that_is_reset_after_the_backfill_is_kept(mut scene: Scene) -> Verdict {
+    leave_rows(&mut scene).await;
+    scene.run("ALTER TABLE outbox DROP xid, DROP seq; DELETE FROM outbox WHERE status IS NULL").await;
+    reset_row_is_kept(scene, 0).await
+}
+
+async fn one_of_many_rows_that_is_reset_is_kept(mut scene: Scene) -> Verdict {
+    leave_rows(&mut scene).await;
+    scene.fill(1200).await;
+    scene.run("UPDATE outbox SET status = 'FAILED', payload = '3' WHERE aggregate_id = 'filler'").await;
+    reset_row_is_kept(scene, 1201).await
+}
+
+/// Row 2 is set to `PENDING` while the relay streams. `failed` rows have the payload 3.
+async fn reset_row_is_kept(scene: Scene, failed: usize) -> Verdict {
+    scene.admin(&["init", "--existing", "send"]);
+    let relay = scene.start().await;
+    scene.wait_for("EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming')").await;
+    scene.insert(5).await;
+    scene.wait_for("NOT EXISTS (SELECT FROM outbox WHERE status = 'PENDING')").await;
+    scene.run("UPDATE outbox SET status = 'PENDING' WHERE payload = '2'").await;
+    scene.insert(6).await;
+    delivers(&relay, &[4, 5, 6]).await?;
+    let left = async || Some(scene.clean("outbox").await).filter(|left| !left.contains(&6));
+    scene.wait_for("EXISTS (SELECT FROM outbox WHERE payload = '6' AND status = 'SENT')").await;
+    let left = wait_until("the streamed row to be deleted", left).await;
+    equal(&(left.contains(&2), left.len()), &(true, failed + 1))?;
+    let check = Relay::follow(&scene.settings, "pgoutbox check");
+    equal(&check.contains("'PENDING'; they may be undelivered"), &true)?;
+    let (_, fix) = check.split_once("treat all as sent").ok_or(check.clone())?;
+    scene.run(&typed(fix)[0]).await;
     scene.wait_cleaned("outbox").await;
     Ok(())
 }
