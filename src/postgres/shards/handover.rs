@@ -212,7 +212,9 @@ impl<'a> Handover<'a> {
             let (progress, mark) = (common(&|it| it.progress(oid)), polls_by_mark(oid));
             // An old shard without the mark yet would leave published rows unmarked, which only repeats them.
             shared = if mark.is_some() { shared } else { shared.min(&progress) };
-            let leftovers = old().find_map(|it| it.entry(oid)?.leftovers.clone());
+            let mut leftovers = Vec::new();
+            let known = old().filter_map(|it| it.entry(oid)).flat_map(|it| it.leftovers.clone());
+            known.for_each(|it| it.add_to(&mut leftovers));
             state.edit(oid, |entry| {
                 (entry.progress, entry.mark, entry.leftovers) = (progress, mark, leftovers);
             });

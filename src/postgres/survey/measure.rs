@@ -18,7 +18,7 @@ impl SurveyJob {
     ) -> Result<Target, Failure> {
         let (table, order) =
             (&self.table, self.table.order_sql().unwrap_or("NULL::bigint".to_owned()));
-        let leftovers = if self.is_by_mark { Leftovers::measure(table) } else { "NULL".to_owned() };
+        let leftovers = if self.is_by_mark { Leftovers::sql(table) } else { "NULL".to_owned() };
         let sql = format!(
             "{LONG_READ}SELECT json_build_array({}, {}, {}, {leftovers}, min({order})::bigint, max({order})::bigint, count(*) > count({order}))
              FROM {} WHERE {}",

@@ -1,4 +1,4 @@
-//! The rows that a backfill by status column has not sent, because their status was neither `unsent` nor `sent`.
+//! The rows whose status was neither `unsent` nor `sent` at `init`, or when polling by that status ended.
 //!
 //! Afterwards a snapshot defines what is published, and the slot brings only inserts. If such a row is set to `unsent`, it
 //! looks like a streamed row that awaits its mark. This record tells the two apart, so that it is neither marked nor deleted.
@@ -6,8 +6,11 @@
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
+use super::page::LONG_READ;
 use super::{Mark, OtherStatus, Progress, Table};
+use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{literal, text_array};
+use crate::primitives::failure::Failure;
 
 /// More rows are described by an upper bound, if the table has a column for that.
 const LISTED: usize = 1000;
@@ -15,7 +18,7 @@ const LISTED: usize = 1000;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Leftovers {
     rows: Rows,
-    /// The backfill has sent the unsent row versions before this transaction.
+    /// Unsent row versions before this transaction were sent or skipped.
     horizon: u64,
 }
 
@@ -29,8 +32,19 @@ enum Rows {
 }
 
 impl Leftovers {
+    pub async fn read(session: &SqlSession, table: &Table) -> Result<Option<Self>, Failure> {
+        if OtherStatus::of(table).is_none() {
+            return Ok(None);
+        }
+        let doing = format!("reading the status values of `{}`", table.name);
+        let rows =
+            session.texts(&doing, &format!("{LONG_READ}SELECT {}", Self::sql(table))).await?;
+        serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or("null"))
+            .map_err(|error| Failure::definite(&doing).cause(error))
+    }
+
     /// An SQL expression for the table's leftovers as JSON; NULL if there are none.
-    pub fn measure(table: &Table) -> String {
+    pub fn sql(table: &Table) -> String {
         let Some(other) = OtherStatus::of(table) else { return "NULL".to_owned() };
         let rows = format!("FROM {} WHERE {}", table.name.sql(), other.condition());
         let bound = table.order_sql().map(|order| ("max_order", order));
@@ -65,6 +79,13 @@ impl Leftovers {
         };
         let is_updated = Progress { horizon: self.horizon, ..Progress::default() }.is_recent();
         Some(format!("(({} AND {rows} AND {is_updated}) IS TRUE)", mark.is_unsent()))
+    }
+
+    /// Adds it to `all`, unless an earlier record has the same rows.
+    pub fn add_to(self, all: &mut Vec<Self>) {
+        if all.iter().all(|known| known.rows != self.rows) {
+            all.push(self);
+        }
     }
 
     /// The same in a logical copy of the database, which has other transaction IDs.

@@ -23,7 +23,8 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     let mut findings = Vec::new();
     for table in catalog.tables.values().take_while(|_| began.elapsed() < BUDGET) {
         let Some(other) = OtherStatus::of(table).filter(|_| table.may_select()) else { continue };
-        let other = other.with_reset(relays.iter().filter_map(|it| it.current()?.reset_rows(table)));
+        let other =
+            other.with_reset(relays.iter().filter_map(|it| it.current()?.reset_rows(table)));
         if let Some(rows) = other.describe(session).await? {
             let message = format!("has {rows}; they may be undelivered, so retention keeps them");
             let subject = format!("table `{}`", table.name);

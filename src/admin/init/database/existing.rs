@@ -8,7 +8,7 @@ use crate::config::SourceMode;
 use crate::postgres::client::functions;
 use crate::postgres::setup::live;
 use crate::postgres::store::state::{Entry, Pin, Repair, Selection, State};
-use crate::postgres::table::{Baseline, Catalog, Mark, OtherStatus, Progress, Table};
+use crate::postgres::table::{Baseline, Catalog, Leftovers, Mark, OtherStatus, Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -27,6 +27,7 @@ pub(super) struct Existing {
     tables: Vec<(Arc<Table>, Option<String>)>,
     /// Of the skipped rows, by table.
     baselines: HashMap<u32, Baseline>,
+    leftovers: HashMap<u32, Leftovers>,
 }
 
 impl Existing {
@@ -65,7 +66,8 @@ impl Existing {
                     Entry::new(table, Progress::default(), Some(pin))
                 }
             };
-            state.registry_mut().tables.entry(table.oid).or_insert(entry);
+            let leftovers = Vec::from_iter(self.leftovers.get(&table.oid).cloned());
+            state.registry_mut().tables.entry(table.oid).or_insert(Entry { leftovers, ..entry });
         }
     }
 }
@@ -109,6 +111,8 @@ impl Init<'_> {
             let condition =
                 self.options.existing_where.clone().or(unsent).unwrap_or_else(|| "true".to_owned());
             let rows = if table.may_select() {
+                let leftovers = Leftovers::read(session, &table).await?;
+                existing.leftovers.extend(leftovers.map(|it| (table.oid, it)));
                 live::count_rows(session, &table, &condition).await?
             } else {
                 None

@@ -60,9 +60,8 @@ impl State {
     /// Stores the extent of a backfill. An empty one is complete.
     pub fn set_target(&mut self, oid: u32, target: &Target) {
         let mut target = target.clone();
-        let leftovers = target.leftovers.take();
-        if self.entry(oid).is_some_and(|entry| entry.mark.is_some()) {
-            self.edit(oid, |entry| entry.leftovers = leftovers);
+        if let Some(leftovers) = target.leftovers.take() {
+            self.edit(oid, |entry| leftovers.add_to(&mut entry.leftovers));
         }
         match target.is_empty() {
             true => self.backfilled(oid, &target.progress),

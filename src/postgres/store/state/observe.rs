@@ -46,7 +46,9 @@ impl State {
 
     /// Hands a table that has become a partition or child over to its root, whose backfill then omits the published rows.
     fn merge(&mut self, member: &Table, root: &Table) {
-        let Some(Entry { pin, key, leftovers, .. }) = self.entry(member.oid).cloned() else { return };
+        let Some(Entry { pin, key, leftovers, .. }) = self.entry(member.oid).cloned() else {
+            return;
+        };
         let has_same_rows = key.as_ref().map(|it| (&it.column, &it.function))
             == root.valid_shard_key().map(|it| (&it.column, &it.function));
         // Another configuration of this relay may still read it under its own name.
@@ -65,7 +67,7 @@ impl State {
             pin.selections.extend(selections);
             pin.inherited.extend(inherited);
         });
-        self.edit(root.oid, |entry| entry.leftovers = entry.leftovers.take().or(leftovers));
+        self.edit(root.oid, |entry| entry.leftovers.extend(leftovers));
         self.forget(member.oid);
     }
 
@@ -148,7 +150,7 @@ impl State {
             let entry =
                 known.cloned().unwrap_or_else(|| Entry::new(table, Progress::default(), None));
             let key = entry.key.as_ref().map(|key| key.in_copy(table));
-            let leftovers = entry.leftovers.as_ref().map(Leftovers::in_copy);
+            let leftovers = entry.leftovers.iter().map(Leftovers::in_copy).collect();
             (table.oid, Entry { progress: Progress::default(), pin, key, leftovers, ..entry })
         };
         let mut copy = Self {

@@ -28,10 +28,11 @@ impl State {
         format!("({} AND {is_published})", table.is_same())
     }
 
-    /// Rows that count as published, but were set to `unsent` after a backfill had left them out.
+    /// Rows that count as published, but were set to `unsent` after another status had kept them from being sent.
     pub fn reset_rows(&self, table: &Table) -> Option<String> {
         let entry = self.entry(table.oid).filter(|entry| entry.mark.is_none())?;
-        entry.leftovers.as_ref()?.reset_rows(table)
+        let each = entry.leftovers.iter().filter_map(|it| it.reset_rows(table));
+        each.reduce(|all, next| format!("({all} OR {next})"))
     }
 
     /// Events that no operator has excluded.

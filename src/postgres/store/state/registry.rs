@@ -65,9 +65,8 @@ pub struct Entry {
     /// The status column that defines what is published, in place of `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<Mark>,
-    /// What the last backfill by `mark` has left.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub leftovers: Option<Leftovers>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leftovers: Vec<Leftovers>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -168,7 +167,7 @@ impl Entry {
             filter,
             key: table.valid_shard_key().cloned(),
             mark: None,
-            leftovers: None,
+            leftovers: Vec::new(),
         }
     }
 }

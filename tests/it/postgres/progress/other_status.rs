@@ -10,6 +10,7 @@ scenarios!(
     a_terminal_offers_to_send_them,
     a_row_that_is_reset_after_the_backfill_is_kept,
     one_of_many_rows_that_is_reset_is_kept,
+    a_row_that_is_reset_after_polling_is_kept,
 );
 
 async fn leave_rows(scene: &mut Scene) {
@@ -39,20 +40,34 @@ async fn they_are_reported_and_kept(mut scene: Scene) -> Verdict {
 
 async fn a_row_that_is_reset_after_the_backfill_is_kept(mut scene: Scene) -> Verdict {
     leave_rows(&mut scene).await;
-    scene.run("ALTER TABLE outbox DROP xid, DROP seq; DELETE FROM outbox WHERE status IS NULL").await;
+    scene
+        .run("ALTER TABLE outbox DROP xid, DROP seq; DELETE FROM outbox WHERE status IS NULL")
+        .await;
+    scene.admin(&["init", "--existing", "send"]);
     reset_row_is_kept(scene, 0).await
 }
 
 async fn one_of_many_rows_that_is_reset_is_kept(mut scene: Scene) -> Verdict {
     leave_rows(&mut scene).await;
     scene.fill(1200).await;
-    scene.run("UPDATE outbox SET status = 'FAILED', payload = '3' WHERE aggregate_id = 'filler'").await;
+    scene
+        .run("UPDATE outbox SET status = 'FAILED', payload = '3' WHERE aggregate_id = 'filler'")
+        .await;
+    scene.admin(&["init", "--existing", "send"]);
     reset_row_is_kept(scene, 1201).await
+}
+
+async fn a_row_that_is_reset_after_polling_is_kept(mut scene: Scene) -> Verdict {
+    leave_rows(&mut scene).await;
+    scene.set("mode", "table");
+    scene.admin(&["init"]);
+    scene.set("mode", "wal");
+    scene.admin(&["init"]);
+    reset_row_is_kept(scene, 1).await
 }
 
 /// Row 2 is set to `PENDING` while the relay streams. `failed` rows have the payload 3.
 async fn reset_row_is_kept(scene: Scene, failed: usize) -> Verdict {
-    scene.admin(&["init", "--existing", "send"]);
     let relay = scene.start().await;
     scene.wait_for("EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming')").await;
     scene.insert(5).await;
