@@ -18,6 +18,7 @@ pub mod tls;
 mod error;
 mod login;
 mod deadline;
+mod bind;
 mod session;
 mod parameters;
 mod ddl;

@@ -10,19 +10,19 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use futures_util::TryStreamExt as _;
 use futures_util::future::join3;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::types::ToSql;
 use tokio_postgres::{
     Client, Error, Row, SimpleQueryMessage, SimpleQueryRow, Statement, ToStatement,
 };
 use tracing::debug;
 
+use super::bind::typed;
 use super::connect::probe;
 use super::deadline::{Deadline, UNLIMITED};
 use super::error::{failure, is_lasting};
@@ -325,55 +325,4 @@ impl SqlSession {
 fn close(closed: &watch::Sender<Option<Failure>>, why: Failure) {
     debug!(%why, "session ended");
     closed.send_if_modified(|known| known.is_none() && known.replace(why).is_none());
-}
-
-/// The types of parameters in our SQL, the usual ones first.
-const TYPES: [Type; 7] =
-    [Type::TEXT, Type::INT8, Type::INT4, Type::BOOL, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::OID];
-
-/// Each parameter with the first type that it can be written as.
-fn typed<'a>(parameters: &[&'a (dyn ToSql + Sync)]) -> Vec<(&'a (dyn ToSql + Sync), Type)> {
-    let fits = |parameter: &dyn ToSql, kind: &Type| {
-        parameter.to_sql_checked(kind, &mut BytesMut::new()).is_ok()
-    };
-    let type_of = |parameter: &(dyn ToSql + Sync)| {
-        TYPES.into_iter().find(|kind| fits(parameter, kind)).unwrap_or(Type::UNKNOWN)
-    };
-    parameters.iter().map(|parameter| (*parameter, type_of(*parameter))).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_parameter_has_the_type_that_our_sql_expects() {
-        let (text, none): (String, Option<&str>) = ("a".to_owned(), None);
-        let texts: &[&str] = &["a"];
-        let parameters: [&(dyn ToSql + Sync); 9] = [
-            &text,
-            &none,
-            &texts,
-            &7_i64,
-            &7_i32,
-            &7_u32,
-            &true,
-            &vec![7_i64],
-            &vec![text.clone()],
-        ];
-        let types: Vec<_> = typed(&parameters).into_iter().map(|(_, kind)| kind).collect();
-        let (text, texts, int8) = (Type::TEXT, Type::TEXT_ARRAY, Type::INT8);
-        let expected = [
-            text.clone(),
-            text,
-            texts.clone(),
-            int8,
-            Type::INT4,
-            Type::OID,
-            Type::BOOL,
-            Type::INT8_ARRAY,
-            texts,
-        ];
-        assert_eq!(types, expected);
-    }
 }

@@ -1,33 +1,31 @@
 //! One sink as the relay sees it: the events on their way to it, and what it reports.
 
+mod reports;
+
 use std::collections::HashSet;
 use std::time::Duration;
 
-use rand::rngs::SmallRng;
 use tokio::time::Instant;
-use tracing::{Level, enabled, info, trace, warn};
+use tracing::warn;
 
+pub use self::reports::Outcomes;
 use super::acceptance::Acceptance;
 use super::batching::{Batching, Load};
 use super::blocked::Blocked;
 use super::rate::Rate;
-use super::returned;
 use crate::outbox::Place;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
-use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::doubts::Doubts;
-use crate::relay::core::interface::Now;
-use crate::relay::core::order::{Delivery, Order};
-use crate::relay::core::queues::{Tried, is_unavailability};
+use crate::relay::core::order::Order;
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::report::board::Board;
 use crate::relay::report::journal::Traffic;
 use crate::relay::report::state::{HoldsBack, SinkStatus, State};
-use crate::routing::{Destination, RoutedEvent, Router, SinkIndex};
-use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, Sink};
+use crate::routing::{Destination, RoutedEvent, SinkIndex};
+use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Pace, Report, Sink};
 
 /// A queue that stays full may refuse a thousand aggregates at once.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
@@ -64,28 +62,6 @@ pub struct Outgoing {
     /// Lines about events that were refused and are sent again.
     refusals: LogLimit,
     board: Board,
-}
-
-/// What the reports of a sink mean for the rest of the relay.
-#[derive(Debug, Default)]
-pub struct Outcomes {
-    /// Numbers of events that need nothing more.
-    pub settled: Vec<u64>,
-    /// The page of each event that was sent again.
-    pub again: Vec<u32>,
-    /// Events that had waited before, and have been delivered now; whether the position waited for them.
-    pub delivered: Vec<(Tried, Place, bool)>,
-    /// Destinations that have taken something, if anybody wants to know.
-    pub took: Vec<(SinkIndex, Destination)>,
-    pub counts_refusals: bool,
-    /// How many events were dropped under `unroutable: drop`.
-    pub unroutable: u64,
-    /// Events that the broker does not take, each with how often it was tried.
-    pub refused: Vec<(Unsettled, Failure, u32)>,
-    /// Later events of a refused one may be back.
-    pub has_returns: bool,
-    /// Destinations that are free again; an empty name is the whole sink.
-    pub freed: Vec<(SinkIndex, String)>,
 }
 
 impl Outgoing {
@@ -177,7 +153,7 @@ impl Outgoing {
         }
     }
 
-    /// Removes events for good. The outcome of one that is in flight will be ignored.
+    /// Removes events permanently. The outcome of one that is in flight will be ignored.
     pub fn cancel(
         &mut self,
         is_cancelled: impl FnMut(&Unsettled) -> bool,
@@ -298,190 +274,6 @@ impl Outgoing {
             self.sink.seal();
             batching.into_iter().for_each(|it| it.handed_over(events, lanes, last, now));
         }
-    }
-
-    /// Acts on what the sink has reported, and adds to `outcomes` what is for others to do.
-    pub fn take_reports(
-        &mut self,
-        router: &Router,
-        outcomes: &mut Outcomes,
-        now: Now,
-        jitter: &mut SmallRng,
-    ) {
-        let mut reports = std::mem::take(&mut self.reports);
-        self.mailbox.take(&mut reports);
-        for report in reports.drain(..) {
-            match report {
-                Report::Outcome(id, Outcome::Acknowledged) => self.acknowledged(id, outcomes, now),
-                Report::Outcome(id, Outcome::Rejected(failure)) => {
-                    self.metrics.failed(failure.peer_code().unwrap_or("rejected"));
-                    self.refused(id, failure, outcomes, now);
-                }
-                Report::Outcome(id, Outcome::Returned(failure))
-                    if returned::is_unroutable(&failure) && self.drops_unroutable(id, router) =>
-                {
-                    outcomes.unroutable += u64::from(self.settle(id, outcomes, now).is_some());
-                }
-                Report::Outcome(id, Outcome::Returned(failure)) => {
-                    self.metrics.failed(failure.peer_code().unwrap_or("returned"));
-                    self.returned(id, failure, outcomes, now, jitter);
-                }
-                Report::Reset(pace) => self.reset(pace, outcomes, now),
-                Report::Withdrawn(ids) => self.withdrawn.extend(ids),
-                Report::Room => self.is_full = false,
-                Report::Relane(lane) => self.relane(lane, now.instant),
-                Report::Blocked { destination, failure } => {
-                    if let Some(name) = destination.as_ref().filter(|_| is_unavailability(&failure))
-                    {
-                        self.acceptance.on_unavailable(name, now.instant);
-                    }
-                    self.blocked.add(destination, failure, now.instant);
-                }
-                Report::Unblocked { destination } => {
-                    self.blocked.remove(&destination);
-                    self.is_emptied &= destination.is_some();
-                    outcomes.freed.push((self.index, destination.unwrap_or_default()));
-                }
-            }
-        }
-        self.reports = reports;
-    }
-
-    fn drops_unroutable(&self, id: DeliveryId, router: &Router) -> bool {
-        self.order.get(id).is_some_and(|it| router.drops_unroutable(it.event.event.route))
-    }
-
-    /// The broker has accepted the event. `None` if it was settled before.
-    fn settle(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) -> Option<Unsettled> {
-        let settled = self.order.settle(id, true, now.instant)?.event;
-        let Unsettled { number, place, ref event, tried, again, .. } = settled;
-        self.batching.iter_mut().for_each(|it| it.acknowledged(id, now.instant));
-        self.acceptance.on_acknowledged(&event.destination, now.instant);
-        outcomes.settled.extend(number);
-        outcomes.again.extend(again);
-        outcomes.delivered.extend(tried.map(|tried| (tried, place, number.is_some())));
-        if outcomes.counts_refusals {
-            outcomes.took.push((self.index, event.destination.clone()));
-        }
-        Some(settled)
-    }
-
-    fn acknowledged(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) {
-        let Some(Unsettled { event, again, .. }) = self.settle(id, outcomes, now) else { return };
-        let (acknowledged, metrics) = (now.wall, &self.metrics);
-        let since = |micros| acknowledged.seconds_since(Timestamp::from_micros(micros));
-        let delay = since(event.transaction.commit_time_micros);
-        metrics.delivered.inc();
-        // How long it took at first says nothing now.
-        if again.is_some() {
-            return;
-        }
-        metrics.delivery_seconds.observe(delay);
-        if let Some(created) = event.event.created_at_micros() {
-            metrics.created_delivery_seconds.observe(since(created));
-        }
-        self.board.acknowledged(&event, delay);
-        if enabled!(Level::TRACE) {
-            let (id, destination) = (String::from_utf8_lossy(&event.id), event.destination.name());
-            let event_type = String::from_utf8_lossy(event.event_type().unwrap_or_default());
-            trace!(event = %id, %event_type, %destination, delay, "published");
-        }
-    }
-
-    /// The broker does not take the event, and another try at once would change nothing.
-    fn refused(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
-        if let Some(Delivery { event, returns, .. }) = self.order.settle(id, false, now.instant) {
-            self.board.failed(&event.event.destination, &failure);
-            if is_unavailability(&failure) {
-                self.acceptance.on_unavailable(&event.event.destination.name(), now.instant);
-            }
-            outcomes.refused.push((event, failure, u32::from(returns) + 1));
-        }
-    }
-
-    fn returned(
-        &mut self,
-        id: DeliveryId,
-        failure: Failure,
-        outcomes: &mut Outcomes,
-        now: Now,
-        jitter: &mut SmallRng,
-    ) {
-        let Some(Delivery { event, returns, .. }) = self.order.get(id) else { return };
-        self.board.failed(&event.event.destination, &failure);
-        if returned::may_be_written(&failure) {
-            self.doubts.add(event.place);
-        }
-        let (event, returns) = (event.event.id.clone(), returns.saturating_add(1));
-        if sabotage::IS_POSSIBLE && self.sabotage_returned(id, &failure, outcomes, now) {
-            return;
-        }
-        if returned::is_lasting(&failure, returns) {
-            return self.refused(id, failure, outcomes, now);
-        }
-        let pause = returned::pause_after(returns, jitter);
-        if returned::is_worth_a_line(returns)
-            && let Some(suppressed) = self.refusals.admit(now.instant)
-        {
-            let event = String::from_utf8_lossy(&event);
-            warn!(
-                sink = self.name, %event, attempt = returns, ?pause, %failure,
-                fix = failure.known_fix().unwrap_or(""), suppressed, "event rejected; retrying with backoff"
-            );
-        }
-        if self.order.give_back(id, now.instant + pause) {
-            self.metrics.resent.inc();
-            outcomes.has_returns = true;
-        }
-    }
-
-    /// Commits the faults that concern a delivery which came back. Whether one was committed.
-    fn sabotage_returned(
-        &mut self,
-        id: DeliveryId,
-        failure: &Failure,
-        outcomes: &mut Outcomes,
-        now: Now,
-    ) -> bool {
-        let ignored = match failure.class() {
-            Class::Transient => Fault::AcceptNack,
-            _ => Fault::IgnoreReturn,
-        };
-        if sabotage::active(ignored) {
-            self.acknowledged(id, outcomes, now);
-            return true;
-        }
-        if sabotage::active(Fault::ResendLate)
-            && let Some(delivery) = self.order.settle(id, false, now.instant)
-        {
-            self.push(delivery.event, now.instant);
-            return true;
-        }
-        false
-    }
-
-    fn reset(&mut self, pace: Pace, outcomes: &mut Outcomes, now: Now) {
-        if sabotage::active(Fault::SkipResend) {
-            self.order.out().into_iter().for_each(|id| self.acknowledged(id, outcomes, now));
-        }
-        outcomes.has_returns = true;
-        self.doubt_in_flight();
-        let again = self.order.reset(pace, now.instant);
-        self.is_full = false;
-        self.metrics.resent.inc_by(again);
-        info!(sink = self.name, again, ?pace, "retrying unacknowledged events");
-    }
-
-    /// The deliveries in flight will get no outcome.
-    fn doubt_in_flight(&mut self) {
-        let withdrawn = std::mem::take(&mut self.withdrawn);
-        let lost = self.order.out().into_iter().filter(|id| !withdrawn.contains(id));
-        lost.filter_map(|id| self.order.get(id)).for_each(|it| self.doubts.add(it.event.place));
-    }
-
-    fn relane(&mut self, lane: Lane, now: Instant) {
-        let sink = &mut self.sink;
-        self.order.relane(lane, now, |event| sink.lane(&event.event));
     }
 
     /// The relay's state if the sink as a whole takes nothing.
