@@ -64,7 +64,9 @@ pub use alerts::{
     ReceiverKind, Severity, WAL_STATUSES,
 };
 pub use amqp::AmqpUrl;
-pub use aws::{AwsIam, AwsRole};
+pub use aws::AwsIam;
+#[cfg(feature = "aws")]
+pub use aws::AwsRole;
 #[cfg(feature = "cassandra")]
 pub use buckets::{Buckets, MinuteFormat};
 pub use cassandra::CassandraConfig;

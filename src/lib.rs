@@ -2,9 +2,6 @@
 //!
 //! ARCHITECTURE.md describes the modules. Each uses only those above it in the list below.
 
-// Shared modules have parts that only the Cassandra backend or the AWS logins use.
-#![cfg_attr(not(all(feature = "aws", feature = "cassandra")), allow(dead_code, unused_imports))]
-
 mod primitives;
 mod config;
 mod net;

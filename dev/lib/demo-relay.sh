@@ -5,10 +5,10 @@ readonly RELAY=${CARGO_TARGET_DIR:-$REPOSITORY/target}/debug/pgoutbox
 readonly RELAY_START_SECONDS=20 RELAY_STOP_SECONDS=30
 BUILD_PID='' RELAY_PID=''
 
-# Servers wait for the network and for each other, this for the processor. The crates are those of the tests: they are there in a
-# fraction of a release's time, and `make test` goes on with them. Cargo shall not wait for make's own jobs.
+# Compiles while the servers start. With `internals`, `make test` can reuse the dependencies. Cargo must not wait for make's
+# job server.
 start_build() {
-    MAKEFLAGS='' MFLAGS='' CARGO_PROFILE_DEV_DEBUG=0 dev/cargo build --locked "$@" 7>&- &
+    MAKEFLAGS='' MFLAGS='' CARGO_INCREMENTAL=0 dev/cargo build --locked --no-default-features --features internals "$@" 7>&- &
     BUILD_PID=$!
 }
 

@@ -5,7 +5,7 @@ MISSING=()
 
 build_packages() {
     local package
-    for package in gcc g++ make pkg-config libssl-dev zlib1g-dev libjemalloc-dev procps iproute2 curl; do
+    for package in gcc g++ make pkg-config libssl-dev zlib1g-dev libzstd-dev libjemalloc-dev procps iproute2 curl; do
         want_package "$package"
     done
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf, BufMut};
+use bytes::Buf;
 
 pub type Pair<'a> = (&'a str, Option<&'a [u8]>);
 
@@ -18,7 +18,10 @@ pub fn parse(mut bytes: &[u8]) -> Option<Vec<Pair<'_>>> {
     bytes.is_empty().then_some(pairs)
 }
 
+#[cfg(any(test, feature = "cassandra"))]
 pub fn encode(pairs: &[Pair<'_>]) -> Vec<u8> {
+    use bytes::BufMut;
+
     let length = |length: usize| i32::try_from(length).unwrap_or(i32::MAX);
     let mut bytes = length(pairs.len()).to_be_bytes().to_vec();
     for part in pairs.iter().flat_map(|(name, value)| [Some(name.as_bytes()), *value]) {
