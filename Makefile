@@ -20,10 +20,10 @@ demo-cassandra: ## Relay events from a local Cassandra node to Kafka and verify 
 	@dev/services install build
 	@dev/demo-cassandra
 
-test: ## Test every feature on real servers (FILTER=part_of_a_name)
+test: ## Run the unit tests, the simulation, and the main features on real servers (FILTER=part_of_a_name)
 	@dev/test fast $(FILTER)
 
-test-slow: ## Run the remaining tests: long fault scenarios and second server versions (FILTER=)
+test-slow: ## Run the remaining tests: faults, Cassandra, the browser and older servers (FILTER=)
 	@dev/test slow $(FILTER)
 
 test-upgrade: ## Build each earlier release from git history and upgrade from it under load
@@ -45,9 +45,8 @@ check: ## Run shellcheck, rustfmt and clippy
 	@dev/services install build shellcheck
 	dev/check-scripts
 	cargo fmt --check
-	dev/cargo clippy --locked --all-targets -- -D warnings
-	dev/cargo clippy --locked --all-targets $(FEATURES) -- -D warnings
-	dev/cargo clippy --locked --test chaos --test cluster $(FEATURES) -- -D warnings
+	dev/cargo clippy --locked --all-targets --test chaos --test cluster $(FEATURES) -- -D warnings
+	dev/cargo clippy --locked --no-default-features -- -D warnings
 
 # Cassandra runs with its optimizing compiler, as in production.
 bench: export CASSANDRA_JIT_LEVEL := 4

@@ -25,18 +25,19 @@
     reason = "a benchmark prints, and ends where something unexpected happens"
 )]
 
+#[path = "../tests/common/mod.rs"]
+mod common;
+
 // The servers and relays of the tests.
 #[path = "../tests/it/support"]
 mod support {
     mod certificates;
     mod cluster;
     mod database;
-    mod http;
     mod kafka_connect;
     mod keyspace;
     mod management;
     mod pool;
-    mod port;
     mod private_kafka;
     mod private_postgres;
     mod private_rabbit;

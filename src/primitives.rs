@@ -7,11 +7,11 @@ pub mod host;
 pub mod terminal;
 pub mod shell;
 pub mod failure;
+pub mod sabotage;
 pub mod backoff;
 pub mod binding_key;
 pub mod log_limit;
 pub mod window;
 pub mod metrics;
-pub mod sabotage;
 #[cfg(test)]
 pub(crate) mod awkward;

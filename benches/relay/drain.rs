@@ -139,12 +139,7 @@ pub(crate) async fn relay(
             (new_slot(), "send", server)
         }
     };
-    let topics = Topics::new(&bench.kafka.brokers(), "bench");
-    topics.create("bench", 6, 1, &[]).await;
-    let settings = settings
-        .clone()
-        .with("source.postgres.slot", slot.as_str())
-        .with("routes.0.topic", topics.name("${aggregate_type}"));
+    let (settings, topics) = with_new_topic(bench, settings, &slot).await;
     let arguments = ["--url", &bench.database.admin_url(), "--existing", existing];
     let made = Relay::command(&settings, "init", &arguments);
     assert!(made.status.success(), "{made:?}");
@@ -194,4 +189,16 @@ fn url(bench: &Bench, socket: Socket) -> String {
             url.replace("127.0.0.1", &directory.replace('/', "%2F"))
         }
     }
+}
+
+/// The settings for a run from `slot` to an empty topic.
+pub(crate) async fn with_new_topic(
+    bench: &Bench,
+    settings: &Settings,
+    slot: &str,
+) -> (Settings, Topics) {
+    let topics = Topics::new(&bench.kafka.brokers(), "bench");
+    topics.create("bench", 6, 1, &[]).await;
+    let settings = settings.clone().with("source.postgres.slot", slot);
+    (settings.with("routes.0.topic", topics.name("${aggregate_type}")), topics)
 }

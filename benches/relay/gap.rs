@@ -6,7 +6,7 @@ use crate::drain::{self, Place, Socket, Target};
 use crate::load::{Bench, PAYLOAD, SNAPSHOTS, Workload, create_table_with, insert_with};
 use crate::report::{Report, median};
 use crate::run::{Runs, drop_slot, new_slot};
-use crate::support::{Relay, Settings, Topics, wait_while_moving};
+use crate::support::{Relay, Settings, wait_while_moving};
 
 const NAME: &str = "gap";
 
@@ -44,12 +44,7 @@ struct Run {
 /// Writes `gap` rows while no relay runs, and delivers them from the slot or, after its loss, from the table.
 async fn run(bench: &Bench, settings: &Settings, gap: u64, place: Place) -> Run {
     let (sql, slot) = (bench.database.sql(), new_slot());
-    let topics = Topics::new(&bench.kafka.brokers(), "bench");
-    topics.create("bench", 6, 1, &[]).await;
-    let settings = settings
-        .clone()
-        .with("source.postgres.slot", slot.as_str())
-        .with("routes.0.topic", topics.name("${aggregate_type}"));
+    let (settings, topics) = drain::with_new_topic(bench, settings, &slot).await;
     Relay::follow(&settings, "pgoutbox init --existing skip --share-publication");
     let last = sql.value("SELECT max(seq) FROM gap").await.unwrap();
     sql.run(&insert_with(NAME, gap, 1000, PAYLOAD)).await;

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use rand::Rng;
 
+use super::sabotage;
+
 /// How long pauses are: doubled after each try that failed.
 #[derive(Clone, Copy, Debug)]
 pub struct Pauses {
@@ -16,7 +18,7 @@ pub struct Pauses {
 impl Pauses {
     /// The pause after `tries` failed ones before this one.
     pub fn whole(self, tries: u32) -> Duration {
-        self.first.saturating_mul(1 << tries.min(16)).min(self.longest)
+        self.first.saturating_mul(1 << tries.min(16)).min(self.longest).min(sabotage::max_wait())
     }
 
     /// The same with jitter, since what failed together must not all come back at one moment.

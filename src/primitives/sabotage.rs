@@ -75,6 +75,7 @@ pub enum Fault {
     /// Leaves parked events under the sink and ordering key of an earlier configuration.
     SkipReroute,
     /// Completes a sweep of Cassandra buckets without sending the late rows that it finds.
+    #[cfg(feature = "cassandra")]
     SkipSweep,
 }
 
@@ -92,6 +93,20 @@ pub fn die_at(point: Fault) {
 #[cfg(not(feature = "sabotage"))]
 pub const fn active(_fault: Fault) -> bool {
     false
+}
+
+/// No limit without the feature `sabotage`.
+#[cfg(not(feature = "sabotage"))]
+pub const fn max_wait() -> std::time::Duration {
+    std::time::Duration::MAX
+}
+
+/// `PGOUTBOX_MAX_WAIT_MS`, for tests that would otherwise wait up to a minute for a backoff or a periodic check.
+#[cfg(feature = "sabotage")]
+pub fn max_wait() -> std::time::Duration {
+    static LIMIT: std::sync::LazyLock<Option<u64>> =
+        std::sync::LazyLock::new(|| std::env::var("PGOUTBOX_MAX_WAIT_MS").ok()?.parse().ok());
+    LIMIT.map_or(std::time::Duration::MAX, std::time::Duration::from_millis)
 }
 
 #[cfg(feature = "sabotage")]

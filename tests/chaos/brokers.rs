@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::common::blocking::{RUNTIME, pause, wait};
+use crate::common::proxy::Proxy;
 use crate::options::variable;
-use crate::proxy::Proxy;
-use crate::system::{pause, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -139,8 +139,8 @@ impl Drop for Destination {
 fn proxied(address: &str) -> Result<(Proxy, String)> {
     let (before, after) = address.split_once("127.0.0.1:").ok_or("brokers must be on 127.0.0.1")?;
     let (port, path) = after.split_at(after.find('/').unwrap_or(after.len()));
-    let proxy = Proxy::start(port.parse()?)?;
-    let address = format!("{before}127.0.0.1:{}{path}", proxy.port);
+    let proxy = RUNTIME.block_on(Proxy::start_for_broker(port.parse()?));
+    let address = format!("{before}127.0.0.1:{}{path}", proxy.port());
     Ok((proxy, address))
 }
 

@@ -14,7 +14,7 @@ impl Walk<'_> {
     pub fn config(&self, index: usize) -> Value {
         let Relay { polls, has_only_polled, .. } = self.relays[index];
         let pooler = self.pooler.as_ref().filter(|_| polls && has_only_polled);
-        self.config_with_port(index, pooler.map_or(self.proxy.port, |pooler| pooler.port))
+        self.config_with_port(index, pooler.map_or(self.proxy.port(), |pooler| pooler.port))
     }
 
     pub fn config_with_port(&self, index: usize, postgres_port: u16) -> Value {

@@ -4,8 +4,8 @@ use rand::Rng;
 use rustix::process::Signal;
 
 use crate::Result;
+use crate::common::proxy::Proxy;
 use crate::postgres::Session;
-use crate::proxy::Proxy;
 use crate::walk::Walk;
 
 pub const POSTGRES_LINK: usize = 2;
@@ -88,14 +88,14 @@ impl Walk<'_> {
             }
             Fault::Frozen { relay } => {
                 for instance in &mut self.relays[*relay].instances {
-                    instance.process.signal(Signal::CONT);
+                    instance.process.send(Signal::CONT);
                     instance.frozen = false;
                 }
                 self.note(format!("thaw r{relay}"));
             }
             Fault::Down { .. } => {}
             Fault::Stalled { link } => {
-                self.link(*link).stall(false);
+                self.link(*link).resume();
                 self.note(format!("resume link {link}"));
             }
             // An error means that the operator repaired or dropped the publication first.

@@ -3,10 +3,10 @@
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::common::blocking::pause;
 use crate::ledger::Kind;
 use crate::oracle::Owed;
 use crate::relay::Instance;
-use crate::system::pause;
 use crate::walk::Walk;
 
 /// Rows that are written first, so that a table has a history that could be resent.

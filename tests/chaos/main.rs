@@ -2,6 +2,9 @@
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 
+#[path = "../common/mod.rs"]
+mod common;
+
 mod actions;
 mod brokers;
 mod config;
@@ -14,10 +17,8 @@ mod options;
 mod oracle;
 mod pooler;
 mod postgres;
-mod proxy;
 mod relay;
 mod report;
-mod system;
 mod table;
 mod walk;
 mod writer;
@@ -28,11 +29,10 @@ use std::thread;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use common::Result;
 use options::Options;
 use postgres::Templates;
 use report::Totals;
-
-type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 fn main() -> Result<ExitCode> {
     let options = Options::from_env()?;

@@ -7,9 +7,9 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::common::blocking::pause;
 use crate::ledger::{Duty, Exposure, Kind, Outcome};
 use crate::relay::Instance;
-use crate::system::pause;
 use crate::walk::Walk;
 
 /// Milliseconds for a command that no fault obstructs.

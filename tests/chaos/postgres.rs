@@ -1,19 +1,18 @@
 //! A walk's private PostgreSQL server. Its replacements listen on the same port.
 
-use std::ffi::OsStr;
 use std::fs;
-use std::os::unix::fs::{MetadataExt, chown};
-use std::os::unix::process::CommandExt;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use rustix::process::{Signal, geteuid};
-use tempfile::TempDir;
+use rustix::process::Signal;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::Result;
+use crate::common::blocking::{RUNTIME, pause, wait};
+use crate::common::port::free_port;
+use crate::common::postgres::{CLEAR_COLUMN_OPTIONS, PostgresFiles};
+use crate::common::process::{Process, try_run};
 use crate::options::variable;
-use crate::system::{Process, RUNTIME, command, free_port, pause, run, wait};
 
 const SETTINGS: &str = "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''\nfsync = off
 wal_level = logical\nshared_buffers = 16MB\nfull_page_writes = off\njit = off\nmax_wal_senders = 40
@@ -65,49 +64,26 @@ impl Session {
     }
 }
 
-/// A temporary directory with a cluster in `data`. Under root, `postgres` owns it.
-pub struct Cluster {
-    dir: TempDir,
+pub(crate) struct Cluster {
+    files: PostgresFiles,
     pub version: Version,
 }
 
 impl Cluster {
-    fn empty(version: Version) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("pgoutbox-chaos.").tempdir()?;
-        if geteuid().is_root() {
-            let id = |flag| -> Result<u32> {
-                Ok(run(Command::new("id").args([flag, "postgres"]))?.trim().parse()?)
-            };
-            chown(dir.path(), Some(id("-u")?), Some(id("-g")?))?;
-        }
-        Ok(Self { dir, version })
-    }
-
     /// Creates a cluster with a new system identifier.
     pub fn initdb(version: Version) -> Result<Self> {
-        let this = Self::empty(version)?;
-        let flags = "-D data -U postgres -A trust -E UTF8 -k --no-locale --no-sync --wal-segsize=1";
-        run(this.tool("initdb")?.args(flags.split(' ')))?;
-        fs::write(this.data().join("postgresql.conf"), SETTINGS)?;
-        Ok(this)
+        let options = ["-A", "trust", "-k", "--wal-segsize=1"];
+        let files = PostgresFiles::initdb(version.programs()?, &options)?;
+        files.write("data/postgresql.conf", SETTINGS);
+        Ok(Self { files, version })
     }
+}
 
-    pub fn directory(&self) -> &Path {
-        self.dir.path()
-    }
+impl Deref for Cluster {
+    type Target = PostgresFiles;
 
-    fn data(&self) -> PathBuf {
-        self.dir.path().join("data")
-    }
-
-    pub fn as_owner(&self, program: impl AsRef<OsStr>) -> Result<Command> {
-        let (mut command, owner) = (command(program), fs::metadata(&self.dir)?);
-        command.uid(owner.uid()).gid(owner.gid()).current_dir(&self.dir);
-        Ok(command)
-    }
-
-    pub fn tool(&self, name: &str) -> Result<Command> {
-        self.as_owner(self.version.programs()?.join(name))
+    fn deref(&self) -> &PostgresFiles {
+        &self.files
     }
 }
 
@@ -120,9 +96,8 @@ impl Templates {
     }
 
     pub fn copy(&self, version: Version) -> Result<Cluster> {
-        let copy = Cluster::empty(version)?;
-        run(copy.as_owner("cp")?.arg("-a").arg(self.0[version as usize].data()).arg("data"))?;
-        Ok(copy)
+        let files = PostgresFiles::copy(version.programs()?, &self.0[version as usize].data())?;
+        Ok(Cluster { files, version })
     }
 }
 
@@ -138,7 +113,7 @@ pub struct Server {
 impl Server {
     pub fn create(cluster: Cluster, setup: String, logs: &Path) -> Result<Self> {
         let log = logs.join("postgres.log");
-        let mut this = Self { process: None, cluster, port: free_port()?, log, setup };
+        let mut this = Self { process: None, cluster, port: free_port(), log, setup };
         this.start()?.execute(&this.setup)?;
         Ok(this)
     }
@@ -165,9 +140,7 @@ impl Server {
     }
 
     pub fn start(&mut self) -> Result<Session> {
-        let mut command = self.cluster.tool("postgres")?;
-        command.args(["-D", "data", "-p", &self.port.to_string()]);
-        self.process = Some(Process::start(&mut command, &self.log)?);
+        self.process = Some(self.cluster.launch(&["-p", &self.port.to_string()], &self.log));
         let pid_file = self.cluster.data().join("postmaster.pid");
         while !fs::read_to_string(&pid_file).is_ok_and(|text| text.contains("\nready")) {
             if !self.process.as_mut().is_some_and(Process::is_running) {
@@ -181,17 +154,18 @@ impl Server {
     /// `INT` is a fast shutdown; `QUIT` exits without a checkpoint.
     pub fn stop(&mut self, signal: Signal) {
         if let Some(mut process) = self.process.take() {
-            process.signal(signal);
-            process.wait(60_000);
+            process.send(signal);
+            process.wait_for_exit(60_000);
         }
     }
 
     /// Creates a standby that receives no further WAL.
     pub fn standby(&self) -> Result<Cluster> {
-        let standby = Cluster::empty(self.cluster.version)?;
+        let version = self.cluster.version;
+        let standby = Cluster { files: PostgresFiles::empty(version.programs()?), version };
         let flags = ["-D", "data", "-c", "fast", "--no-sync", "--no-manifest", "-d", &self.url()];
-        run(standby.tool("pg_basebackup")?.args(flags))?;
-        run(standby.as_owner("touch")?.arg("data/standby.signal"))?;
+        try_run(standby.tool("pg_basebackup").args(flags))?;
+        standby.write("data/standby.signal", "");
         Ok(standby)
     }
 
@@ -202,25 +176,15 @@ impl Server {
     }
 
     pub fn restore_into(&mut self, target: Cluster) -> Result {
-        run(target.tool("pg_dump")?.args(["-Fc", "--no-sync", "-f", "dump", &self.url()]))?;
+        try_run(target.tool("pg_dump").args(["-Fc", "--no-sync", "-f", "dump", &self.url()]))?;
         self.replace(target)?.execute(&self.setup)?;
-        run(self.cluster.tool("pg_restore")?.args(["-d", &self.url(), "dump"])).map(drop)
+        try_run(self.cluster.tool("pg_restore").args(["-d", &self.url(), "dump"])).map(drop)
     }
 
     pub fn upgrade_into(&mut self, target: Cluster) -> Result {
-        // PostgreSQL 15.20 gives each column the option `pg_attver`, which 19rc1 refuses to restore. Walks set no other.
-        let reset = "UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL";
-        self.connect()?.execute(reset)?;
+        self.connect()?.execute(CLEAR_COLUMN_OPTIONS)?;
         self.stop(Signal::INT);
-        let mut upgrade = target.tool("pg_upgrade")?;
-        upgrade.arg("-b").arg(self.cluster.version.programs()?).arg("-d").arg(self.cluster.data());
-        upgrade.arg("-B").arg(target.version.programs()?).arg("-D").arg(target.data());
-        run(upgrade.args(["-U", "postgres", "--no-sync"])).map_err(|error| {
-            // Its logs are deleted with the cluster.
-            let mut grep = command("grep");
-            grep.args(["-rh", "-A3", "error:"]).arg(target.data().join("pg_upgrade_output.d"));
-            format!("{error}{}", run(&mut grep).unwrap_or_default())
-        })?;
+        target.upgrade_from(&self.cluster)?;
         self.replace(target).map(drop)
     }
 }

@@ -1,20 +1,20 @@
 //! Relays, their processes and their commands.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rand::Rng;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::Result;
+use crate::common::binary::{Binary, status};
+use crate::common::blocking::{RUNTIME, pause};
+use crate::common::port::free_ports;
+use crate::common::process::{Process, launcher};
 use crate::faults::Fault;
 use crate::ledger::{Exposure, Source};
-use crate::system::{Process, command, free_port, pause};
 use crate::walk::Walk;
 
 pub const MAX_SHARDS: u16 = 4;
@@ -88,7 +88,7 @@ pub struct Instance {
     pub shard: Shard,
     /// As configured. The instance listens on this port plus its shard index.
     port: u16,
-    file: PathBuf,
+    binary: Binary,
 }
 
 impl Instance {
@@ -96,27 +96,24 @@ impl Instance {
         if self.frozen {
             return None;
         }
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port + self.shard.index)).ok()?;
-        stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
-        stream.write_all(b"GET /status HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").ok()?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).ok()?;
-        serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
+        let answer =
+            async { timeout(Duration::from_secs(2), status(self.port + self.shard.index)).await };
+        RUNTIME.block_on(answer).ok()?
     }
 
     pub fn reload(&mut self, config: &Value) -> Result<bool> {
-        write_config(&self.file, config, self.port)?;
-        Ok(self.status().is_some() && self.process.signal(Signal::HUP))
+        configure(&self.binary, config, self.port);
+        Ok(self.status().is_some() && self.process.send(Signal::HUP))
     }
 
     pub fn log(&self) -> Result<String> {
-        Ok(fs::read_to_string(self.file.with_extension("log"))?)
+        Ok(self.process.output().1)
     }
 
     pub fn terminate(mut self) {
-        self.process.signal(Signal::TERM);
-        self.process.signal(Signal::CONT);
-        self.process.wait(2000);
+        self.process.send(Signal::TERM);
+        self.process.send(Signal::CONT);
+        self.process.wait_for_exit(2000);
     }
 }
 
@@ -126,28 +123,28 @@ pub struct Output {
     pub text: String,
 }
 
-fn write_config(file: &Path, config: &Value, port: u16) -> Result {
+fn configure(binary: &Binary, config: &Value, port: u16) {
     let mut config = config.clone();
     config["http"] = json!({"listen": format!("127.0.0.1:{port}")});
-    Ok(fs::write(file, format!("{config:#}"))?)
+    binary.configure(&format!("{config:#}"));
 }
 
 impl Walk<'_> {
     fn spawn(&mut self, relay: usize, args: &[&str], config: Value, port: u16) -> Result<Instance> {
         self.processes += 1;
         let name = format!("{:03}-r{relay}-{}", self.processes, args[0]);
-        let file = self.logs.join(format!("{name}.yaml"));
-        write_config(&file, &config, port)?;
         let old = self.options.old_binary.as_ref().filter(|_| self.runs_old_binary);
-        let mut command = command(old.unwrap_or(&self.options.binary));
-        command.args(args).arg("-c").arg(&file);
+        let program = old.unwrap_or(&self.options.binary).clone();
+        let binary = Binary { program, config: self.logs.join(format!("{name}.yaml")) };
+        configure(&binary, &config, port);
+        let mut command = binary.command_in(launcher(), args);
         if ["init", "drop", "reshard"].contains(&args[0]) {
             command.args(["--url", &self.server.url()]);
         }
         self.note([&[name.as_str()], &args[1..]].concat().join(" "));
-        let process = Process::start(&mut command, &file.with_extension("log"))?;
+        let process = Process::start(command, &binary.config.with_extension("log"));
         let shard = Shard { index: 0, of: self.relays[relay].shards };
-        Ok(Instance { process, config, frozen: false, shard, port, file })
+        Ok(Instance { process, config, frozen: false, shard, port, binary })
     }
 
     /// Runs a command, and kills it after `milliseconds`.
@@ -157,7 +154,7 @@ impl Walk<'_> {
     }
 
     pub fn start_command(&mut self, relay: usize, args: &[&str]) -> Result<Instance> {
-        let (unused, set) = (free_port()?, self.relays[relay].set());
+        let (unused, set) = (free_ports(MAX_SHARDS), self.relays[relay].set());
         let port = |&shard: &Shard| self.relays[relay].streaming(shard).map_or(unused, |it| it.0);
         let ports: Vec<_> = set.iter().map(port).collect();
         let url = |(port, index)| format!("http://127.0.0.1:{}", port + index);
@@ -176,7 +173,7 @@ impl Walk<'_> {
         name: &str,
         milliseconds: u64,
     ) -> Result<Output> {
-        let code = child.process.wait(milliseconds).and_then(|status| status.code());
+        let code = child.process.wait_for_exit(milliseconds).and_then(|status| status.code());
         let text = child.log()?;
         self.note(code.map_or("interrupted".to_owned(), |code| format!("exit {code}")));
         let result =
@@ -222,7 +219,7 @@ impl Walk<'_> {
             if missing.is_empty() {
                 continue;
             }
-            let (config, port) = (self.config(relay), free_port()?);
+            let (config, port) = (self.config(relay), free_ports(MAX_SHARDS));
             for shard in missing {
                 let index = shard.index.to_string();
                 let args: &[&str] =

@@ -6,11 +6,11 @@ use std::fs;
 use parking_lot::Mutex;
 
 use crate::Result;
+use crate::common::process::try_run;
 use crate::ledger::{Event, Outcome};
 use crate::options::{Options, variable};
 use crate::postgres::Templates;
 use crate::relay::Instance;
-use crate::system::run;
 use crate::walk::Walk;
 
 /// Counters by section and name.
@@ -105,6 +105,6 @@ fn save_evidence(walk: &Walk, report: &str) -> Result {
     save("status.json", format!("{:#}", statuses.collect::<serde_json::Value>()))?;
     let slots = walk.sql.rows("SELECT json_agg(slot) FROM pg_replication_slots slot")?;
     save("slots.json", slots.concat().concat())?;
-    let mut dump = walk.server.cluster.tool("pg_dump")?;
-    Ok(save("database.sql", run(dump.args(["--lock-wait-timeout=1000", &walk.server.url()]))?)?)
+    let mut dump = walk.server.cluster.tool("pg_dump");
+    Ok(save("database.sql", try_run(dump.args(["--lock-wait-timeout=1000", &walk.server.url()]))?)?)
 }

@@ -12,16 +12,16 @@ use tokio::time::Instant;
 use crate::Result;
 use crate::actions::Action;
 use crate::brokers::{Broker, Destination};
+use crate::common::blocking::{RUNTIME, pause};
+use crate::common::proxy::Proxy;
 use crate::database::Database;
 use crate::faults::Fault;
 use crate::ledger::Event;
 use crate::options::Options;
 use crate::pooler::Pooler;
 use crate::postgres::{Server, Session, Templates, Version};
-use crate::proxy::Proxy;
 use crate::relay::Relay;
 use crate::report::Totals;
-use crate::system::pause;
 use crate::table::{Shape, Table};
 
 const ACTIONS_PER_SETTLE_POINT: u64 = 25;
@@ -97,9 +97,9 @@ impl<'a> Walk<'a> {
             scenario.database.setup_sql(),
             &logs,
         )?;
-        let proxy = Proxy::start(server.port)?;
+        let proxy = RUNTIME.block_on(Proxy::start(server.port));
         let pooler =
-            scenario.database.pooler.then(|| Pooler::start(&server.cluster, proxy.port, &logs));
+            scenario.database.pooler.then(|| Pooler::start(&server.cluster, proxy.port(), &logs));
         Ok(Self {
             options,
             templates,

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::Result;
-use crate::system::RUNTIME;
+use crate::common::blocking::RUNTIME;
 
 /// The resolution of the measured times.
 pub const POLL: Duration = Duration::from_millis(25);

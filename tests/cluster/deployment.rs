@@ -5,12 +5,12 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::common::process::try_run;
 use crate::deliveries::Destination;
 use crate::load::{Comparison, KEYS, Load, next_number};
 use crate::patroni::Patroni;
 use crate::relay::Relay;
 use crate::report::{ensure, expect, expect_now, fail, note, until};
-use crate::system::run;
 use crate::{Result, sql};
 
 pub const NOT_SYNCHRONIZED: &str = "PgoutboxSlotNotSynchronized";
@@ -139,7 +139,7 @@ fn config(binary: &Path, cluster: &Patroni, destination: &Destination) -> Result
     for rule in rules {
         let config = json!({"alerts": {"rules": [rule]}});
         let probe = Relay::new("probe".to_owned(), binary, cluster, config)?;
-        match run(&mut probe.command(&["config", "show"])) {
+        match try_run(&mut probe.command(&["config", "show"])) {
             Ok(_) => accepted.push(rule),
             Err(error) => fail(&format!("an alert rule was rejected: {error}")),
         }

@@ -11,12 +11,14 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::Result;
+use crate::common::blocking::wait;
+use crate::common::port::free_port;
+use crate::common::process::try_run;
 use crate::deliveries::{Deliveries, Destination, POLL, Task};
 use crate::options::variable;
 use crate::phases::Brokers;
 use crate::report::{ensure, until};
 use crate::server::Server;
-use crate::system::{free_port, run, wait};
 
 const TOPIC: &str = "orders";
 
@@ -31,15 +33,15 @@ pub struct Kafka {
 
 impl Brokers for Kafka {
     fn start() -> Result<Self> {
-        let controller = format!("127.0.0.1:{}", free_port()?);
+        let controller = format!("127.0.0.1:{}", free_port());
         let (mut nodes, mut addresses) = (Vec::new(), Vec::new());
         for id in 1..=3 {
-            let node = Server::new(format!("kafka{id}"))?;
-            let address = format!("127.0.0.1:{}", free_port()?);
+            let node = Server::new(format!("kafka{id}"));
+            let address = format!("127.0.0.1:{}", free_port());
             node.write("server.properties", &properties(id, &address, &controller), 0o644)?;
             let format =
                 ["format", "--cluster-id=AbCdEfGhIjKlMnOpQrStUw", "-c", "server.properties"];
-            run(java(&node, "kafka.tools.StorageTool")?.args(format))?;
+            try_run(java(&node, "kafka.tools.StorageTool")?.args(format))?;
             nodes.push(node);
             addresses.push(address);
         }
@@ -93,7 +95,8 @@ impl Kafka {
     fn start_first(&mut self, count: usize) -> Result {
         for node in &mut self.nodes[..count] {
             let mut broker = java(node, "kafka.Kafka")?;
-            node.start(broker.arg("server.properties"))?;
+            broker.arg("server.properties");
+            node.start(broker);
         }
         self.nodes.iter().try_for_each(|node| node.wait_for_log("Kafka Server started"))
     }

@@ -2,12 +2,8 @@
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 
-#[path = "../chaos/system.rs"]
-mod system;
-
-#[expect(dead_code, reason = "shared with the integration tests")]
-#[path = "../it/support/http.rs"]
-mod http;
+#[path = "../common/mod.rs"]
+mod common;
 
 mod options;
 mod report;
@@ -25,9 +21,8 @@ mod phases;
 
 use std::process::ExitCode;
 
+use common::{Result, http};
 use options::Options;
-
-type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 fn main() -> ExitCode {
     let result = Options::from_env().and_then(|options| {

@@ -6,10 +6,12 @@ use std::path::Path;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::common::blocking::RUNTIME;
+use crate::common::port::free_port;
+use crate::common::process::{command, try_run};
 use crate::options::variable;
 use crate::report::{ensure, until};
 use crate::server::Server;
-use crate::system::{RUNTIME, command, free_port, run};
 use crate::{Result, http, sql};
 
 pub struct Patroni {
@@ -55,7 +57,7 @@ impl Patroni {
         let mut shell = self.primary().server.command("sh");
         shell.env("PATH", format!("{}:/usr/bin:/bin", variable("CLUSTER_PATRONI_BIN")?));
         shell.env("PATRONICTL_CONFIG_FILE", self.primary().server.path("patroni.yml"));
-        run(shell.arg("-c").arg(format!("echo y | {line}"))).map_err(|error| {
+        try_run(shell.arg("-c").arg(format!("echo y | {line}"))).map_err(|error| {
             // A Python traceback ends with the cause.
             let error = error.to_string();
             let lines: Vec<_> = error.lines().collect();
@@ -93,7 +95,7 @@ pub struct Member {
 
 impl Member {
     fn new(name: &str, etcd: &str, bin: &str, parameters: &Value) -> Result<Self> {
-        let (server, port, api_port) = (Server::new(name)?, free_port()?, free_port()?);
+        let (server, port, api_port) = (Server::new(name), free_port(), free_port());
         let (address, api) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{api_port}"));
         let config = json!({
             "scope": "shop",
@@ -161,13 +163,15 @@ impl Member {
     pub fn start(&mut self) -> Result {
         let patroni = Path::new(&variable("CLUSTER_PATRONI_BIN")?).join("patroni");
         let mut patroni = self.server.command(patroni);
-        self.server.start(patroni.arg("patroni.yml"))
+        patroni.arg("patroni.yml");
+        self.server.start(patroni);
+        Ok(())
     }
 
     /// An orderly shutdown, which releases the leader lock.
     pub fn stop(&mut self) -> Result {
         self.signal_patroni(Signal::TERM);
-        let status = self.server.process.as_mut().and_then(|patroni| patroni.wait(60_000));
+        let status = self.server.process.as_mut().and_then(|patroni| patroni.wait_for_exit(60_000));
         ensure(status.is_some(), "Patroni did not stop within 60 s")
     }
 
@@ -177,7 +181,7 @@ impl Member {
         let Some(postmaster) = self.postmaster() else { return };
         // A stopped postmaster starts no more children.
         kill_process(postmaster, Signal::STOP).ok();
-        let children = run(command("pgrep").arg("-P").arg(postmaster.as_raw_pid().to_string()));
+        let children = try_run(command("pgrep").arg("-P").arg(postmaster.as_raw_pid().to_string()));
         for pid in children.unwrap_or_default().lines().filter_map(pid).chain([postmaster]) {
             kill_process(pid, signal).ok();
         }
@@ -185,7 +189,7 @@ impl Member {
 
     fn signal_patroni(&mut self, signal: Signal) {
         if let Some(patroni) = &mut self.server.process {
-            patroni.signal(signal);
+            patroni.send(signal);
         }
     }
 
@@ -210,9 +214,9 @@ impl Drop for Member {
 }
 
 fn start_etcd() -> Result<(Server, String)> {
-    let (mut server, port) = (Server::new("etcd")?, free_port()?);
+    let (mut server, port) = (Server::new("etcd"), free_port());
     let client = format!("http://127.0.0.1:{port}");
-    let peer = format!("http://127.0.0.1:{}", free_port()?);
+    let peer = format!("http://127.0.0.1:{}", free_port());
     let mut etcd = server.command(variable("CLUSTER_ETCD")?);
     etcd.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
     etcd.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
@@ -220,7 +224,7 @@ fn start_etcd() -> Result<(Server, String)> {
     if cfg!(target_arch = "aarch64") {
         etcd.env("ETCD_UNSUPPORTED_ARCH", "arm64");
     }
-    server.start(&mut etcd)?;
+    server.start(etcd);
     server.wait_for_log("ready to serve client requests")?;
     Ok((server, format!("127.0.0.1:{port}")))
 }

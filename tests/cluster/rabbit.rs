@@ -10,12 +10,14 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::Result;
+use crate::common::blocking::wait;
+use crate::common::port::free_port;
+use crate::common::process::try_run;
 use crate::deliveries::{Deliveries, Destination, POLL, Task};
 use crate::options::variable;
 use crate::phases::Brokers;
 use crate::report::until;
 use crate::server::Server;
-use crate::system::{free_port, run, wait};
 
 const QUEUE: &str = "orders";
 
@@ -32,13 +34,13 @@ impl Brokers for Rabbit {
         let (epmd, epmd_port) = start_epmd(&home)?;
         let mut cluster = Self { nodes: Vec::new(), urls: Vec::new(), _epmd: epmd };
         for id in 1..=3 {
-            let (node, port) = (Server::new(format!("rabbit{id}"))?, free_port()?);
+            let (node, port) = (Server::new(format!("rabbit{id}")), free_port());
             let environment = format!(
                 "AMQP_HOME='{home}'\nERL_EPMD_PORT={epmd_port}\n\
                  RABBITMQ_NODENAME=rabbit{id}@localhost\nRABBITMQ_DIST_PORT={}\n\
                  ERL_FLAGS='+S 2 +sbwt none +sbwtdcpu none +sbwtdio none \
                  -kernel inet_dist_use_interface {{127,0,0,1}}'\n",
-                free_port()?
+                free_port()
             );
             let config = format!(
                 "listeners.tcp.1 = 127.0.0.1:{port}\nlog.console = true\n\
@@ -55,7 +57,7 @@ impl Brokers for Rabbit {
         cluster.restart(3)?;
         for node in &cluster.nodes[1..] {
             for words in ["stop_app", "join_cluster rabbit1@localhost", "start_app"] {
-                run(node.command("./run").arg("rabbitmqctl").args(words.split(' ')))?;
+                try_run(node.command("./run").arg("rabbitmqctl").args(words.split(' ')))?;
             }
         }
         wait(declare(&cluster.urls[0]))?;
@@ -84,7 +86,8 @@ impl Brokers for Rabbit {
     fn restart(&mut self, count: usize) -> Result {
         for node in &mut self.nodes[..count] {
             let mut server = node.command("./run");
-            node.start(server.arg("rabbitmq-server"))?;
+            server.arg("rabbitmq-server");
+            node.start(server);
         }
         self.nodes.iter().try_for_each(|node| node.wait_for_log("Server startup complete"))
     }
@@ -92,10 +95,11 @@ impl Brokers for Rabbit {
 
 /// Starts a private port mapper, because the one that a node would start outlives it.
 fn start_epmd(home: &str) -> Result<(Server, u16)> {
-    let (mut server, port) = (Server::new("epmd")?, free_port()?);
+    let (mut server, port) = (Server::new("epmd"), free_port());
     let script = r#"exec "$0"/erlang/erts-*/bin/epmd -address 127.0.0.1 -port "$1""#;
     let mut epmd = server.command("sh");
-    server.start(epmd.args(["-c", script, home, &port.to_string()]))?;
+    epmd.args(["-c", script, home, &port.to_string()]);
+    server.start(epmd);
     until("epmd to listen", 30, || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
     Ok((server, port))
 }

@@ -1,25 +1,23 @@
 //! One instance of the binary under test: its file, its commands and its HTTP endpoint.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::common::binary::{Binary, status};
+use crate::common::blocking::RUNTIME;
+use crate::common::port::free_port;
+use crate::common::process::{Process, command, try_run};
 use crate::patroni::Patroni;
 use crate::report::ensure;
 use crate::server::{LOGS, log_of};
-use crate::system::{Process, RUNTIME, command, free_port, run};
 use crate::{Result, http, sql};
-
-/// `free_port` reserves one port per shard.
-pub const MAX_SHARDS: u16 = 1;
 
 pub struct Relay {
     pub name: String,
-    binary: PathBuf,
-    file: PathBuf,
+    binary: Binary,
     port: u16,
     process: Option<Process>,
 }
@@ -27,12 +25,13 @@ pub struct Relay {
 impl Relay {
     /// Writes the configuration: the slot `orders` in `cluster`, and the keys of `config`.
     pub fn new(name: String, binary: &Path, cluster: &Patroni, mut config: Value) -> Result<Self> {
-        let (file, port) = (Path::new(LOGS).join(format!("{name}.yaml")), free_port()?);
+        let (file, port) = (Path::new(LOGS).join(format!("{name}.yaml")), free_port());
         config["name"] = json!("orders");
         config["source"] = json!({"postgres": {"url": cluster.relay_url(), "slot": "orders"}});
         config["http"] = json!({"listen": format!("127.0.0.1:{port}")});
-        fs::write(&file, format!("{config:#}"))?;
-        Ok(Self { name, binary: binary.to_owned(), file, port, process: None })
+        let binary = Binary { program: binary.to_owned(), config: file };
+        binary.configure(&format!("{config:#}"));
+        Ok(Self { name, binary, port, process: None })
     }
 
     /// The file to which every relay appends its standard output.
@@ -42,14 +41,14 @@ impl Relay {
 
     pub fn init(&self, cluster: &Patroni) -> Result {
         let url = sql::url(cluster.primary().port);
-        run(&mut self.command(&["init", "--create-table", "--url", &url])).map(drop)
+        try_run(&mut self.command(&["init", "--create-table", "--url", &url])).map(drop)
     }
 
     pub fn start(&mut self) -> Result {
         let mut shell = command("sh");
         shell.args(["-c", r#"exec "$@" >>"$0""#]).arg(Self::output());
-        shell.arg(&self.binary).args(["run", "-c"]).arg(&self.file);
-        self.process = Some(Process::start(&mut shell, &log_of(&self.name))?);
+        let command = self.binary.command_in(shell, &["run"]);
+        self.process = Some(Process::start(command, &log_of(&self.name)));
         Ok(())
     }
 
@@ -59,8 +58,8 @@ impl Relay {
 
     pub fn stop(&mut self) -> Result {
         let mut process = self.process.take().ok_or("the relay was not started")?;
-        process.signal(Signal::TERM);
-        let status = process.wait(30_000);
+        process.send(Signal::TERM);
+        let status = process.wait_for_exit(30_000);
         ensure(
             status.is_some_and(|it| it.success()),
             format!("{} stopped with {status:?}", self.name),
@@ -68,9 +67,9 @@ impl Relay {
     }
 
     pub fn command(&self, words: &[&str]) -> Command {
-        let mut command = command("timeout");
-        command.arg("90").arg(&self.binary).args(words).arg("-c").arg(&self.file);
-        command
+        let mut timeout = command("timeout");
+        timeout.arg("90");
+        self.binary.command_in(timeout, words)
     }
 
     /// The warnings and errors of `check`.
@@ -87,7 +86,7 @@ impl Relay {
     }
 
     pub fn status(&self) -> Result<Value> {
-        Ok(serde_json::from_str(&self.get("/status")?.1)?)
+        Ok(RUNTIME.block_on(status(self.port)).ok_or(format!("{} has no status", self.name))?)
     }
 
     /// Succeeds if the relay is in one of `states`, and `/readyz` agrees.

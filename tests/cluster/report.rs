@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::common::blocking::pause;
 use crate::server::LOGS;
-use crate::system::pause;
 
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 static STEP: Mutex<&str> = Mutex::new("setup");

@@ -9,28 +9,21 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::Result;
+use crate::common::process::{Process, give_away, server_command, server_directory};
 use crate::report::{ensure, until};
-use crate::system::{Process, command, run};
 
 pub const LOGS: &str = "target/cluster";
-
-/// PostgreSQL refuses to run as root, so root's servers run as this account.
-const ACCOUNT: &str = "nobody";
 
 pub struct Server {
     pub name: String,
     /// Declared before the directory, so that it is dropped first.
     pub process: Option<Process>,
     directory: TempDir,
-    /// The length of the log before the latest start.
-    log_start: usize,
 }
 
 impl Server {
-    pub fn new(name: impl Into<String>) -> Result<Self> {
-        let (name, directory) = (name.into(), TempDir::with_prefix("server")?);
-        hand_over(directory.path())?;
-        Ok(Self { name, process: None, directory, log_start: 0 })
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), process: None, directory: server_directory() }
     }
 
     pub fn directory(&self) -> &Path {
@@ -45,26 +38,21 @@ impl Server {
         let path = self.path(file);
         fs::write(&path, text)?;
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
-        hand_over(&path)
+        give_away(&path);
+        Ok(())
     }
 
     /// A command in the server's directory and account, without the caller's settings and proxies.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = command("setpriv");
-        if is_root() {
-            command.args(["--reuid", ACCOUNT, "--regid", "nogroup", "--clear-groups"]);
-        }
-        // A change of account clears the signal.
-        command.args(["--pdeathsig", "KILL", "--"]).arg(program).current_dir(self.directory());
+        let mut command = server_command(program);
+        command.current_dir(self.directory());
         command.env_clear().env("PATH", "/usr/bin:/bin").env("LANG", "C.UTF-8");
         command.env("HOME", self.directory());
         command
     }
 
-    pub fn start(&mut self, command: &mut Command) -> Result {
-        self.log_start = fs::read(log_of(&self.name)).map_or(0, |log| log.len());
-        self.process = Some(Process::start(command, &log_of(&self.name))?);
-        Ok(())
+    pub fn start(&mut self, command: Command) {
+        self.process = Some(Process::start(command, &log_of(&self.name)));
     }
 
     pub fn kill(&mut self) {
@@ -73,8 +61,7 @@ impl Server {
 
     pub fn wait_for_log(&self, text: &str) -> Result {
         until(&format!("{} to start", self.name), 180, || {
-            let log = fs::read(log_of(&self.name))?;
-            let log = String::from_utf8_lossy(&log[self.log_start..]);
+            let log = self.process.as_ref().ok_or("it was not started")?.output().1;
             ensure(log.contains(text), format!("its log lacks `{text}`"))
         })
     }
@@ -89,15 +76,4 @@ pub fn clear_logs() -> Result {
         fs::remove_dir_all(LOGS)?;
     }
     Ok(fs::create_dir_all(LOGS)?)
-}
-
-fn hand_over(path: &Path) -> Result {
-    if is_root() {
-        run(command("chown").arg(ACCOUNT).arg(path))?;
-    }
-    Ok(())
-}
-
-fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
 }

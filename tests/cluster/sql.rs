@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use tokio_postgres::{Client, Error, NoTls, SimpleQueryMessage};
 
 use crate::Result;
-use crate::system::RUNTIME;
+use crate::common::blocking::RUNTIME;
 
 pub fn url(port: u16) -> String {
     format!("postgres://postgres@127.0.0.1:{port}/postgres?sslmode=disable")

@@ -1,7 +1,7 @@
 //! Tests on real servers: one binary, so that the servers and what is built for them are shared.
 //!
 //! `support` starts and reaches servers and relays, `checker` writes a known history and judges what
-//! arrived, the rest are tests. `make test` provides the servers.
+//! arrived, the rest are tests. `dev/test` provides the servers.
 
 // A test that meets the unexpected shall end there, with a backtrace.
 #![allow(
@@ -13,6 +13,8 @@
     reason = "tests panic and print on purpose"
 )]
 
+#[path = "../common/mod.rs"]
+mod common;
 #[macro_use]
 mod support;
 mod checker;
@@ -26,4 +28,3 @@ mod admin;
 mod service;
 mod cli;
 mod release;
-mod layering;

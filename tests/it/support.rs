@@ -5,7 +5,6 @@ mod versions;
 mod wait;
 mod services;
 mod process;
-mod port;
 mod pool;
 mod cluster;
 mod database;
@@ -23,12 +22,10 @@ mod private_rabbit;
 mod rabbit_message;
 mod rabbit_reader;
 mod reader;
-mod proxy;
 mod private_alertmanager;
 mod private_registry;
 mod private_pooler;
 mod webhook;
-mod http;
 mod http_mock;
 mod browser;
 mod settings;
@@ -36,6 +33,7 @@ mod certificates;
 mod relay;
 mod refusal;
 mod parked;
+mod quick;
 
 pub(crate) use browser::Browser;
 pub(crate) use certificates::Certificates;
@@ -46,7 +44,6 @@ pub(crate) use kafka_connect::KafkaConnect;
 pub(crate) use keyspace::{Keyspace, OutboxRow};
 pub(crate) use parked::{listed, parked, run_parked, skip};
 pub(crate) use pool::{Lent, Pool};
-pub(crate) use port::free_port;
 pub(crate) use private_alertmanager::{PASSWORD, PrivateAlertmanager, USER};
 pub(crate) use private_cassandra::PrivateCassandra;
 pub(crate) use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka, TokenCheck};
@@ -54,8 +51,7 @@ pub(crate) use private_pooler::PrivatePooler;
 pub(crate) use private_postgres::PrivatePostgres;
 pub(crate) use private_rabbit::PrivateRabbit;
 pub(crate) use private_registry::PrivateRegistry;
-pub(crate) use process::{Process, children_of, log, run as run_to_end};
-pub(crate) use proxy::Proxy;
+pub(crate) use quick::QuickTest;
 pub(crate) use rabbit::{EXCHANGE, QueueKind, Rabbit};
 pub(crate) use rabbit_message::Message;
 pub(crate) use rabbit_reader::RabbitReader;
@@ -69,6 +65,24 @@ pub(crate) use topic::Topics;
 pub(crate) use versions::{is_soak, sized, versions_of};
 pub(crate) use wait::{Patience, next_move, wait_until, wait_while_moving};
 pub(crate) use webhook::Webhook;
+
+pub(crate) use crate::common::port::free_port;
+pub(crate) use crate::common::process::{Process, children_of, run as run_to_end};
+pub(crate) use crate::common::proxy::Proxy;
+pub(crate) use crate::common::{http, log};
+
+/// Registers each function as the test `name::quick`, which `make test` runs. Every other test of this binary belongs to
+/// `make test-slow`. The function takes a [`Server`], a [`RabbitVersion`] or nothing.
+macro_rules! quick {
+    ($($name:ident),+ $(,)?) => {
+        $(mod $name {
+            #[tokio::test(flavor = "multi_thread")]
+            async fn quick() {
+                crate::support::QuickTest::run(super::$name).await;
+            }
+        })+
+    };
+}
 
 /// Makes of each named `async fn name(server: Server)` a test, `name::postgres`: on the oldest or the
 /// newest PostgreSQL, which [`versions_of`] chooses, or on both.

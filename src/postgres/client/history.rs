@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::settings::Host;
+use crate::primitives::sabotage;
 
 /// How long a rejected password is retried, so that its file or command can catch up with a rotation.
 const ROTATION: Duration = Duration::from_secs(60);
@@ -49,7 +50,7 @@ impl LoginHistory {
     /// Records a rejected password, and returns whether that may be a rotation in progress.
     pub(super) fn may_be_rotating(&self) -> bool {
         let since = *self.rejected_since.lock().get_or_insert_with(Instant::now);
-        self.last_server().is_some() && since.elapsed() < ROTATION
+        self.last_server().is_some() && since.elapsed() < ROTATION.min(sabotage::max_wait())
     }
 }
 

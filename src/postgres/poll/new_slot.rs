@@ -47,7 +47,8 @@ impl Poller {
             return Ok(true);
         }
         // A new slot would restart a backfill that has begun.
-        let has_cursor = |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|it| it.oid == oid);
+        let has_cursor =
+            |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|it| it.oid == oid);
         let is_stuck =
             |oid: u32| !has_cursor(oid) && state.pin_of(oid).is_some_and(|pin| pin.error.is_some());
         let has_caught_up = self.has_polled && self.pinned().all(|table| is_stuck(table.oid));

@@ -19,6 +19,7 @@ use crate::postgres::store::parked::{ParkingHolder, parked_ids};
 use crate::postgres::store::{Stored, relays};
 use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
+use crate::primitives::sabotage;
 
 /// Rows that one statement marks.
 const ROWS: u64 = 1000;
@@ -63,7 +64,7 @@ impl RowMarker {
                 debug!(%failure, "status column updates postponed");
             }
             // Without a connection: a server in smart shutdown waits for each.
-            drop(timeout(LOOK, published.notified()).await);
+            drop(timeout(LOOK.min(sabotage::max_wait()), published.notified()).await);
         }
     }
 

@@ -103,8 +103,8 @@ impl Sweep {
         let is_parked =
             format!("concat({}) IN ({})", escape_identifier(&rows.id), needed_rows(rows));
         let unpublished = published.iter().map(|it| format!("NOT {it}"));
-        let has_other_status =
-            TableReader::other_status(readers, rows).map_or("false".to_owned(), |it| it.condition());
+        let has_other_status = TableReader::other_status(readers, rows)
+            .map_or("false".to_owned(), |it| it.condition());
         let lock = literal(&format!("pgoutbox clean {name}"));
         Self {
             old: format!(

@@ -217,7 +217,8 @@ impl Cleaning {
             fix: "`pgoutbox parked list`".to_owned(),
             reason: HoldReason::Parked,
         }));
-        let other = TableReader::other_status(&self.readers, &self.table.table).filter(|_| *with_other_status > 0);
+        let other = TableReader::other_status(&self.readers, &self.table.table)
+            .filter(|_| *with_other_status > 0);
         self.report.held_back.extend(other.map(|other| HeldBack {
             by: "a status that is or was neither `unsent` nor `sent`".to_owned(),
             rows: *with_other_status,

@@ -4,8 +4,8 @@ use rand::Rng;
 
 use super::deployment::second_relay;
 use crate::Result;
+use crate::common::blocking::pause;
 use crate::operator::UNINTERRUPTED;
-use crate::system::pause;
 use crate::table::MAX_RELAYS;
 use crate::walk::Walk;
 

@@ -5,9 +5,10 @@ use std::thread;
 use rand::Rng;
 
 use crate::Result;
+use crate::common::blocking::pause;
+use crate::common::process::Process;
 use crate::ledger::{Exposure, Kind};
 use crate::postgres::{Session, Version};
-use crate::system::{Process, pause};
 use crate::table::Layout;
 use crate::walk::Walk;
 use crate::writer::Batch;
@@ -51,13 +52,13 @@ pub fn repack(walk: &mut Walk, _: usize) -> Result<bool> {
 
 fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
     walk.sql.execute("CREATE EXTENSION pg_repack")?;
-    let mut command = walk.server.cluster.tool("pg_repack")?;
+    let mut command = walk.server.cluster.tool("pg_repack");
     command.args(["--no-order", "--no-kill-backend", "--no-analyze", "--wait-timeout=5"]);
     command.args(["-h", "127.0.0.1", "-U", "postgres", "-d", "postgres"]);
     command.args(["-p", &walk.server.port.to_string()]);
     command.args(tables.iter().flat_map(|name| ["-t", name]));
     walk.note(format!("pg_repack {}", tables.join(" ")));
-    let status = Process::start(&mut command, &walk.logs.join("pg_repack.log"))?.wait(60_000);
+    let status = Process::start(command, &walk.logs.join("pg_repack.log")).wait_for_exit(60_000);
     if !status.is_some_and(|status| status.success()) {
         return Err("pg_repack failed or waits for a relay; see pg_repack.log".into());
     }

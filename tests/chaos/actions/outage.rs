@@ -3,10 +3,10 @@
 use rand::Rng;
 
 use crate::Result;
+use crate::common::blocking::{RUNTIME, pause};
 use crate::ledger::Kind;
 use crate::operator::UNINTERRUPTED;
 use crate::relay::Instance;
-use crate::system::pause;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
@@ -22,9 +22,9 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.settle()?;
     let sink = walk.relays[relay].sink;
     walk.begin_step(&format!("sink {sink} refuses connections"));
-    walk.destinations[sink].proxy.close();
+    RUNTIME.block_on(walk.destinations[sink].proxy.close());
     let written = park_and_skip(walk, relay, table)?;
-    walk.destinations[sink].proxy.listen()?;
+    RUNTIME.block_on(walk.destinations[sink].proxy.listen());
     walk.relays[relay].window = None;
     let once = written.into_iter().map(|number| ((relay, number), 1)).collect::<Vec<_>>();
     // The relay keeps its window until the events have arrived: a restart would discard what its Kafka client holds.

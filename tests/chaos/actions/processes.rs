@@ -12,7 +12,7 @@ fn signal(walk: &mut Walk, relay: usize, signal: Signal) -> Option<usize> {
     let index = walk.pick(&Vec::from_iter(0..walk.relays[relay].instances.len()))?;
     let instance = &mut walk.relays[relay].instances[index];
     let is_repeat = instance.frozen && signal == Signal::STOP;
-    (!is_repeat && instance.process.signal(signal)).then_some(index)
+    (!is_repeat && instance.process.send(signal)).then_some(index)
 }
 
 pub fn kill(walk: &mut Walk, relay: usize) -> Result<bool> {
@@ -52,14 +52,14 @@ fn pick_link(walk: &mut Walk, relay: usize) -> Option<usize> {
 
 pub fn cut(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
-    walk.link(link).cut();
+    walk.link(link).reset();
     Ok(true)
 }
 
 pub fn stall(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
     walk.hold(Fault::Stalled { link });
-    Ok(!walk.link(link).stall(true))
+    Ok(walk.link(link).freeze())
 }
 
 pub fn terminate_backend(walk: &mut Walk, _: usize) -> Result<bool> {

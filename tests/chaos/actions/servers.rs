@@ -3,10 +3,10 @@
 use rand::Rng;
 
 use crate::Result;
+use crate::common::blocking::pause;
 use crate::faults::Fault;
 use crate::ledger::Outcome;
 use crate::postgres::{Cluster, Server, Version};
-use crate::system::pause;
 use crate::walk::Walk;
 
 impl Walk<'_> {
@@ -24,8 +24,8 @@ impl Walk<'_> {
     /// Keeps the relays running but disconnected until the new server is complete.
     fn replace_server(&mut self, replace: impl FnOnce(&mut Server) -> Result) -> Result<bool> {
         let slots = self.sql.rows("SELECT slot_name FROM pg_replication_slots")?.concat();
-        self.proxy.stall(true);
-        self.proxy.cut();
+        self.proxy.freeze();
+        self.proxy.reset();
         self.abort_transactions();
         replace(&mut self.server)?;
         self.reconnect()?;
@@ -43,7 +43,7 @@ impl Walk<'_> {
                 }
             }
         }
-        self.proxy.stall(false);
+        self.proxy.resume();
         Ok(true)
     }
 }

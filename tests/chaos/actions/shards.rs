@@ -42,7 +42,7 @@ impl Walk<'_> {
                 self.note("kill an instance");
                 kill(self, relay)?;
             }
-            let has_exited = command.process.wait(500 + 200 * visit).is_some();
+            let has_exited = command.process.wait_for_exit(500 + 200 * visit).is_some();
             let is_stuck = started.elapsed() > self.options.timeout;
             if has_exited || is_stuck || visit <= UNSAFE_VISITS && self.rng.random_bool(0.2) {
                 let output = self.end_command(command, "reshard", 0)?;
@@ -82,7 +82,7 @@ pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(mut to) = walk.pick(&others).filter(|_| walk.may_shard()) else { return Ok(false) };
     let mut command = walk.start_reshard(relay, to)?;
     for _ in 0..2 {
-        command.process.wait(walk.rng.random_range(10..300));
+        command.process.wait_for_exit(walk.rng.random_range(10..300));
         walk.write()?;
     }
     if walk.rng.random_bool(0.35) {

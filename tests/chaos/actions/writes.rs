@@ -3,9 +3,9 @@
 use rand::Rng;
 
 use crate::Result;
+use crate::common::blocking::pause;
 use crate::faults::Fault;
 use crate::ledger::Kind;
-use crate::system::pause;
 use crate::walk::Walk;
 use crate::writer::Batch;
 

@@ -9,6 +9,8 @@ use crate::support::{
     Topics, kafka_brokers, typed, wait_until,
 };
 
+quick!(a_healthy_relay_to_kafka_hears_nothing, a_healthy_relay_to_rabbitmq_hears_nothing);
+
 mod failover;
 mod kafka;
 mod local_time;
@@ -19,9 +21,6 @@ mod postgres;
 mod rabbitmq;
 mod routes;
 mod unread;
-
-on_postgres!(a_healthy_relay_to_kafka_hears_nothing);
-on_rabbitmq!(a_healthy_relay_to_rabbitmq_hears_nothing);
 
 /// A server of its own that limits WAL, a role that owns nothing, and a topic that takes every event.
 struct Healthy {

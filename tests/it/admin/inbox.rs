@@ -11,10 +11,8 @@ use crate::support::{
     Cluster, Database, PrivatePostgres, Relay, Server, Settings, Sql, run_to_end, wait_until,
 };
 
-on_postgres!(
-    a_service_gets_its_inbox_from_an_administrator,
-    the_page_says_when_an_event_can_be_read_where_it_was_written,
-);
+quick!(a_service_gets_its_inbox_from_an_administrator);
+on_postgres!(the_page_says_when_an_event_can_be_read_where_it_was_written);
 on_each_postgres!(the_sql_of_the_page_handles_each_message_once);
 
 const LANGUAGES: [&str; 6] = ["python", "java", "go", "csharp", "js", "rust"];

@@ -6,15 +6,15 @@ use crate::support::{
     Settings, Topics, kafka_brokers, typed, wait_until,
 };
 
+quick!(a_url_prints_the_events_of_the_table_that_is_found_and_names_the_line_that_sends_them);
 on_postgres!(
-    a_url_prints_the_events_of_the_table_that_is_found_and_names_the_line_that_sends_them,
     a_missing_table_is_made_by_the_line_that_the_error_names,
     a_terminal_is_asked_and_shows_events_to_people,
     an_example_passes_check_once_the_broker_has_its_address,
     an_outbox_with_columns_of_its_own_is_named_with_them,
     a_guessed_mapping_is_shown_and_runs_only_with_consent,
     a_guessed_table_is_not_polled_through_its_status_column,
-    other_drivers_connection_strings_connect,
+    other_drivers_connection_strings_connect
 );
 
 /// Debezium's names, and not where an outbox usually is.

@@ -5,10 +5,11 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+quick!(flags_choose_and_complete_a_connector);
+
 const CONNECTOR: &str = r#"{"name": "NAME", "config": {"connector.class": "PostgresConnector",
   "database.password": "hush", "plugin.name": "pgoutput", "transforms": "t", "transforms.t.type": "EventRouter"}}"#;
 
-#[test]
 fn flags_choose_and_complete_a_connector() {
     let dir = TempDir::new().unwrap();
     let script =

@@ -8,10 +8,8 @@ use tokio::task::spawn_blocking;
 
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
-on_postgres!(
-    tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone,
-    tail_shows_new_events_and_needs_no_broker,
-);
+quick!(tail_shows_new_events_and_needs_no_broker);
+on_postgres!(tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone);
 
 const TEMPORARY: &str = "SELECT count(*) FROM pg_replication_slots
                          WHERE temporary AND database = current_database()

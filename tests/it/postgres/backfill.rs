@@ -6,13 +6,13 @@ use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers, sized,
 };
 
+quick!(existing_rows_are_sent_once);
 on_postgres!(
     existing_rows_come_first_under_load,
-    existing_rows_are_sent_once,
     no_wal_is_kept_for_a_backlog,
     only_what_a_poller_has_left_is_sent,
     existing_rows_are_skipped_unless_asked_for,
-    existing_rows_need_no_column_for_their_order,
+    existing_rows_need_no_column_for_their_order
 );
 
 struct Scene {

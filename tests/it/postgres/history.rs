@@ -9,14 +9,14 @@ use crate::support::{
     first_texts, kafka_brokers, typed, wait_until,
 };
 
+quick!(a_slot_recreated_between_runs_is_backfilled);
 on_postgres!(
-    a_slot_recreated_between_runs_is_backfilled,
     a_slot_recreated_under_a_running_relay_is_backfilled,
     a_server_that_was_put_back_is_read_from_where_it_stands,
     a_slot_is_confirmed_though_the_state_cannot_be_written,
     a_server_without_free_connections_does_not_stall_the_stream,
     a_server_at_rest_gets_no_write,
-    a_table_of_an_earlier_release_is_brought_up_to_date,
+    a_table_of_an_earlier_release_is_brought_up_to_date
 );
 
 /// As a failover tool, Terraform or a person does it between two runs of the relay.

@@ -52,7 +52,7 @@ impl Scene {
         for word in words {
             topics.create(word, 1, 1, &[]).await;
         }
-        let settings = Settings::new(&database, &topics);
+        let settings = Settings::new(&database, &topics).with_short_waits();
         Relay::init(&settings, &database.admin_url());
         let reader = Reader::new(&topics);
         Self { settings, reader, topics, database }

@@ -11,6 +11,7 @@ use crate::support::{
     Database, PrivatePostgres, Refusal, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
 };
 
+quick!(run_with_init_makes_everything_and_then_nothing);
 on_postgres!(
     a_url_alone_prints_events_from_now_on,
     slot_and_marker_run,
@@ -19,8 +20,7 @@ on_postgres!(
     neither_stops_and_names_init,
     another_systems_marker_stops,
     a_new_timeline_with_the_slot_runs_and_is_remembered,
-    run_with_init_makes_everything_and_then_nothing,
-    run_with_init_waits_for_its_server,
+    run_with_init_waits_for_its_server
 );
 
 /// One error each, with file, line and column, and exit code 2, from every command.

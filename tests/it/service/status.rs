@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Process, Relay, Server, Settings, wait_until};
 
+quick!(a_relay_that_streams_is_shown_and_ready);
 on_postgres!(
-    a_relay_that_streams_is_shown_and_ready,
     a_relay_that_an_event_halts_is_shown_with_the_way_out,
     a_parked_event_is_shown_with_what_to_type_and_the_relay_is_ready,
     a_polling_relay_is_drained_until_an_event_is_parked,
     watching_goes_on_while_the_relay_is_away_and_ends_cleanly,
-    watching_on_a_terminal_keeps_the_state_in_sight,
+    watching_on_a_terminal_keeps_the_state_in_sight
 );
 
 /// A relay to standard output that `init` has prepared.

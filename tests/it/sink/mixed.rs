@@ -8,10 +8,10 @@ use crate::support::{
     Settings, Topics, kafka_brokers, wait_until,
 };
 
+quick!(each_event_goes_to_its_broker_and_the_position_waits_for_both);
 on_rabbitmq!(
-    each_event_goes_to_its_broker_and_the_position_waits_for_both,
     a15_what_rabbitmq_cannot_route_halts_its_key_and_nothing_else,
-    a31_a_full_queue_blocks_by_name_and_flows_again,
+    a31_a_full_queue_blocks_by_name_and_flows_again
 );
 
 async fn each_event_goes_to_its_broker_and_the_position_waits_for_both(version: RabbitVersion) {

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::mpsc::{Receiver, channel};
 
-use super::process::{Process, run};
 use super::services::chromium;
 use super::{next_move, wait_while_moving};
+use crate::common::process::{Process, run};
 
 /// One of these with one page; dropping it ends it.
 pub(crate) struct Browser {

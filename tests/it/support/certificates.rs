@@ -12,7 +12,7 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
-use super::process::{give_away, server_directory};
+use crate::common::process::{give_away, server_directory};
 
 /// Files of an authority and of one server's certificate; they go with this.
 pub(crate) struct Certificates {

@@ -7,10 +7,11 @@ use pgoutbox::lsn::Lsn;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::port::free_port;
-use super::process::{Process, give_away, server_command, server_directory};
 use super::services::{debezium_libraries, java, kafka_log_settings};
-use super::{http, wait_while_moving};
+use super::wait_while_moving;
+use crate::common::http;
+use crate::common::port::free_port;
+use crate::common::process::{Process, give_away, server_command, server_directory};
 
 /// One worker; dropping it kills it.
 pub(crate) struct KafkaConnect {

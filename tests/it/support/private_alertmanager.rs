@@ -6,10 +6,10 @@ use std::path::Path;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::port::free_port;
-use super::process::{Process, give_away, server_command, server_directory};
 use super::services::alertmanager;
 use super::{Certificates, http, wait_until};
+use crate::common::port::free_port;
+use crate::common::process::{Process, give_away, server_command, server_directory};
 
 /// One that tells nobody.
 const CONFIGURATION: &str = "route: {receiver: nobody}\nreceivers: [{name: nobody}]\n";

@@ -4,8 +4,8 @@ use std::fs;
 
 use tempfile::TempDir;
 
-use super::port::free_port;
-use super::process::{Process, give_away, server_command, server_directory};
+use crate::common::port::free_port;
+use crate::common::process::{Process, give_away, server_command, server_directory};
 
 const NODE: &str = include_str!("../../../dev/lib/cassandra-node");
 

@@ -13,10 +13,10 @@ use tempfile::TempDir;
 
 use super::certificates::Certificates;
 use super::pool::{Lent, Pool};
-use super::port::free_port;
-use super::process::{Process, run, server_command, server_directory};
 use super::services::{java, kafka_arguments, kafka_libraries};
 use super::{Topics, wait_while_moving};
+use crate::common::port::free_port;
+use crate::common::process::{Process, run, server_command, server_directory};
 
 /// Any 16 bytes in Kafka's base64.
 const CLUSTER_ID: &str = "cGdvdXRib3gtdGVzdHMtMQ";

@@ -4,10 +4,10 @@ use std::fs;
 
 use tempfile::TempDir;
 
-use super::port::free_port;
-use super::process::{Process, give_away, server_command, server_directory};
 use super::services::pgbouncer;
 use super::{Cluster, Database, wait_until};
+use crate::common::port::free_port;
+use crate::common::process::{Process, give_away, server_command, server_directory};
 
 /// A pooler in transaction mode; dropping it kills it.
 pub(crate) struct PrivatePooler {

@@ -5,16 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use tempfile::TempDir;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::port::free_port;
-use super::process::{Process, give_away, run, server_command, server_directory};
 use super::{Cluster, Server};
-
-/// Of the administrator `postgres`.
-const PASSWORD: &str = "postgres";
+use crate::common::port::free_port;
+use crate::common::postgres::{CLEAR_COLUMN_OPTIONS, PASSWORD, PostgresFiles};
+use crate::common::process::{Process, run};
 
 /// A server; dropping it kills it and deletes its data.
 #[derive(Debug)]
@@ -22,7 +19,7 @@ pub(crate) struct PrivatePostgres {
     process: Process,
     server: Server,
     port: u16,
-    dir: TempDir,
+    files: PostgresFiles,
 }
 
 /// How a `pg_ctl stop` went.
@@ -37,11 +34,8 @@ pub(crate) struct Stop {
 impl PrivatePostgres {
     /// Starts a fresh server with the settings.
     pub(crate) async fn start(server: Server, settings: &[(&str, &str)]) -> Self {
-        let dir = server_directory();
-        let data = dir.path().join("data");
-        // Root keeps owners, everybody else is the owner.
-        run(Command::new("cp").arg("-a").arg(template(server)).arg(&data));
-        Self::start_in(dir, server, settings).await
+        let files = PostgresFiles::copy(server.programs(), &template(server)).unwrap();
+        Self::start_in(files, server, settings).await
     }
 
     /// Starts a standby that failover slots of this server are copied to, which then wait for it.
@@ -60,66 +54,47 @@ impl PrivatePostgres {
 
     /// Starts a streaming standby of this server.
     pub(crate) async fn start_standby(&self, settings: &[(&str, &str)]) -> Self {
-        let (dir, sql) = (server_directory(), self.cluster().connect("postgres").await);
-        let data = dir.path().join("data");
+        let files = PostgresFiles::empty(self.server.programs());
+        let sql = self.cluster().connect("postgres").await;
         // As `pg_basebackup` does, which the newest version comes without.
         sql.run("SELECT pg_backup_start('standby', true)").await;
-        let copy = r#"cp -a "$0" "$1" && rm -r "$1"/postmaster.pid "$1"/pg_replslot && mkdir "$1"/pg_replslot"#;
-        run(server_command("sh").args(["-c", copy]).args([&self.data_directory(), &data]));
+        let copy = r#"cp -a "$0" data && rm -r data/postmaster.pid data/pg_replslot && mkdir data/pg_replslot"#;
+        run(files.as_owner("sh").args(["-c", copy]).arg(self.data_directory()));
         let label = sql.value("SELECT labelfile FROM pg_backup_stop(false)").await.unwrap();
-        for (name, text) in [("backup_label", &*label), ("standby.signal", "")] {
-            fs::write(data.join(name), text).unwrap();
-            give_away(&data.join(name));
-        }
+        files.write("data/backup_label", &label);
+        files.write("data/standby.signal", "");
         let primary = self.cluster().url("postgres");
         let settings = [settings, &[("primary_conninfo", &primary)]].concat();
-        Self::start_in(dir, self.server, &settings).await
+        Self::start_in(files, self.server, &settings).await
     }
 
     /// What `pg_upgrade` makes of this server with the programs of `server`.
     pub(crate) async fn upgrade(mut self, server: Server) -> Self {
         self.clear_column_options().await;
         assert!(self.stop("fast").done);
-        let (dir, programs, port) = (server_directory(), server.programs(), free_port());
-        let data = dir.path().join("data");
         // Not the copy that others are, which would have the system identifier of the old one. Checksums are on by
         // default from 18 on, and have to be as they were.
         let is_older = self.server != server;
-        init(dir.path(), server, if is_older { &["--no-data-checksums"] } else { &[] });
-        configure(dir.path(), port, server, &[]);
-        run(server_command(programs.join("pg_upgrade"))
-            .arg("-b")
-            .arg(self.server.programs())
-            .arg("-B")
-            .arg(&programs)
-            .arg("-d")
-            .arg(self.data_directory())
-            .arg("-D")
-            .arg(&data)
-            .args(["-U", "postgres", "--no-sync"])
-            .args(["-p", &self.port.to_string(), "-P", &port.to_string()])
-            .arg("-s")
-            .arg(dir.path())
-            .env("PGPASSWORD", PASSWORD)
-            .current_dir(dir.path()));
-        Self::start_in(dir, server, &[]).await
+        let files = init(server, if is_older { &["--no-data-checksums"] } else { &[] });
+        configure(&files, free_port(), server, &[]);
+        files.upgrade_from(&self.files).unwrap();
+        Self::start_in(files, server, &[]).await
     }
 
-    /// PostgreSQL 15.20 gives each column the option `pg_attver`, which 19rc1 refuses to restore. Tests set no other.
     async fn clear_column_options(&self) {
         let (cluster, query) =
             (self.cluster(), "SELECT datname FROM pg_database WHERE datallowconn");
         for row in cluster.connect("postgres").await.rows(query).await {
             let sql = cluster.connect(row[0].as_ref().unwrap()).await;
-            sql.run("UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL").await;
+            sql.run(CLEAR_COLUMN_OPTIONS).await;
         }
     }
 
-    async fn start_in(dir: TempDir, server: Server, settings: &[(&str, &str)]) -> Self {
+    async fn start_in(files: PostgresFiles, server: Server, settings: &[(&str, &str)]) -> Self {
         let port = free_port();
-        configure(dir.path(), port, server, settings);
-        let process = launch(dir.path(), server, &[]);
-        let mut this = Self { process, server, port, dir };
+        configure(&files, port, server, settings);
+        let process = launch(&files, &[]);
+        let mut this = Self { process, server, port, files };
         this.wait_ready().await;
         this
     }
@@ -131,18 +106,20 @@ impl PrivatePostgres {
 
     /// The directory of its unix socket.
     pub(crate) fn socket_directory(&self) -> &Path {
-        self.dir.path()
+        self.files.directory()
     }
 
     /// Its data directory.
     pub(crate) fn data_directory(&self) -> PathBuf {
-        self.dir.path().join("data")
+        self.files.data()
     }
 
     /// `pg_ctl stop -m MODE -t 15`.
     pub(crate) fn stop(&mut self, mode: &str) -> Stop {
         let begin = Instant::now();
-        let status = server_command(self.server.programs().join("pg_ctl"))
+        let status = self
+            .files
+            .tool("pg_ctl")
             .arg("stop")
             .arg("-D")
             .arg(self.data_directory())
@@ -164,15 +141,15 @@ impl PrivatePostgres {
 
     /// Keeps the data of a server that is stopped, as a snapshot of its storage would.
     pub(crate) fn take_snapshot(&self) {
-        let (data, snapshot) = (self.data_directory(), self.dir.path().join("snapshot"));
-        let copied = server_command("cp").arg("-a").args([data, snapshot]).status().unwrap();
+        let (data, snapshot) = (self.data_directory(), self.files.directory().join("snapshot"));
+        let copied = self.files.as_owner("cp").arg("-a").args([data, snapshot]).status().unwrap();
         assert!(copied.success());
     }
 
     /// Puts the storage back to [`PrivatePostgres::take_snapshot`].
     pub(crate) fn put_back(&self) {
         fs::remove_dir_all(self.data_directory()).unwrap();
-        fs::rename(self.dir.path().join("snapshot"), self.data_directory()).unwrap();
+        fs::rename(self.files.directory().join("snapshot"), self.data_directory()).unwrap();
     }
 
     /// Starts it again after [`PrivatePostgres::stop`] or [`PrivatePostgres::kill`], on the same
@@ -184,7 +161,7 @@ impl PrivatePostgres {
     /// The same with arguments on the command line.
     pub(crate) async fn start_again_with(&mut self, arguments: &[&str]) {
         self.process.wait().await;
-        self.process = launch(self.dir.path(), self.server, arguments);
+        self.process = launch(&self.files, arguments);
         self.wait_ready().await;
     }
 
@@ -199,16 +176,14 @@ impl PrivatePostgres {
     }
 }
 
-fn launch(dir: &Path, server: Server, arguments: &[&str]) -> Process {
-    let mut command = server_command(server.programs().join("postgres"));
-    command.arg("-D").arg(dir.join("data")).args(arguments);
-    Process::start(command, &dir.join("log"))
+fn launch(files: &PostgresFiles, arguments: &[&str]) -> Process {
+    files.launch(arguments, &files.directory().join("log"))
 }
 
-fn configure(dir: &Path, port: u16, server: Server, settings: &[(&str, &str)]) {
+fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str, &str)]) {
     let mut text = format!(
         "listen_addresses = '127.0.0.1'\nport = {port}\nunix_socket_directories = '{}'\n",
-        dir.display()
+        files.directory().display()
     );
     text.push_str("fsync = off\nshared_buffers = 32MB\n");
     // From 19 on a server's default will do.
@@ -219,10 +194,8 @@ fn configure(dir: &Path, port: u16, server: Server, settings: &[(&str, &str)]) {
         text.push_str(&format!("{name} = '{}'\n", value.replace('\'', "''")));
     }
     // The last line of a setting counts, and `ALTER SYSTEM` still comes after these.
-    let file = dir.join("data/private.conf");
-    fs::write(&file, text).unwrap();
-    give_away(&file);
-    let main = dir.join("data/postgresql.conf");
+    files.write("data/private.conf", &text);
+    let main = files.data().join("postgresql.conf");
     let text = fs::read_to_string(&main).unwrap();
     if !text.contains("private.conf") {
         fs::write(&main, format!("{text}\ninclude 'private.conf'\n")).unwrap();
@@ -235,11 +208,10 @@ fn template(server: Server) -> PathBuf {
     let version = version.trim().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let template = Path::new(env!("CARGO_TARGET_TMPDIR")).join(version);
     if !template.exists() {
-        let dir = server_directory();
-        init(dir.path(), server, &[]);
+        let files = init(server, &[]);
         // Tests that do the same at the same time: the last one's remains.
         let part = template.with_extension(Uuid::new_v4().simple().to_string());
-        run(Command::new("cp").arg("-a").arg(dir.path().join("data")).arg(&part));
+        run(Command::new("cp").arg("-a").arg(files.data()).arg(&part));
         if fs::rename(&part, &template).is_err() {
             fs::remove_dir_all(&part).unwrap();
         }
@@ -247,13 +219,6 @@ fn template(server: Server) -> PathBuf {
     template
 }
 
-fn init(dir: &Path, server: Server, options: &[&str]) {
-    let password = dir.join("password");
-    fs::write(&password, PASSWORD).unwrap();
-    run(server_command(server.programs().join("initdb"))
-        .arg("-D")
-        .arg(dir.join("data"))
-        .arg(format!("--pwfile={}", password.display()))
-        .args(options)
-        .args(["-U", "postgres", "-A", "scram-sha-256", "--no-locale", "-E", "UTF8", "--no-sync"]));
+fn init(server: Server, options: &[&str]) -> PostgresFiles {
+    PostgresFiles::initdb(server.programs(), &[&["-A", "scram-sha-256"], options].concat()).unwrap()
 }

@@ -9,10 +9,10 @@ use tempfile::TempDir;
 use super::Certificates;
 use super::management::Management;
 use super::pool::{Lent, Pool};
-use super::port::free_port;
-use super::process::{Process, give_away, server_command, server_directory};
 use super::rabbit_node::RabbitNode;
 use super::services::{RabbitVersion, rabbit_port_mapper};
+use crate::common::port::free_port;
+use crate::common::process::{Process, give_away, server_command, server_directory};
 
 /// What runs a node and its tools, as `dev/services` does.
 const SCRIPT: &str = include_str!("../../../dev/lib/rabbitmq-node");

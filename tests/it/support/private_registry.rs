@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::http;
-use super::port::free_port;
-use super::process::{Process, server_command, server_directory};
 use super::services::{java, registry_arguments};
 use super::wait_until;
+use crate::common::http;
+use crate::common::port::free_port;
+use crate::common::process::{Process, server_command, server_directory};
 
 /// Where it speaks Confluent's API.
 const API: &str = "/apis/ccompat/v6";

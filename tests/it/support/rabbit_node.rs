@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use super::management::{Management, escape};
-use super::process::{run, server_command};
+use crate::common::process::{run, server_command};
 
 /// One node.
 #[derive(Clone, Debug)]

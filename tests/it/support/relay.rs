@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -11,8 +11,10 @@ use std::{env, fs};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::process::{Process, log};
-use super::{Settings, http, wait_while_moving};
+use super::{Settings, wait_while_moving};
+use crate::common::binary::{Binary, status};
+use crate::common::process::Process;
+use crate::common::{http, log};
 
 /// A running `pgoutbox run`; dropping it kills it.
 pub(crate) struct Relay {
@@ -108,8 +110,7 @@ impl Relay {
     /// The same for one of a command's own: `pgoutbox COMMAND WORD -c FILE …`.
     pub(crate) fn subcommand(settings: &Settings, command: &str, words: &[&str]) -> Output {
         let file = ConfigFile::new(settings);
-        let mut process = Command::new(&settings.program);
-        process.arg(command).args(words).arg("-c").arg(&file.path);
+        let mut process = file.binary.command(&[&[command], words].concat());
         process.stdin(Stdio::null()).output().unwrap()
     }
 
@@ -178,8 +179,7 @@ impl Relay {
 
     /// `/status`, if it answers.
     pub(crate) async fn status(&self) -> Option<Value> {
-        let (_code, body) = self.get("/status").await?;
-        serde_json::from_str(&body).ok()
+        status(self.port).await
     }
 
     /// The state that `/status` shows.
@@ -200,11 +200,8 @@ impl Relay {
     ) -> Value {
         let port = self.port;
         self.wait(what, async || {
-            let status = http::get(port, "/status").await;
-            let status: Option<Value> =
-                status.and_then(|(_, body)| serde_json::from_str(&body).ok());
             let moving = ["state", "reason", "received", "confirmed", "events_received"];
-            match status {
+            match status(port).await {
                 Some(status) if is_it(&status) => Ok(status),
                 status => Err(status.map(|status| moving.map(|key| status[key].to_string()))),
             }
@@ -236,7 +233,7 @@ impl Relay {
 
     /// Gives its file another content, and sends SIGHUP.
     pub(crate) fn reload(&self, settings: &Settings) {
-        self.file.as_ref().unwrap().write(settings);
+        self.file.as_ref().unwrap().binary.configure(&settings.text());
         self.signal("HUP");
     }
 
@@ -328,33 +325,24 @@ fn text(output: &Output) -> String {
 
 struct ConfigFile {
     _dir: TempDir,
-    path: PathBuf,
-    program: PathBuf,
-    sabotage: Option<&'static str>,
+    binary: Binary,
+    environment: Vec<(&'static str, &'static str)>,
 }
 
 impl ConfigFile {
     fn new(settings: &Settings) -> Self {
         let dir = TempDir::new().unwrap();
-        let path = dir.path().join("relay.yaml");
-        let file = Self {
-            _dir: dir,
-            path,
-            program: settings.program.clone(),
-            sabotage: settings.sabotage,
-        };
-        file.write(settings);
-        file
-    }
-
-    fn write(&self, settings: &Settings) {
-        fs::write(&self.path, settings.text()).unwrap();
+        let binary =
+            Binary { program: settings.program.clone(), config: dir.path().join("relay.yaml") };
+        binary.configure(&settings.text());
+        let fault = settings.sabotage.map(|fault| ("PGOUTBOX_SABOTAGE", fault));
+        let max_wait = settings.has_short_waits.then_some(("PGOUTBOX_MAX_WAIT_MS", "3000"));
+        Self { _dir: dir, binary, environment: fault.into_iter().chain(max_wait).collect() }
     }
 
     fn command(&self, command: &str) -> Command {
-        let mut process = Command::new(&self.program);
-        process.args(command.split(' ')).arg("-c").arg(&self.path);
-        process.envs(self.sabotage.map(|fault| ("PGOUTBOX_SABOTAGE", fault)));
+        let mut process = self.binary.command(&command.split(' ').collect::<Vec<_>>());
+        process.envs(self.environment.iter().copied());
         process
     }
 }

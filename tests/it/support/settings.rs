@@ -2,12 +2,13 @@
 //!
 //! JSON is YAML, and a JSON value is easy to change at one place.
 
+use std::env;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::port::{free_port, free_ports};
 use super::{Database, EXCHANGE, Rabbit, Topics};
+use crate::common::port::{free_port, free_ports};
 
 /// One configuration, and the relay that is to run with it.
 #[derive(Clone, Debug)]
@@ -19,6 +20,8 @@ pub(crate) struct Settings {
     pub(crate) program: PathBuf,
     /// The fault to inject into the relay and its commands.
     pub(crate) sabotage: Option<&'static str>,
+    /// Limits the relay's backoffs to 3 s. A test of `parked retry` would pass without that command.
+    pub(crate) has_short_waits: bool,
 }
 
 impl Settings {
@@ -103,6 +106,12 @@ impl Settings {
         self.with("on_unmatched", "halt")
     }
 
+    /// See [`Settings::has_short_waits`].
+    #[must_use]
+    pub(crate) fn with_short_waits(self) -> Self {
+        Self { has_short_waits: true, ..self }
+    }
+
     /// One of librdkafka's properties of the sink `events`; their names have dots themselves.
     #[must_use]
     pub(crate) fn with_kafka_property(mut self, name: &str, value: &str) -> Self {
@@ -145,6 +154,13 @@ impl Settings {
 
 impl From<Value> for Settings {
     fn from(file: Value) -> Self {
-        Self { file, written: None, sabotage: None, program: env!("CARGO_BIN_EXE_pgoutbox").into() }
+        let program = env::var_os("TEST_BIN").unwrap_or(env!("CARGO_BIN_EXE_pgoutbox").into());
+        Self {
+            file,
+            written: None,
+            sabotage: None,
+            has_short_waits: false,
+            program: program.into(),
+        }
     }
 }

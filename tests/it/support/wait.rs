@@ -11,9 +11,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::is_soak;
 
-/// Pause between two looks: short at first, and a twentieth of the wait so far where that is long, since
-/// each look costs the machine something.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
+/// The pause between two probes is a tenth of the wait so far, within these bounds.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+
+/// A probe that runs a command costs far more CPU than a request. The pause after a probe is at least as long as the probe
+/// was, up to this limit.
+const LONGEST_REST: Duration = Duration::from_secs(1);
 
 /// So long may nothing move before a wait gives up, the looks themselves not counted: a machine that
 /// takes its time for each has more of it, until [`LIMIT`] is over.
@@ -43,9 +46,12 @@ pub(crate) async fn wait_while_moving<T, S: PartialEq + Debug>(
 ) -> T {
     let mut patience = Patience::new(what);
     loop {
+        let began = Instant::now();
         match timeout(HUNG, probe()).await {
             Ok(Ok(value)) => return value,
-            Ok(Err(seen)) => sleep(patience.pause_after(seen)).await,
+            Ok(Err(seen)) => {
+                sleep(patience.pause_after(seen).max(began.elapsed().min(LONGEST_REST))).await
+            }
             Err(_) => panic!("waited for {what}; the last look hung"),
         }
     }
@@ -101,7 +107,7 @@ impl<'a, S: PartialEq + Debug> Patience<'a, S> {
         assert!(!is_run_too_long(), "waited for {what} when the whole run took too long: {seen:?}");
         self.seen = Some(seen);
         let (shortest, longest) = PAUSES;
-        let pause = (self.waited / 20).clamp(shortest, longest);
+        let pause = (self.waited / 10).clamp(shortest, longest);
         self.waited += pause;
         self.still += pause;
         pause

@@ -2,14 +2,14 @@
 
 use super::*;
 
+quick!(drop_refuses_while_something_would_be_lost);
 on_each_postgres!(drop_removes_what_init_made_and_a_second_one_finds_nothing);
 on_postgres!(
-    drop_refuses_while_something_would_be_lost,
     a_message_that_was_not_delivered_is_found_behind_others,
     drop_keeps_what_others_made_or_need,
     a_slot_that_was_left_behind_is_named_and_dropped_as_printed,
     a_lost_slot_is_dropped_once_its_rows_are_given_up,
-    a_standby_has_nothing_to_drop,
+    a_standby_has_nothing_to_drop
 );
 
 /// `drop` as the administrator.

@@ -3,9 +3,8 @@
 use super::*;
 use crate::support::{postgres_client, run_to_end};
 
+quick!(a_second_init_changes_nothing, the_printed_sql_does_what_init_does);
 on_postgres!(
-    a_second_init_changes_nothing,
-    the_printed_sql_does_what_init_does,
     a_role_that_owns_nothing_is_told_of_the_two_ways,
     a_slot_made_by_somebody_else_is_adopted,
     a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot,

@@ -3,12 +3,9 @@
 use super::*;
 use crate::support::{self, Refusal, Sql};
 
+quick!(a_lost_slot_is_named_with_its_recovery);
 on_each_postgres!(a08_a_slot_that_is_gone_is_mended_as_printed);
-on_postgres!(
-    a_marker_of_another_system_stops,
-    a_lost_slot_is_named_with_its_recovery,
-    rows_that_are_deleted_at_once_are_warned_of,
-);
+on_postgres!(a_marker_of_another_system_stops, rows_that_are_deleted_at_once_are_warned_of);
 
 /// A slot was dropped while nobody read it: what it still had comes through a new one, each row as it was and
 /// in the order in which it was inserted, though the table holds them in another.

@@ -15,12 +15,12 @@ use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, listed, wait_while_moving,
 };
 
+quick!(each_deviation_is_named_with_its_events);
 on_postgres!(
-    each_deviation_is_named_with_its_events,
     lost_events_are_sent_by_the_command_that_is_named,
     what_the_relay_still_has_is_not_missing,
     what_the_topic_has_deleted_is_not_missing,
-    an_idle_topic_of_another_time_is_not_read,
+    an_idle_topic_of_another_time_is_not_read
 );
 
 /// An outbox of which nothing was sent, and a topic with one partition.

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::{count_as_published, said, verify};
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
 
+quick!(equal_records_pass_and_nothing_is_created);
 on_postgres!(
-    equal_records_pass_and_nothing_is_created,
     each_difference_names_a_fix_that_removes_it,
     encodings_and_header_names_are_compared_without_rows,
     an_expanded_payload_needs_two_settings,
@@ -20,7 +20,7 @@ on_postgres!(
     large_rows_are_all_compared,
     a_serial_id_alone_does_not_link_another_topic,
     a_role_without_select_is_told_the_grant,
-    plain_verify_matches_encoded_ids_and_keys,
+    plain_verify_matches_encoded_ids_and_keys
 );
 
 /// 2026-01-02T00:00:00Z in milliseconds. The record of event `n` is `n` minutes later.

@@ -8,14 +8,14 @@ use crate::support::{
     PrivateKafka, Reader, Relay, Server, Settings, Topics, kafka_brokers, typed, wait_until,
 };
 
+quick!(another_relay_that_lags_holds_rows_back_until_it_is_dropped);
 on_each_postgres!(a33_what_the_broker_has_not_got_stays);
 on_postgres!(
-    another_relay_that_lags_holds_rows_back_until_it_is_dropped,
     a_relay_that_polls_holds_back_only_the_tables_that_it_reads,
     a33_a_row_that_a_parked_event_needs_stays,
     check_names_what_keeps_rows_from_being_deleted,
     rows_go_once_what_ran_beside_them_has_ended,
-    a_referenced_row_stays_and_is_reported,
+    a_referenced_row_stays_and_is_reported
 );
 
 /// The broker is away for as long as the rows are old: none of them goes, and one warning says so.

@@ -9,13 +9,13 @@ use rcgen::{CertificateParams, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, P
 use super::{connect_both, encrypted, refusals, settings};
 use crate::support::{Certificates, Database, PrivatePostgres, Relay, Server, wait_until};
 
+quick!(certificates_are_verified_on_both_connections);
 on_postgres!(
     every_sslmode_encrypts_both_connections_or_neither,
-    certificates_are_verified_on_both_connections,
     a_server_without_tls_is_refused_where_tls_is_wanted,
     a26_what_is_wrong_with_a_certificate_is_named,
     a_client_certificate_is_a_login,
-    a26_a_login_is_bound_to_the_servers_certificate,
+    a26_a_login_is_bound_to_the_servers_certificate
 );
 
 /// The only name in the server's certificate; `127.0.0.1` leads to it too and is not in there.

@@ -6,10 +6,10 @@ use tokio::time::Instant;
 use super::{INTERVAL, MIB, Stuck, has_line, wait_report};
 use crate::support::{Database, Relay, Server, Settings};
 
+quick!(the_lag_counts_what_nobody_has_read);
 on_postgres!(
     a_role_without_pg_monitor_is_told_what_it_lacks,
     transactions_that_hold_the_slot_back_are_named,
-    the_lag_counts_what_nobody_has_read,
     what_the_slot_keeps_vacuum_from_is_counted,
     what_decoding_costs_is_counted,
     a_relay_that_begins_to_stream_is_seen_at_once

@@ -8,7 +8,8 @@ use crate::support::{
     wait_until,
 };
 
-on_postgres!(rows_are_marked_once_they_are_delivered, a_table_that_says_nothing_is_refused);
+quick!(rows_are_marked_once_they_are_delivered);
+on_postgres!(a_table_that_says_nothing_is_refused);
 
 /// The table of the article's services, without any column of ours; and one with a status.
 async fn rows_are_marked_once_they_are_delivered(server: Server) {

@@ -135,7 +135,7 @@ async fn a_parked_event_does_not_wait_for_the_next_look(server: Server) {
     let outbox = notified(server, "wokenpark").await;
     let (database, topics) = (&outbox.database, &outbox.topics);
     topics.create("order", 1, 1, &[("message.timestamp.before.max.ms", "0")]).await;
-    let mut relay = Relay::streaming(&outbox.settings).await;
+    let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     wait_listening(database).await;
     database.insert("order", "a", 1).await;
     database.wait_parked([1]).await;

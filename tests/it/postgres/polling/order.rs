@@ -5,7 +5,7 @@ use crate::support::{
     Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers, wait_until,
 };
 
-on_postgres!(order_is_exact_where_writers_lock);
+quick!(order_is_exact_where_writers_lock);
 
 /// Two writers each time, of whom the first to insert is the last to commit unless both lock what the event is about. The
 /// table has the order in which they inserted, and the WAL the one in which they committed.

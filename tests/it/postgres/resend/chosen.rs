@@ -4,15 +4,15 @@ use super::{MARKER, Scene, resend, try_resend, wait_done};
 use crate::postgres::polling::PolledOutbox;
 use crate::support::{Reader, Record, Relay, Server, listed, wait_while_moving};
 
+quick!(the_later_events_of_a_key_follow_the_chosen_one);
 on_postgres!(
-    the_later_events_of_a_key_follow_the_chosen_one,
     one_event_alone_is_not_sent_to_a_compacted_topic,
     events_are_chosen_by_time_and_sent_to_another_topic,
     what_is_asked_for_without_a_relay_is_done_when_one_starts,
     a_canceled_request_ends_with_whole_keys,
     a_key_with_parked_events_is_left_out,
     an_event_whose_time_is_refused_holds_up_no_other,
-    a_relay_that_polls_its_tables_sends_events_again,
+    a_relay_that_polls_its_tables_sends_events_again
 );
 
 /// Numbers of the records that were sent again, in a topic of one partition or of one key.

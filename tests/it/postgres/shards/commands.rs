@@ -5,13 +5,13 @@ use serde_json::Value;
 use super::{Scene, command};
 use crate::support::{Reader, Server, listed, skip, wait_until};
 
+quick!(resend_reaches_every_shard);
 on_postgres!(
     status_succeeds_only_if_every_shard_runs,
     check_finds_a_fault_in_any_shard,
     parked_lists_and_skips_the_events_of_every_shard,
-    resend_reaches_every_shard,
     verify_compares_the_events_of_every_shard,
-    drop_removes_the_whole_set_and_no_single_member,
+    drop_removes_the_whole_set_and_no_single_member
 );
 
 async fn status_succeeds_only_if_every_shard_runs(server: Server) {

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use crate::admin::setup::check;
 use crate::support::{Database, Relay, Server, Settings, listed, skip, wait_until};
 
-on_postgres!(logical_messages_and_rows_come_in_commit_order, logical_messages_need_no_table,);
+quick!(logical_messages_and_rows_come_in_commit_order);
+on_postgres!(logical_messages_need_no_table);
 
 async fn logical_messages_and_rows_come_in_commit_order(server: Server) {
     let database = Database::create(server, "logical").await;

@@ -4,8 +4,8 @@ use crate::support::{
     Database, PrivateKafka, Reader, Relay, Server, Settings, Sql, Topics, kafka_brokers, wait_until,
 };
 
+quick!(a01_idle_wal_same_database);
 on_postgres!(
-    a01_idle_wal_same_database,
     a01_idle_wal_other_database,
     a01_idle_wal_without_a_timeout,
     a01_idle_wal_never_passes_an_unacknowledged_event

@@ -9,7 +9,7 @@ use crate::support::{
     Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers, sized,
 };
 
-on_postgres!(a03_crash_dup);
+quick!(a03_crash_dup);
 
 fn kills() -> usize {
     sized(8, 20)

@@ -7,12 +7,12 @@ use crate::support::{
     Database, Reader, Record, Relay, Server, Settings, Topics, first_texts, kafka_brokers, skip,
 };
 
+quick!(a10_too_large_holds_its_key_until_it_is_skipped);
 on_postgres!(
-    a10_too_large_holds_its_key_until_it_is_skipped,
     a10_too_large_as_a_producers_very_first,
     a10_too_large_among_small_ones_is_found_alone,
     a10_too_large_flows_once_the_limit_is_raised,
-    a10_too_large_for_memory,
+    a10_too_large_for_memory
 );
 
 /// Two keys of different partitions of four (A18's table).
@@ -140,6 +140,7 @@ impl Scene {
         topics.create("order", 4, 1, config).await;
         let settings = Settings::new(&database, &topics)
             .halting()
+            .with_short_waits()
             .with("source.postgres.wal_sender_timeout", TIMEOUT);
         Relay::init(&settings, &database.admin_url());
         database.create_witness().await;

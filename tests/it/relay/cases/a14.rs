@@ -64,7 +64,7 @@ async fn a14_topic_that_refuses_old_events_is_named_with_its_setting(server: Ser
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a14t");
     topics.create("order", 1, 1, &[("message.timestamp.before.max.ms", "1")]).await;
-    let settings = Settings::new(&database, &topics).halting();
+    let settings = Settings::new(&database, &topics).halting().with_short_waits();
     Relay::init(&settings, &database.admin_url());
     database.insert("order", "a", 1).await;
     database.insert("order", "a", 2).await;

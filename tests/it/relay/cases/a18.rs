@@ -3,7 +3,7 @@
 
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
 
-on_postgres!(a18_partitioner_is_javas);
+quick!(a18_partitioner_is_javas);
 
 /// Partitions of topics of 4, 6 and 12, as Java's murmur2 says.
 const EXPECTED: [(&str, [i32; 3]); 7] = [

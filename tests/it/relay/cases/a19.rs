@@ -4,10 +4,8 @@ use crate::support::{
     Database, Reader, Refusal, Relay, Server, Settings, Topics, first_texts, kafka_brokers, typed,
 };
 
-on_postgres!(
-    a19_partitioned_outbox_is_published_once_from_every_leaf,
-    a19_partitioned_outbox_without_the_root_option_is_refused_and_loses_nothing,
-);
+quick!(a19_partitioned_outbox_is_published_once_from_every_leaf);
+on_postgres!(a19_partitioned_outbox_without_the_root_option_is_refused_and_loses_nothing);
 
 const OUTBOX: &str = "
     CREATE TABLE outbox (

@@ -10,13 +10,13 @@ use super::{Scene, assert_state, payloads, wait_metric};
 use crate::checker::{Workload, judge_topics, read_all};
 use crate::support::{Reader, Relay, Server, first_texts};
 
+quick!(a_reload_mends_what_halts_the_relay);
 on_postgres!(
     a_reload_under_load_loses_and_repeats_nothing,
     a_wrong_configuration_changes_nothing_and_says_why,
-    a_reload_mends_what_halts_the_relay,
     a_reload_may_name_a_topic_that_the_brokers_create,
     a_password_that_is_rotated_in_its_file_is_used_without_a_restart,
-    ten_new_passwords_under_load_end_no_session,
+    ten_new_passwords_under_load_end_no_session
 );
 
 const APPLIED: &[&str] = &["outcome=\"applied\""];
@@ -125,7 +125,7 @@ async fn a_password_that_is_rotated_in_its_file_is_used_without_a_restart(server
     fs::write(&file, "relay\n").unwrap();
     let password = format!("${{file:{}}}", file.display());
     let settings = scene.settings.clone().with("source.postgres.password", password);
-    let mut relay = Relay::streaming(&settings).await;
+    let mut relay = Relay::streaming(&settings.with_short_waits()).await;
     scene.write(1..=1).await;
     scene.confirmed().await;
 

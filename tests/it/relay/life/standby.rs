@@ -3,7 +3,7 @@
 use super::{Scene, assert_state, payloads, wait_metric};
 use crate::support::{Reader, Relay, Server, first_texts};
 
-on_postgres!(a_relay_in_standby_takes_over_from_one_that_stops);
+quick!(a_relay_in_standby_takes_over_from_one_that_stops);
 
 /// The second one is ready and does nothing, until the first one goes; then the first, started
 /// again, stands by in its turn.

@@ -5,15 +5,15 @@ use serde_json::{Value, json};
 use super::{REFUSES, Scene, TAKES_SMALL, number};
 use crate::support::{Relay, Server, listed, parked};
 
+quick!(a_dead_letter_says_why_and_where_it_should_have_gone);
 on_postgres!(
     a_route_that_halts_keeps_the_position_until_somebody_decides,
     a_route_that_drops_goes_on_without_what_is_refused_for_good,
     a_mistake_at_a_topic_drops_and_buries_nothing,
     what_waited_is_dropped_or_buried_once_it_is_refused_for_good,
     what_waited_is_buried_in_the_table_without_a_target,
-    a_dead_letter_says_why_and_where_it_should_have_gone,
     without_a_target_dead_letters_stay_in_the_table,
-    an_event_without_a_route_waits_for_one,
+    an_event_without_a_route_waits_for_one
 );
 
 /// As every relay did before it could park; the way out needs no restart.
@@ -61,6 +61,7 @@ async fn a_route_that_drops_goes_on_without_what_is_refused_for_good(server: Ser
 /// Only an event can be at fault for good; a topic that takes nothing will be mended.
 async fn a_mistake_at_a_topic_drops_and_buries_nothing(server: Server) {
     let mut scene = Scene::new(server, "mistake").await;
+    scene.settings.has_short_waits = false;
     let topic = |word| json!(scene.topics.name(word));
     let dead = json!({"topic": topic("dead")});
     let routes = json!([
@@ -159,6 +160,7 @@ async fn a_dead_letter_says_why_and_where_it_should_have_gone(server: Server) {
 /// They are sent if somebody asks for that.
 async fn without_a_target_dead_letters_stay_in_the_table(server: Server) {
     let mut scene = Scene::new(server, "dead").await;
+    scene.settings.has_short_waits = false;
     scene.topics.configure("order", &TAKES_SMALL).await;
     let settings = scene.settings.clone().with("routes.0.refused", "dead_letter");
     let _relay = Relay::streaming(&settings).await;

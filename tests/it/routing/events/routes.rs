@@ -5,11 +5,11 @@ use serde_json::json;
 use super::Scene;
 use crate::support::{Reader, Server, Settings, Topics};
 
+quick!(the_first_route_that_matches_gives_topic_key_and_headers);
 on_postgres!(
-    the_first_route_that_matches_gives_topic_key_and_headers,
     what_no_route_matches_halts,
     what_no_route_matches_is_dropped_and_counted_where_that_is_asked_for,
-    a_table_may_say_topic_key_and_headers_itself,
+    a_table_may_say_topic_key_and_headers_itself
 );
 
 const TABLE: &str = "

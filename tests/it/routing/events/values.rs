@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 use super::{Scene, table};
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, skip};
 
+quick!(ids_and_payloads_of_every_type_arrive_as_postgres_prints_them);
 on_postgres!(
-    ids_and_payloads_of_every_type_arrive_as_postgres_prints_them,
     domains_padded_text_and_times_are_sent_as_what_they_mean,
     a22_null_is_not_empty,
     a22_a_null_aggregate_type_halts_and_names_the_row,
-    the_table_that_init_creates_works_and_so_does_one_without_xid,
+    the_table_that_init_creates_works_and_so_does_one_without_xid
 );
 
 async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: Server) {

@@ -11,14 +11,16 @@ use crate::support::{EXCHANGE, Message, QueueKind, Rabbit, RabbitReader, RabbitV
 
 const GRACE: Duration = Duration::from_secs(5);
 
+quick!(
+    a15_what_no_queue_takes_is_never_acknowledged,
+    events_of_a_key_that_are_out_together_keep_their_order
+);
 on_rabbitmq!(
     every_event_arrives_once_and_in_the_order_of_its_key,
-    events_of_a_key_that_are_out_together_keep_their_order,
     a_message_has_what_the_event_has,
-    a15_what_no_queue_takes_is_never_acknowledged,
     a15_a_window_of_returns_is_told_apart,
     a31_a_nack_holds_back_its_key_alone,
-    a31_a_full_queue_beside_a_roomy_one_nacks,
+    a31_a_full_queue_beside_a_roomy_one_nacks
 );
 
 async fn every_event_arrives_once_and_in_the_order_of_its_key(version: RabbitVersion) {

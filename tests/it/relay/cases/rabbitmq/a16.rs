@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{Scene, first_copies};
 use crate::support::{EXCHANGE, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay};
 
-on_rabbitmq!(a16_exchange_missing_404);
+quick!(a16_exchange_missing_404);
 
 async fn a16_exchange_missing_404(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "a16");

@@ -6,11 +6,12 @@ use std::{env, fs};
 use crate::release::deploy::{path, read};
 use crate::support::run_to_end;
 
+quick!(the_page_matches_the_help);
+
 const PAGE: &str = "docs/cli.md";
 const REGENERATE: &str =
     "PGOUTBOX_UPDATE_DOCS=1 dev/cargo test --features sabotage --test it cli_reference";
 
-#[test]
 fn the_page_matches_the_help() {
     let generated = format!(
         "# Command-line reference\n\n<!-- Generated; do not edit. Run: {REGENERATE} -->\n\n\

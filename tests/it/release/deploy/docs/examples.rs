@@ -6,10 +6,11 @@ use serde_json::{Value, json};
 use super::markdown::blocks;
 use super::pages;
 
+quick!(yaml_examples_load);
+
 /// One of these top-level keys distinguishes a relay configuration from other YAML.
 const SECTIONS: [&str; 7] = ["source", "sinks", "routes", "parking", "monitor", "alerts", "http"];
 
-#[test]
 fn yaml_examples_load() {
     let (mut loaded, mut errors) = (0, Vec::new());
     for (page, text) in pages() {

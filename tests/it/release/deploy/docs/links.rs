@@ -9,7 +9,8 @@ use super::markdown::{anchors, links};
 use super::{files, is_markdown, pages};
 use crate::release::deploy::{path, read};
 
-#[test]
+quick!(internal_links_and_anchors_resolve);
+
 fn internal_links_and_anchors_resolve() {
     let (mut checked, mut broken) = (0, Vec::new());
     for (page, text) in pages() {

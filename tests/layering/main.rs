@@ -1,15 +1,13 @@
 //! Enforces the architecture: the order of modules, and what each layer must not contain.
 //!
 //! The sources are read as tokens, so comments may refer to anything. Every rule is also run on an example that
-//! violates it. Only `std` is used, and the explicit paths let `rustc --test` compile this file on its own.
+//! violates it. Only `std` is used, so `rustc --test` can compile this file on its own.
 
-#[path = "layering/source.rs"]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on purpose")]
+
 mod source;
-#[path = "layering/dependencies.rs"]
 mod dependencies;
-#[path = "layering/boundaries.rs"]
 mod boundaries;
-#[path = "layering/names.rs"]
 mod names;
 
 #[track_caller]

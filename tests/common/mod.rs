@@ -1,0 +1,20 @@
+//! Helpers of the integration, chaos and cluster tests and the benchmarks. None of them judges a result.
+
+#![allow(
+    dead_code,
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stderr,
+    reason = "each test binary uses a part, and a broken helper panics"
+)]
+
+pub(crate) mod port;
+pub(crate) mod log;
+pub(crate) mod process;
+pub(crate) mod http;
+pub(crate) mod proxy;
+pub(crate) mod postgres;
+pub(crate) mod binary;
+pub(crate) mod blocking;
+
+pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
