@@ -102,6 +102,7 @@ pub const fn max_wait() -> std::time::Duration {
 }
 
 /// `PGOUTBOX_MAX_WAIT_MS`, for tests that would otherwise wait up to a minute for a backoff or a periodic check.
+/// Events are then parked after a third of it, which must be shorter than the backoff.
 #[cfg(feature = "sabotage")]
 pub fn max_wait() -> std::time::Duration {
     static LIMIT: std::sync::LazyLock<Option<u64>> =

@@ -45,6 +45,12 @@ impl Scene {
         Self::with_topics(server, hint, &kafka_brokers(), &["order", "refund"]).await
     }
 
+    /// The relay parks events and retries them within seconds.
+    async fn with_short_waits(server: Server, hint: &str) -> Self {
+        let scene = Self::new(server, hint).await;
+        Self { settings: scene.settings.with_short_waits(), ..scene }
+    }
+
     async fn with_topics(server: Server, hint: &str, brokers: &str, words: &[&str]) -> Self {
         let database = Database::create(server, hint).await;
         database.create_outbox().await;
@@ -52,7 +58,7 @@ impl Scene {
         for word in words {
             topics.create(word, 1, 1, &[]).await;
         }
-        let settings = Settings::new(&database, &topics).with_short_waits();
+        let settings = Settings::new(&database, &topics);
         Relay::init(&settings, &database.admin_url());
         let reader = Reader::new(&topics);
         Self { settings, reader, topics, database }

@@ -185,7 +185,8 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
         "listen_addresses = '127.0.0.1'\nport = {port}\nunix_socket_directories = '{}'\n",
         files.directory().display()
     );
-    text.push_str("fsync = off\nshared_buffers = 32MB\n");
+    // With `mmap`, a killed server leaves no segments behind.
+    text.push_str("fsync = off\nshared_buffers = 32MB\ndynamic_shared_memory_type = mmap\n");
     // From 19 on a server's default will do.
     if server.or_fallback() != Server::Newest {
         text.push_str("wal_level = logical\n");

@@ -163,10 +163,11 @@ impl Relay {
 
     /// Waits for a line that holds all of the words.
     pub(crate) async fn wait_for_log(&mut self, words: &[&str]) -> String {
-        let lines = Arc::clone(&self.lines);
+        let (lines, mut searched) = (Arc::clone(&self.lines), 0);
         self.wait(&format!("a log line with {words:?}"), async || {
             let lines = lines.lock().unwrap();
-            let found = lines.iter().find(|line| words.iter().all(|word| line.contains(word)));
+            let new = &lines[std::mem::replace(&mut searched, lines.len())..];
+            let found = new.iter().find(|line| words.iter().all(|word| line.contains(word)));
             found.cloned().ok_or(lines.len())
         })
         .await

@@ -20,8 +20,7 @@ pub(crate) struct Settings {
     pub(crate) program: PathBuf,
     /// The fault to inject into the relay and its commands.
     pub(crate) sabotage: Option<&'static str>,
-    /// Limits the relay's backoffs to 3 s. A test of `parked retry` would pass without that command.
-    pub(crate) has_short_waits: bool,
+    pub(super) has_short_waits: bool,
 }
 
 impl Settings {
@@ -106,7 +105,7 @@ impl Settings {
         self.with("on_unmatched", "halt")
     }
 
-    /// See [`Settings::has_short_waits`].
+    /// Limits the relay's backoffs to 3 s, and parks after 1 s. A test of `parked retry` would then pass without that command.
     #[must_use]
     pub(crate) fn with_short_waits(self) -> Self {
         Self { has_short_waits: true, ..self }

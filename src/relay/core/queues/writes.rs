@@ -8,6 +8,7 @@ use super::queue::{Awake, ParkingStage};
 use super::{HeldEvent, Parking, QueueId, is_unavailability};
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
+use crate::primitives::sabotage;
 use crate::relay::parked::{Fate, ParkedTotals};
 
 /// An event waits in memory for this long before it is written: most refusals are over by then.
@@ -52,7 +53,7 @@ impl Parking {
             };
             let is_late = self.queues.get(id).is_some_and(|queue| awake.is_late(queue));
             let blocking = self.queues.get(id).map_or(0, |queue| awake.halted_before(queue));
-            let is_old = now.duration_since(first.since) >= PATIENCE;
+            let is_old = now.duration_since(first.since) >= PATIENCE.min(sabotage::max_wait() / 3);
             let is_ripe = match ripe {
                 _ if blocking > 0 => true,
                 _ if is_late && !(awake.halts() && awake.is_copied()) => true,

@@ -80,7 +80,8 @@ async fn reset_row_is_kept(scene: Scene, failed: usize) -> Verdict {
     let left = wait_until("the streamed row to be deleted", left).await;
     equal(&(left.contains(&2), left.len()), &(true, failed + 1))?;
     let check = Relay::follow(&scene.settings, "pgoutbox check");
-    equal(&check.contains("'PENDING'; they may be undelivered"), &true)?;
+    let (rows, _) = check.split_once("; they may be undelivered").ok_or(check.clone())?;
+    equal(&rows.lines().last().unwrap().contains("'PENDING'"), &true)?;
     let (_, fix) = check.split_once("treat all as sent").ok_or(check.clone())?;
     scene.run(&typed(fix)[0]).await;
     scene.wait_cleaned("outbox").await;

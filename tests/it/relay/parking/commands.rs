@@ -15,7 +15,6 @@ on_postgres!(
 
 async fn what_only_waits_in_memory_is_listed_and_sent_by_retry(server: Server) {
     let mut scene = Scene::new(server, "retry").await;
-    scene.settings.has_short_waits = false;
     scene.topics.configure("refund", &REFUSES).await;
     let relay = Relay::streaming(&scene.settings).await;
     scene.write("refund", "a", 1..=3).await;
@@ -43,7 +42,6 @@ async fn what_only_waits_in_memory_is_listed_and_sent_by_retry(server: Server) {
 
 async fn a_skipped_event_frees_its_key_and_is_kept_with_the_reason(server: Server) {
     let mut scene = Scene::new(server, "skip").await;
-    scene.settings.has_short_waits = false;
     scene.topics.configure("order", &TAKES_SMALL).await;
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.write_big("order", "a", 1).await;
@@ -77,8 +75,7 @@ async fn a_skipped_event_frees_its_key_and_is_kept_with_the_reason(server: Serve
 
 /// Several conditions hold together, and without any nothing is done.
 async fn events_are_chosen_by_key_target_and_cause(server: Server) {
-    let mut scene = Scene::new(server, "choose").await;
-    scene.settings.has_short_waits = false;
+    let scene = Scene::new(server, "choose").await;
     scene.topics.configure("order", &TAKES_SMALL).await;
     scene.topics.configure("refund", &REFUSES).await;
     let _relay = Relay::streaming(&scene.settings).await;

@@ -13,7 +13,7 @@ on_postgres!(
 
 /// The schema depends on NOT NULL and on the default, which `pgoutbox.parked` does not store.
 async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
-    let mut scene = Scene::new(server, "schema").await;
+    let mut scene = Scene::with_short_waits(server, "schema").await;
     let declare =
         "ALTER TABLE outbox ALTER aggregate_id SET NOT NULL, ALTER aggregate_id SET DEFAULT 'x'";
     scene.database.sql().run(declare).await;
@@ -36,7 +36,7 @@ async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
 }
 
 async fn a_dropped_tenant_keeps_the_schema_of_its_key(server: Server) {
-    let mut scene = Scene::new(server, "dropped").await;
+    let mut scene = Scene::with_short_waits(server, "dropped").await;
     let (sql, name) = (scene.database.sql(), scene.database.name());
     sql.run(&format!(
         "ALTER TABLE outbox ALTER aggregate_id SET NOT NULL; CREATE TABLE outbox_b (LIKE outbox INCLUDING ALL);
@@ -55,7 +55,7 @@ async fn a_dropped_tenant_keeps_the_schema_of_its_key(server: Server) {
 }
 
 async fn a_member_of_a_json_column_orders_parked_events(server: Server) {
-    let mut scene = Scene::new(server, "member").await;
+    let mut scene = Scene::with_short_waits(server, "member").await;
     scene.topics.configure("order", &TAKES_SMALL).await;
     let table = json!({"table": "public.outbox", "order_by": ["payload.meta.key"]});
     let settings = scene.settings.clone().with("source.postgres.tables", json!([table]));

@@ -16,7 +16,7 @@ on_postgres!(
 
 /// Nobody does anything but raise the topic's limit.
 async fn a_refused_event_holds_back_its_key_and_nothing_else(server: Server) {
-    let mut scene = Scene::new(server, "key").await;
+    let mut scene = Scene::with_short_waits(server, "key").await;
     scene.topics.configure("order", &TAKES_SMALL).await;
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.write("order", "a", 1..=1).await;
@@ -69,7 +69,7 @@ async fn a_waiting_event_takes_its_own_place_in_the_window_and_no_other(server: 
 /// Neither a later event of the key overtakes, nor does one that is written while the earlier ones are sent.
 async fn events_of_a_parked_key_go_on_in_order_while_new_ones_come(server: Server) {
     let parked: u32 = sized(3000, 150_000);
-    let mut scene = Scene::new(server, "drain").await;
+    let mut scene = Scene::with_short_waits(server, "drain").await;
     scene.topics.configure("order", &TAKES_SMALL).await;
     // More is parked than fits into memory at once.
     let settings = scene

@@ -8,7 +8,7 @@ use crate::support::{Relay, Server, wait_while_moving};
 on_postgres!(a_parked_row_gets_its_mark_once_it_is_sent);
 
 async fn a_parked_row_gets_its_mark_once_it_is_sent(server: Server) {
-    let mut scene = Scene::new(server, "marks").await;
+    let mut scene = Scene::with_short_waits(server, "marks").await;
     scene.database.sql().run("ALTER TABLE outbox ADD COLUMN processed_at timestamptz").await;
     scene.topics.configure("order", &TAKES_SMALL).await;
     let tables = json!([{"table": "public.outbox", "mark": "processed_at"}]);

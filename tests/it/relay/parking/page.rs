@@ -6,7 +6,6 @@ use crate::support::{Browser, Relay, Server};
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_are_tried_again_and_skipped_by_a_click() {
     let mut scene = Scene::new(Server::Newest, "clicks").await;
-    scene.settings.has_short_waits = false;
     scene.topics.configure("order", &TAKES_SMALL).await;
     let _relay = Relay::streaming(&scene.settings).await;
     let mut browser = Browser::start().await;

@@ -12,7 +12,7 @@ on_postgres!(
 );
 
 async fn parked_events_of_a_killed_relay_go_before_new_ones_of_their_key(server: Server) {
-    let mut scene = Scene::new(server, "killed").await;
+    let mut scene = Scene::with_short_waits(server, "killed").await;
     scene.topics.configure("order", &TAKES_SMALL).await;
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.write_big("order", "a", 1).await;
@@ -33,7 +33,6 @@ async fn parked_events_of_a_killed_relay_go_before_new_ones_of_their_key(server:
 /// It was stopped for so long that another one has taken over, and goes on with what it knew.
 async fn a_relay_that_has_lost_its_slot_writes_nothing(server: Server) {
     let mut scene = Scene::new(server, "epoch").await;
-    scene.settings.has_short_waits = false;
     scene.topics.configure("refund", &REFUSES).await;
     let settings = scene.settings.clone().with("source.postgres.wal_sender_timeout", "4s");
     let mut first = Relay::streaming(&settings).await;

@@ -61,7 +61,6 @@ async fn a_route_that_drops_goes_on_without_what_is_refused_for_good(server: Ser
 /// Only an event can be at fault for good; a topic that takes nothing will be mended.
 async fn a_mistake_at_a_topic_drops_and_buries_nothing(server: Server) {
     let mut scene = Scene::new(server, "mistake").await;
-    scene.settings.has_short_waits = false;
     let topic = |word| json!(scene.topics.name(word));
     let dead = json!({"topic": topic("dead")});
     let routes = json!([
@@ -88,7 +87,7 @@ async fn a_mistake_at_a_topic_drops_and_buries_nothing(server: Server) {
 
 /// The route's choice holds for events from the table as well.
 async fn what_waited_is_dropped_or_buried_once_it_is_refused_for_good(server: Server) {
-    let mut scene = Scene::new(server, "late").await;
+    let mut scene = Scene::with_short_waits(server, "late").await;
     let topic = |word| json!(scene.topics.name(word));
     let dead = json!({"topic": topic("dead")});
     let routes = json!([
@@ -117,7 +116,7 @@ async fn what_waited_is_dropped_or_buried_once_it_is_refused_for_good(server: Se
 
 /// Its key goes on, though nothing else is under way.
 async fn what_waited_is_buried_in_the_table_without_a_target(server: Server) {
-    let mut scene = Scene::new(server, "grave").await;
+    let mut scene = Scene::with_short_waits(server, "grave").await;
     scene.topics.configure("order", &REFUSES).await;
     let settings = scene.settings.clone().with("routes.0.refused", "dead_letter");
     let _relay = Relay::streaming(&settings).await;
@@ -160,7 +159,6 @@ async fn a_dead_letter_says_why_and_where_it_should_have_gone(server: Server) {
 /// They are sent if somebody asks for that.
 async fn without_a_target_dead_letters_stay_in_the_table(server: Server) {
     let mut scene = Scene::new(server, "dead").await;
-    scene.settings.has_short_waits = false;
     scene.topics.configure("order", &TAKES_SMALL).await;
     let settings = scene.settings.clone().with("routes.0.refused", "dead_letter");
     let _relay = Relay::streaming(&settings).await;
@@ -181,7 +179,7 @@ async fn without_a_target_dead_letters_stay_in_the_table(server: Server) {
 
 /// What is kept is the row, so a route that is added helps it.
 async fn an_event_without_a_route_waits_for_one(server: Server) {
-    let mut scene = Scene::new(server, "route").await;
+    let mut scene = Scene::with_short_waits(server, "route").await;
     let route = |word| json!({"match": {"aggregate_type": word}, "topic": scene.topics.name(word)});
     let settings = scene.settings.clone().with("routes", json!([route("order")]));
     let all = scene.settings.clone().with("routes", json!([route("order"), route("refund")]));
