@@ -176,6 +176,7 @@ impl Scene {
         }
         // Half of it is soon full, and then events are parked at once.
         let settings = Settings::new(&database, &topics)
+            .with_short_waits()
             .with("source.postgres.window", serde_json::json!({"events": 100}));
         Relay::init(&settings, &database.admin_url());
         Self { settings, topics, database }
