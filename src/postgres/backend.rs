@@ -4,6 +4,7 @@ mod source;
 mod lost;
 mod standby;
 mod take;
+mod leftovers;
 mod streaming;
 mod polling;
 

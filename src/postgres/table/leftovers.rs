@@ -1,4 +1,4 @@
-//! The rows whose status was neither `unsent` nor `sent` at `init`, or when polling by that status ended.
+//! The rows whose status was neither `unsent` nor `sent` when the relay first saw that column, or stopped polling by it.
 //!
 //! Afterwards a snapshot defines what is published, and the slot brings only inserts. If such a row is set to `unsent`, it
 //! looks like a streamed row that awaits its mark. This record tells the two apart, so that it is neither marked nor deleted.
@@ -12,8 +12,10 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::primitives::failure::Failure;
 
-/// More rows are described by an upper bound, if the table has a column for that.
-const LISTED: usize = 1000;
+/// From so many rows on, the record is an upper bound of the order column.
+const LISTED_WITH_ORDER: usize = 1000;
+/// The same for the creation time, which a reset may change as well.
+const LISTED_WITH_TIME: usize = 50_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Leftovers {
@@ -32,32 +34,41 @@ enum Rows {
 }
 
 impl Leftovers {
-    pub async fn read(session: &SqlSession, table: &Table) -> Result<Option<Self>, Failure> {
+    /// Scans the table for at most `timeout`, an SQL interval. `None` without explicit status values.
+    pub async fn read(
+        session: &SqlSession,
+        table: &Table,
+        timeout: &str,
+    ) -> Result<Option<Self>, Failure> {
         if OtherStatus::of(table).is_none() {
             return Ok(None);
         }
         let doing = format!("reading the status values of `{}`", table.name);
-        let rows =
-            session.texts(&doing, &format!("{LONG_READ}SELECT {}", Self::sql(table))).await?;
-        serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or("null"))
+        let sql = format!(
+            "{LONG_READ}SET LOCAL statement_timeout = '{timeout}'; SELECT {}",
+            Self::sql(table)
+        );
+        let rows = session.texts(&doing, &sql).await?;
+        serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
             .map_err(|error| Failure::definite(&doing).cause(error))
     }
 
-    /// An SQL expression for the table's leftovers as JSON; NULL if there are none.
+    /// An SQL expression for the table's leftovers as JSON; NULL without explicit status values.
     pub fn sql(table: &Table) -> String {
         let Some(other) = OtherStatus::of(table) else { return "NULL".to_owned() };
         let rows = format!("FROM {} WHERE {}", table.name.sql(), other.condition());
-        let bound = table.order_sql().map(|order| ("max_order", order));
-        let bound = bound.or(table.created_at_sql().map(|time| ("max_created_at", time)));
-        let (limit, many) = bound.map_or_else(Default::default, |(key, column)| {
+        let bound = table.order_sql().map(|order| ("max_order", order, LISTED_WITH_ORDER));
+        let bound =
+            bound.or(table.created_at_sql().map(|time| ("max_created_at", time, LISTED_WITH_TIME)));
+        let (limit, many) = bound.map_or_else(Default::default, |(key, column, most)| {
             let bound = format!("(SELECT json_build_object('{key}', max({column})::text) {rows})");
-            (format!("LIMIT {LISTED}"), format!("WHEN count(*) = {LISTED} THEN {bound}"))
+            (format!("LIMIT {most}"), format!("WHEN count(*) = {most} THEN {bound}"))
         });
         format!(
             "(SELECT json_build_object(
                   'horizon', {} -> 'horizon',
-                  'rows', CASE WHEN false THEN NULL {many} ELSE json_build_object('ids', array_agg(id)) END)
-              FROM (SELECT concat({}) AS id {rows} {limit}) AS found HAVING count(*) > 0)",
+                  'rows', CASE WHEN false THEN NULL {many} ELSE json_build_object('ids', coalesce(array_agg(id), '{{}}')) END)
+              FROM (SELECT concat({}) AS id {rows} {limit}) AS found)",
             Progress::NOW,
             escape_identifier(&table.id)
         )
@@ -71,6 +82,7 @@ impl Leftovers {
             format!("({column} <= {max} OR {column} IS NULL)")
         };
         let rows = match &self.rows {
+            Rows::Ids(ids) if ids.is_empty() => return None,
             Rows::Ids(ids) => {
                 format!("concat({}) = ANY ({})", escape_identifier(&table.id), text_array(ids))
             }

@@ -87,7 +87,7 @@ impl OtherStatus {
             }
             // An update is not an event.
             SourceMode::Wal => format!(
-                "send those that are undelivered with `pgoutbox resend --id ID` (setting them to {} does not send them); then treat all as sent: `{accept}`",
+                "send those that are undelivered with `pgoutbox resend --id ID`, with --only if the table has no order (setting them to {} does not send them); then treat all as sent: `{accept}`",
                 self.unsent
             ),
         }

@@ -11,6 +11,7 @@ scenarios!(
     a_row_that_is_reset_after_the_backfill_is_kept,
     one_of_many_rows_that_is_reset_is_kept,
     a_row_that_is_reset_after_polling_is_kept,
+    a_row_that_is_reset_after_mark_was_added_is_kept,
 );
 
 async fn leave_rows(scene: &mut Scene) {
@@ -62,6 +63,16 @@ async fn a_row_that_is_reset_after_polling_is_kept(mut scene: Scene) -> Verdict 
     scene.set("mode", "table");
     scene.admin(&["init"]);
     scene.set("mode", "wal");
+    scene.admin(&["init"]);
+    reset_row_is_kept(scene, 1).await
+}
+
+async fn a_row_that_is_reset_after_mark_was_added_is_kept(mut scene: Scene) -> Verdict {
+    leave_rows(&mut scene).await;
+    let with_mark = scene.settings.clone();
+    scene.set("tables", json!(["public.outbox"]));
+    scene.admin(&["init", "--existing", "send", "--existing-where", "status = 'PENDING'"]);
+    scene.settings = with_mark;
     scene.admin(&["init"]);
     reset_row_is_kept(scene, 1).await
 }
