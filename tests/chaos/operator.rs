@@ -42,6 +42,10 @@ impl Walk<'_> {
         let mut output = self.cli(relay, &args, limit)?;
         for attempt in 0..5 {
             if output.code == Some(0) {
+                // An interrupted `init` can also leave the slot to `run`, which polls until then.
+                if output.text.contains("deferred slot") {
+                    self.expose(relay, None, Exposure::Gap);
+                }
                 return Ok(());
             }
             self.end_all_faults()?;

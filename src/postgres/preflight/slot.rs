@@ -37,6 +37,10 @@ pub async fn ask(
         }
         None => {
             *view = View::read(context.session, &context.config.source).await?;
+            // Another instance may have created the slot and stored that since the first query.
+            if slot.is_none() {
+                *slot = slot::describe(context.session, name).await?;
+            }
             let judged = judge(context, name, slot.as_ref(), view.as_ref()).await?;
             *decision = Some(judged.0);
             judged.1

@@ -50,7 +50,7 @@ pub(crate) async fn wait_while_moving<T, S: PartialEq + Debug>(
         match timeout(HUNG, probe()).await {
             Ok(Ok(value)) => return value,
             Ok(Err(seen)) => {
-                sleep(patience.pause_after(seen).max(began.elapsed().min(LONGEST_REST))).await
+                sleep(patience.pause_after(seen).max(began.elapsed().min(LONGEST_REST))).await;
             }
             Err(_) => panic!("waited for {what}; the last look hung"),
         }
