@@ -8,7 +8,9 @@
 mod alerts;
 mod amqp;
 mod aws;
+#[cfg_attr(not(feature = "cassandra"), allow(dead_code, reason = "parsed only to be refused"))]
 mod buckets;
+#[cfg_attr(not(feature = "cassandra"), allow(dead_code, reason = "parsed only to be refused"))]
 mod cassandra;
 mod cloudevents;
 mod command;

@@ -43,6 +43,7 @@ impl Shard {
         (0..of).map(move |index| Self { index, of })
     }
 
+    #[cfg(feature = "cassandra")]
     pub fn has(self, partition: u32) -> bool {
         partition % self.of == self.index
     }
