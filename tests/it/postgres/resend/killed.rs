@@ -64,8 +64,9 @@ async fn a36_a_killed_relay_goes_on_over_rabbitmq(version: RabbitVersion) {
         relay.kill();
         relay = Relay::streaming(&settings).await;
     }
-    wait_done(&database).await;
+    // The resend also covers later events, and on a busy machine quorum queues are too slow for it to catch up.
     let history = load.stop().await;
+    wait_done(&database).await;
     let deliveries = message_deliveries(read_queues(&history, &mut reader).await);
     judge_copies(&history, deliveries, |event| vec![in_queue(event)]).assert_newest_last();
 }
