@@ -8,8 +8,6 @@ use crate::support::{
     wait_until,
 };
 
-quick!(alerts_list_shows_the_state_of_each_rule);
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_firing_alert_is_sent_again_and_its_end_once() {
     let scene = Scene::new().await;
@@ -156,6 +154,7 @@ async fn an_alertmanager_with_tls_and_a_login_gets_alerts() {
     assert!(text.contains("TLS handshake failed with alertmanager at `localhost`"), "{text}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
 async fn alerts_list_shows_the_state_of_each_rule() {
     let scene = Scene::new().await;
     let list = || -> Value {
