@@ -4,7 +4,6 @@ mod source;
 mod lost;
 mod standby;
 mod take;
-mod leftovers;
 mod streaming;
 mod polling;
 

@@ -141,12 +141,11 @@ impl Postgres {
         wal: &Wal,
         start: Position,
     ) -> Result<(Owner, Catalog, Digests), Failure> {
-        let (mut owner, catalog) = self.take(context, session, action, Some(wal.server())).await?;
+        let (owner, catalog) = self.take(context, session, action, Some(wal.server())).await?;
         // `start` was read before the slot was acquired, perhaps from the previous primary.
         if start.lsn() > owner.state().checkpoint.position.max(wal.start.lsn()) {
             return Err(Failure::transient("the slot moved while the session started"));
         }
-        super::leftovers::record(session, &mut owner, &catalog).await?;
         let mut overlap: Digests = self.overlap.digests.lock().iter().copied().collect();
         if start.lsn() < owner.state().checkpoint.overlap_until {
             for digest in owner

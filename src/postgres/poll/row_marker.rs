@@ -16,8 +16,9 @@ use super::marks::mark_where;
 use crate::config::{Config, SourceConfig};
 use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
 use crate::postgres::store::parked::{ParkingHolder, parked_ids};
-use crate::postgres::store::{Stored, relays};
-use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
+use crate::postgres::store::state::State;
+use crate::postgres::store::{Edit, Stored, relays};
+use crate::postgres::table::{Catalog, Leftovers, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 
@@ -77,15 +78,59 @@ impl RowMarker {
             if catalog.is_stale(&session, &self.source).await? {
                 catalog = Catalog::read(&session, &self.source, Vec::new()).await?;
             }
-            let relays = Stored::all(&session).await?;
+            let mut relays = Stored::all(&session).await?;
+            if self.record_leftovers(&session, &catalog, &relays).await? {
+                relays = Stored::all(&session).await?;
+            }
             for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
-                let marked = self.mark_table(&session, table, &relays).await;
-                self.report(table, marked);
+                if let Some(state) = self.own(&relays).filter(|it| !it.lacks_leftovers(table)) {
+                    let marked = self.mark_table(&session, table, state, &relays).await;
+                    self.report(table, marked);
+                }
             }
             if Instant::now() >= renew_at || timeout(IDLE, published.notified()).await.is_err() {
                 return Ok(());
             }
         }
+    }
+
+    fn own<'a>(&self, relays: &'a [Stored]) -> Option<&'a State> {
+        relays.iter().find(|it| it.row.slot == self.holder.slot).and_then(Stored::current)
+    }
+
+    /// Records the [`Leftovers`] that `init` has not: its printed script cannot, and `mark` may be configured later.
+    /// Returns whether it found any to store.
+    async fn record_leftovers(
+        &mut self,
+        session: &SqlSession,
+        catalog: &Catalog,
+        relays: &[Stored],
+    ) -> Result<bool, Failure> {
+        let Some(state) = self.own(relays) else { return Ok(false) };
+        let mut found = Vec::new();
+        for table in catalog.tables.values().filter(|table| state.lacks_leftovers(table)) {
+            let earlier = state.entry(table.oid).map(|it| &*it.leftovers).unwrap_or_default();
+            match Leftovers::read(session, table, earlier).await {
+                Ok(read) => found.extend(read.map(|leftovers| (table, leftovers))),
+                Err(failure) => self.report(table, Err(failure)),
+            }
+        }
+        if found.is_empty() {
+            return Ok(false);
+        }
+        let edit = Edit::begin(session, &self.holder.slot).await?;
+        let stored = Stored::read(session, &self.holder.slot).await?;
+        let stored = stored.filter(|it| it.is_trusted && it.row.epoch == self.holder.epoch);
+        let mut state = stored
+            .and_then(|it| it.current().cloned())
+            .ok_or_else(|| Failure::transient("another session has taken over the relay"))?;
+        for (table, leftovers) in found {
+            state.edit(table.oid, |entry| {
+                entry.leftovers.retain(|it| it.applies_to(table));
+                leftovers.add_to(&mut entry.leftovers);
+            });
+        }
+        edit.commit(&state).await.map(|()| true)
     }
 
     /// One line for each table that begins to fail.
@@ -107,11 +152,11 @@ impl RowMarker {
         &self,
         session: &SqlSession,
         table: &Table,
+        state: &State,
         relays: &[Stored],
     ) -> Result<(), Failure> {
         let slot = &self.holder.slot;
-        let state = relays.iter().find(|it| it.row.slot == *slot).and_then(Stored::current);
-        let Some((state, mark)) = state.zip(Mark::of(table)?) else { return Ok(()) };
+        let Some(mark) = Mark::of(table)? else { return Ok(()) };
         relays::mark_conflict(relays, slot, table, table.filter.as_ref(), &mark)
             .map_or(Ok(()), Err)?;
         let is_due = format!(

@@ -10,7 +10,7 @@ use crate::postgres::replication::quote::literal;
 use crate::postgres::shards;
 use crate::postgres::store::state::{Source, State};
 use crate::postgres::store::{Stored, no_relay};
-use crate::postgres::table::{Catalog, OtherStatus, PgSnapshot, Table};
+use crate::postgres::table::{Catalog, Mark, OtherStatus, PgSnapshot, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
@@ -101,6 +101,12 @@ impl TableReader {
                 .filter(reads)
                 .map(|read| published(&state, read, table))
                 .reduce(|all, next| format!("{all} AND {next}"))?;
+            // `table` has the status column of this configuration, which other relays may not share.
+            let unrecorded = Mark::of(table).ok().flatten();
+            let published = match unrecorded.filter(|_| is_own && state.lacks_leftovers(table)) {
+                Some(mark) => format!("{published} AND ({}) IS NOT TRUE", mark.is_unsent()),
+                None => published,
+            };
             Some(Self {
                 slot: relay.row.slot.clone(),
                 is_own,

@@ -34,28 +34,43 @@ enum Rows {
 }
 
 impl Leftovers {
-    /// Scans the table for at most `timeout`, an SQL interval. `None` without explicit status values.
+    /// Scans the table. `None` without explicit status values.
+    ///
+    /// The result replaces the records in `earlier` that have lost their column. Their rows may have been reset, so it then
+    /// includes every unsent row.
     pub async fn read(
         session: &SqlSession,
         table: &Table,
-        timeout: &str,
+        earlier: &[Self],
     ) -> Result<Option<Self>, Failure> {
-        if OtherStatus::of(table).is_none() {
+        let Some((other, mark)) = OtherStatus::of(table).zip(Mark::of(table)?) else {
             return Ok(None);
-        }
+        };
+        let lost = earlier.iter().filter(|it| !it.applies_to(table)).map(|it| it.horizon).min();
+        let record = Self::of_rows(table, &other.with_reset(lost.map(|_| mark.is_unsent())));
         let doing = format!("reading the status values of `{}`", table.name);
-        let sql = format!(
-            "{LONG_READ}SET LOCAL statement_timeout = '{timeout}'; SELECT {}",
-            Self::sql(table)
-        );
-        let rows = session.texts(&doing, &sql).await?;
-        serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
-            .map_err(|error| Failure::definite(&doing).cause(error))
+        let rows = session.texts(&doing, &format!("{LONG_READ}SELECT {record}")).await?;
+        let text = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
+        let found: Self =
+            serde_json::from_str(text).map_err(|error| Failure::definite(&doing).cause(error))?;
+        Ok(Some(Self { horizon: lost.unwrap_or(found.horizon), ..found }))
     }
 
     /// An SQL expression for the table's leftovers as JSON; NULL without explicit status values.
     pub fn sql(table: &Table) -> String {
-        let Some(other) = OtherStatus::of(table) else { return "NULL".to_owned() };
+        OtherStatus::of(table).map_or("NULL".to_owned(), |other| Self::of_rows(table, &other))
+    }
+
+    /// Whether the table still has the column that identifies the rows.
+    pub fn applies_to(&self, table: &Table) -> bool {
+        match self.rows {
+            Rows::Ids(_) => true,
+            Rows::MaxOrder(_) => table.order.is_some(),
+            Rows::MaxCreatedAt(_) => table.created_at_sql().is_some(),
+        }
+    }
+
+    fn of_rows(table: &Table, other: &OtherStatus) -> String {
         let rows = format!("FROM {} WHERE {}", table.name.sql(), other.condition());
         let bound = table.order_sql().map(|order| ("max_order", order, LISTED_WITH_ORDER));
         let bound =
@@ -93,10 +108,11 @@ impl Leftovers {
         Some(format!("(({} AND {rows} AND {is_updated}) IS TRUE)", mark.is_unsent()))
     }
 
-    /// Adds it to `all`, unless an earlier record has the same rows.
+    /// Adds it to `all`, or merges it into a record of the same rows.
     pub fn add_to(self, all: &mut Vec<Self>) {
-        if all.iter().all(|known| known.rows != self.rows) {
-            all.push(self);
+        match all.iter_mut().find(|known| known.rows == self.rows) {
+            Some(known) => known.horizon = known.horizon.min(self.horizon),
+            None => all.push(self),
         }
     }
 

@@ -111,7 +111,7 @@ impl Init<'_> {
             let condition =
                 self.options.existing_where.clone().or(unsent).unwrap_or_else(|| "true".to_owned());
             let rows = if table.may_select() {
-                let leftovers = Leftovers::read(session, &table, "10min").await?;
+                let leftovers = Leftovers::read(session, &table, &[]).await?;
                 existing.leftovers.extend(leftovers.map(|it| (table.oid, it)));
                 live::count_rows(session, &table, &condition).await?
             } else {

@@ -1,7 +1,7 @@
 //! The state as SQL conditions on a table's rows.
 
-use super::{BackfillCursor, Inherited, Phase, RoundCursor, Selection, State, Target};
-use crate::postgres::table::{Mark, Table};
+use super::{BackfillCursor, Inherited, Phase, RoundCursor, Selection, Source, State, Target};
+use crate::postgres::table::{Mark, OtherStatus, Table};
 use crate::primitives::failure::Failure;
 
 /// A row's physical location as a number of 48 bits.
@@ -33,6 +33,18 @@ impl State {
         let entry = self.entry(table.oid).filter(|entry| entry.mark.is_none())?;
         let each = entry.leftovers.iter().filter_map(|it| it.reset_rows(table));
         each.reduce(|all, next| format!("({all} OR {next})"))
+    }
+
+    /// Whether [`State::reset_rows`] is incomplete, because the rows with another status are not recorded. Until they are,
+    /// no unsent row may be marked or deleted.
+    pub fn lacks_leftovers(&self, table: &Table) -> bool {
+        let Some(entry) = self.entry(table.oid).filter(|it| it.mark.is_none()) else {
+            return false;
+        };
+        self.checkpoint.source == Source::Slot
+            && OtherStatus::of(table).is_some()
+            && (entry.leftovers.is_empty()
+                || entry.leftovers.iter().any(|it| !it.applies_to(table)))
     }
 
     /// Events that no operator has excluded.

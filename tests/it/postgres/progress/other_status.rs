@@ -12,6 +12,8 @@ scenarios!(
     one_of_many_rows_that_is_reset_is_kept,
     a_row_that_is_reset_after_polling_is_kept,
     a_row_that_is_reset_after_mark_was_added_is_kept,
+    a_reset_row_is_kept_after_the_order_column_is_dropped,
+    unsent_rows_are_kept_until_the_others_are_recorded,
 );
 
 async fn leave_rows(scene: &mut Scene) {
@@ -45,17 +47,38 @@ async fn a_row_that_is_reset_after_the_backfill_is_kept(mut scene: Scene) -> Ver
         .run("ALTER TABLE outbox DROP xid, DROP seq; DELETE FROM outbox WHERE status IS NULL")
         .await;
     scene.admin(&["init", "--existing", "send"]);
-    reset_row_is_kept(scene, 0).await
+    reset_row_is_kept(scene, 0, None).await
 }
 
 async fn one_of_many_rows_that_is_reset_is_kept(mut scene: Scene) -> Verdict {
+    leave_many_rows(&mut scene).await;
+    reset_row_is_kept(scene, 1201, None).await
+}
+
+async fn a_reset_row_is_kept_after_the_order_column_is_dropped(mut scene: Scene) -> Verdict {
+    leave_many_rows(&mut scene).await;
+    reset_row_is_kept(scene, 1201, Some("ALTER TABLE outbox DROP seq")).await
+}
+
+async fn unsent_rows_are_kept_until_the_others_are_recorded(mut scene: Scene) -> Verdict {
     leave_rows(&mut scene).await;
+    let with_mark = scene.settings.clone();
+    scene.set("tables", json!(["public.outbox"]));
+    scene.admin(&["init", "--existing", "skip"]);
+    scene.settings = with_mark;
+    equal(&scene.clean("outbox").await, &[2, 3, 4])?;
+    let _relay = scene.start().await;
+    let left = async || Some(scene.clean("outbox").await).filter(|left| !left.contains(&4));
+    equal(&wait_until("the skipped row to be deleted", left).await, &[2, 3])
+}
+
+async fn leave_many_rows(scene: &mut Scene) {
+    leave_rows(scene).await;
     scene.fill(1200).await;
     scene
         .run("UPDATE outbox SET status = 'FAILED', payload = '3' WHERE aggregate_id = 'filler'")
         .await;
     scene.admin(&["init", "--existing", "send"]);
-    reset_row_is_kept(scene, 1201).await
 }
 
 async fn a_row_that_is_reset_after_polling_is_kept(mut scene: Scene) -> Verdict {
@@ -64,7 +87,7 @@ async fn a_row_that_is_reset_after_polling_is_kept(mut scene: Scene) -> Verdict 
     scene.admin(&["init"]);
     scene.set("mode", "wal");
     scene.admin(&["init"]);
-    reset_row_is_kept(scene, 1).await
+    reset_row_is_kept(scene, 1, None).await
 }
 
 async fn a_row_that_is_reset_after_mark_was_added_is_kept(mut scene: Scene) -> Verdict {
@@ -74,16 +97,22 @@ async fn a_row_that_is_reset_after_mark_was_added_is_kept(mut scene: Scene) -> V
     scene.admin(&["init", "--existing", "send", "--existing-where", "status = 'PENDING'"]);
     scene.settings = with_mark;
     scene.admin(&["init"]);
-    reset_row_is_kept(scene, 1).await
+    reset_row_is_kept(scene, 1, None).await
 }
 
-/// Row 2 is set to `PENDING` while the relay streams. `failed` rows have the payload 3.
-async fn reset_row_is_kept(scene: Scene, failed: usize) -> Verdict {
+/// Row 2 is set to `PENDING` while the relay streams, and then `migration` runs. `failed` rows have the payload 3.
+async fn reset_row_is_kept(scene: Scene, failed: usize, migration: Option<&str>) -> Verdict {
     let relay = scene.start().await;
     scene.wait_for("EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming')").await;
     scene.insert(5).await;
     scene.wait_for("NOT EXISTS (SELECT FROM outbox WHERE status = 'PENDING')").await;
     scene.run("UPDATE outbox SET status = 'PENDING' WHERE payload = '2'").await;
+    if let Some(migration) = migration {
+        scene.run(migration).await;
+        scene
+            .wait_for("NOT EXISTS (SELECT FROM pgoutbox.relay WHERE resend::text ~ 'max_order')")
+            .await;
+    }
     scene.insert(6).await;
     delivers(&relay, &[4, 5, 6]).await?;
     let left = async || Some(scene.clean("outbox").await).filter(|left| !left.contains(&6));
