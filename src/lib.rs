@@ -78,6 +78,22 @@ pub mod internals {
         pub use crate::postgres::replication::quote;
         pub use crate::postgres::store::worker as store;
     }
+    /// The tracker and the stored state, for the simulation.
+    pub mod progress {
+        pub use crate::postgres::progress::{
+            Effects, Goal, Input, Outcome, OwnedState, Permit, Query, Response, StreamReport,
+            StreamState, Survey, SurveyRequest, SurveyStep, Tracker, TrackerConfig, Urgency,
+            WalSnapshot, Writer, backfill_start, next_session,
+        };
+        pub use crate::postgres::replication::slot::{SlotInfo, untagged};
+        pub use crate::postgres::store::OwnTransactions;
+        pub use crate::postgres::store::state::{
+            Action, BackfillCursor, Phase, Repair, Source, State, Target,
+        };
+        pub use crate::postgres::table::{
+            Catalog, Digests, Incarnation, PgSnapshot, Progress, Table, digest,
+        };
+    }
     /// The core and its contracts, for the simulation.
     pub mod relay {
         pub use crate::relay::backend::Storage;

@@ -10,6 +10,7 @@ pub mod standbys;
 pub mod table;
 pub mod store;
 pub mod shards;
+pub mod progress;
 mod survey;
 pub mod wal;
 pub mod poll;

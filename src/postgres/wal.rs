@@ -4,16 +4,15 @@
 //!  reader (OS thread; owns the replication socket) ══ batches ══▶ relay
 //!     ▲     ▲                                                       │
 //!     │     └═══════════ watch of the confirmed position ═══════════┘
-//!     └── covered up to …; server is stopping ── guard (task; ordinary connection)
+//!     └── report ▶, ◀ permit ── guard (task; ordinary connection; drives `progress::Tracker`)
 //! ```
 //!
 //! The reader never waits for the relay without its timer running: a broker's outage does not cost
 //! the replication connection.
 
 mod feedback;
-mod watermarks;
-mod repairs;
-mod keeper;
+mod link;
+mod queries;
 mod guard;
 mod relation;
 mod start;
@@ -28,12 +27,13 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use self::guard::Guard;
-use self::keeper::Keeper;
-pub use self::keeper::Moment;
+use self::link::Link;
+pub use self::queries::read_snapshot;
 use self::reader::{Channels, Reader};
-use self::watermarks::Watermarks;
+use super::progress::{Permit, StreamState, WalSnapshot};
 use super::store::{Owner, StateFormat};
 use super::table::{Catalog, Digests};
 use crate::config::SourceConfig;
@@ -74,7 +74,7 @@ pub struct Subscription {
     pub interval: Duration,
     pub format: StateFormat,
     /// Set if the relay switches to polling once it has streamed up to here.
-    pub drain: Option<Moment>,
+    pub drain: Option<WalSnapshot>,
 }
 
 impl Subscription {
@@ -120,7 +120,7 @@ pub struct Wal {
     pub start: Position,
     subscription: Arc<Subscription>,
     server: Identity,
-    marks: Arc<Watermarks>,
+    link: Arc<Link>,
     /// And what accompanies it. Empty before [`Wal::watch`], and once that has ended.
     guard: JoinSet<()>,
     close: Option<oneshot::Sender<oneshot::Sender<Position>>>,
@@ -146,16 +146,15 @@ impl Wal {
         let (ending, ending_seen) = watch::channel(None);
         let (started_to, started) = oneshot::channel();
         let (ended_to, ended) = oneshot::channel();
-        let marks = Arc::new(Watermarks::default());
-        match subscription.checkpointed_slot() {
-            Some(_) => marks.barrier.set(Lsn::new(u64::MAX)),
-            None => marks.stored.set(Lsn::new(u64::MAX)),
-        }
+        let drain_end = subscription.drain.as_ref().map(|drain| drain.wal_end);
+        let link =
+            Arc::new(Link::new(Permit::new(subscription.checkpointed_slot().is_some(), drain_end)));
         let channels = Channels {
             changes: changes_to,
             confirmed: confirmed_seen,
             ending: ending_seen,
-            marks: Arc::clone(&marks),
+            permit: link.permit.subscribe(),
+            link: Arc::clone(&link),
             runtime: tokio::runtime::Handle::current(),
         };
         let ours = Arc::clone(&subscription);
@@ -165,11 +164,13 @@ impl Wal {
                     Ok(started) => started,
                     Err(failure) => return drop(started_to.send(Err(failure))),
                 };
-            channels.marks.heard.raise(start.lsn());
+            let mut progress = StreamState::new(start.lsn(), Arc::clone(&channels.permit.borrow()));
+            channels.link.publish_report(&mut progress);
             let timeout = server.wal_sender_timeout;
             // If the start was given up, there is nothing to read for.
             if started_to.send(Ok((server, start))).is_ok() {
-                let reader = Reader::new(stream, ours, timeout, window, metrics, channels);
+                let reader =
+                    Reader::new(stream, progress, ours, timeout, window, metrics, channels);
                 drop(ended_to.send(reader.run()));
             }
         };
@@ -182,7 +183,7 @@ impl Wal {
             start,
             subscription,
             server,
-            marks,
+            link,
             guard: JoinSet::new(),
             close: None,
             epoch: None,
@@ -196,16 +197,12 @@ impl Wal {
     /// Watches the publication and the server on `session`, and keeps the state of `owner`. Until then, a session with
     /// stored state passes on no row.
     pub fn watch(&mut self, session: SqlSession, owned: Option<(Owner, Catalog, Digests)>) {
-        let (subscription, marks) = (Arc::clone(&self.subscription), Arc::clone(&self.marks));
-        let keeper = owned.map(|(owner, catalog, overlap)| {
-            self.epoch = Some(owner.holder.epoch);
-            *marks.overlap.lock() = overlap;
-            marks.overlap_until.set(owner.state().checkpoint.overlap_until);
-            Keeper::new(Arc::clone(&subscription), Arc::clone(&marks), owner, catalog)
-        });
+        self.epoch = owned.as_ref().map(|(owner, ..)| owner.holder.epoch);
+        let (subscription, link) = (Arc::clone(&self.subscription), Arc::clone(&self.link));
+        let guard = Guard::new(subscription, link, self.confirmed.subscribe(), owned);
         let (close, closing) = oneshot::channel();
         self.close = Some(close);
-        self.guard.spawn(Guard::new(subscription, marks, keeper).run(session, closing));
+        self.guard.spawn(guard.run(session, closing));
     }
 
     /// Runs a task for as long as the slot is read, and tells it whenever more rows are known to be published.
@@ -213,7 +210,7 @@ impl Wal {
     where
         T: Future<Output = ()> + Send + 'static,
     {
-        self.guard.spawn(task(Arc::clone(&self.marks.published)));
+        self.guard.spawn(task(Arc::clone(&self.link.published)));
     }
 
     /// The server that it reads from.
@@ -222,7 +219,6 @@ impl Wal {
     }
 
     pub fn confirm(&self, position: Position) {
-        self.marks.settled.raise(position.lsn());
         self.confirmed.send_if_modified(|confirmed| {
             let is_news = *confirmed < position;
             *confirmed = position.max(*confirmed);
@@ -231,17 +227,19 @@ impl Wal {
     }
 
     pub fn health(&self) -> Health {
+        let permit = Arc::clone(&self.link.permit.borrow());
+        let report = self.link.report.lock();
         Health {
-            heard: self.marks.heard.get().into(),
-            gap: self.marks.gap(),
-            stall: self.marks.stall(),
-            needs_reopen: self.marks.needs_reopen.load(Ordering::Relaxed),
-            turns: self.marks.turns.load(Ordering::Relaxed),
+            heard: report.received.into(),
+            gap: permit.gap.clone(),
+            stall: permit.stall(Instant::now(), &report),
+            needs_reopen: permit.reopen.is_some(),
+            turns: self.link.turns.load(Ordering::Relaxed),
         }
     }
 
     pub async fn server_stops(&self, grace: Duration) {
-        self.marks.server_stops(grace).await;
+        self.link.server_stops(grace).await;
     }
 
     pub async fn ended(&mut self) -> Failure {
@@ -265,14 +263,19 @@ impl Wal {
     }
 
     pub async fn abandon(mut self) -> Remains {
-        let (written, heard) =
-            (self.epoch.zip(Some(self.marks.stored.get())), self.marks.heard.get());
-        let eventful = self.marks.eventful.get();
         self.ending.send_replace(Some(Ending::Abandon));
         // It was given up: how it ended changes nothing.
         drop(self.outcome().await);
-        let unsendable = Some(self.marks.unsendable.get()).filter(|commit| *commit != Lsn::ZERO);
-        Remains { server: self.server, written, heard, eventful, unsendable }
+        let written = self.epoch.zip(Some(self.link.permit.borrow().stored));
+        let report = self.link.report.lock().take();
+        let (heard, eventful) = (report.received, report.last_event_end);
+        Remains {
+            server: self.server,
+            written,
+            heard,
+            eventful,
+            unsendable: self.link.unsendable.get().copied(),
+        }
     }
 
     async fn outcome(&mut self) -> Result<(), Failure> {

@@ -42,6 +42,18 @@ pub enum Fault {
     IgnoreCopies,
     /// Lets two relays poll by one status column.
     ShareMark,
+    /// Reports a position to the slot before the pins that justify it are as durable as the slot.
+    SkipBarrier,
+    /// Numbers a backfill's events after those that the slot streams later.
+    NumberBackfillLast,
+    /// Streams a table whose backfill has to wait for a repair of its publication or its columns.
+    StreamPastBlockedGap,
+    /// Streams the backlog of a table that was renamed before its backfill.
+    StreamRenamedGap,
+    /// Reads the tables' statistics after the snapshot, which then misses writes that they count.
+    StatisticsAfterSnapshot,
+    /// Forgets the time of the last event when a snapshot replaces one that is not stored yet.
+    DropEventTime,
     /// Confirms a transaction before its events are acknowledged.
     ConfirmEarly,
     /// Takes a failed delivery for an acknowledged one.

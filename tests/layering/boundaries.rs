@@ -91,6 +91,10 @@ fn database_access(source: &Source) -> Vec<String> {
     .concat()
 }
 
+fn shared_memory(source: &Source) -> Vec<String> {
+    paths(source, &["std/sync", "std/cell", "parking_lot"], &["std/sync/Arc"])
+}
+
 fn console_access(source: &Source) -> Vec<String> {
     patterns(source, &CONSOLE)
 }
@@ -137,6 +141,22 @@ fn the_core_is_synchronous_and_deterministic() {
         "RETRY.after(3)",
     ];
     enforce("relay/core", nondeterminism, &examples);
+}
+
+#[test]
+fn the_tracker_has_no_clock_no_shared_memory_and_no_sql() {
+    enforce(
+        "postgres/progress",
+        nondeterminism,
+        &["async fn f() {}", "Instant::now()", "at.elapsed()"],
+    );
+    enforce("postgres/progress", database_access, &["f(\"SELECT 1\")", "&SqlSession"]);
+    let examples = [
+        "use std::sync::atomic::AtomicU64;",
+        "parking_lot::Mutex",
+        "use std::sync::{Arc, OnceLock};",
+    ];
+    enforce("postgres/progress", shared_memory, &examples);
 }
 
 #[test]

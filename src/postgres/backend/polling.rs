@@ -10,6 +10,7 @@ use crate::config::SourceMode;
 use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession};
 use crate::postgres::poll::{Polling, TableSource};
+use crate::postgres::progress::backfill_start;
 use crate::postgres::replication::Connection;
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::store::Owner;
@@ -66,12 +67,8 @@ async fn positions(
         return Ok((position.max(parked.commit_lsn).plus(1).into(), never));
     }
     let before = Lsn::new(position.as_u64().saturating_sub(1));
-    let parked =
-        owner.holder.last_place(session, before).await?.filter(|place| place.commit_lsn == before);
-    Ok((
-        Position::new(before.as_u64(), parked.map_or(0, |place| u64::from(place.ordinal) + 1)),
-        position,
-    ))
+    let last_parked = owner.holder.last_place(session, before).await?;
+    Ok((backfill_start(position, last_parked), position))
 }
 
 async fn may_replicate(settings: Settings) -> Result<(), Failure> {

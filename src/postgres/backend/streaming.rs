@@ -14,13 +14,14 @@ use crate::outbox::Position;
 use crate::postgres::client::{self, SqlSession};
 use crate::postgres::poll::RowMarker;
 use crate::postgres::preflight::Preflight;
+use crate::postgres::progress::WalSnapshot;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::{Identity, slot};
 use crate::postgres::shards;
 use crate::postgres::store::state::Action;
 use crate::postgres::store::{self, Owner, StateFormat, View};
 use crate::postgres::table::{Catalog, Digests};
-use crate::postgres::wal::{Moment, Subscription, Wal};
+use crate::postgres::wal::{Subscription, Wal, read_snapshot};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{OpenContext, Opened, Storage, Stream};
@@ -205,20 +206,20 @@ async fn note_slot(
     store::set_timeline(session, slot, timeline).await
 }
 
-/// The moment at which polling takes over. Fails if the slot has logical messages, which `mode: table` cannot configure.
+/// The snapshot at which polling takes over. Fails if the slot has logical messages, which `mode: table` cannot configure.
 async fn drain_until(
     session: &SqlSession,
     config: &Config,
     view: &View,
-) -> Result<Moment, Failure> {
+) -> Result<WalSnapshot, Failure> {
     let (slot, prefixes) = (&view.stored.row.slot, &view.state.registry.prefixes);
-    let now = Moment::read(session, "true").await?;
+    let (now, _) = read_snapshot(session, "true").await?;
     if !prefixes.is_empty()
         && slot::count_events(session, &config.source, prefixes, false).await? > 0
     {
         return Err(undrained(slot, Failure::fixable("it has undelivered logical messages")));
     }
-    info!(slot, until = %now.end, "draining the slot before the switch to polling");
+    info!(slot, until = %now.wal_end, "draining the slot before the switch to polling");
     Ok(now)
 }
 

@@ -10,6 +10,7 @@ use tracing::{error, info, warn};
 use super::Postgres;
 use crate::config::{SourceConfig, SourceMode};
 use crate::postgres::client::{LOCKED, SqlSession, functions, is_lasting};
+use crate::postgres::progress::next_session;
 use crate::postgres::replication::Identity;
 use crate::postgres::store::lease::{self, LEASE};
 use crate::postgres::store::state::{Action, Source};
@@ -17,7 +18,6 @@ use crate::postgres::store::{Edit, Owner, View, parked};
 use crate::postgres::table::{Catalog, Incarnation};
 use crate::primitives::failure::{Failure, with_file};
 use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
 use crate::relay::backend::OpenContext;
 use crate::relay::report::journal::Tone;
 
@@ -31,13 +31,10 @@ pub(super) struct Overlap {
     pub(super) digests: Arc<Mutex<VecDeque<u64>>>,
 }
 
-/// The next session's action. Polling can start without a drain only if there is nothing to drain.
+/// The next session's action.
 pub(super) fn plan(source: &SourceConfig, view: &mut View) -> Action {
-    let is_lost = !view.has_usable_slot() || sabotage::active(Fault::DropUndrained);
-    if source.mode == SourceMode::Table && view.state.checkpoint.source == Source::Slot && is_lost {
-        view.state.abandon_slot("the slot was lost before the switch to polling");
-    }
-    view.state.action(source, &view.catalog)
+    let has_usable_slot = view.has_usable_slot();
+    next_session(source, &mut view.state, &view.catalog, has_usable_slot)
 }
 
 impl Postgres {

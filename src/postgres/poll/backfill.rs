@@ -8,13 +8,12 @@ use tracing::info;
 use super::locations::{RowLocations, SortedRows};
 use super::poller::{Poller, SHORTEST};
 use crate::postgres::client::SqlSession;
+use crate::postgres::progress::{Goal, Outcome};
 use crate::postgres::replication::rows::block_count;
 use crate::postgres::store::state::{BackfillCursor, Phase, Selection, Source, State, Target};
-use crate::postgres::survey::{Goal, Outcome};
 use crate::postgres::table::page::{PageLimits, RowPage};
 use crate::postgres::table::{Incarnation, Table};
 use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
 
 /// Blocks that one statement of a physical scan reads: 4 MiB.
 const BLOCKS: i128 = 512;
@@ -191,10 +190,9 @@ impl Scan<'_> {
     }
 
     async fn ordered(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> Scanned {
-        let Some((first, last)) = &self.target.range else {
+        let Some((first, last)) = self.target.bounds() else {
             return Ok((RowPage::default(), None));
         };
-        let last = if sabotage::active(Fault::UnboundedBackfill) { i64::MAX } else { *last };
         let order = Phase::Ordered.key(self.table, self.target);
         // An explicit value or a cached sequence can put a late row below the range; the source delivers it.
         let rows = self.rows(order.clone(), &format!("{order} BETWEEN {first} AND {last}"));

@@ -59,7 +59,9 @@ impl Poller {
         Incarnation::check(row.get(0))?;
         let to: PgSnapshot = row.get::<_, &str>(1).parse().map_err(Failure::transient)?;
         let is_active = !self.has_polled
-            || owner.sees_activity(&self.feed.ledger.state.checkpoint.progress.snapshot, &to);
+            || owner
+                .transactions()
+                .sees_activity(&self.feed.ledger.state.checkpoint.progress.snapshot, &to);
         if is_active && self.catalog.is_stale(session, &self.polling.source).await? {
             self.refresh(session).await?;
         }

@@ -1,6 +1,5 @@
 //! The session that holds the epoch, and its fenced writes.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -9,14 +8,11 @@ use super::lease::LeaseRenewal;
 use super::parked::{OTHER_HOLDER, ParkingHolder};
 use super::state::State;
 use super::write::{Save, WRITING};
-use super::{Edit, Stored};
+use super::{Edit, OwnTransactions, Stored};
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::table::{Catalog, PgSnapshot, RESTARTED};
+use crate::postgres::table::{Catalog, RESTARTED};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
-
-/// How many of its own transactions the owner remembers.
-const REMEMBERED: usize = 32;
 
 #[derive(Debug)]
 pub struct Owner {
@@ -26,7 +22,7 @@ pub struct Owner {
     state: State,
     /// The transaction that wrote `state`.
     writer: i64,
-    transactions: VecDeque<u64>,
+    transactions: OwnTransactions,
     renewal: Option<LeaseRenewal>,
 }
 
@@ -40,7 +36,8 @@ impl Owner {
     ) -> Result<Self, Failure> {
         let holder = edit.take(&mut state, catalog).await?;
         let writer = edit.commit_with_lease(&state, lease).await?;
-        let transactions = [writer.unsigned_abs()].into();
+        let mut transactions = OwnTransactions::default();
+        transactions.remember(writer.unsigned_abs());
         Ok(Self { holder, lease, state, writer, transactions, renewal: None })
     }
 
@@ -79,7 +76,7 @@ impl Owner {
                 Some(writer) => {
                     self.renewal.iter().for_each(|renewal| renewal.renewed(began));
                     (self.state, self.writer) = (state, writer);
-                    self.remember(writer);
+                    self.transactions.remember(writer.unsigned_abs());
                     return Ok(());
                 }
                 None => self.reload(session).await?,
@@ -100,13 +97,12 @@ impl Owner {
         let Some(row) = session.query_opt(WRITING, &sql, &[]).await? else {
             return Err(self.fenced(session).await);
         };
-        self.remember(row.get(0));
+        self.transactions.remember(row.get::<_, i64>(0).unsigned_abs());
         Ok(())
     }
 
-    /// Whether any transaction but the owner's own has ended between the snapshots. If none has, no table has changed.
-    pub fn sees_activity(&self, earlier: &PgSnapshot, now: &PgSnapshot) -> bool {
-        earlier.ended_until(now).any(|xid| !self.transactions.contains(&xid))
+    pub fn transactions(&self) -> &OwnTransactions {
+        &self.transactions
     }
 
     /// Whether `failure` means that the session has lost its epoch or its server.
@@ -134,10 +130,5 @@ impl Owner {
         };
         (self.state, self.writer) = current;
         Ok(())
-    }
-
-    fn remember(&mut self, transaction: i64) {
-        self.transactions.push_front(transaction.unsigned_abs());
-        self.transactions.truncate(REMEMBERED);
     }
 }

@@ -16,7 +16,6 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::schema::{TableState, table_state};
 use crate::postgres::table::{Catalog, precedes_rewrite};
 use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
 
 const DOING: &str = "reading `pgoutbox.relay`";
 
@@ -188,7 +187,7 @@ impl JoinedRows {
             Some(_) => self.is_original,
             None => row.system_identifier == self.system,
         };
-        let is_trusted = is_original && self.is_home || sabotage::active(Fault::TrustCopies);
+        let is_trusted = State::is_trusted(is_original && self.is_home);
         Ok(Stored { row, is_trusted, system: self.system, documents, writer: self.writer })
     }
 }

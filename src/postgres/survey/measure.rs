@@ -1,7 +1,7 @@
 //! The reads of a survey.
 
-use super::{Outcome, SurveyJob};
 use crate::postgres::client::{SqlSession, functions};
+use crate::postgres::progress::{Outcome, SurveyRequest};
 use crate::postgres::store::state::Target;
 use crate::postgres::table::page::{KEPT_VALUE, LONG_READ, PageLimits, PageQuery, select};
 use crate::postgres::table::{Incarnation, Leftovers, Progress, digest};
@@ -9,7 +9,7 @@ use crate::primitives::failure::Failure;
 
 const INVENTORY: PageLimits = PageLimits { rows: 5000, bytes: 8 << 20, event: KEPT_VALUE };
 
-impl SurveyJob {
+impl SurveyRequest {
     /// One statement, so that the range holds every row that the snapshot sees.
     pub(super) async fn target(
         &self,

@@ -74,13 +74,19 @@ impl Catalog {
         let signature = signature(session, source).await?;
         let mut catalog = Self { signature, ..Self::of([]) };
         for row in session.texts(DOING, &describe_sql(source, &known)).await? {
-            let found: Described = serde_json::from_str(row.get(0).unwrap_or_default())
-                .map_err(|error| Failure::definite(DOING).cause(error))?;
-            let list = if found.is_configured { &mut catalog.tables } else { &mut catalog.others };
-            list.insert(found.oid, Arc::new(found.table(source)));
+            catalog.add(source, row.get(0).unwrap_or_default())?;
         }
         catalog.dropped = known.into_iter().filter(|oid| catalog.get(*oid).is_none()).collect();
         Ok(catalog)
+    }
+
+    /// Adds the table that a row of `describe.sql` describes in JSON.
+    pub fn add(&mut self, source: &SourceConfig, description: &str) -> Result<(), Failure> {
+        let found: Described = serde_json::from_str(description)
+            .map_err(|error| Failure::definite(DOING).cause(error))?;
+        let list = if found.is_configured { &mut self.tables } else { &mut self.others };
+        list.insert(found.oid, Arc::new(found.table(source)));
+        Ok(())
     }
 
     /// A catalog of only these tables.

@@ -24,9 +24,6 @@ pub struct Incarnation(String);
 impl Incarnation {
     /// Call it outside a transaction and before reading state: behind a pooler, the server can change between statements.
     pub async fn read(session: &SqlSession) -> Result<Self, Failure> {
-        if sabotage::active(Fault::IgnoreIncarnation) {
-            return Ok(Self("true".to_owned()));
-        }
         match Self::by(session, &format!("concat({STARTED}, '/', {STATISTICS})")).await {
             // Managed services may refuse the statistics function.
             Err(failure) if is_lasting(&failure) => {
@@ -38,7 +35,15 @@ impl Incarnation {
 
     async fn by(session: &SqlSession, expression: &str) -> Result<Self, Failure> {
         let row = session.query_one(DOING, &format!("SELECT {expression}"), &[]).await?;
-        Ok(Self(format!("{expression} = {}", literal(row.get(0)))))
+        Ok(Self::new(expression, row.get(0)))
+    }
+
+    /// The incarnation in which the SQL `expression` has this value.
+    pub fn new(expression: &str, value: &str) -> Self {
+        match sabotage::active(Fault::IgnoreIncarnation) {
+            true => Self("true".to_owned()),
+            false => Self(format!("{expression} = {}", literal(value))),
+        }
     }
 
     /// An SQL condition that holds only in this incarnation.

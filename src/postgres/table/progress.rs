@@ -90,11 +90,15 @@ impl Progress {
         }
     }
 
+    /// The horizon by which rows are judged.
+    pub fn effective_horizon(&self) -> u64 {
+        if sabotage::active(Fault::IgnoreHorizon) { 0 } else { self.horizon }
+    }
+
     /// An SQL condition for row versions from the horizon on. After a wraparound it also holds for some ancient rows.
     pub fn is_recent(&self) -> String {
-        match self.horizon {
+        match self.effective_horizon() {
             0 => "true".to_owned(),
-            _ if sabotage::active(Fault::IgnoreHorizon) => "true".to_owned(),
             horizon => format!(
                 "({} < (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint - {horizon}))",
                 self.version()

@@ -4,10 +4,9 @@
 //! (for bytes, for room in the window, for the relay to take a batch) it wakes for its timer, which
 //! reports the confirmed position and so keeps the connection.
 
-mod gate;
 mod messages;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -18,12 +17,13 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::feedback::{Due, Feedback};
+use super::link::Link;
 use super::relation::Relations;
-use super::watermarks::Watermarks;
 use super::{Ending, Subscription};
 use crate::outbox::{LogicalMessages, Position, Transaction};
 use crate::postgres::client::{INTERNAL, is_lasting};
 use crate::postgres::pgoutput::Message;
+use crate::postgres::progress::{CANNOT_CONNECT_NOW, Permit, StreamState};
 use crate::postgres::replication::{Filled, Frame, Gathering, Stream, publication, slot};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
@@ -52,7 +52,8 @@ pub(super) struct Channels {
     pub(super) changes: mpsc::Sender<Batch>,
     pub(super) confirmed: watch::Receiver<Position>,
     pub(super) ending: watch::Receiver<Option<Ending>>,
-    pub(super) marks: Arc<Watermarks>,
+    pub(super) permit: watch::Receiver<Arc<Permit>>,
+    pub(super) link: Arc<Link>,
     pub(super) runtime: Handle,
 }
 
@@ -61,10 +62,7 @@ pub(super) struct Reader {
     subscription: Arc<Subscription>,
     stream: Stream,
     relations: Relations,
-    /// Relations without a row since their last Relation message.
-    unchecked: HashSet<u32>,
-    /// See [`Reader::witness`].
-    watched: HashSet<u32>,
+    progress: StreamState,
     logical: LogicalMessages,
     window: Window,
     metrics: Arc<Metrics>,
@@ -98,6 +96,7 @@ struct Open {
 impl Reader {
     pub(super) fn new(
         stream: Stream,
+        progress: StreamState,
         subscription: Arc<Subscription>,
         wal_sender_timeout: Duration,
         window: Window,
@@ -107,8 +106,7 @@ impl Reader {
         Self {
             relations: Relations::new(Arc::clone(&subscription)),
             logical: LogicalMessages::new(&subscription.source.messages),
-            unchecked: HashSet::new(),
-            watched: HashSet::new(),
+            progress,
             subscription,
             stream,
             window,
@@ -127,7 +125,9 @@ impl Reader {
 
     /// Reads until the source ends it or the stream breaks.
     pub(super) fn run(mut self) -> Result<(), Failure> {
-        match self.read() {
+        let ended = self.read();
+        self.publish_report();
+        match ended {
             Ok(Ending::Finish) => {
                 let confirmed = self.confirmable();
                 info!(%confirmed, "ending the replication stream");
@@ -148,7 +148,7 @@ impl Reader {
         match self.transaction {
             Some(open) if is_lasting(&failure) && !publication::is_missing(&failure) => {
                 let commit = open.transaction.commit_lsn;
-                self.channels.marks.unsendable.set(commit);
+                self.channels.link.unsendable.get_or_init(|| commit);
                 let row = "a row of the transaction that committed at";
                 Failure::definite(format!("the server cannot send {row} {commit}")).cause(failure)
             }
@@ -198,14 +198,47 @@ impl Reader {
         }
     }
 
-    /// How the session ends, if it does.
-    fn ending(&self) -> Result<Option<Ending>, Failure> {
-        let Channels { ending, marks, .. } = &self.channels;
-        marks.turns.fetch_add(1, Ordering::Relaxed);
+    /// Exchanges the report and the permit, and returns how the session ends, if it does.
+    fn ending(&mut self) -> Result<Option<Ending>, Failure> {
+        self.publish_report();
+        self.take_permit();
+        let Channels { ending, link, .. } = &self.channels;
+        link.turns.fetch_add(1, Ordering::Relaxed);
         // A source that was dropped as it was can no longer say how to end.
         let ending =
             if ending.has_changed().is_err() { Some(Ending::Abandon) } else { *ending.borrow() };
-        marks.fenced.get().cloned().map_or(Ok(ending), Err)
+        self.progress.permit().fenced.clone().map_or(Ok(ending), Err)
+    }
+
+    fn publish_report(&mut self) {
+        self.channels.link.publish_report(&mut self.progress);
+    }
+
+    fn take_permit(&mut self) {
+        if self.channels.permit.has_changed().unwrap_or(false) {
+            self.progress.set_permit(Arc::clone(&self.channels.permit.borrow_and_update()));
+        }
+    }
+
+    /// Waits until the permit admits the relation's rows. Halts the reader if the session ends first.
+    fn wait_at_gate(&mut self, relation: u32) -> Result<(), Failure> {
+        let xid = self.transaction.map_or(0, |open| open.transaction.xid);
+        while self.ending()?.is_none() {
+            // A receiver of its own also sees the permits that arrive during the calls below.
+            let mut permit = self.channels.permit.clone();
+            if self.progress.admit(Instant::now(), relation, xid) {
+                return Ok(());
+            }
+            self.publish_report();
+            if !self.changes.is_empty() {
+                self.hand_over();
+            }
+            self.deaf()?;
+            self.report_if_due()?;
+            self.wait(async move { drop(permit.changed().await) });
+        }
+        self.halted = true;
+        Ok(())
     }
 
     /// Whether what was read is better handed over with what follows it at once: the server sends a
@@ -266,7 +299,7 @@ impl Reader {
     fn progress_if_covered(&mut self) {
         if self.transaction.is_none()
             && !self.halted
-            && let Some(position) = self.channels.marks.take_covered()
+            && let Some(position) = self.progress.take_idle()
         {
             self.changes.push(Change::Progress(position.into()));
         }
@@ -315,7 +348,7 @@ impl Reader {
     }
 
     fn report_if_due(&mut self) -> Result<(), Failure> {
-        let news = self.asked || self.confirmable() > self.channels.marks.reported.get();
+        let news = self.asked || self.confirmable() > self.progress.flushed();
         match self.feedback.due(news, Instant::now()) {
             Due::Nothing => Ok(()),
             Due::Report(ask) => self.report(ask),
@@ -326,23 +359,23 @@ impl Reader {
     fn report(&mut self, ask: bool) -> Result<(), Failure> {
         let confirmed = self.confirmable();
         self.stream.send_status(confirmed, ask)?;
-        self.channels.marks.reported.raise(confirmed);
+        self.progress.set_flushed(confirmed);
         self.feedback.reported(ask, Instant::now());
         // A stopping server waits for an exact position, which can no longer be stored.
-        let marks = &self.channels.marks;
         if std::mem::take(&mut self.asked)
-            && marks.stopping.borrow().is_some()
+            && self.channels.link.stopping.borrow().is_some()
             && slot::is_tagged(confirmed)
-            && slot::untagged(confirmed) >= marks.heard.get()
+            && slot::untagged(confirmed) >= self.progress.received()
         {
-            return Err(Failure::transient("the server is shutting down").code("57P03"));
+            return Err(Failure::transient("the server is shutting down").code(CANNOT_CONNECT_NOW));
         }
         Ok(())
     }
 
-    fn confirmable(&self) -> Lsn {
+    fn confirmable(&mut self) -> Lsn {
         let confirmed = self.channels.confirmed.borrow().lsn();
-        self.channels.marks.reportable(confirmed)
+        self.take_permit();
+        self.progress.flush_position(confirmed)
     }
 
     fn is_behind(&self) -> bool {

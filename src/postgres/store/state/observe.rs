@@ -141,6 +141,11 @@ impl State {
         (is_listed && has_gap && table.order.is_some()).then_some(name)
     }
 
+    /// Whether stored progress holds as it is. `is_original` if it was written in this database (rule 5).
+    pub fn is_trusted(is_original: bool) -> bool {
+        is_original || sabotage::active(Fault::TrustCopies)
+    }
+
     /// What remains true in a logical copy of the database: names, row filters and status columns, but no OID, snapshot
     /// or position.
     pub fn in_copy(&self, catalog: &Catalog) -> Self {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::{Shard, SourceConfig};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Leftovers, Mark, Progress, ShardKey, Table};
+use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Registry {
@@ -186,6 +187,12 @@ impl Pin {
 }
 
 impl Target {
+    /// The order values that the backfill reads. It leaves later rows to the source, which has them in commit order.
+    pub fn bounds(&self) -> Option<(i64, i64)> {
+        let is_unbounded = sabotage::active(Fault::UnboundedBackfill);
+        self.range.map(|(first, last)| (first, if is_unbounded { i64::MAX } else { last }))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.range.is_none() && !self.has_unordered
     }

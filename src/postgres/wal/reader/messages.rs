@@ -1,7 +1,6 @@
 //! What the server's messages do.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use super::{Open, Reader};
 use crate::config::{OnOperation, Operation};
 use crate::outbox::{LogicalMessage, OutboxEvent, Position, Shape, Transaction, Tuple};
 use crate::postgres::pgoutput::{Message, Relation};
+use crate::postgres::progress::Urgency;
 use crate::postgres::replication::publication::{self, Stranger, StreamedTable};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::Stored;
@@ -38,10 +38,8 @@ impl Reader {
             }
             Message::Commit { end_lsn } => self.commit(end_lsn),
             Message::Relation(relation) => {
-                self.unchecked.insert(relation.id);
+                self.progress.relation(relation.id);
                 self.relations.set(relation);
-                // The table may have changed what the publication covers of it.
-                self.channels.marks.look_wanted.notify_one();
             }
             Message::Type { id, schema, name } => self.relations.set_type(id, &schema, &name),
             Message::Update { relation_id } => self.no_event(Operation::Update, relation_id),
@@ -56,17 +54,10 @@ impl Reader {
     }
 
     fn begin(&mut self, transaction: Transaction) {
-        match self.subscription.drain.as_ref().filter(|drain| transaction.commit_lsn >= drain.end) {
-            None => {
-                self.transaction =
-                    Some(Open { transaction, announced: false, ordinal: 0, has_skipped: false });
-            }
-            // Polling reads the rest.
-            Some(_) => {
-                self.channels.marks.hear_idle(transaction.commit_lsn);
-                *self.channels.marks.stopped_at.lock() = Some(Instant::now());
-                self.halted = true;
-            }
+        self.halted = !self.progress.begin(transaction.commit_lsn, Instant::now);
+        if !self.halted {
+            self.transaction =
+                Some(Open { transaction, announced: false, ordinal: 0, has_skipped: false });
         }
     }
 
@@ -100,15 +91,16 @@ impl Reader {
                 "a row's column count does not match its Relation message",
             ));
         }
-        if !self.unchecked.is_empty() && self.unchecked.remove(&relation_id) {
-            self.admit(relation_id)?;
+        if self.progress.is_gated(relation_id) {
+            self.wait_at_gate(relation_id)?;
             if self.halted {
                 return Ok(());
             }
         }
         let event = OutboxEvent { shape, tuple };
-        self.witness(relation_id, &event);
-        match self.transaction.filter(|open| self.was_backfilled(&event, &open.transaction)) {
+        let was_backfilled =
+            |open: &Open| !self.progress.insert(relation_id, &event, open.transaction.commit_lsn);
+        match self.transaction.filter(was_backfilled) {
             Some(open) => {
                 self.transaction =
                     Some(Open { ordinal: open.ordinal + 1, has_skipped: true, ..open });
@@ -205,14 +197,8 @@ impl Reader {
     }
 
     fn commit(&mut self, end: Lsn) {
-        let marks = &self.channels.marks;
-        marks.heard.raise(end);
-        marks.given.raise(end);
+        self.progress.commit(end, self.transaction.is_some_and(|open| open.announced));
         if let Some(open) = self.transaction.take() {
-            if open.announced {
-                marks.transactions.fetch_add(1, Ordering::AcqRel);
-                marks.eventful.raise(end);
-            }
             self.last_commit_micros = Some(open.transaction.commit_time_micros);
         }
         self.changes.push(Change::Commit(Position::from(end)));
@@ -246,10 +232,9 @@ impl Reader {
     }
 
     pub(super) fn keepalive(&mut self, wal_end: Lsn, reply_requested: bool) {
-        self.channels.marks.heard.raise(wal_end);
+        self.progress.keepalive(wal_end, self.transaction.is_some());
         if self.transaction.is_none() {
             self.last_commit_micros = None;
-            self.channels.marks.hear_idle(wal_end);
         }
         // Left to the timer's pace: a server that shuts down asks again as soon as it is answered.
         self.asked |= reply_requested;
@@ -257,9 +242,9 @@ impl Reader {
 
     /// PostgreSQL 18's warning that it skips a publication ends the stream, as an error does on older servers:
     /// nothing that comes after it is read, and so nothing confirmed.
-    pub(super) fn notice(&self, failure: Failure) -> Result<(), Failure> {
+    pub(super) fn notice(&mut self, failure: Failure) -> Result<(), Failure> {
         warn!(%failure, "warning from PostgreSQL");
-        self.channels.marks.look_wanted.notify_one();
+        self.progress.request_check(Urgency::Routine);
         if failure.peer_code() == Some(publication::SKIPPED) { Err(failure) } else { Ok(()) }
     }
 }

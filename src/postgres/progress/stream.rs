@@ -1,0 +1,246 @@
+//! The reader's side: notes the positions of a replication stream, and applies the tracker's permit to it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::permit::{BackfillOverlap, MAX_WITNESSED, Permit, StreamReport, Urgency};
+use crate::outbox::OutboxEvent;
+use crate::postgres::table::digest;
+use crate::primitives::lsn::Lsn;
+use crate::primitives::sabotage::{self, Fault};
+
+/// How long to wait for a streamed transaction to become visible. It may itself be waiting for a synchronous standby.
+const VISIBILITY: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub struct StreamState {
+    permit: Arc<Permit>,
+    report: StreamReport,
+    request: Option<Urgency>,
+    /// The latest position that the relay was given, by a commit or as an idle position.
+    forwarded: Lsn,
+    /// The latest position that was reported to the server.
+    flushed: Lsn,
+    /// Relations without a row since their last Relation message.
+    unchecked: BTreeSet<u32>,
+    overlap: BackfillOverlap,
+}
+
+impl StreamState {
+    pub fn new(start: Lsn, permit: Arc<Permit>) -> Self {
+        Self {
+            overlap: permit.overlap.as_deref().cloned().unwrap_or_default(),
+            permit,
+            report: StreamReport { received: start, ..StreamReport::default() },
+            request: None,
+            forwarded: Lsn::ZERO,
+            flushed: Lsn::ZERO,
+            unchecked: BTreeSet::new(),
+        }
+    }
+
+    pub fn permit(&self) -> &Permit {
+        &self.permit
+    }
+
+    pub fn set_permit(&mut self, permit: Arc<Permit>) {
+        if let (None, Some(overlap)) = (&self.permit.overlap, &permit.overlap) {
+            self.overlap.clone_from(overlap);
+        }
+        self.permit = permit;
+    }
+
+    /// Replaces `shared`, and returns the check that the tracker must then be asked for.
+    pub fn publish(&mut self, shared: &mut StreamReport) -> Option<Urgency> {
+        let mut witnessed = std::mem::take(&mut shared.witnessed);
+        witnessed.append(&mut self.report.witnessed);
+        witnessed.truncate(MAX_WITNESSED);
+        *shared = StreamReport { witnessed, ..self.report };
+        self.request.take()
+    }
+
+    pub fn received(&self) -> Lsn {
+        self.report.received
+    }
+
+    pub fn request_check(&mut self, urgency: Urgency) {
+        self.request = self.request.max(Some(urgency));
+    }
+
+    pub fn keepalive(&mut self, wal_end: Lsn, in_transaction: bool) {
+        self.report.received = self.report.received.max(wal_end);
+        if !in_transaction {
+            self.note_idle(wal_end);
+        }
+    }
+
+    /// Whether to read the transaction. If not, a drain has reached its end, and nothing further may be read.
+    pub fn begin(&mut self, commit_lsn: Lsn, now: impl FnOnce() -> Instant) -> bool {
+        let is_drained = self.permit.drain_end.is_some_and(|end| commit_lsn >= end);
+        if is_drained {
+            self.note_idle(commit_lsn);
+            self.report.blocked_since = Some(now());
+        }
+        !is_drained
+    }
+
+    pub fn commit(&mut self, end: Lsn, has_events: bool) {
+        self.report.received = self.report.received.max(end);
+        self.forwarded = self.forwarded.max(end);
+        if has_events {
+            self.report.transactions += 1;
+            self.report.last_event_end = end;
+        }
+    }
+
+    /// A Relation message. PostgreSQL repeats it when the table or its publication has changed.
+    pub fn relation(&mut self, relation: u32) {
+        if self.permit.has_state && !sabotage::active(Fault::SkipGate) {
+            self.unchecked.insert(relation);
+        }
+        self.request_check(Urgency::Routine);
+    }
+
+    /// Whether the relation's next row must pass [`StreamState::admit`].
+    pub fn is_gated(&self, relation: u32) -> bool {
+        self.unchecked.contains(&relation)
+    }
+
+    /// Whether the catalog was checked after the open transaction, and the relation has no backfill ahead (rule 9).
+    /// If not, the reader is blocked, and asks again with the next permit.
+    pub fn admit(&mut self, now: Instant, relation: u32, xid: u32) -> bool {
+        let since = *self.report.blocked_since.get_or_insert(now);
+        let is_checked = self.permit.catalog_check.as_ref().is_some_and(|(snapshot, began)| {
+            snapshot.sees(snapshot.whole(xid)) || *began > since + VISIBILITY
+        });
+        if !is_checked {
+            self.request_check(Urgency::Immediate);
+        }
+        let is_admitted = is_checked && !self.permit.held.contains(&relation);
+        if is_admitted {
+            self.report.blocked_since = None;
+            self.unchecked.remove(&relation);
+        }
+        is_admitted
+    }
+
+    /// Notes a row, and returns false if a backfill has settled this very event (rule 10). That the backfill's snapshot
+    /// saw the transaction would not do: the row may have been deleted before the scan.
+    pub fn insert(&mut self, relation: u32, event: &OutboxEvent, commit_lsn: Lsn) -> bool {
+        if self.permit.watched.contains(&relation) {
+            self.report.witnessed.push(digest(event));
+        }
+        if commit_lsn < self.overlap.until {
+            return !(self.overlap.digests.take(event) || sabotage::active(Fault::DiscardOverlap));
+        }
+        if self.overlap.until != Lsn::ZERO {
+            self.overlap = BackfillOverlap::default();
+        }
+        true
+    }
+
+    /// The next idle position for the relay, once a later check has found the publication complete (guarantee 2). Newer
+    /// positions wait: in a busy cluster they arrive faster than any check.
+    pub fn take_idle(&mut self) -> Option<Lsn> {
+        let position = self.report.idle.min(self.permit.covered);
+        let is_new = position > self.forwarded;
+        self.forwarded = self.forwarded.max(position);
+        is_new.then_some(position)
+    }
+
+    /// The position to report to the slot if the relay has confirmed `confirmed`. It never goes back, and never passes
+    /// what this connection has received, since the server would believe it and skip events.
+    pub fn flush_position(&mut self, confirmed: Lsn) -> Lsn {
+        if self.permit.gap.is_some() {
+            return self.flushed;
+        }
+        let allowed = self.permit.slot_position(confirmed.min(self.report.received));
+        if allowed.is_none() {
+            self.request_check(Urgency::Routine);
+        }
+        allowed.unwrap_or(self.permit.stored).max(self.flushed)
+    }
+
+    pub fn flushed(&self) -> Lsn {
+        self.flushed
+    }
+
+    pub fn set_flushed(&mut self, position: Lsn) {
+        self.flushed = position;
+    }
+
+    fn note_idle(&mut self, position: Lsn) {
+        self.report.idle = self.report.idle.max(position);
+        self.request_check(Urgency::Routine);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::primitives::failure::Failure;
+
+    fn stream() -> StreamState {
+        StreamState::new(Lsn::ZERO, Arc::new(Permit::new(true, None)))
+    }
+
+    fn permit(stream: &mut StreamState) -> &mut Permit {
+        Arc::make_mut(&mut stream.permit)
+    }
+
+    #[test]
+    fn a_reported_position_is_stored_or_tagged_and_never_goes_back() {
+        let flush = |stream: &mut StreamState, at| stream.flush_position(Lsn::new(at)).as_u64();
+        let stream = &mut stream();
+        stream.keepalive(Lsn::new(50), true);
+        permit(stream).barrier = Lsn::new(48);
+        permit(stream).stored = Lsn::new(32);
+        assert_eq!([24, 40, 48].map(|at| flush(stream, at)), [24, 32, 47]);
+        permit(stream).is_unwritable = true;
+        assert_eq!(flush(stream, 40), 39);
+        permit(stream).stored = Lsn::new(100);
+        assert_eq!(flush(stream, 60), 50);
+        stream.set_flushed(Lsn::new(40));
+        assert_eq!(flush(stream, 20), 40);
+        permit(stream).gap = Some(Failure::fixable("a table is missing"));
+        assert_eq!(flush(stream, 50), 40);
+        permit(stream).gap = None;
+        assert_eq!(flush(stream, 50), 50);
+    }
+
+    #[test]
+    fn an_idle_position_waits_until_it_is_covered_and_is_forwarded_once() {
+        let stream = &mut stream();
+        stream.keepalive(Lsn::new(10), false);
+        assert_eq!(stream.take_idle(), None);
+        permit(stream).covered = Lsn::new(10);
+        assert_eq!(stream.take_idle(), Some(Lsn::new(10)));
+        stream.keepalive(Lsn::new(10), false);
+        permit(stream).covered = Lsn::new(99);
+        assert_eq!(stream.take_idle(), None);
+    }
+
+    #[test]
+    fn a_newer_position_does_not_delay_an_older_one() {
+        let stream = &mut stream();
+        stream.keepalive(Lsn::new(10), false);
+        stream.keepalive(Lsn::new(20), false);
+        permit(stream).covered = Lsn::new(10);
+        assert_eq!(stream.take_idle(), Some(Lsn::new(10)));
+        assert_eq!(stream.take_idle(), None);
+        permit(stream).covered = Lsn::new(20);
+        assert_eq!(stream.take_idle(), Some(Lsn::new(20)));
+    }
+
+    #[test]
+    fn a_commit_replaces_an_earlier_idle_position() {
+        let stream = &mut stream();
+        stream.keepalive(Lsn::new(10), false);
+        stream.commit(Lsn::new(15), false);
+        permit(stream).covered = Lsn::new(10);
+        assert_eq!(stream.take_idle(), None);
+    }
+}
