@@ -96,11 +96,13 @@ impl Poller {
         {
             return Err(conflict.code(CHANGED));
         }
-        // Only the stored progress is settled.
+        // Only the stored progress is settled. Rows that were reset to `unsent` are left for polling to send.
+        let stored = self.feed.ledger.owner.state();
         let published = format!(
-            "{} AND {}",
-            self.feed.ledger.owner.state().published(table),
-            state.events(table)
+            "{} AND {} AND NOT {}",
+            stored.published(table),
+            state.events(table),
+            stored.reset_rows(table).as_deref().unwrap_or("false")
         );
         self.mark_all(session, table, &mark, &published).await?;
         let oid = table.oid;

@@ -101,10 +101,8 @@ impl TableReader {
                 .filter(reads)
                 .map(|read| published(&state, read, table))
                 .reduce(|all, next| format!("{all} AND {next}"))?;
-            // `table` has the status column of this configuration, which other relays may not share.
-            let unrecorded = Mark::of(table).ok().flatten();
-            let published = match unrecorded.filter(|_| is_own && state.lacks_leftovers(table)) {
-                Some(mark) => format!("{published} AND ({}) IS NOT TRUE", mark.is_unsent()),
+            let published = match undecided(&state, table, is_own) {
+                Some(rows) => format!("{published} AND ({rows}) IS NOT TRUE"),
                 None => published,
             };
             Some(Self {
@@ -196,6 +194,19 @@ impl TableReader {
             reason: HoldReason::Unpublished,
         }
     }
+}
+
+/// Rows that a relay may not have sent because of their status, and that [`TableReader::other_status`] does not find.
+/// `table` has the status column of the cleaning relay's configuration.
+fn undecided(state: &State, table: &Table, is_own: bool) -> Option<String> {
+    if is_own {
+        return Some(Mark::of(table).ok()??.is_unsent()).filter(|_| state.lacks_leftovers(table));
+    }
+    let entry = state
+        .entry(table.oid)
+        .filter(|it| it.mark.is_none() && OtherStatus::of(table).is_none())?;
+    let each = entry.leftovers.iter().filter_map(|it| it.undecided_rows(table));
+    each.reduce(|all, next| format!("{all} OR {next}"))
 }
 
 /// Rows outside the table that the relay reads are none of its concern.

@@ -20,6 +20,8 @@ const LISTED_WITH_TIME: usize = 50_000;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Leftovers {
     rows: Rows,
+    /// The status column at that time, for relays that are configured without it.
+    mark: Mark,
     /// Unsent row versions before this transaction were sent or skipped.
     horizon: u64,
 }
@@ -27,6 +29,7 @@ pub struct Leftovers {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Rows {
+    /// In lower case, as they are after a conversion to `uuid`.
     Ids(Vec<String>),
     /// The highest value of the order column, as text. NULL if no row has one.
     MaxOrder(Option<String>),
@@ -47,7 +50,7 @@ impl Leftovers {
             return Ok(None);
         };
         let lost = earlier.iter().filter(|it| !it.applies_to(table)).map(|it| it.horizon).min();
-        let record = Self::of_rows(table, &other.with_reset(lost.map(|_| mark.is_unsent())));
+        let record = Self::of_rows(table, &mark, &other.with_reset(lost.map(|_| mark.is_unsent())));
         let doing = format!("reading the status values of `{}`", table.name);
         let rows = session.texts(&doing, &format!("{LONG_READ}SELECT {record}")).await?;
         let text = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
@@ -58,7 +61,8 @@ impl Leftovers {
 
     /// An SQL expression for the table's leftovers as JSON; NULL without explicit status values.
     pub fn sql(table: &Table) -> String {
-        OtherStatus::of(table).map_or("NULL".to_owned(), |other| Self::of_rows(table, &other))
+        let found = OtherStatus::of(table).zip(Mark::of(table).ok().flatten());
+        found.map_or("NULL".to_owned(), |(other, mark)| Self::of_rows(table, &mark, &other))
     }
 
     /// Whether the table still has the column that identifies the rows.
@@ -70,7 +74,7 @@ impl Leftovers {
         }
     }
 
-    fn of_rows(table: &Table, other: &OtherStatus) -> String {
+    fn of_rows(table: &Table, mark: &Mark, other: &OtherStatus) -> String {
         let rows = format!("FROM {} WHERE {}", table.name.sql(), other.condition());
         let bound = table.order_sql().map(|order| ("max_order", order, LISTED_WITH_ORDER));
         let bound =
@@ -81,31 +85,54 @@ impl Leftovers {
         });
         format!(
             "(SELECT json_build_object(
-                  'horizon', {} -> 'horizon',
+                  'horizon', {} -> 'horizon', 'mark', {}::json,
                   'rows', CASE WHEN false THEN NULL {many} ELSE json_build_object('ids', coalesce(array_agg(id), '{{}}')) END)
-              FROM (SELECT concat({}) AS id {rows} {limit}) AS found)",
+              FROM (SELECT lower(concat({})) AS id {rows} {limit}) AS found)",
             Progress::NOW,
+            literal(&serde_json::json!(mark).to_string()),
             escape_identifier(&table.id)
         )
     }
 
     /// An SQL condition for those that have been set to `unsent` since. Never NULL.
     pub fn reset_rows(&self, table: &Table) -> Option<String> {
-        let mark = Mark::of(table).ok()??;
+        let is_reset = self.is_reset(&Mark::of(table).ok()??);
+        Some(format!("(({} AND {is_reset}) IS TRUE)", self.includes(table)?))
+    }
+
+    /// An SQL condition for those that still have another status or were reset, by the recorded column. Never NULL.
+    pub fn undecided_rows(&self, table: &Table) -> Option<String> {
+        let mark = Some(&self.mark).filter(|mark| table.has_column(&mark.column))?;
+        let is_other = format!("({} OR {}) IS NOT TRUE", mark.is_sent(), mark.is_unsent());
+        Some(format!(
+            "(({} AND ({is_other} OR {})) IS TRUE)",
+            self.includes(table)?,
+            self.is_reset(mark)
+        ))
+    }
+
+    fn is_reset(&self, mark: &Mark) -> String {
+        let is_updated = Progress { horizon: self.horizon, ..Progress::default() }.is_recent();
+        format!("{} AND {is_updated}", mark.is_unsent())
+    }
+
+    /// An SQL condition for the recorded rows; `None` if there are none, or if the record has lost its column.
+    fn includes(&self, table: &Table) -> Option<String> {
         let up_to = |column: String, max: &Option<String>| {
             let max = max.as_deref().map_or("NULL".to_owned(), literal);
             format!("({column} <= {max} OR {column} IS NULL)")
         };
-        let rows = match &self.rows {
-            Rows::Ids(ids) if ids.is_empty() => return None,
-            Rows::Ids(ids) => {
-                format!("concat({}) = ANY ({})", escape_identifier(&table.id), text_array(ids))
-            }
-            Rows::MaxOrder(max) => up_to(table.order_sql()?, max),
-            Rows::MaxCreatedAt(max) => up_to(table.created_at_sql()?, max),
-        };
-        let is_updated = Progress { horizon: self.horizon, ..Progress::default() }.is_recent();
-        Some(format!("(({} AND {rows} AND {is_updated}) IS TRUE)", mark.is_unsent()))
+        match &self.rows {
+            Rows::Ids(ids) => (!ids.is_empty()).then(|| {
+                format!(
+                    "lower(concat({})) = ANY ({})",
+                    escape_identifier(&table.id),
+                    text_array(ids)
+                )
+            }),
+            Rows::MaxOrder(max) => Some(up_to(table.order_sql()?, max)),
+            Rows::MaxCreatedAt(max) => Some(up_to(table.created_at_sql()?, max)),
+        }
     }
 
     /// Adds it to `all`, or merges it into a record of the same rows.

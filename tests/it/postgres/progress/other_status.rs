@@ -14,6 +14,8 @@ scenarios!(
     a_row_that_is_reset_after_mark_was_added_is_kept,
     a_reset_row_is_kept_after_the_order_column_is_dropped,
     unsent_rows_are_kept_until_the_others_are_recorded,
+    a_reset_row_is_sent_after_a_switch_to_polling,
+    a_relay_without_mark_keeps_the_rows_of_another,
 );
 
 async fn leave_rows(scene: &mut Scene) {
@@ -70,6 +72,25 @@ async fn unsent_rows_are_kept_until_the_others_are_recorded(mut scene: Scene) ->
     let _relay = scene.start().await;
     let left = async || Some(scene.clean("outbox").await).filter(|left| !left.contains(&4));
     equal(&wait_until("the skipped row to be deleted", left).await, &[2, 3])
+}
+
+async fn a_reset_row_is_sent_after_a_switch_to_polling(mut scene: Scene) -> Verdict {
+    leave_rows(&mut scene).await;
+    scene.admin(&["init", "--existing", "skip"]);
+    scene.run("UPDATE outbox SET status = 'PENDING' WHERE payload = '2'").await;
+    scene.set("mode", "table");
+    scene.admin(&["init"]);
+    delivers(&scene.start().await, &[2]).await
+}
+
+async fn a_relay_without_mark_keeps_the_rows_of_another(mut scene: Scene) -> Verdict {
+    leave_rows(&mut scene).await;
+    scene.admin(&["init", "--existing", "skip"]);
+    scene.run("UPDATE outbox SET status = 'PENDING' WHERE payload = '2'").await;
+    scene.settings = scene.second_relay();
+    scene.set("tables", json!(["public.outbox"]));
+    scene.admin(&["init", "--existing", "skip"]);
+    equal(&scene.clean("outbox").await, &[2, 3])
 }
 
 async fn leave_many_rows(scene: &mut Scene) {
