@@ -8,8 +8,12 @@ use super::coverage::is_published;
 use super::{add_table_sql, tables};
 use crate::config::SourceConfig;
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::{TableName, qualified};
+use crate::postgres::replication::quote::{TableName, literal, qualified};
 use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
+
+/// The most messages that are decoded to count a table's rows.
+const COUNTED: u32 = 100_000;
 
 const ANCESTORS: &str = "\
 WITH RECURSIVE ancestor (relid) AS (
@@ -101,7 +105,31 @@ pub async fn stranger(
         info!(table = %name, "ignoring the rows of a table that no longer exists and was never configured");
         return Ok(Stranger::Unrelated);
     }
-    Ok(Stranger::Gone(vanished(publication, name, &found, configured.first().map(qualified))))
+    let rows =
+        rows_in_slot(session, source, table.oid).await.unwrap_or_else(|| "its rows".to_owned());
+    Ok(Stranger::Gone(vanished(
+        publication,
+        name,
+        &found,
+        &rows,
+        configured.first().map(qualified),
+    )))
+}
+
+/// `its 3 rows`, counted in a temporary copy of the slot. `None` without a free slot, or if decoding takes too long.
+async fn rows_in_slot(session: &SqlSession, source: &SourceConfig, oid: u32) -> Option<String> {
+    let (slot, publication) =
+        (literal(source.slot.as_ref()?), literal(&escape_identifier(&source.publication)));
+    let copy = format!("'pgoutbox_{:08x}'", rand::random::<u32>());
+    // An Insert message starts with `I` and the relation's OID.
+    let sql = format!(
+        "SET LOCAL statement_timeout = '1s'; SELECT FROM pg_copy_logical_replication_slot({slot}, {copy}, true);
+         SELECT count(*) FILTER (WHERE substr(data, 1, 5) = 'I'::bytea || oidsend('{oid}')), count(*) < {COUNTED}
+         FROM pg_logical_slot_peek_binary_changes({copy}, NULL, {COUNTED}, 'proto_version', '1', 'publication_names', {publication})"
+    );
+    let found = session.texts("counting rows in the slot", &sql).await.ok()?.pop()?;
+    let rows = counted(found.get(0)?.parse().ok().filter(|rows| *rows > 0)?, "row");
+    Some(format!("its {rows}{}", if found.get(1) == Some("t") { "" } else { " or more" }))
 }
 
 /// `pg_repack` copies the table with OID N to `repack.table_N`.
@@ -125,6 +153,7 @@ fn vanished(
     publication: &str,
     name: &TableName,
     found: &Circumstances,
+    rows: &str,
     outbox: Option<String>,
 ) -> Failure {
     let mut statements = Vec::new();
@@ -142,8 +171,8 @@ fn vanished(
          dropped after the rows were written"
     ))
     .fix(format!(
-        "to publish all its rows in the slot, add `{name}` to `source.postgres.tables`; to skip \
-         them, leave it unlisted; in both cases, run `{}` and restart the relay",
+        "to publish {rows} in the slot, add `{name}` to `source.postgres.tables`; to publish \
+         none, leave it unlisted; in both cases, run `{}` and restart the relay",
         statements.join("; ")
     ))
 }

@@ -98,6 +98,7 @@ async fn a_vanished_child_halts_with_a_fix_that_works(mut scene: Scene) -> Verdi
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
     relay.terminate().await;
+    equal(&status["fix"].as_str().unwrap().starts_with("to publish its 1 row in the slot"), &true)?;
     scene.run(typed(status["fix"].as_str().unwrap()).last().unwrap()).await;
     scene.set("tables", json!(["public.outbox", "public.child"]));
     scene.admin(&["init"]);
