@@ -257,7 +257,7 @@ impl Tracker {
                 return;
             }
         }
-        (self.failures, self.permit.is_unwritable) = (0, false);
+        (self.failures, self.permit.is_unwritable, self.permit.failure) = (0, false, None);
         self.schedule.checked(now);
         match self.closing {
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
@@ -285,6 +285,7 @@ impl Tracker {
             Stage::Gate => {
                 self.catalog_snapshot = check.snapshot.progress.snapshot.clone();
                 self.permit.catalog_check = Some((self.catalog_snapshot.clone(), check.began));
+                self.permit.catalog = Some(Arc::clone(&self.catalog));
                 self.plan()
             }
             Stage::Coverage => {
@@ -306,7 +307,7 @@ impl Tracker {
             }
             Stage::Reopen => {
                 let reason = check.settled.and_then(|settled| self.reopen_reason(now, settled));
-                self.permit.reopen = self.permit.reopen.or(reason);
+                self.reopen(reason);
                 None
             }
             Stage::Format => self.config.source.slot.is_some().then_some(Query::Format),
@@ -353,8 +354,7 @@ impl Tracker {
                 self.lower_barrier(end);
             }
             Response::Format { is_migrated } => {
-                let reason = is_migrated.then_some(ReopenReason::Migration);
-                self.permit.reopen = self.permit.reopen.or(reason);
+                self.reopen(is_migrated.then_some(ReopenReason::Migration));
             }
         }
         self.advance(now, effects);
@@ -372,7 +372,7 @@ impl Tracker {
         if self.failures == 2 && self.permit.has_state && !is_stopping {
             warn!(%failure, "cannot write `pgoutbox.relay`; delivery continues, but its rows stay unpublished");
         }
-        (self.permit.is_unwritable, self.permit.delay) = (self.failures > 1, Some(failure));
+        (self.permit.is_unwritable, self.permit.failure) = (self.failures > 1, Some(failure));
     }
 
     /// Holds the tables that await a backfill, and starts their surveys. A pin counts before it is stored.
@@ -419,6 +419,13 @@ impl Tracker {
     fn lower_barrier(&mut self, position: Lsn) {
         if self.config.drain.is_none() {
             self.permit.barrier = self.permit.barrier.min(position);
+        }
+    }
+
+    fn reopen(&mut self, reason: Option<ReopenReason>) {
+        if let (None, Some(reason)) = (self.permit.reopen, reason) {
+            debug!(?reason, "the next step needs a new session");
+            self.permit.reopen = Some(reason);
         }
     }
 

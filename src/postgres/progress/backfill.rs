@@ -30,7 +30,6 @@ use crate::primitives::sabotage::{self, Fault};
 #[derive(Debug, Default)]
 pub(super) struct PinnedTables {
     outcomes: Vec<(Arc<Table>, Outcome)>,
-    has_surveys: bool,
     /// What keeps a held table from being surveyed.
     obstacle: Option<Failure>,
     /// The streamed rows of the watched tables.
@@ -96,8 +95,7 @@ impl PinnedTables {
         }
         (permit.held, permit.watched, self.obstacle) = (held, watched, obstacle);
         permit.delay = self.delay(permit);
-        let had_surveys = std::mem::replace(&mut self.has_surveys, !wanted.is_empty());
-        (had_surveys || self.has_surveys).then_some(wanted)
+        (!wanted.is_empty() || !self.outcomes.is_empty()).then_some(wanted)
     }
 
     pub(super) fn set_outcomes(

@@ -38,6 +38,7 @@ pub struct OwnedState {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "inputs are never stored")]
 pub enum Input {
     Report(StreamReport),
     /// The relay has settled every event before this position.

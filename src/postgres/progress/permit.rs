@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::postgres::replication::slot;
-use crate::postgres::table::{Digests, PgSnapshot};
+use crate::postgres::table::{Catalog, Digests, PgSnapshot};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
@@ -53,12 +53,16 @@ pub struct Permit {
     pub(super) is_unwritable: bool,
     /// The snapshot and the start of the last catalog check.
     pub(super) catalog_check: Option<(PgSnapshot, Instant)>,
+    /// The catalog as of that check.
+    pub(super) catalog: Option<Arc<Catalog>>,
     /// Relations whose rows wait for the next session.
     pub(super) held: BTreeSet<u32>,
     /// Relations that are pinned but keep streaming.
     pub(super) watched: BTreeSet<u32>,
-    /// What delays the catalog check or the backfill.
+    /// What delays the backfill.
     pub(super) delay: Option<Failure>,
+    /// Why the last check did not complete.
+    pub(super) failure: Option<Failure>,
     pub(super) overlap: Option<Arc<BackfillOverlap>>,
     pub reopen: Option<ReopenReason>,
     /// The session has lost its epoch or its server.
@@ -122,7 +126,11 @@ impl Permit {
 
     /// What has kept the reader blocked for some time.
     pub fn stall(&self, now: Instant, report: &StreamReport) -> Option<Failure> {
-        report.blocked_since.filter(|since| now >= *since + STALLED).and(self.delay.clone())
+        report
+            .blocked_since
+            .filter(|since| now >= *since + STALLED)
+            .and(self.failure.as_ref().or(self.delay.as_ref()))
+            .cloned()
     }
 
     /// The position that stands for `confirmed` in the slot; `None` until the tracker has stored it (rule 7).

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::permit::{BackfillOverlap, MAX_WITNESSED, Permit, StreamReport, Urgency};
-use crate::outbox::OutboxEvent;
+use crate::outbox::{OutboxEvent, Shape};
 use crate::postgres::table::digest;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
@@ -125,6 +125,12 @@ impl StreamState {
             self.unchecked.remove(&relation);
         }
         is_admitted
+    }
+
+    /// Whether an admitted row has another table name than the catalog. The name is part of its ordering key.
+    pub fn has_stale_name(&self, relation: u32, shape: &Shape) -> bool {
+        let table = self.permit.catalog.as_ref().and_then(|catalog| catalog.tables.get(&relation));
+        table.is_some_and(|it| (&it.name.schema, &it.name.table) != (&shape.schema, &shape.table))
     }
 
     /// Notes a row, and returns false if a backfill has settled this very event (rule 10). That the backfill's snapshot

@@ -79,6 +79,9 @@ impl State {
         let progress = self.progress(oid);
         self.edit(oid, |entry| {
             let pin = entry.pin.get_or_insert_with(|| Pin::new(repair, reason));
+            if pin.reason == observe::RENAMED {
+                reason.clone_into(&mut pin.reason);
+            }
             (pin.repair, pin.target, entry.progress) = (pin.repair.max(repair), None, progress);
         });
         self.drop_cursors(oid);

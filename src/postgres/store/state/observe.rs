@@ -9,6 +9,8 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
 const NOT_CONFIGURED: &str = "the relay ran without it in its configuration";
+/// The only reason that implies no gap in the slot, so any other replaces it.
+pub(super) const RENAMED: &str = "it was renamed while the relay ran";
 const MERGED: &str = "another table of the relay has become part of it";
 
 impl State {
@@ -40,7 +42,8 @@ impl State {
             }
         }
         for oid in self.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
-            self.pin(oid, Repair::Backfill, NOT_CONFIGURED);
+            let is_renamed = self.entry(oid).is_some_and(|entry| is_listed(source, &entry.name));
+            self.pin(oid, Repair::Backfill, if is_renamed { RENAMED } else { NOT_CONFIGURED });
         }
     }
 
@@ -133,12 +136,12 @@ impl State {
         catalog.tables.values().filter_map(|table| renamed(table)).collect()
     }
 
-    /// The configured name of a table that already had a gap when it was renamed. The slot's backlog still has that name.
+    /// The configured name of a renamed table that has a gap. The slot's backlog still has that name.
     pub fn renamed_with_gap(&self, source: &SourceConfig, table: &Table) -> Option<&TableName> {
-        let Entry { name, pin, .. } = self.entry(table.oid)?;
-        let is_listed = source.tables.iter().any(|it| TableName::from(it) == *name);
-        let has_gap = pin.as_ref().is_some_and(|pin| pin.reason != NOT_CONFIGURED);
-        (is_listed && has_gap && table.order.is_some()).then_some(name)
+        let Entry { name, pin, fingerprint, .. } = self.entry(table.oid)?;
+        let is_continuous = fingerprint.is_some() && *fingerprint == table.fingerprint;
+        let has_gap = !is_continuous || pin.as_ref().is_some_and(|pin| pin.reason != RENAMED);
+        (is_listed(source, name) && has_gap && table.order.is_some()).then_some(name)
     }
 
     /// Whether stored progress holds as it is. `is_original` if it was written in this database (rule 5).
@@ -165,4 +168,8 @@ impl State {
         copy.registry_mut().tables = catalog.tables.values().map(|table| entry(table)).collect();
         copy
     }
+}
+
+fn is_listed(source: &SourceConfig, name: &TableName) -> bool {
+    source.tables.iter().any(|it| TableName::from(it) == *name)
 }

@@ -96,6 +96,13 @@ impl Reader {
             if self.halted {
                 return Ok(());
             }
+            // Only the tables that a session starts with are read under their current names.
+            let is_new = !self.subscription.names.contains_key(&relation_id);
+            if is_new && self.progress.has_stale_name(relation_id, &shape) {
+                return Err(Failure::transient(
+                    "a table was created and renamed during the session",
+                ));
+            }
         }
         let event = OutboxEvent { shape, tuple };
         let was_backfilled =

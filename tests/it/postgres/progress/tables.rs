@@ -1,6 +1,8 @@
 //! Tables that join or leave the configuration or the publication.
 
-use serde_json::json;
+use std::time::Duration;
+
+use serde_json::{Value, json};
 
 use super::scene::{PUBLISH, Scene, UNPUBLISH, Verdict, delivers, equal, event};
 use crate::support::{Relay, typed};
@@ -16,6 +18,9 @@ scenarios!(
     no_row_overtakes_a_gap_while_a_column_is_missing,
     no_row_overtakes_a_gap_during_a_drain,
     no_row_overtakes_a_gap_while_its_table_is_renamed,
+    no_row_overtakes_a_gap_that_is_detected_after_a_rename,
+    a_new_tenant_is_read_under_its_current_name,
+    a_gap_that_cannot_be_stored_is_reported_as_blocking,
     a_backlog_survives_the_rename_of_its_table_and_payload_column,
     another_relays_tenant_is_kept_until_it_is_pruned,
     a_relay_without_events_does_not_block_cleaning,
@@ -188,6 +193,51 @@ async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut scene: Scene) -> 
         .await;
     scene.set("tables", json!(["public.events"]));
     relay.reload(&scene.settings);
+    delivers(&relay, &[1, 2]).await
+}
+
+async fn no_row_overtakes_a_gap_that_is_detected_after_a_rename(mut scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    let mut relay = scene.start().await;
+    let rename = "ALTER TABLE outbox RENAME TO events";
+    scene
+        .run(&[UNPUBLISH, &event("outbox", 1), PUBLISH, &event("outbox", 2), rename].join(";"))
+        .await;
+    scene.wait_for_state("registry @? '$.tables.*.pin'").await;
+    relay.wait_status("the new name", |it| it["reason"].to_string().contains("was renamed")).await;
+    scene.set("tables", json!(["public.events"]));
+    relay.reload(&scene.settings);
+    delivers(&relay, &[1, 2]).await
+}
+
+async fn a_new_tenant_is_read_under_its_current_name(mut scene: Scene) -> Verdict {
+    scene.set("tables", json!(["public.outbox*"]));
+    scene.admin(&["init"]);
+    let relay = scene.start().await;
+    scene.run(&format!("{CREATE}; ALTER PUBLICATION $name ADD TABLE outbox_2")).await;
+    scene.wait_for_state("registry::text ~ 'outbox_2' AND NOT registry @? '$.tables.*.pin'").await;
+    let (away, back) =
+        ("ALTER TABLE outbox_2 RENAME TO outbox_3", "ALTER TABLE outbox_3 RENAME TO outbox_2");
+    scene.run(&[away, &event("outbox_3", 1), back, &event("outbox_2", 2)].join(";")).await;
+    delivers(&relay, &[1, 2]).await?;
+    equal(&relay.log().contains("created and renamed"), &true)
+}
+
+async fn a_gap_that_cannot_be_stored_is_reported_as_blocking(scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    let mut relay = scene.start().await;
+    scene.run("REVOKE UPDATE ON pgoutbox.relay FROM $name").await;
+    scene.run(&[UNPUBLISH, &event("outbox", 1), PUBLISH, &event("outbox", 2)].join(";")).await;
+    let is_blocked = |it: &Value| {
+        it["state"] == "blocked" && it["reason"].to_string().contains("pgoutbox.relay")
+    };
+    relay.wait_status("the failed write", is_blocked).await;
+    // The relay retries every 500 ms, and each retry must keep the state.
+    for _ in 0..10 {
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        equal(&relay.status().await.is_some_and(|it| is_blocked(&it)), &true)?;
+    }
+    scene.run("GRANT UPDATE ON pgoutbox.relay TO $name").await;
     delivers(&relay, &[1, 2]).await
 }
 
