@@ -12,12 +12,14 @@ use crate::coverage::Reached;
 use crate::fixtures::payload;
 use crate::sinks::{Message, Observation};
 use crate::source::{Event, MAX_BATCH, Stream};
+use crate::store::Log as _;
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     Confirmation,
     Durability,
+    Published,
     Delivery,
     Order,
     Duplicate,

@@ -127,10 +127,10 @@ impl Generator {
     }
 }
 
-fn pick<T: Copy>(rng: &mut SmallRng, items: &[T]) -> T {
+pub fn pick<T: Copy>(rng: &mut SmallRng, items: &[T]) -> T {
     items[rng.random_range(0..items.len())]
 }
 
-fn subset<T: Copy>(rng: &mut SmallRng, items: &[(f64, T)]) -> Vec<T> {
+pub fn subset<T: Copy>(rng: &mut SmallRng, items: &[(f64, T)]) -> Vec<T> {
     items.iter().filter(|(share, _)| rng.random_bool(*share)).map(|(_, item)| *item).collect()
 }

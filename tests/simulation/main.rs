@@ -16,6 +16,7 @@ mod checks;
 mod world;
 mod session;
 mod shrink;
+mod postgres;
 
 mod batching;
 mod conformance;
@@ -27,7 +28,7 @@ mod sabotage;
 use std::collections::{BTreeMap, HashSet};
 use std::{env, thread};
 
-use self::coverage::Coverage;
+use self::coverage::{Coverage, Situation};
 
 const DEFAULT_HISTORIES: u64 = 1000;
 /// A thread stops after this many failed histories.
@@ -39,15 +40,40 @@ fn setting(name: &str) -> Option<u64> {
 
 #[test]
 fn generated_histories_keep_the_guarantees() {
+    explore(|seed, is_verbose| {
+        let history = generate::history(seed);
+        world::run(&history).map(|summary| summary.coverage).map_err(|violation| {
+            let (history, violation) = shrink::shrink(history, violation);
+            drop(is_verbose.then(|| world::run_verbose(&history)));
+            format!("{violation}\n{history}")
+        })
+    });
+}
+
+/// Runs the configured seeds on all cores. `run` takes a seed and whether to print a trace, and describes a failure.
+fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> + Sync) {
     let first = setting("SIMULATION_SEED");
     let count = setting("SIMULATION_HISTORIES").unwrap_or(first.map_or(DEFAULT_HISTORIES, |_| 1));
     let seeds = (first.unwrap_or(0)..).take(count as usize);
     let threads = thread::available_parallelism().map_or(1, usize::from);
+    let run_share = |nth| {
+        let (mut coverage, mut failures) = (Coverage::default(), BTreeMap::new());
+        for seed in seeds.clone().skip(nth).step_by(threads) {
+            match run(seed, count == 1) {
+                Ok(covered) => coverage.add(&covered),
+                Err(failure) => {
+                    _ = failures.insert(seed, format!("SIMULATION_SEED={seed}: {failure}\n\n"));
+                }
+            }
+            if failures.len() == MAX_FAILURES {
+                break;
+            }
+        }
+        (coverage, failures)
+    };
     let (mut coverage, mut failures) = (Coverage::default(), BTreeMap::new());
     thread::scope(|scope| {
-        let shares = (0..threads).map(|nth| seeds.clone().skip(nth).step_by(threads));
-        let workers: Vec<_> =
-            shares.map(|seeds| scope.spawn(|| explore(seeds, count == 1))).collect();
+        let workers: Vec<_> = (0..threads).map(|nth| scope.spawn(move || run_share(nth))).collect();
         for worker in workers {
             let (covered, failed) = worker.join().unwrap();
             coverage.add(&covered);
@@ -61,31 +87,6 @@ fn generated_histories_keep_the_guarantees() {
         println!("{count} histories\n{coverage}");
         coverage.assert_each_at_least(count / 500);
     }
-}
-
-fn explore(
-    seeds: impl Iterator<Item = u64>,
-    is_verbose: bool,
-) -> (Coverage, BTreeMap<u64, String>) {
-    let (mut coverage, mut failures) = (Coverage::default(), BTreeMap::new());
-    for seed in seeds {
-        let history = generate::history(seed);
-        match world::run(&history) {
-            Ok(summary) => coverage.add(&summary.coverage),
-            Err(violation) => {
-                let (history, violation) = shrink::shrink(history, violation);
-                if is_verbose {
-                    drop(world::run_verbose(&history));
-                }
-                failures
-                    .insert(seed, format!("SIMULATION_SEED={seed}: {violation}\n{history}\n\n"));
-            }
-        }
-        if failures.len() == MAX_FAILURES {
-            break;
-        }
-    }
-    (coverage, failures)
 }
 
 #[test]

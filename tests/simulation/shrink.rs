@@ -4,33 +4,37 @@ use crate::actions::History;
 use crate::checks::Violation;
 use crate::world;
 
-pub fn shrink(mut history: History, mut violation: Violation) -> (History, Violation) {
+pub fn shrink(
+    History { settings, actions }: History,
+    violation: Violation,
+) -> (History, Violation) {
+    let fails = |settings: &[_], actions: &[_]| {
+        world::run(&History { settings: settings.to_vec(), actions: actions.to_vec() }).err()
+    };
+    let (actions, violation) = shrink_list(actions, violation, |it| fails(&settings, it));
+    let (settings, violation) = shrink_list(settings, violation, |it| fails(it, &actions));
+    let (actions, violation) = shrink_list(actions, violation, |it| fails(&settings, it));
+    (History { settings, actions }, violation)
+}
+
+pub fn shrink_list<T: Clone>(
+    mut list: Vec<T>,
+    mut violation: Violation,
+    fails: impl Fn(&[T]) -> Option<Violation>,
+) -> (Vec<T>, Violation) {
     let mut chunk = 16;
     loop {
-        let has_shrunk = remove_chunks(&mut history, &mut violation, chunk, |it| &mut it.actions)
-            | remove_chunks(&mut history, &mut violation, 1, |it| &mut it.settings);
-        if chunk == 1 && !has_shrunk {
-            return (history, violation);
+        let length = list.len();
+        for end in (1..=length).rev().step_by(chunk) {
+            let mut candidate = list.clone();
+            candidate.drain(end.saturating_sub(chunk)..end);
+            if let Some(found) = fails(&candidate).filter(|it| it.check == violation.check) {
+                (list, violation) = (candidate, found);
+            }
+        }
+        if chunk == 1 && list.len() == length {
+            return (list, violation);
         }
         chunk = chunk.div_ceil(2);
     }
-}
-
-fn remove_chunks<T>(
-    history: &mut History,
-    violation: &mut Violation,
-    chunk: usize,
-    list: fn(&mut History) -> &mut Vec<T>,
-) -> bool {
-    let length = list(history).len();
-    for end in (1..=length).rev().step_by(chunk) {
-        let mut candidate = history.clone();
-        list(&mut candidate).drain(end.saturating_sub(chunk)..end);
-        if let Err(found) = world::run(&candidate)
-            && found.check == violation.check
-        {
-            (*history, *violation) = (candidate, found);
-        }
-    }
-    list(history).len() < length
 }

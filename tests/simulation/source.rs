@@ -11,6 +11,7 @@ use pgoutbox::lsn::Lsn;
 
 use crate::actions::{Key, Kind, Topic};
 use crate::fixtures::{row, transaction};
+use crate::store::Log;
 
 /// The most changes in one batch.
 pub const MAX_BATCH: usize = 4;
@@ -110,11 +111,6 @@ impl Wal {
         self.table_read.as_ref().map_or(self.end(), |ids| after_row(self.events[ids.end - 1].place))
     }
 
-    /// The store's barrier for a write that has just committed.
-    pub fn barrier(&self) -> Option<Position> {
-        self.table_read.is_none().then(|| self.end())
-    }
-
     pub fn events_before(&self, position: Position) -> usize {
         self.events.partition_point(|event| event.place < position.next_row())
     }
@@ -123,6 +119,16 @@ impl Wal {
         let next = self.entries.partition_point(|(lsn, _)| Lsn::new(*lsn) < start.lsn());
         let first = self.events_before(start);
         Stream { next, positions: vec![start], events: first..first }
+    }
+}
+
+impl Log for Wal {
+    fn append(&mut self) {
+        self.advance();
+    }
+
+    fn barrier(&self) -> Option<Position> {
+        self.table_read.is_none().then(|| self.end())
     }
 }
 

@@ -10,9 +10,15 @@ use pgoutbox::internals::parked::{
 };
 use pgoutbox::internals::relay::{ParkReceipt, ParkedRequest, StoreAnswer, StoreContent, StoreJob};
 
-use crate::source::Wal;
+/// The WAL of the server that has the store.
+pub trait Log {
+    /// Commits a write.
+    fn append(&mut self);
+    /// The barrier for a write that has just committed.
+    fn barrier(&self) -> Option<Position>;
+}
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct MemoryStore {
     pub rows: BTreeMap<Place, ParkedEvent>,
     epoch: u32,
@@ -26,10 +32,10 @@ pub struct Lease {
 }
 
 impl MemoryStore {
-    pub fn open(&mut self, start: Position, wal: &mut Wal) -> (Lease, StoreContent) {
+    pub fn open(&mut self, start: Position, wal: &mut impl Log) -> (Lease, StoreContent) {
         self.epoch += 1;
         self.rows.retain(|_, row| row.fate != Fate::Halted);
-        wal.advance();
+        wal.append();
         (Lease { epoch: self.epoch, start }, self.content(start, wal.barrier()))
     }
 
@@ -55,13 +61,18 @@ impl MemoryStore {
         lease.epoch == self.epoch
     }
 
-    pub fn execute(&mut self, lease: Lease, job: &StoreJob, wal: &mut Wal) -> Option<StoreAnswer> {
+    pub fn execute(
+        &mut self,
+        lease: Lease,
+        job: &StoreJob,
+        wal: &mut impl Log,
+    ) -> Option<StoreAnswer> {
         if is_write(job) && !self.is_held_by(lease) {
             let fenced = StoreAnswer::Fenced(Failure::definite("another relay holds the slot"));
             return (!matches!(job, StoreJob::Refuse(..))).then_some(fenced);
         }
         if is_write(job) {
-            wal.advance();
+            wal.append();
         }
         let barrier = wal.barrier();
         Some(match job {
@@ -206,7 +217,8 @@ fn assign(row: &mut ParkedEvent, Assignment { sink, destination, key }: Assignme
 }
 
 fn same_queue(a: &ParkedEvent, b: &ParkedEvent) -> bool {
-    a.sink == b.sink && a.key == b.key && (a.key.is_some() || a.place == b.place)
+    let is_same_table = a.event.shape.table == b.event.shape.table;
+    is_same_table && a.sink == b.sink && a.key == b.key && (a.key.is_some() || a.place == b.place)
 }
 
 /// Supports the filters of the requests below. The core passes the others through unread.

@@ -1,0 +1,166 @@
+//! Plays the poller's part in a backfill: reads pages, and stores each cursor once its page is settled.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use pgoutbox::internals::config::Config;
+use pgoutbox::internals::outbox::{Position, Transaction};
+use pgoutbox::internals::progress::{
+    Action, BackfillCursor, Catalog, Phase, Repair, State, Table, digest,
+};
+use pgoutbox::internals::relay::Change;
+
+use super::actions::TableId;
+use super::checks::{Reached, row_id};
+use super::guard::Fence;
+use super::server::{self, RowId, Server};
+use super::world::{Process, World};
+use crate::store::MemoryStore;
+
+pub struct Backfill {
+    pub confirmed: Position,
+    /// All pages are settled and stored.
+    pub is_complete: bool,
+    /// A read or a write has failed.
+    pub has_failed: bool,
+    config: Rc<Config>,
+    catalog: Catalog,
+    fence: Fence,
+    /// What holds once every page is settled.
+    state: State,
+    position: Position,
+    /// The unwritten pages: their end, the state after them, and their digests.
+    pages: VecDeque<(Position, State, Vec<u64>)>,
+    /// The rows that are parked already.
+    parked: Vec<RowId>,
+}
+
+impl Backfill {
+    pub fn new(world: &mut World<'_>, catalog: Catalog, fence: Fence, start: Position) -> Self {
+        let data = &world.server.data;
+        world.coverage.mark_if(Reached::BackfillResumed, data.state.checkpoint.backfill.is_some());
+        Self {
+            confirmed: start,
+            is_complete: false,
+            has_failed: false,
+            config: world.settings.config(),
+            catalog,
+            fence,
+            state: data.state.clone(),
+            position: start,
+            pages: VecDeque::new(),
+            parked: data.parked.rows.values().map(row_id).collect(),
+        }
+    }
+
+    pub fn read(&mut self, world: &mut World<'_>, limit: usize) -> Vec<Change> {
+        let current = self.state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
+        let ready = self
+            .catalog
+            .tables
+            .values()
+            .filter_map(|it| Some((it, self.state.target(&self.config.source, it)?)));
+        let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
+        else {
+            return Vec::new();
+        };
+        let (oid, id, target, table) =
+            (table.oid, TableId::of(table.oid), target.clone(), Arc::clone(table));
+        let definition = world.server.data.tables[id as usize];
+        self.has_failed |= !self.fence.holds(&world.server)
+            || definition.lacks_column
+            || id.describe(definition).name != table.name;
+        if self.has_failed {
+            return Vec::new();
+        }
+        let mut rows = pending(&world.server, &self.state, id);
+        if let Some((first, last)) = target.bounds() {
+            rows.retain(|row| (first..=last).contains(&(*row as i64)));
+            rows.truncate(limit);
+        } else {
+            // The physical order is arbitrary.
+            rows.reverse();
+            let is_requested = self.state.pin_of(oid).unwrap().repair == Repair::Requested;
+            rows.iter().for_each(|row| world.facts[*row].is_unordered |= is_requested);
+        }
+        match rows.get(limit - 1).filter(|_| id.is_ordered()) {
+            Some(last) => {
+                let (phase, after) = (Phase::Ordered, Some(*last as i128));
+                self.state.checkpoint.backfill =
+                    Some(BackfillCursor { oid, phase, after, files: String::new() });
+            }
+            None => self.state.backfilled(oid, &target.progress),
+        }
+        rows.retain(|row| !self.parked.contains(row));
+        world.print(("backfilled", &rows, self.position));
+        world.coverage.mark_if(Reached::Backfilled, !rows.is_empty());
+        let (first, events) =
+            (self.position.next_row(), rows.iter().map(|row| world.server.event(*row, &table)));
+        let events: Vec<_> = events.collect();
+        self.position =
+            Position::new(first.commit_lsn.as_u64(), u64::from(first.ordinal) + rows.len() as u64);
+        self.pages.push_back((
+            self.position,
+            self.state.clone(),
+            events.iter().map(digest).collect(),
+        ));
+        let transaction =
+            Transaction { xid: 0, commit_lsn: first.commit_lsn, commit_time_micros: 0 };
+        let events = events.into_iter().map(Change::Event);
+        [Change::Begin(transaction, first.ordinal)]
+            .into_iter()
+            .chain(events)
+            .chain([Change::Commit(self.position)])
+            .collect()
+    }
+
+    /// Stores the state after the last settled page.
+    pub fn flush(&mut self, world: &mut World<'_>, process: &mut Process) {
+        self.has_failed |= !self.fence.holds(&world.server);
+        while let Some((_, state, digests)) =
+            self.pages.pop_front_if(|(end, ..)| *end <= self.confirmed && !self.has_failed)
+        {
+            process.overlap.extend(digests);
+            self.is_complete = state.action(&self.config.source, &self.catalog) != Action::Backfill;
+            world.server.execute(server::Change::State(state, self.fence.epoch));
+        }
+    }
+}
+
+/// `State::pending`, which is SQL.
+fn pending(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
+    let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid());
+    let mut rows = server.unsent(table, &state.progress(table.oid()));
+    rows.retain(|row| cursor.is_none_or(|it| it.after < Some(*row as i128)));
+    rows
+}
+
+/// `ParkingHolder::release_copies`, which is SQL: removes the tail of each queue if a backfill will read its rows.
+pub fn release_copies(
+    world: &mut World<'_>,
+    store: &mut MemoryStore,
+    state: &State,
+    table: &Table,
+) {
+    let source = &world.settings.config().source;
+    if !state.backfills(source, table) || store.rows.is_empty() {
+        return;
+    }
+    let (id, range) = (TableId::of(table.oid), state.target(source, table).and_then(|it| it.range));
+    let mut will_be_read = pending(&world.server, state, id);
+    will_be_read
+        .retain(|row| range.is_none_or(|(first, last)| (first..=last).contains(&(*row as i64))));
+    let (mut ended, mut released) = (Vec::new(), Vec::new());
+    for event in store.rows.values().rev().filter(|it| world.server.rows[row_id(it)].table == id) {
+        let is_copy = will_be_read.contains(&row_id(event));
+        if is_copy && !ended.contains(&&event.key) {
+            world.facts[row_id(event)].is_only_in_table = true;
+            released.push(event.place);
+        } else if !is_copy && event.place.commit_lsn < state.checkpoint.position {
+            ended.push(&event.key);
+        }
+    }
+    world.coverage.mark_if(Reached::CopyReleased, !released.is_empty());
+    store.rows.retain(|place, _| !released.contains(place));
+}

@@ -1,0 +1,97 @@
+//! The rules of `docs/state.md`, judged by what the server and the broker have.
+
+use pgoutbox::internals::parked::{Fate, ParkedEvent};
+
+use super::actions::{RowKind, TableId};
+use super::server::RowId;
+use super::world::World;
+use crate::checks::{Checked, ensure};
+use crate::coverage::situations;
+
+situations! {
+    Backfilled, BackfillResumed, BackfillParked, CopyReleased, Suppressed, Rejoined, Recovered, NewSlot, ReplacedSlot, Drain,
+    Gap, Held, Renamed, Tagged, Fenced, UncertainWrite, LaggingFailover, Resumed, CleanStop, BlockedSurvey,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RowFacts {
+    pub is_delivered: bool,
+    /// The slot will not bring it, through no fault of the relay.
+    pub is_only_in_table: bool,
+    /// An operator has had it read from a table without an order.
+    pub is_unordered: bool,
+}
+
+pub fn row_id(event: &ParkedEvent) -> RowId {
+    event.id.parse().unwrap()
+}
+
+impl World<'_> {
+    /// No row counts as published before it is settled: retention could delete it.
+    pub fn check_published(&self) -> Checked {
+        let (server, state) = (&self.server, self.stored_state());
+        let is_parked = |id| {
+            server.data.parked.rows.values().any(|it| it.fate == Fate::Parked && row_id(it) == id)
+        };
+        for table in TableId::ALL {
+            let progress = state.progress(table.oid());
+            for (id, xmin) in server.visible(table) {
+                let is_settled = self.facts[id].is_delivered
+                    || server.rows[id].kind == RowKind::Filtered
+                    || is_parked(id);
+                ensure!(
+                    Published,
+                    is_settled || !server.is_published(&progress, (id, xmin)),
+                    "row {id} of {table:?} is not settled, but {progress:?} covers it"
+                );
+            }
+        }
+        ensure!(
+            Duplicate,
+            self.was_slot_disturbed || state.checkpoint.replaced_at.is_none(),
+            "the relay takes its own slot for a replaced one"
+        );
+        Ok(())
+    }
+
+    /// The broker has stored the event. A backfill can overtake rows that were deleted early.
+    pub fn observe_delivery(&mut self, id: RowId) -> Checked {
+        self.trace(("delivered", id));
+        let (rows, deleted) = (&self.server.rows, &self.server.data.deleted);
+        let is_ordered = |id: RowId| !self.facts[id].is_unordered && !deleted.contains(&id);
+        let overtook = (id + 1..rows.len()).find(|later| {
+            (rows[*later].table, rows[*later].key) == (rows[id].table, rows[id].key)
+                && self.facts[*later].is_delivered
+                && is_ordered(*later)
+        });
+        ensure!(
+            Order,
+            overtook.is_none() || self.facts[id].is_delivered || !is_ordered(id),
+            "row {overtook:?} has overtaken row {id}"
+        );
+        self.facts[id].is_delivered = true;
+        Ok(())
+    }
+
+    /// Once the relay is idle, every event is delivered and every row may be deleted.
+    pub fn check_complete(&self) -> Checked {
+        let server = &self.server;
+        let from_slot =
+            |id: &RowId| server.rows[*id].is_streamed() && !self.facts[*id].is_only_in_table;
+        let owed = server
+            .data
+            .rows
+            .iter()
+            .map(|(id, _)| *id)
+            .chain(server.data.deleted.iter().copied().filter(from_slot));
+        for id in owed.filter(|id| server.rows[*id].kind != RowKind::Filtered) {
+            ensure!(Delivery, self.facts[id].is_delivered, "row {id} is lost");
+        }
+        for table in TableId::ALL {
+            let progress = server.data.state.progress(table.oid());
+            let left = server.visible(table).find(|row| !server.is_published(&progress, *row));
+            ensure!(Drain, left.is_none(), "row {left:?} stays unpublished");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,125 @@
+//! Turns a seed into a history, with a random subset of the faults.
+
+use rand::distr::weighted::WeightedIndex;
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::actions::{Action, CONNECTIONS, Execution, RowKind, TableId};
+use crate::generate::{pick, subset};
+
+struct Generator {
+    rng: SmallRng,
+    tables: Vec<TableId>,
+    keys: u8,
+    kinds: Vec<RowKind>,
+}
+
+/// An action's weight, the share of histories that have it, and its constructor.
+type Choice = (u32, f64, fn(&mut Generator) -> Action);
+
+const CHOICES: &[Choice] = &[
+    (10, 0.7, |it| Action::Insert(it.connection(), it.table(), it.key(), it.kind())),
+    (8, 1.0, |it| Action::Commit(it.connection())),
+    (2, 0.3, |it| Action::StartCommit(it.connection())),
+    (1, 0.3, |it| Action::Rollback(it.connection())),
+    (10, 1.0, |it| Action::Write(it.table(), it.key(), it.kind())),
+    (2, 0.3, |it| Action::Delete(it.rng.random_range(0..4))),
+    (2, 0.5, |_| Action::Unrelated),
+    (6, 0.9, |it| Action::Publish(it.table())),
+    (2, 0.6, |it| Action::Unpublish(it.table())),
+    (1, 0.5, |_| Action::CreateTenant),
+    (2, 0.25, |it| Action::Rename(it.table())),
+    (2, 0.15, |it| Action::RenameColumn(it.table())),
+    (1, 0.15, |it| Action::Rewrite(it.table())),
+    (1, 0.2, |it| Action::CrashServer(it.rng.random_range(0..3))),
+    (1, 0.35, |it| Action::Failover(it.rng.random_range(0..6), it.rng.random_bool(0.8))),
+    (1, 0.05, |_| Action::Restore),
+    (1, 0.15, |_| Action::ReplaceSlot),
+    (1, 0.25, |_| Action::ToggleLegacy),
+    (2, 0.5, |_| Action::FollowRename),
+    (1, 0.15, |_| Action::SwitchToPolling),
+    (1, 0.15, |_| Action::Recover),
+    (12, 1.0, |it| Action::Read(pick(&mut it.rng, &[1, 2, 5, 50]))),
+    (5, 1.0, |_| Action::Flush),
+    (12, 0.7, |_| Action::Query(Execution::Complete)),
+    (2, 0.3, |_| Action::Query(Execution::Failed)),
+    (2, 0.3, |_| Action::Query(Execution::Uncertain)),
+    (8, 0.9, |_| Action::Check),
+    (6, 0.5, |_| Action::CheckUntilWrite),
+    (6, 0.9, |_| Action::Survey),
+    (6, 1.0, |_| Action::RunSink),
+    (4, 1.0, |_| Action::RunStore),
+    (5, 0.7, |_| Action::Run),
+    (12, 1.0, |it| Action::Wait(pick(&mut it.rng, &[10, 300, 300, 1100, 2500, 6000, 11_000]))),
+    (2, 0.5, |it| Action::AcceptPoison(it.rng.random())),
+    (1, 0.3, |_| Action::LoseSource),
+    (1, 0.3, |_| Action::Stop),
+    (1, 0.3, |_| Action::Crash),
+];
+
+pub fn history(seed: u64) -> Vec<Action> {
+    let mut rng = SmallRng::seed_from_u64(seed);
+    let kinds = [(0.35, RowKind::Poison), (0.3, RowKind::Filtered), (0.2, RowKind::WithoutXid)];
+    let weights = CHOICES.iter().map(|(weight, share, _)| {
+        weight * pick(&mut rng, &[1, 2, 4]) * u32::from(rng.random_bool(*share))
+    });
+    let weights = WeightedIndex::new(weights).unwrap();
+    let length = rng.random_range(20..160);
+    let mut generator = Generator {
+        tables: (0..rng.random_range(1..=3)).map(|_| pick(&mut rng, &TableId::ALL)).collect(),
+        keys: rng.random_range(1..=3),
+        kinds: [subset(&mut rng, &kinds), vec![RowKind::Event; 2]].concat(),
+        rng,
+    };
+    let (mut actions, gaps) = (Vec::new(), pick(&mut generator.rng, &[0.0, 0.01, 0.04]));
+    // The script is interleaved with random actions.
+    let mut script = Vec::new();
+    while actions.len() < length {
+        if script.is_empty() && generator.rng.random_bool(gaps) {
+            script = generator.gap();
+            script.reverse();
+        }
+        let scripted = script.pop_if(|_| generator.rng.random_bool(0.7));
+        actions.push(
+            scripted.unwrap_or_else(|| CHOICES[generator.rng.sample(&weights)].2(&mut generator)),
+        );
+    }
+    actions
+}
+
+impl Generator {
+    /// A publication gap, and the steps up to the first page of its backfill, which chance alone seldom reaches.
+    fn gap(&mut self) -> Vec<Action> {
+        use Action::*;
+        let table = self.table();
+        let mut writes =
+            |count| (0..count).map(|_| Write(table, self.key(), self.kind())).collect::<Vec<_>>();
+        let (missed, streamed) = (writes(2), writes(1));
+        let survey = [Read(50), Wait(300), Check, Survey, Survey, Wait(2500), Check, Wait(10)];
+        [
+            &[Unpublish(table)],
+            &*missed,
+            &[Publish(table)],
+            &streamed,
+            &survey,
+            &[Read(1), RunSink, Flush],
+        ]
+        .concat()
+    }
+
+    fn connection(&mut self) -> usize {
+        self.rng.random_range(0..CONNECTIONS)
+    }
+
+    fn table(&mut self) -> TableId {
+        pick(&mut self.rng, &self.tables)
+    }
+
+    fn key(&mut self) -> u8 {
+        self.rng.random_range(0..self.keys)
+    }
+
+    fn kind(&mut self) -> RowKind {
+        pick(&mut self.rng, &self.kinds)
+    }
+}

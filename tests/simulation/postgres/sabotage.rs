@@ -1,0 +1,205 @@
+//! Each disabled rule of `docs/state.md`, and each reverted fix, fails the simulation.
+
+use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
+
+use super::actions::Action::{self, *};
+use super::actions::Execution::*;
+use super::actions::RowKind::*;
+use super::actions::TableId::*;
+use super::world;
+use crate::checks::Check::{Delivery, Drain, Order, Published};
+
+const ORDER: Action = Write(Orders, 0, Event);
+const LEGACY: Action = Write(Legacy, 0, Event);
+/// A row that the slot lacks, and a later one of its key that the slot has.
+const GAP: [Action; 4] = [Unpublish(Orders), ORDER, Publish(Orders), ORDER];
+/// From a measured target to the start of the backfill session.
+const START_BACKFILL: [Action; 5] = [Survey, Survey, Wait(2500), Check, Wait(300)];
+
+#[track_caller]
+fn is_caught(fault: Fault, check: crate::checks::Check, parts: &[&[Action]]) {
+    let history = parts.concat();
+    if let Err(violation) = world::run(&history, true) {
+        panic!("fails without {fault:?}: {violation}");
+    }
+    THREAD_FAULT.set(Some(fault));
+    let violation = world::run(&history, true).err();
+    THREAD_FAULT.set(None);
+    assert_eq!(violation.map(|it| it.check), Some(check), "{fault:?}");
+}
+
+#[test]
+fn rule_1_a_table_without_a_proof_is_pinned() {
+    is_caught(Fault::NeverPin, Published, &[&[Unpublish(Legacy), LEGACY]]);
+}
+
+#[test]
+fn rule_2_a_new_table_has_published_nothing() {
+    is_caught(Fault::TrustNewTables, Published, &[&[CreateTenant, Write(Tenant, 0, Event)]]);
+}
+
+#[test]
+fn rule_3_the_horizon_covers_rows_without_an_xid() {
+    is_caught(Fault::IgnoreHorizon, Drain, &[&[Write(Orders, 0, WithoutXid)]]);
+}
+
+#[test]
+fn rule_4_a_snapshot_is_not_stored_on_a_promoted_standby() {
+    let (row, filtered) = (Write(Tenant, 0, Event), Write(Tenant, 1, Filtered));
+    is_caught(
+        Fault::IgnoreIncarnation,
+        Published,
+        &[
+            &[
+                Publish(Tenant),
+                Check,
+                Read(5),
+                filtered,
+                filtered,
+                row,
+                Wait(6000),
+                Unrelated,
+                Check,
+                Survey,
+            ],
+            &[Failover(5, true), Wait(11_000), Write(Tenant, 1, Event), Survey, Check],
+        ],
+    );
+}
+
+#[test]
+fn rule_5_restored_state_is_not_trusted() {
+    is_caught(Fault::TrustCopies, Published, &[&[Restore, ORDER]]);
+}
+
+#[test]
+fn rule_7_a_replaced_slot_is_detected() {
+    is_caught(Fault::TrustSlot, Published, &[&[ORDER, ReplaceSlot]]);
+}
+
+#[test]
+fn rule_7_no_standby_has_a_position_without_its_pins() {
+    is_caught(
+        Fault::SkipBarrier,
+        Published,
+        &[&[LEGACY, ToggleLegacy, Read(50), Flush, Failover(2, true), ToggleLegacy]],
+    );
+}
+
+#[test]
+fn rule_8_a_survey_waits_for_earlier_writers() {
+    let open = Insert(0, Orders, 0, Event);
+    is_caught(
+        Fault::SkipFirstWait,
+        Published,
+        &[&[Unpublish(Orders), open, Publish(Orders), Check, Survey]],
+    );
+}
+
+#[test]
+fn rule_8_a_survey_waits_for_the_writers_within_its_range() {
+    let late = Insert(1, Orders, 1, Event);
+    is_caught(
+        Fault::SkipSecondWait,
+        Order,
+        &[
+            &GAP,
+            &[
+                Insert(0, Orders, 2, Event),
+                Read(50),
+                Check,
+                Survey,
+                late,
+                ORDER,
+                late,
+                ORDER,
+                Commit(0),
+            ],
+            &START_BACKFILL,
+            &[Read(3), Read(1), Commit(1)],
+        ],
+    );
+}
+
+#[test]
+fn rule_8_a_backfill_leaves_later_rows_to_the_slot() {
+    let late = Insert(1, Orders, 1, Event);
+    is_caught(
+        Fault::UnboundedBackfill,
+        Order,
+        &[&GAP, &[Read(50), Check], &START_BACKFILL, &[late, ORDER, late, Read(3), Commit(1)]],
+    );
+}
+
+#[test]
+fn rule_9_the_first_row_waits_for_a_catalog_check() {
+    is_caught(Fault::SkipGate, Order, &[&GAP]);
+}
+
+#[test]
+fn rule_10_only_backfilled_events_are_suppressed() {
+    is_caught(Fault::DiscardOverlap, Delivery, &[&GAP, &[Delete(0)]]);
+}
+
+#[test]
+fn rule_11_a_table_without_an_order_is_not_backfilled_automatically() {
+    is_caught(Fault::BackfillUnordered, Order, &[&[Unpublish(Legacy), LEGACY, LEGACY]]);
+}
+
+#[test]
+fn rule_12_the_slot_is_drained_before_polling() {
+    is_caught(Fault::DropUndrained, Delivery, &[&[ORDER, Delete(0), SwitchToPolling]]);
+}
+
+#[test]
+fn rule_13_backfilled_events_are_parked_before_streamed_ones() {
+    is_caught(
+        Fault::NumberBackfillLast,
+        Order,
+        &[
+            &[Unpublish(Orders), Publish(Tenant), Write(Orders, 0, Poison), Publish(Orders), ORDER],
+            &[Read(50), Check, Wait(11_000), Survey, Survey, Check, Wait(10), Run, ORDER],
+            &[Insert(2, Tenant, 0, Event), Insert(2, Tenant, 0, Poison), Commit(2)],
+            &[Unpublish(Tenant), Write(Tenant, 0, Event)],
+        ],
+    );
+}
+
+#[test]
+fn the_statistics_are_read_before_the_snapshot() {
+    is_caught(
+        Fault::StatisticsAfterSnapshot,
+        Drain,
+        &[&[Query(Complete), Write(Orders, 0, Filtered)]],
+    );
+}
+
+#[test]
+fn a_snapshot_keeps_the_event_time_of_the_one_that_it_replaces() {
+    let history =
+        [Write(Legacy, 0, Poison), Run, Insert(0, Legacy, 0, Event), Wait(11_000), Query(Complete)];
+    is_caught(Fault::DropEventTime, Published, &[&history]);
+}
+
+#[test]
+fn a_renamed_table_holds_its_backlog_behind_its_gap() {
+    is_caught(
+        Fault::StreamRenamedGap,
+        Order,
+        &[&GAP, &[Check, Rename(Orders), Wait(11_000), Check, Run]],
+    );
+}
+
+#[test]
+fn rows_wait_behind_a_gap_while_a_column_is_missing() {
+    is_caught(Fault::StreamPastBlockedGap, Order, &[&GAP, &[RenameColumn(Orders), Run]]);
+}
+
+#[test]
+fn rows_wait_behind_a_gap_during_a_drain() {
+    is_caught(
+        Fault::StreamPastBlockedGap,
+        Order,
+        &[&GAP, &[Unpublish(Orders), SwitchToPolling, Run]],
+    );
+}

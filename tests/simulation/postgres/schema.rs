@@ -1,0 +1,157 @@
+//! The model's tables as the production catalog describes them, and the relay's configurations.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use pgoutbox::internals::config::Config;
+use pgoutbox::internals::progress::{Catalog, Table};
+use serde_json::json;
+
+use super::actions::TableId;
+
+/// One table in the server's catalog.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Definition {
+    pub exists: bool,
+    pub is_renamed: bool,
+    /// A required column has another name.
+    pub lacks_column: bool,
+    /// The DDL statement that added it to the publication.
+    pub published_by: Option<u64>,
+    /// The number of its last DDL statement.
+    pub version: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Settings {
+    pub lists_new_name: bool,
+    pub omits_legacy: bool,
+    pub polls: bool,
+}
+
+type Variant = (TableId, bool, bool);
+
+thread_local! {
+    static CONFIGS: RefCell<HashMap<Settings, Rc<Config>>> = RefCell::default();
+    static TABLES: RefCell<HashMap<Variant, Arc<Table>>> = RefCell::default();
+}
+
+impl TableId {
+    pub fn oid(self) -> u32 {
+        16_384 + self as u32
+    }
+
+    pub fn of(oid: u32) -> Self {
+        Self::ALL[(oid - 16_384) as usize]
+    }
+
+    pub fn is_ordered(self) -> bool {
+        self != Self::Legacy
+    }
+
+    fn name(self, is_renamed: bool) -> String {
+        let name = ["orders", "legacy", "tenant_a"][self as usize];
+        format!("{name}{}", if is_renamed { "_new" } else { "" })
+    }
+
+    /// Without a fingerprint, which is all that its shape depends on.
+    pub fn describe(self, definition: Definition) -> Arc<Table> {
+        let variant = (self, definition.is_renamed, definition.lacks_column);
+        TABLES
+            .with_borrow_mut(|all| Arc::clone(all.entry(variant).or_insert_with(|| parse(variant))))
+    }
+}
+
+impl Settings {
+    pub fn config(self) -> Rc<Config> {
+        let parse = || {
+            let orders = TableId::Orders.name(self.lists_new_name);
+            let legacy = if self.omits_legacy { "" } else { "public.legacy, " };
+            let mode = if self.polls { "table" } else { "wal" };
+            let text = format!(
+                "source: {{postgres: {{url: unused, slot: simulation, mode: {mode}, tables: [public.{orders}, {legacy}'public.tenant_*']}}}}
+sinks: {{rabbitmq: {{kafka: {{brokers: 'unused:1'}}}}}}
+routes: [{{sink: rabbitmq, topic: t0}}]"
+            );
+            Rc::new(Config::parse(&text, None, &|_| None).unwrap())
+        };
+        CONFIGS.with_borrow_mut(|all| Rc::clone(all.entry(self).or_insert_with(parse)))
+    }
+
+    pub fn reads(self, table: TableId, definition: Definition) -> bool {
+        match table {
+            TableId::Orders => definition.is_renamed == self.lists_new_name,
+            TableId::Legacy => !self.omits_legacy,
+            TableId::Tenant => true,
+        }
+    }
+
+    /// The configured tables, and the `known` ones.
+    pub fn catalog(self, definitions: &[Definition; 3], known: &[u32]) -> Catalog {
+        let mut catalog = Catalog::of([]);
+        catalog.signature = signature(definitions);
+        for (id, definition) in TableId::ALL.into_iter().zip(*definitions) {
+            let list = match self.reads(id, definition) {
+                _ if !definition.exists => continue,
+                true => &mut catalog.tables,
+                false if known.contains(&id.oid()) => &mut catalog.others,
+                false => continue,
+            };
+            let mut table = Table::clone(&id.describe(definition));
+            table.fingerprint = definition.published_by.map(|it| it.to_string());
+            list.insert(id.oid(), Arc::new(table));
+        }
+        catalog
+    }
+
+    /// Whether every named table exists, and the publication covers every configured one.
+    pub fn is_covered(self, definitions: &[Definition; 3]) -> bool {
+        let is_complete = |(id, it): (TableId, Definition)| {
+            !it.exists || !self.reads(id, it) || it.published_by.is_some() && !it.lacks_column
+        };
+        self.reads(TableId::Orders, definitions[0])
+            && TableId::ALL.into_iter().zip(*definitions).all(is_complete)
+    }
+}
+
+pub fn signature(definitions: &[Definition; 3]) -> String {
+    format!("{:?}", definitions.map(|it| it.version))
+}
+
+fn parse((id, is_renamed, lacks_column): Variant) -> Arc<Table> {
+    let payload = if lacks_column { "body" } else { "payload" };
+    let mut columns = ["id", "aggregate_type", "aggregate_id", "type", payload]
+        .map(|name| (name, 25, "S", None))
+        .to_vec();
+    if id.is_ordered() {
+        columns.extend([
+            ("seq", 20, "N", Some("nextval()")),
+            ("xid", 5069, "U", Some("pg_current_xact_id()")),
+        ]);
+    }
+    let column = |(number, (name, type_oid, category, default)): (
+        i16,
+        (&str, u32, &str, Option<&str>),
+    )| {
+        json!({
+            "name": name, "number": number, "own_type": "", "is_short": false, "type_oid": type_oid, "is_nullable": true,
+            "is_custom": false, "default": default, "category": category, "is_computed": false,
+        })
+    };
+    let description = json!({
+        "oid": id.oid(), "is_configured": true, "name": {"schema": "public", "table": id.name(is_renamed)},
+        "members": [id.oid()], "is_partitioned": false, "is_granted": true, "hides_rows": false,
+        "columns": (1..).zip(columns).map(column).collect::<Vec<_>>(), "unordered_sequences": [], "covered_by": [],
+    });
+    let config = Settings { lists_new_name: is_renamed, ..Settings::default() }.config();
+    let mut catalog = Catalog::of([]);
+    catalog.add(&config.source, &description.to_string()).unwrap();
+    let table = catalog.tables.into_values().next().unwrap();
+    assert_eq!(
+        (table.check_shape().is_err(), table.order.is_some()),
+        (lacks_column, id.is_ordered())
+    );
+    table
+}

@@ -1,0 +1,340 @@
+//! A model of PostgreSQL: transactions, snapshots, a WAL that determines the committed data, and one slot.
+
+use std::rc::Rc;
+
+use pgoutbox::internals::outbox::OutboxEvent;
+use pgoutbox::internals::progress::{
+    Incarnation, PgSnapshot, Progress, State, Table, Writer, untagged,
+};
+use pgoutbox::lsn::Lsn;
+
+use super::actions::{CONNECTIONS, Connection, RowKind, TableId};
+use super::schema::Definition;
+use crate::actions::{Key, Kind};
+use crate::fixtures;
+use crate::store::MemoryStore;
+
+/// The length of every WAL record. PostgreSQL aligns them to 8 bytes.
+const RECORD: u64 = 16;
+const FIRST_XID: u64 = 1000;
+
+/// An index into [`Server::rows`]. It is also the event's ID and its `seq`.
+pub type RowId = usize;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Row {
+    pub table: TableId,
+    pub key: Key,
+    pub kind: RowKind,
+    pub writer: u64,
+    /// The table at the time of the insert, by which the walsender decodes the row.
+    pub definition: Definition,
+}
+
+#[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "most records are state writes")]
+pub enum Change {
+    Inserts(Vec<RowId>),
+    Delete(RowId),
+    Ddl(TableId, Definition),
+    Rewrite(TableId),
+    /// The relay's state and epoch.
+    State(State, u32),
+    Parked(Rc<MemoryStore>),
+    Restore,
+    Other,
+}
+
+pub struct Record {
+    pub xid: u64,
+    pub change: Change,
+}
+
+/// The committed data, which is a function of the WAL.
+#[derive(Default)]
+pub struct Data {
+    /// Each with its `xmin`.
+    pub rows: Vec<(RowId, u64)>,
+    pub deleted: Vec<RowId>,
+    pub tables: [Definition; 3],
+    pub state: State,
+    pub epoch: u32,
+    /// The state was brought by a dump.
+    pub is_copy: bool,
+    pub parked: Rc<MemoryStore>,
+}
+
+struct Transaction {
+    xid: u64,
+    rows: Vec<RowId>,
+    has_commit_record: bool,
+}
+
+#[derive(Default)]
+pub struct Server {
+    /// Every row that was ever inserted.
+    pub rows: Vec<Row>,
+    pub wal: Vec<Record>,
+    pub data: Data,
+    /// Every position that the slot has had; empty if it does not exist.
+    pub slot: Vec<Lsn>,
+    /// The number of records that every standby has.
+    pub replicated: usize,
+    pub restarts: u32,
+    pub timeline: u32,
+    /// The statistics' count of inserts, by table.
+    pub inserts: [i64; 3],
+    open: [Option<Transaction>; CONNECTIONS],
+    ddl_statements: u64,
+    next_xid: u64,
+    /// One more than the latest transaction that has ended.
+    xmax: u64,
+}
+
+/// The start of the record with this index.
+pub fn lsn(index: usize) -> Lsn {
+    Lsn::new((index as u64 + 1) * RECORD)
+}
+
+/// The first record that starts at or after `position`.
+pub fn record_at(position: Lsn) -> usize {
+    position.as_u64().div_ceil(RECORD).saturating_sub(1) as usize
+}
+
+impl Row {
+    pub fn is_streamed(&self) -> bool {
+        self.definition.published_by.is_some() && self.kind != RowKind::Filtered
+    }
+}
+
+impl Server {
+    pub fn new() -> Self {
+        Self { next_xid: FIRST_XID, xmax: FIRST_XID, ..Self::default() }
+    }
+
+    pub fn wal_end(&self) -> Lsn {
+        lsn(self.wal.len())
+    }
+
+    pub fn incarnation(&self) -> Incarnation {
+        Incarnation::new("started", &self.restarts.to_string())
+    }
+
+    pub fn progress(&self) -> Progress {
+        let mut running: Vec<_> =
+            self.open.iter().flatten().map(|it| it.xid).filter(|xid| *xid < self.xmax).collect();
+        running.sort_unstable();
+        let list: Vec<_> = running.iter().map(u64::to_string).collect();
+        Progress::of(format!("0:{}:{}", self.xmax, list.join(",")).parse::<PgSnapshot>().unwrap())
+    }
+
+    pub fn writers(&self) -> Vec<Writer> {
+        let of_transaction = |it: &Transaction| {
+            let writer = |id: &RowId| Writer {
+                relation: self.rows[*id].table.oid(),
+                transaction: it.xid.to_string(),
+                pid: Some(1),
+            };
+            it.rows.iter().map(writer).collect::<Vec<_>>()
+        };
+        self.open.iter().flatten().flat_map(of_transaction).collect()
+    }
+
+    /// The rows of a table that a query sees, each with its `xmin`.
+    pub fn visible(&self, table: TableId) -> impl Iterator<Item = (RowId, u64)> {
+        let is_visible = move |(id, xmin): &(RowId, u64)| {
+            self.rows[*id].table == table && self.open.iter().flatten().all(|it| it.xid != *xmin)
+        };
+        self.data.rows.iter().copied().filter(is_visible)
+    }
+
+    /// The negation of `Progress::unpublished`, which is SQL.
+    pub fn is_published(&self, progress: &Progress, (id, xmin): (RowId, u64)) -> bool {
+        let (row, horizon) = (&self.rows[id], progress.effective_horizon());
+        let has_xid = row.table.is_ordered() && row.kind != RowKind::WithoutXid;
+        let is_recent = horizon == 0 || (horizon..self.xmax).contains(&xmin);
+        has_xid && progress.snapshot.sees(row.writer) || !is_recent
+    }
+
+    /// The visible events that `progress` does not cover, in the order of `seq`.
+    pub fn unsent(&self, table: TableId, progress: &Progress) -> Vec<RowId> {
+        let unsent = self.visible(table).filter(|it| !self.is_published(progress, *it));
+        let mut ids: Vec<_> = unsent
+            .map(|(id, _)| id)
+            .filter(|id| self.rows[*id].kind != RowKind::Filtered)
+            .collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    pub fn event(&self, id: RowId, table: &Table) -> OutboxEvent {
+        let Row { key, kind, .. } = self.rows[id];
+        let kind = if kind == RowKind::Poison { Kind::Poison } else { Kind::Valid };
+        OutboxEvent {
+            shape: std::sync::Arc::clone(&table.shape),
+            ..fixtures::row(id, key, 0, kind)
+        }
+    }
+
+    /// Commits a transaction of its own, and returns its ID.
+    pub fn execute(&mut self, change: Change) -> u64 {
+        let xid = self.assign_xid();
+        self.append(xid, change);
+        self.end(xid);
+        xid
+    }
+
+    /// Changes a table's definition. All but publication changes wait for its writers, and so do nothing while it has any.
+    pub fn alter(
+        &mut self,
+        table: TableId,
+        is_exclusive: bool,
+        change: impl FnOnce(&mut Definition, u64),
+    ) -> bool {
+        let before = self.data.tables[table as usize];
+        if is_exclusive && self.writers().iter().any(|it| it.relation == table.oid()) {
+            return false;
+        }
+        let mut after = before;
+        change(&mut after, self.ddl_statements + 1);
+        let has_changed = after.exists && after != before;
+        if has_changed {
+            self.ddl_statements += 1;
+            self.execute(Change::Ddl(table, Definition { version: self.ddl_statements, ..after }));
+        }
+        has_changed
+    }
+
+    pub fn insert(
+        &mut self,
+        connection: Option<Connection>,
+        table: TableId,
+        key: Key,
+        kind: RowKind,
+    ) {
+        let definition = self.data.tables[table as usize];
+        let locks_key = |it: &Transaction| {
+            it.rows.iter().any(|id| (self.rows[*id].table, self.rows[*id].key) == (table, key))
+        };
+        let is_blocked = self.open.iter().enumerate().any(|(index, it)| {
+            it.as_ref().is_some_and(|it| {
+                if Some(index) == connection { it.has_commit_record } else { locks_key(it) }
+            })
+        });
+        if is_blocked || !definition.exists || definition.lacks_column {
+            return;
+        }
+        let (id, writer) =
+            (self.rows.len(), connection.and_then(|it| Some(self.open[it].as_ref()?.xid)));
+        let xid = writer.unwrap_or_else(|| self.assign_xid());
+        self.rows.push(Row { table, key, kind, writer: xid, definition });
+        let mut transaction = connection
+            .and_then(|it| self.open[it].take())
+            .unwrap_or(Transaction { xid, rows: Vec::new(), has_commit_record: false });
+        transaction.rows.push(id);
+        match connection {
+            Some(connection) => self.open[connection] = Some(transaction),
+            None => self.finish(transaction, true),
+        }
+    }
+
+    pub fn start_commit(&mut self, connection: Connection) {
+        if let Some(open) = self.open[connection].as_mut().filter(|it| !it.has_commit_record) {
+            open.has_commit_record = true;
+            let (xid, rows) = (open.xid, open.rows.clone());
+            self.append(xid, Change::Inserts(rows));
+        }
+    }
+
+    pub fn end_transaction(&mut self, connection: Connection, commits: bool) {
+        if let Some(transaction) = self.open[connection].take() {
+            self.finish(transaction, commits);
+        }
+    }
+
+    pub fn commit_all(&mut self) {
+        (0..CONNECTIONS).for_each(|connection| self.end_transaction(connection, true));
+    }
+
+    /// Slot creation waits for every open transaction.
+    pub fn create_slot(&mut self) -> Lsn {
+        self.commit_all();
+        self.execute(Change::Other);
+        self.slot = vec![self.wal_end()];
+        self.wal_end()
+    }
+
+    /// Recovers from the first `records` of the WAL. Transaction IDs that these do not mention are used again.
+    pub fn restart(&mut self, records: usize) {
+        self.timeline += u32::from(records < self.wal.len());
+        self.wal.truncate(records);
+        let end = self.wal_end();
+        self.slot.retain(|position| untagged(*position) <= end);
+        (self.data, self.open, self.inserts) = Default::default();
+        self.wal.iter().for_each(|record| self.data.apply(record, &self.rows));
+        let restored = self.wal.iter().rposition(|it| matches!(it.change, Change::Restore));
+        self.next_xid =
+            self.wal[restored.unwrap_or(0)..].iter().map(|it| it.xid + 1).max().unwrap();
+        (self.xmax, self.restarts) = (self.next_xid, self.restarts + 1);
+    }
+
+    pub fn restore(&mut self) {
+        self.restart(self.wal.len());
+        self.next_xid = FIRST_XID / 2;
+        self.xmax = self.next_xid;
+        self.execute(Change::Restore);
+        (self.slot, self.replicated, self.timeline) =
+            (Vec::new(), self.wal.len(), self.timeline + 1);
+    }
+
+    fn assign_xid(&mut self) -> u64 {
+        self.next_xid += 1;
+        self.next_xid - 1
+    }
+
+    fn finish(&mut self, Transaction { xid, rows, has_commit_record }: Transaction, commits: bool) {
+        rows.iter().for_each(|id| self.inserts[self.rows[*id].table as usize] += 1);
+        if !has_commit_record {
+            self.append(xid, if commits { Change::Inserts(rows) } else { Change::Other });
+        }
+        self.end(xid);
+    }
+
+    fn end(&mut self, xid: u64) {
+        self.xmax = self.xmax.max(xid + 1);
+    }
+
+    fn append(&mut self, xid: u64, change: Change) {
+        let record = Record { xid, change };
+        self.data.apply(&record, &self.rows);
+        self.wal.push(record);
+    }
+}
+
+impl Data {
+    fn apply(&mut self, Record { xid, change }: &Record, rows: &[Row]) {
+        match change {
+            Change::Inserts(ids) => self.rows.extend(ids.iter().map(|id| (*id, *xid))),
+            Change::Delete(id) => {
+                self.rows.retain(|(other, _)| other != id);
+                self.deleted.push(*id);
+            }
+            Change::Ddl(table, definition) => self.tables[*table as usize] = *definition,
+            Change::Rewrite(table) => {
+                self.rows
+                    .iter_mut()
+                    .filter(|(id, _)| rows[*id].table == *table)
+                    .for_each(|(_, xmin)| *xmin = *xid);
+            }
+            Change::State(state, epoch) => {
+                (self.state, self.epoch, self.is_copy) = (state.clone(), *epoch, false);
+            }
+            Change::Parked(store) => self.parked = Rc::clone(store),
+            Change::Restore => {
+                self.rows.iter_mut().for_each(|(_, xmin)| *xmin = *xid);
+                self.is_copy = true;
+            }
+            Change::Other => {}
+        }
+    }
+}

@@ -1,0 +1,497 @@
+//! Plays the backend's and the driver's parts: opens a session, and connects the production core to its source.
+
+use std::collections::VecDeque;
+use std::iter;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::outbox::Position;
+use pgoutbox::internals::progress::{
+    self, Catalog, Digests, OwnTransactions, OwnedState, Repair, SlotInfo, Source as StateSource,
+    State, backfill_start, digest, next_session, untagged,
+};
+use pgoutbox::internals::relay::{
+    Batch, Change, Core, Effects, End, Health, Input, Pipeline, Storage, StoreAnswer, StoreJob,
+};
+use pgoutbox::internals::replication::Window;
+use pgoutbox::lsn::Lsn;
+
+use super::actions::{Action, Execution, TableId};
+use super::backfill::{Backfill, release_copies};
+use super::checks::{Reached, row_id};
+use super::guard::{Fence, Guard, snapshot};
+use super::server;
+use super::stream::Stream;
+use super::world::{Process, Resume, World};
+use crate::checks::{Checked, ensure};
+use crate::sinks::{Observation, SharedClient};
+use crate::store::{Lease, Log, MemoryStore, is_write};
+
+/// Stands for the end of the WAL until a streaming session reads it.
+const UNKNOWN: Lsn = Lsn::new(u64::MAX);
+/// What [`Action::Run`] repeats.
+const RUN: [Action; 7] = [
+    Action::Read(50),
+    Action::RunSink,
+    Action::RunStore,
+    Action::Survey,
+    Action::Wait(300),
+    Action::Check,
+    Action::Flush,
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Exit {
+    Session,
+    Process,
+    Drained,
+}
+
+enum Source {
+    Stream(Box<Stream>),
+    Backfill(Box<Backfill>),
+}
+
+/// The position that a write of parked events has to wait for.
+struct Barrier(Position);
+
+pub struct Session<'a, 'h> {
+    world: &'a mut World<'h>,
+    process: &'a mut Process,
+    client: &'a SharedClient,
+    core: Core<'a>,
+    effects: Effects,
+    window: Window,
+    source: Source,
+    action: progress::Action,
+    fence: Fence,
+    lease: Lease,
+    jobs: VecDeque<StoreJob>,
+    /// Batches that the core has not accepted yet.
+    batches: VecDeque<Vec<Change>>,
+    /// The length of the WAL at the end of the last round of the drain.
+    wal_length: usize,
+}
+
+impl Log for Barrier {
+    fn append(&mut self) {}
+
+    fn barrier(&self) -> Option<Position> {
+        Some(self.0)
+    }
+}
+
+impl Barrier {
+    /// For a write that is about to be appended. Only a streaming session has one.
+    fn of(action: progress::Action, world: &World<'_>, is_write: bool) -> Self {
+        let end = server::lsn(world.server.wal.len() + usize::from(is_write));
+        Self(if action == progress::Action::Stream { end } else { Lsn::ZERO }.into())
+    }
+}
+
+impl<'a, 'h> Session<'a, 'h> {
+    /// `None` if the preflight check fails.
+    pub fn open(
+        world: &'a mut World<'h>,
+        process: &'a mut Process,
+        pipeline: &'a mut Pipeline,
+        client: &'a SharedClient,
+    ) -> Option<Self> {
+        let (settings, tables) = (world.settings, &world.server.data.tables);
+        let is_readable =
+            settings.reads(TableId::Orders, tables[0]) && tables.iter().all(|it| !it.lacks_column);
+        if !(settings.is_covered(tables) || settings.polls && is_readable) {
+            return None;
+        }
+        let (config, slot) = (settings.config(), *world.server.slot.last().unwrap());
+        let mut state = world.stored_state();
+        let resume = process.resume.take().filter(|it| {
+            (it.timeline, it.epoch) == (world.server.timeline, world.server.data.epoch)
+                && it.stored <= state.checkpoint.position
+        });
+        let catalog = world.catalog(&state);
+        state.observe_slot(
+            &SlotInfo { confirmed_flush_lsn: Some(slot), ..SlotInfo::default() },
+            false,
+            world.now.wall,
+        );
+        state.observe(&config.source, &catalog);
+        let action = next_session(&config.source, &mut state, &catalog, true);
+        if state.checkpoint.source == StateSource::Tables {
+            world.take_over(state);
+            return None;
+        }
+        world.trace(("session", action as u8, slot, state.checkpoint.position));
+        world.coverage.mark_if(Reached::ReplacedSlot, state.checkpoint.replaced_at.is_some());
+        world.coverage.mark_if(Reached::Drain, action == progress::Action::Drain);
+        let drain = (action == progress::Action::Drain).then(|| snapshot(world));
+        let (fence, own_transactions, mut store) =
+            take(world, process, &mut state, &catalog, action);
+        let position = state.checkpoint.position;
+        let (start, repeated_from, source) = if action == progress::Action::Backfill {
+            let last_parked = store.rows.keys().copied().rfind(|place| place.commit_lsn < position);
+            (backfill_start(position, last_parked), position.into(), None)
+        } else {
+            world.coverage.mark_if(Reached::Resumed, resume.is_some());
+            let resume = resume.map_or(Lsn::ZERO, |it| it.position.lsn());
+            let start = Position::from(untagged(slot).max(resume));
+            let overlap = overlap(process, &store, &state, start.lsn());
+            let tables = catalog.tables.values().cloned().collect();
+            let owned = OwnedState { state, own_transactions, catalog: catalog.clone(), overlap };
+            let guard = Guard::new(world, fence.clone(), owned, drain);
+            (
+                start,
+                start,
+                Some(Source::Stream(Box::new(Stream::new(world, guard, tables, resume)))),
+            )
+        };
+        let (lease, content) = store.open(repeated_from, &mut Barrier::of(action, world, true));
+        world.server.execute(server::Change::Parked(Rc::new(store)));
+        let source = source.unwrap_or_else(|| {
+            Source::Backfill(Box::new(Backfill::new(world, catalog, fence.clone(), start)))
+        });
+        Some(Self {
+            window: pipeline.window().clone(),
+            core: Core::new(pipeline, start, Storage::Ready(content), world.now),
+            effects: Effects { confirm: start, ..Effects::default() },
+            world,
+            process,
+            client,
+            source,
+            action,
+            fence,
+            lease,
+            jobs: VecDeque::new(),
+            batches: VecDeque::new(),
+            wal_length: 0,
+        })
+    }
+
+    pub fn run(mut self) -> Checked<Exit> {
+        let mut unfinished = "sessions keep ending";
+        loop {
+            let action = self.world.next_action(unfinished)?;
+            if let Some(exit) = self.apply(action)? {
+                return Ok(exit);
+            } else if let Some(end) = self.effects.end.take() {
+                return self.finish(&end);
+            } else if self.world.has_ended_round() {
+                match self.unfinished() {
+                    Some(reason) => unfinished = reason,
+                    None => return self.check_complete().map(|()| Exit::Drained),
+                }
+            }
+        }
+    }
+
+    fn apply(&mut self, action: Action) -> Checked<Option<Exit>> {
+        let (wal_length, restarts) = (self.world.server.wal.len(), self.world.server.restarts);
+        if let Some(exit) = self.world.apply(action) {
+            return Ok(Some(exit));
+        }
+        let world = &mut *self.world;
+        match (action, &mut self.source) {
+            (Action::Run, _) => {
+                for action in RUN.repeat(3) {
+                    if self.effects.end.is_none() {
+                        self.apply(action)?;
+                    }
+                }
+            }
+            (Action::Read(limit), _) => self.read(limit)?,
+            (Action::Flush, _) => self.flush(),
+            (Action::Query(execution), Source::Stream(stream)) => {
+                _ = stream.guard.query(world, execution);
+            }
+            (Action::Check, Source::Stream(stream)) => {
+                while stream.guard.query(world, Execution::Complete) {}
+            }
+            (Action::CheckUntilWrite, Source::Stream(stream)) => {
+                while !stream.guard.is_writing() && stream.guard.query(world, Execution::Complete) {
+                }
+            }
+            (Action::Survey, Source::Stream(stream)) => stream.guard.survey(world),
+            (Action::RunSink, _) => self.run_sink()?,
+            (Action::RunStore, _) => self.run_store()?,
+            (Action::Wait(_), _) => self.tick()?,
+            (Action::LoseSource, _) => self.lose_source()?,
+            (Action::Stop, _) if self.core.accepts_stop() => self.step(Input::Stop)?,
+            // The operator restarts a relay that has halted at a table which is configured now.
+            (Action::Heal, Source::Stream(stream))
+                if stream.is_halted && self.action == progress::Action::Stream =>
+            {
+                return Ok(Some(Exit::Process));
+            }
+            (Action::Heal, Source::Stream(stream)) if !stream.is_connected(world) => {
+                self.lose_source()?;
+            }
+            _ => {}
+        }
+        if let Source::Stream(stream) = &mut self.source {
+            stream.guard.listen(self.world);
+            stream.last_event_end.take_if(|_| stream.guard.permit.gap.is_some());
+        }
+        let server = &self.world.server;
+        // A commit that becomes visible writes no record.
+        let may_differ = (wal_length, restarts) != (server.wal.len(), server.restarts)
+            || matches!(action, Action::Commit(_));
+        if may_differ { self.world.check_published().map(|()| None) } else { Ok(None) }
+    }
+
+    fn step(&mut self, input: Input<'_>) -> Checked {
+        if self.effects.end.is_none() {
+            self.core.step(self.world.now, input, &mut self.effects);
+            self.jobs.extend(self.effects.store_jobs.drain(..));
+            match &mut self.source {
+                Source::Stream(stream) => stream.guard.confirmed = self.effects.confirm.lsn(),
+                Source::Backfill(backfill) => backfill.confirmed = self.effects.confirm,
+            }
+        }
+        self.observe_sink()
+    }
+
+    fn read_source(&mut self, limit: usize) {
+        let changes = match &mut self.source {
+            Source::Stream(stream) => stream.read(self.world, limit),
+            Source::Backfill(backfill) => backfill.read(self.world, limit.min(3)),
+        };
+        self.batches.extend((!changes.is_empty()).then_some(changes));
+    }
+
+    fn read(&mut self, limit: usize) -> Checked {
+        self.read_source(limit);
+        while self.effects.end.is_none()
+            && self.core.accepts_batch()
+            && let Some(changes) = self.batches.pop_front()
+        {
+            let batch = Batch { changes, share: self.window.try_take(1).unwrap() };
+            self.step(Input::Batches(&mut iter::once(batch)))?;
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) {
+        match &mut self.source {
+            Source::Stream(stream) => stream.flush(self.world),
+            Source::Backfill(backfill) => backfill.flush(self.world, self.process),
+        }
+    }
+
+    fn tick(&mut self) -> Checked {
+        if self.effects.wake_at.is_some_and(|at| at <= self.world.now.instant) {
+            self.step(Input::Wake)?;
+        }
+        let (needs_reopen, gap, has_failed) = match &self.source {
+            Source::Stream(stream) => {
+                let permit = &stream.guard.permit;
+                (
+                    permit.reopen.is_some(),
+                    permit.gap.clone(),
+                    permit.fenced.is_some() || stream.has_failed,
+                )
+            }
+            Source::Backfill(backfill) => (backfill.is_complete, None, backfill.has_failed),
+        };
+        self.world.coverage.mark_if(Reached::Fenced, has_failed);
+        self.step(Input::Tick(Health { needs_reopen, gap, ..Health::default() }))?;
+        if has_failed { self.lose_source() } else { Ok(()) }
+    }
+
+    fn lose_source(&mut self) -> Checked {
+        if !self.core.is_connected() {
+            return Ok(());
+        }
+        self.step(Input::SourceEnded(Failure::transient("connection lost")))
+    }
+
+    fn run_sink(&mut self) -> Checked {
+        let mut client = self.client.0.lock();
+        client.update(self.world.conditions);
+        for _ in 0..client.in_flight() {
+            client.write(0);
+            client.ack(0);
+        }
+        client.poll();
+        let has_reports = client.has_reports();
+        drop(client);
+        self.observe_sink()?;
+        if has_reports { self.step(Input::SinkReports) } else { Ok(()) }
+    }
+
+    fn observe_sink(&mut self) -> Checked {
+        for observation in self.client.0.lock().observations.drain(..) {
+            if let Observation::Written(message) = observation {
+                self.world.observe_delivery(message.event)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn run_store(&mut self) -> Checked {
+        for job in std::mem::take(&mut self.jobs) {
+            let answer = if self.fence.holds(&self.world.server) {
+                let mut store = MemoryStore::clone(&self.world.server.data.parked);
+                let answer = store.execute(
+                    self.lease,
+                    &job,
+                    &mut Barrier::of(self.action, self.world, is_write(&job)),
+                );
+                let is_backfill = self.action == progress::Action::Backfill;
+                self.world.coverage.mark_if(
+                    Reached::BackfillParked,
+                    is_backfill && matches!(job, StoreJob::Park(_)),
+                );
+                if is_write(&job) {
+                    self.world.print((
+                        "parked",
+                        store.rows.values().map(|it| (row_id(it), it.place)).collect::<Vec<_>>(),
+                    ));
+                    self.world.server.execute(server::Change::Parked(Rc::new(store)));
+                }
+                answer
+            } else {
+                Some(StoreAnswer::Fenced(Failure::definite("fenced")))
+            };
+            answer.map_or(Ok(()), |answer| self.step(Input::Store(answer)))?;
+        }
+        Ok(())
+    }
+
+    /// Why the drain has to continue after a round. Runs `recover` if the relay waits for it.
+    fn unfinished(&mut self) -> Option<&'static str> {
+        let server = &self.world.server;
+        let is_idle = std::mem::replace(&mut self.wal_length, server.wal.len()) == server.wal.len();
+        let pin = server.data.state.pin_of(TableId::Legacy.oid());
+        if is_idle && pin.is_some_and(|pin| pin.repair != Repair::Requested) {
+            self.world.recover();
+        }
+        let (server, state) = (&self.world.server, &self.world.server.data.state);
+        let reasons = [
+            (!is_idle, "the relay keeps writing"),
+            (
+                self.action != progress::Action::Stream || !self.core.is_running(),
+                "the session does not end",
+            ),
+            (
+                state.oids().into_iter().any(|oid| state.pin_of(oid).is_some()),
+                "a table stays pinned",
+            ),
+            (self.core.unsettled() > 0 || !server.data.parked.rows.is_empty(), "events remain"),
+            (
+                server.slot.last().copied().map(untagged) != Some(server.wal_end()),
+                "the slot does not advance",
+            ),
+        ];
+        reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+    }
+
+    fn check_complete(&self) -> Checked {
+        if let Source::Stream(stream) = &self.source {
+            let at = self
+                .world
+                .server
+                .data
+                .state
+                .checkpoint
+                .at
+                .as_ref()
+                .map(|at| at.parse::<Lsn>().unwrap());
+            ensure!(
+                Published,
+                at >= stream.last_event_end,
+                "the checkpoint's time {at:?} precedes the last event"
+            );
+        }
+        self.world.check_complete()
+    }
+
+    fn finish(&mut self, end: &End) -> Checked<Exit> {
+        if let End::SourceLost(_) = end {
+            *self.process = Process::default();
+            if let Source::Stream(stream) = &self.source {
+                let (epoch, stored, position) =
+                    (self.fence.epoch, stream.guard.permit.stored, self.effects.confirm);
+                self.process.resume =
+                    Some(Resume { timeline: stream.timeline, epoch, stored, position });
+            }
+            return Ok(Exit::Session);
+        }
+        self.close()?;
+        self.flush();
+        Ok(if matches!(end, End::Reopen) { Exit::Session } else { Exit::Process })
+    }
+
+    /// Stores the final checkpoint, and confirms the positions up to its end.
+    fn close(&mut self) -> Checked {
+        let Source::Stream(stream) = &mut self.source else { return Ok(()) };
+        stream.guard.close(self.world);
+        for _ in 0..4 {
+            let Source::Stream(stream) = &mut self.source else { unreachable!() };
+            while stream.guard.effects.final_position.is_none()
+                && stream.guard.query(self.world, Execution::Complete)
+            {}
+            self.world
+                .coverage
+                .mark_if(Reached::CleanStop, stream.guard.effects.final_position.is_some());
+            self.read_source(50);
+        }
+        while self.core.is_idle()
+            && let Some(changes) = self.batches.pop_front()
+        {
+            self.step(Input::FinalBatch(Batch {
+                changes,
+                share: self.window.try_take(1).unwrap(),
+            }))?;
+        }
+        Ok(())
+    }
+}
+
+/// Raises the epoch, and prepares the parked events for the session.
+fn take(
+    world: &mut World<'_>,
+    process: &mut Process,
+    state: &mut State,
+    catalog: &Catalog,
+    action: progress::Action,
+) -> (Fence, OwnTransactions, MemoryStore) {
+    let checkpoint = &mut state.checkpoint;
+    let has_overlap = checkpoint.position < checkpoint.overlap_until;
+    checkpoint.overlap_until = match checkpoint.overlap_until {
+        _ if action == progress::Action::Backfill => UNKNOWN,
+        UNKNOWN => world.server.wal_end(),
+        until => until,
+    };
+    for (oid, _, name) in state.renames(catalog) {
+        state.edit(oid, |entry| entry.name = name);
+        world.coverage.mark(Reached::Renamed);
+    }
+    let mut own_transactions = OwnTransactions::default();
+    own_transactions.remember(world.take_over(state.clone()));
+    let fence = Fence { epoch: world.server.data.epoch, incarnation: world.server.incarnation() };
+    let previous = process.last_session.replace((fence.epoch, fence.incarnation.clone()));
+    if previous != Some((fence.epoch - 1, fence.incarnation.clone())) || !has_overlap {
+        process.overlap.clear();
+    }
+    let mut store = MemoryStore::clone(&world.server.data.parked);
+    for parked in store.rows.values_mut() {
+        if let Some(table) = catalog.tables.get(&world.server.rows[row_id(parked)].table.oid()) {
+            parked.event.shape = Arc::clone(&table.shape);
+        }
+    }
+    store.reroute(&world.settings.config());
+    catalog.tables.values().for_each(|table| release_copies(world, &mut store, state, table));
+    (fence, own_transactions, store)
+}
+
+/// The events that a backfill has settled, and that a stream from `start` may repeat.
+fn overlap(process: &Process, store: &MemoryStore, state: &State, start: Lsn) -> Digests {
+    let mut digests: Digests = process.overlap.iter().copied().collect();
+    let parked = store.rows.values().filter(|it| it.place.commit_lsn < state.checkpoint.position);
+    for event in parked.filter(|_| start < state.checkpoint.overlap_until) {
+        digests.remove(digest(&event.event));
+        digests.insert(digest(&event.event));
+    }
+    digests
+}

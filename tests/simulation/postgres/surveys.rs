@@ -1,0 +1,100 @@
+//! Runs the production survey procedure against the model.
+
+use std::sync::Arc;
+
+use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::progress::{
+    Goal, Outcome, Progress, State, Survey, SurveyRequest, SurveyStep, Table, Target, digest,
+};
+use pgoutbox::lsn::Lsn;
+
+use super::actions::TableId;
+use super::checks::Reached;
+use super::world::World;
+
+#[derive(Default)]
+pub struct Surveys(Vec<Job>);
+
+struct Job {
+    request: SurveyRequest,
+    /// What the request's SQL condition stands for.
+    progress: Progress,
+    survey: Survey,
+    outcome: Outcome,
+}
+
+impl Surveys {
+    pub fn sync(
+        &mut self,
+        state: &State,
+        wanted: Vec<(Arc<Table>, Goal)>,
+    ) -> Vec<(Arc<Table>, Outcome)> {
+        let (mut earlier, mut outcomes) = (std::mem::take(&mut self.0), Vec::new());
+        for (table, goal) in wanted {
+            let (progress, request) =
+                (state.progress(table.oid), SurveyRequest::new(state, table, goal));
+            let known = earlier.extract_if(.., |job| job.request.answers(&request)).next();
+            let outcome = known.as_ref().map_or(Outcome::Running, |job| job.outcome.clone());
+            outcomes.push((Arc::clone(&request.table), outcome));
+            let known = known.filter(|job| !matches!(job.outcome, Outcome::Failed(..)));
+            self.0.push(known.unwrap_or(Job {
+                request,
+                progress,
+                survey: Survey::default(),
+                outcome: Outcome::Running,
+            }));
+        }
+        outcomes
+    }
+
+    /// Returns whether any survey was running. `is_same_server` is the check of the incarnation.
+    pub fn step(&mut self, world: &mut World<'_>, is_same_server: bool) -> bool {
+        let mut was_running = false;
+        for job in self.0.iter_mut().filter(|job| !job.outcome.is_final()) {
+            let (table, now) = (&job.request.table, world.now.instant);
+            let current = TableId::of(table.oid)
+                .describe(world.server.data.tables[TableId::of(table.oid) as usize]);
+            job.outcome = match is_same_server && current.name == table.name {
+                true => job.step(world),
+                false => {
+                    Outcome::Failed(Failure::transient("the table or the server has changed"), now)
+                }
+            };
+            world
+                .coverage
+                .mark_if(Reached::BlockedSurvey, matches!(job.outcome, Outcome::Blocked(_)));
+            world.print(("survey", job.request.table.oid, &job.outcome));
+            was_running = true;
+        }
+        was_running
+    }
+}
+
+impl Job {
+    fn step(&mut self, world: &World<'_>) -> Outcome {
+        let (server, table) = (&world.server, &self.request.table);
+        let id = TableId::of(table.oid);
+        let (rows, progress) = (server.unsent(id, &self.progress), server.progress());
+        match self.survey.step(world.now.instant, &self.request, &server.writers()) {
+            SurveyStep::Wait(outcome) => outcome,
+            SurveyStep::Measure => {
+                let range = rows
+                    .first()
+                    .zip(rows.last())
+                    .map(|(first, last)| (*first as i64, *last as i64));
+                self.survey.measured(Target {
+                    range: range.filter(|_| id.is_ordered()),
+                    has_unordered: !id.is_ordered() && !rows.is_empty(),
+                    writers_before: progress.snapshot.xmax,
+                    progress,
+                    leftovers: None,
+                })
+            }
+            SurveyStep::Inventory => Outcome::Inventory {
+                progress,
+                end: if rows.is_empty() { Lsn::ZERO } else { server.wal_end() },
+                digests: rows.iter().map(|row| digest(&server.event(*row, table))).collect(),
+            },
+        }
+    }
+}
