@@ -33,7 +33,7 @@ test-cluster: ## Fail over Patroni and kill Kafka and RabbitMQ nodes under load 
 	@dev/test-cluster
 
 simulate: export SIMULATION_HISTORIES ?= 1000000
-simulate: ## Simulate the relay core under faults (SIMULATION_HISTORIES=1000000, SIMULATION_SEED=)
+simulate: ## Simulate the core and the tracker under faults (SIMULATION_HISTORIES=1000000, SIMULATION_SEED=)
 	@dev/services install build
 	dev/cargo test --locked --config profile.dev.package.pgoutbox.opt-level=2 --features internals \
 		--test simulation generated -- --nocapture
