@@ -18,7 +18,7 @@ pub struct RowFacts {
     pub is_delivered: bool,
     /// The slot will not bring it, through no fault of the relay.
     pub is_only_in_table: bool,
-    /// An operator has had it read from a table without an order.
+    /// No guarantee orders it: it was deleted early, or was in a gap of a table without an order column.
     pub is_unordered: bool,
 }
 
@@ -54,11 +54,11 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The broker has stored the event. A backfill can overtake rows that were deleted early.
+    /// The broker has stored the event.
     pub fn observe_delivery(&mut self, id: RowId) -> Checked {
         self.trace(("delivered", id));
-        let (rows, deleted) = (&self.server.rows, &self.server.data.deleted);
-        let is_ordered = |id: RowId| !self.facts[id].is_unordered && !deleted.contains(&id);
+        let rows = &self.server.rows;
+        let is_ordered = |id: RowId| !self.facts[id].is_unordered;
         let overtook = (id + 1..rows.len()).find(|later| {
             (rows[*later].table, rows[*later].key) == (rows[id].table, rows[id].key)
                 && self.facts[*later].is_delivered

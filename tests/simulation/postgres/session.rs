@@ -137,9 +137,7 @@ impl Session<'_, '_> {
             (Action::LoseSource, _) => self.lose_source()?,
             (Action::Stop, _) if self.core.accepts_stop() => self.step(Input::Stop)?,
             // The operator restarts a relay that has halted at a table which is configured now.
-            (Action::Heal, Source::Stream(stream))
-                if stream.is_halted && self.action == progress::Action::Stream =>
-            {
+            (Action::Heal, Source::Stream(stream)) if stream.is_halted => {
                 return Ok(Some(Exit::Process));
             }
             (Action::Heal, Source::Stream(stream)) if !stream.is_connected(world) => {

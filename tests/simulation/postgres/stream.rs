@@ -26,7 +26,9 @@ enum Message {
 
 pub struct Stream {
     pub guard: Guard,
+    /// The reader has met a table that it cannot identify.
     pub is_halted: bool,
+    is_drained: bool,
     pub has_failed: bool,
     /// The end of the last transaction with events, unless a coverage gap has followed it.
     pub last_event_end: Option<Lsn>,
@@ -53,6 +55,7 @@ impl Stream {
             progress: StreamState::new(resume, Arc::clone(&guard.permit)),
             guard,
             is_halted: false,
+            is_drained: false,
             has_failed: false,
             last_event_end: None,
             timeline: world.server.timeline,
@@ -77,7 +80,12 @@ impl Stream {
             if self.messages.is_empty() && self.is_connected(world) {
                 self.decode(world);
             }
-            match self.messages.front().copied().filter(|_| !self.is_halted && !self.has_failed) {
+            match self
+                .messages
+                .front()
+                .copied()
+                .filter(|_| !(self.is_halted || self.is_drained || self.has_failed))
+            {
                 Some(message) if self.receive(world, message, &mut changes) => {
                     self.messages.pop_front()
                 }
@@ -156,7 +164,8 @@ impl Stream {
     ) -> bool {
         match message {
             Message::Begin(transaction) => {
-                self.is_halted = !self.progress.begin(transaction.commit_lsn, || world.now.instant);
+                self.is_drained =
+                    !self.progress.begin(transaction.commit_lsn, || world.now.instant);
                 self.open = Some((transaction, 0, false));
             }
             Message::Relation(table) => self.progress.relation(table.oid()),
@@ -181,6 +190,7 @@ impl Stream {
             changes
                 .extend(self.is_halted.then(|| Change::Halt(Failure::fixable("an unknown table"))));
             world.facts[id].is_only_in_table |= !self.is_halted;
+            world.facts[id].is_unordered |= !self.is_halted;
             return true;
         }
         let known = self.tables.iter().find(|it| it.oid == oid).cloned();

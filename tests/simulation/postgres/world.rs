@@ -42,7 +42,7 @@ pub struct World<'h> {
     /// The slot may be at a position that the stored state cannot explain.
     pub was_slot_disturbed: bool,
     pub coverage: Coverage<Reached>,
-    /// The end of the WAL when the operator last asked for polling.
+    /// The position up to which the slot must be drained before it is dropped.
     polls_from: Lsn,
     history: &'h [Action],
     actions_taken: usize,
@@ -167,6 +167,7 @@ impl<'h> World<'h> {
                 let rows: Vec<_> = TableId::ALL.iter().flat_map(|it| server.visible(*it)).collect();
                 if let Some((id, _)) = select(rows.into_iter().rev(), nth) {
                     server.execute(Change::Delete(id));
+                    self.facts[id].is_unordered = true;
                 }
             }
             Action::Unrelated => _ = server.execute(Change::Other),
@@ -198,6 +199,7 @@ impl<'h> World<'h> {
                 server.restart(records);
                 // The standby may have the slot's position, but not the checkpoint that stores it.
                 self.was_slot_disturbed = true;
+                self.polls_from = Lsn::ZERO;
             }
             Action::Restore => {
                 server.restore();
@@ -213,7 +215,9 @@ impl<'h> World<'h> {
             Action::FollowRename => self.settings.lists_new_name = server.data.tables[0].is_renamed,
             Action::SwitchToPolling if settings.polls => {}
             Action::SwitchToPolling => {
-                (self.settings.polls, self.polls_from) = (true, server.wal_end());
+                let has_slot = server.data.state.checkpoint.source == Source::Slot;
+                self.settings.polls = true;
+                self.polls_from = if has_slot { server.wal_end() } else { Lsn::ZERO };
             }
             Action::Recover => self.recover(),
             Action::Wait(millis) => {
