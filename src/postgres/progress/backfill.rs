@@ -81,7 +81,7 @@ impl PinnedTables {
         }
         for table in catalog.others.values().filter(|_| !sabotage::active(Fault::StreamRenamedGap))
         {
-            if let Some(name) = state.renamed_with_gap(source, table) {
+            if let Some(name) = state.renamed_with_gap(source, catalog, table) {
                 held.extend(&table.members);
                 obstacle.get_or_insert_with(|| no_table(name, Some(table.name.clone())));
             }

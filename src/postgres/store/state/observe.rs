@@ -137,9 +137,17 @@ impl State {
     }
 
     /// The configured name of a renamed table that has a gap. The slot's backlog still has that name.
-    pub fn renamed_with_gap(&self, source: &SourceConfig, table: &Table) -> Option<&TableName> {
+    pub fn renamed_with_gap(
+        &self,
+        source: &SourceConfig,
+        catalog: &Catalog,
+        table: &Table,
+    ) -> Option<&TableName> {
         let Entry { name, pin, fingerprint, .. } = self.entry(table.oid)?;
-        let is_continuous = fingerprint.is_some() && *fingerprint == table.fingerprint;
+        // A table that another has replaced usually leaves the publication after its last row.
+        let is_replaced = catalog.tables.values().any(|it| it.name == *name);
+        let is_continuous =
+            is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;
         let has_gap = !is_continuous || pin.as_ref().is_some_and(|pin| pin.reason != RENAMED);
         (is_listed(source, name) && has_gap && table.order.is_some()).then_some(name)
     }

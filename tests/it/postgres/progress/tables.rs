@@ -19,6 +19,7 @@ scenarios!(
     no_row_overtakes_a_gap_during_a_drain,
     no_row_overtakes_a_gap_while_its_table_is_renamed,
     no_row_overtakes_a_gap_that_is_detected_after_a_rename,
+    a_replaced_table_delivers_its_backlog,
     a_new_tenant_is_read_under_its_current_name,
     a_gap_that_cannot_be_stored_is_reported_as_blocking,
     a_backlog_survives_the_rename_of_its_table_and_payload_column,
@@ -208,6 +209,18 @@ async fn no_row_overtakes_a_gap_that_is_detected_after_a_rename(mut scene: Scene
     scene.set("tables", json!(["public.events"]));
     relay.reload(&scene.settings);
     delivers(&relay, &[1, 2]).await
+}
+
+async fn a_replaced_table_delivers_its_backlog(scene: Scene) -> Verdict {
+    scene.admin(&["init"]);
+    scene.insert(1).await;
+    scene
+        .run(
+            "ALTER TABLE outbox RENAME TO replaced; CREATE TABLE outbox (LIKE replaced INCLUDING ALL);
+             GRANT SELECT ON outbox TO $name; ALTER PUBLICATION $name SET TABLE outbox",
+        )
+        .await;
+    delivers(&scene.start().await, &[1]).await
 }
 
 async fn a_new_tenant_is_read_under_its_current_name(mut scene: Scene) -> Verdict {
