@@ -89,7 +89,7 @@ async fn while_no_broker_answers_the_wal_is_the_buffer(server: Server) {
 
 async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Server) {
     let mut kafka = PrivateKafka::lent().await;
-    let mut scene = super::Scene::with_topics(server, "once", &kafka.brokers(), &["order"]).await;
+    let scene = super::Scene::with_topics(server, "once", &kafka.brokers(), &["order"]).await;
     let orders = json!({
         "match": {"aggregate_type": "order"}, "sink": "events", "topic": scene.topics.name("order"),
     });
@@ -112,7 +112,9 @@ async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Serve
     assert!(skipped.status.success() && skipped.stderr.is_empty(), "{skipped:?}");
     kafka.start_again(0).await;
     scene.database.wait_parked([]).await;
-    let records = scene.reader.read_to_end();
+    // A consumer that was idle during the outage may not reconnect.
+    let mut reader = Reader::new(&scene.topics);
+    let records = reader.read_to_end();
     let numbers: Vec<u32> = records.iter().map(|record| number(record.text())).collect();
     assert_eq!(numbers, Vec::from_iter((0..=30).filter(|n| *n != 7)));
 }
