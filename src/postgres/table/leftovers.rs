@@ -116,11 +116,11 @@ impl Leftovers {
         format!("{} AND {is_updated}", mark.is_unsent())
     }
 
-    /// An SQL condition for the recorded rows; `None` if there are none, or if the record has lost its column.
+    /// An SQL condition for the recorded rows; `None` if there are none. Without its bounding column, any row may be one.
     fn includes(&self, table: &Table) -> Option<String> {
-        let up_to = |column: String, max: &Option<String>| {
+        let up_to = |column: Option<String>, max: &Option<String>| {
             let max = max.as_deref().map_or("NULL".to_owned(), literal);
-            format!("({column} <= {max} OR {column} IS NULL)")
+            column.map_or("true".to_owned(), |it| format!("({it} <= {max} OR {it} IS NULL)"))
         };
         match &self.rows {
             Rows::Ids(ids) => (!ids.is_empty()).then(|| {
@@ -130,8 +130,8 @@ impl Leftovers {
                     text_array(ids)
                 )
             }),
-            Rows::MaxOrder(max) => Some(up_to(table.order_sql()?, max)),
-            Rows::MaxCreatedAt(max) => Some(up_to(table.created_at_sql()?, max)),
+            Rows::MaxOrder(max) => Some(up_to(table.order_sql(), max)),
+            Rows::MaxCreatedAt(max) => Some(up_to(table.created_at_sql(), max)),
         }
     }
 

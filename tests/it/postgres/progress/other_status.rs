@@ -15,6 +15,7 @@ scenarios!(
     a_reset_row_is_kept_after_the_order_column_is_dropped,
     unsent_rows_are_kept_until_the_others_are_recorded,
     a_reset_row_is_sent_after_a_switch_to_polling,
+    a_reset_row_is_polled_after_the_order_column_is_dropped,
     a_relay_without_mark_keeps_the_rows_of_another,
 );
 
@@ -79,6 +80,23 @@ async fn a_reset_row_is_sent_after_a_switch_to_polling(mut scene: Scene) -> Verd
     scene.admin(&["init", "--existing", "skip"]);
     scene.run("UPDATE outbox SET status = 'PENDING' WHERE payload = '2'").await;
     scene.set("mode", "table");
+    scene.admin(&["init"]);
+    delivers(&scene.start().await, &[2]).await
+}
+
+async fn a_reset_row_is_polled_after_the_order_column_is_dropped(mut scene: Scene) -> Verdict {
+    leave_many_rows(&mut scene).await;
+    let relay = scene.start().await;
+    scene.wait_for("EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming')").await;
+    scene.wait_for("NOT EXISTS (SELECT FROM outbox WHERE status = 'PENDING')").await;
+    scene.run("UPDATE outbox SET status = 'PENDING' WHERE payload = '2'").await;
+    scene.insert(5).await;
+    scene.wait_for("EXISTS (SELECT FROM outbox WHERE payload = '5' AND status = 'SENT')").await;
+    scene.set("mode", "table");
+    drop(relay);
+    // The drain must not record the rows again before polling starts.
+    scene.wait_for("NOT EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database() AND active)").await;
+    scene.run("SELECT pg_drop_replication_slot('$name'); ALTER TABLE outbox DROP seq").await;
     scene.admin(&["init"]);
     delivers(&scene.start().await, &[2]).await
 }
