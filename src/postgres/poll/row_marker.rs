@@ -139,7 +139,7 @@ impl RowMarker {
         match marked {
             Ok(()) => drop(self.failed.remove(&name.sql())),
             Err(failure) if self.failed.insert(name.sql()) => {
-                let fix = failure.known_fix();
+                let fix = failure.known_fix().unwrap_or("the relay retries");
                 warn!(table = %name, %failure, fix, "cannot update the status column of sent rows; delivery continues");
             }
             Err(failure) => {
