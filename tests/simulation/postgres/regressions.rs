@@ -33,16 +33,8 @@ fn a_new_table_that_is_renamed_and_renamed_back_keeps_its_order() {
 
 #[test]
 fn a_failure_after_a_stored_target_does_not_prevent_the_backfill() {
-    replay(&[
-        Publish(Tenant),
-        Write(Tenant, 0, Event),
-        Check,
-        Survey,
-        Survey,
-        Wait(10),
-        CheckUntilWrite,
-        Query(Complete),
-        Query(Complete),
-        Query(Failed),
-    ]);
+    let query = Query(Complete);
+    let pin = [Publish(Tenant), Insert(1, Tenant, 1, Event), CheckUntilWrite, query, Commit(1)];
+    let survey = [query, query, Wait(6000), Survey, Survey];
+    replay(&[&pin[..], &survey, &[CheckUntilWrite, query, query, Query(Failed)]].concat());
 }
