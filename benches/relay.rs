@@ -104,6 +104,8 @@ mod parking;
 mod polling;
 #[path = "relay/rabbitmq.rs"]
 mod rabbitmq;
+#[path = "relay/receipts.rs"]
+mod receipts;
 #[path = "relay/receiver.rs"]
 mod receiver;
 #[path = "relay/refusing.rs"]
@@ -163,6 +165,7 @@ fn main() {
         steady::all(&bench, &mut report).await;
         backfill::all(&bench, &mut report).await;
         gap::all(&bench, &mut report).await;
+        receipts::all(&bench, &mut report).await;
         polling::all(&bench, &mut report).await;
         tenants::all(&bench, &mut report).await;
         many_tables::all(&bench, &mut report).await;

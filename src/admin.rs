@@ -15,6 +15,9 @@ pub mod recover;
 pub mod resend;
 pub mod clean;
 pub mod parked;
+pub mod audit;
+pub mod trace;
 pub mod tail;
 #[cfg(feature = "cassandra")]
 pub mod cassandra;
+pub mod wait;

@@ -18,6 +18,9 @@ mod run;
 mod status;
 mod parked;
 mod resend;
+mod audit;
+mod trace;
+mod wait;
 mod verify;
 mod clean;
 mod tail;
@@ -82,6 +85,12 @@ enum Command {
     Parked(parked::ParkedArgs),
     /// Resend (replay) delivered events while live delivery continues
     Resend(resend::ResendArgs),
+    /// Show what happened to an event: not read yet, in flight, parked, dropped, skipped or delivered
+    Trace(trace::TraceArgs),
+    /// Wait until every event committed so far is delivered
+    Wait(wait::WaitArgs),
+    /// Find published rows that have no delivery receipt, and resend or accept them
+    Audit(audit::AuditArgs),
     /// Compare Kafka topics with the outbox tables to find missing, reordered or duplicate events
     Verify(verify::VerifyArgs),
     /// Delete published rows that are older than the retention period
@@ -100,7 +109,7 @@ const SIGPIPE: u8 = 128 + 13;
 
 const USUAL_FILE: &str = "pgoutbox.yaml";
 
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ConfigArgs {
     /// Path to the configuration file
     #[arg(
@@ -175,6 +184,9 @@ pub fn main() -> ExitCode {
         Command::Status(arguments) => status::run(arguments),
         Command::Parked(arguments) => parked::run(arguments),
         Command::Resend(arguments) => resend::run(arguments),
+        Command::Trace(arguments) => trace::run(arguments),
+        Command::Wait(arguments) => wait::run(arguments),
+        Command::Audit(arguments) => audit::run(arguments),
         Command::Verify(arguments) => verify::run(arguments),
         Command::Clean(arguments) => clean::run(arguments),
         Command::Tail(arguments) => tail::run(arguments),

@@ -102,7 +102,7 @@ pub(crate) use scalars::{Branch, Scalar, Tree, documents};
 pub use schema::SchemaConfig;
 pub use shard::{MAX_SHARDS, Shard, Sharding};
 pub use sink::{KafkaConfig, SinkConfig};
-pub use source::{Origin, SourceConfig, SourceMode};
+pub use source::{Origin, ReceiptMode, SourceConfig, SourceMode};
 pub use table::{ColumnConfig, MarkConfig, OnOperation, Operation, RetentionConfig, TableConfig};
 pub use table_pattern::TablePattern;
 pub use target::TargetConfig;

@@ -88,7 +88,7 @@ pub mod internals {
         pub use crate::postgres::replication::slot::{SlotInfo, untagged};
         pub use crate::postgres::store::OwnTransactions;
         pub use crate::postgres::store::state::{
-            Action, BackfillCursor, Phase, Repair, Source, State, Target,
+            Action, BackfillCursor, Horizon, Phase, Repair, Source, State, Target,
         };
         pub use crate::postgres::table::{
             Catalog, Digests, Incarnation, PgSnapshot, Progress, Table, digest,
@@ -99,6 +99,7 @@ pub mod internals {
         pub use crate::relay::backend::Storage;
         pub use crate::relay::control::ParkedRequest;
         pub use crate::relay::core::{Core, Dispatch, Effects, End, Input, Now, Pipeline, TICK};
+        pub use crate::relay::receipt::{FinalOutcome, ReceiptBatch, ReceiptKey};
         pub use crate::relay::report::journal::Journal;
         pub use crate::relay::resend::{PageDone, ResendOrder, ResendPage, ResentEvent};
         pub use crate::relay::source::{Batch, Change, Health};

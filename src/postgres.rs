@@ -15,6 +15,7 @@ mod survey;
 pub mod wal;
 pub mod poll;
 pub mod resend;
+pub mod audit;
 pub mod retention;
 pub mod preflight;
 pub mod backend;

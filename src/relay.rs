@@ -10,6 +10,7 @@
 
 pub mod report;
 pub mod parked;
+pub mod receipt;
 pub mod control;
 pub mod source;
 pub mod store;

@@ -56,12 +56,21 @@ pub enum Lanes {
     Fixed(usize),
 }
 
+/// The place of a record in its topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordOffset {
+    pub partition: u32,
+    pub offset: u64,
+}
+
 /// How a delivery ended. One that may or may not have been written has no outcome: a [`Report::Reset`]
 /// follows, after which it is sent again.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     /// The broker has stored it.
     Acknowledged,
+    /// The same, for a broker that says where.
+    Appended(RecordOffset),
     /// The broker does not have it, and would not take it now (a nack, no route). It alone is sent again
     /// after a pause, so only a sink with [`Lanes::Fixed`] may report this.
     Returned(Failure),

@@ -405,6 +405,27 @@ tests:
       - eval_time: 12m
         alertname: PgoutboxTableGap
         exp_alerts: []
+  - name: PgoutboxUnaccountedRows
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_unaccounted_rows{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 2x4 0x4"
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: PgoutboxUnaccountedRows
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: published rows without a receipt: 2"
+              description: "These rows count as published but may never have been sent. `pgoutbox audit` lists them, and resends or accepts them."
+              runbook_url: docs/runbooks/unaccounted-rows.md
+      - eval_time: 2m
+        alertname: PgoutboxUnaccountedRows
+        exp_alerts: []
   - name: PgoutboxSlotLagBytes
     interval: 15s
     input_series:

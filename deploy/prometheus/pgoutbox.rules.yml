@@ -142,6 +142,15 @@ groups:
           summary: "{{ $labels.relay }}: table gaps that need an operator: {{ $value }}"
           description: "The relay cannot backfill these rows automatically. `pgoutbox status` names the tables, the row counts and the commands to run."
           runbook_url: docs/runbooks/table-gap.md
+      - alert: PgoutboxUnaccountedRows
+        expr: pgoutbox_unaccounted_rows > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: published rows without a receipt: {{ $value }}"
+          description: "These rows count as published but may never have been sent. `pgoutbox audit` lists them, and resends or accepts them."
+          runbook_url: docs/runbooks/unaccounted-rows.md
   - name: pgoutbox-slot
     rules:
       - alert: PgoutboxSlotLagBytes

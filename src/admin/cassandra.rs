@@ -2,12 +2,14 @@
 
 mod parked;
 mod resend;
+mod wait;
 
 use std::collections::HashSet;
 use std::time::Duration;
 
 pub use self::parked::ParkedEvents;
 pub use self::resend::GroupResends;
+pub(super) use self::wait::WrittenRows;
 use super::drop::{DropOptions, DropStep};
 use super::init::{InitObserver, InitOptions};
 use crate::cassandra::inventory;

@@ -11,6 +11,7 @@ use crate::postgres::preflight::wrong_kind;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot;
 use crate::postgres::shards;
+use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::state::{Repair, Selection, Source, State};
 use crate::postgres::store::{Edit, StateFormat, Unsent, View, tables_with_event};
 use crate::postgres::table::{Progress, Table};
@@ -122,6 +123,7 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     let mut view = View::require(&session, &config.source).await?;
     let reader = own_reader(&view)?;
     request.apply_to(config, &mut view);
+    view.state.set_missing_horizons(current_horizon(&session).await?, &view.catalog);
     let checkpoint = &mut view.state.checkpoint;
     if config.source.mode == SourceMode::Wal || checkpoint.source == Source::Slot {
         checkpoint.replace_before = functions::wal_end(&session).await?;
@@ -167,6 +169,10 @@ impl Request {
             self.excluded.iter().filter(|it| it.0 == oid).map(|(_, id)| id).collect();
         if self.from.is_some() || !without.is_empty() && state.pin_of(oid).is_none() {
             state.pin(oid, Repair::Requested, REQUESTED);
+        }
+        // The rows that the operator excludes need no receipt.
+        if self.from.is_some() || self.options.accept || !without.is_empty() {
+            state.edit(oid, |entry| entry.horizon = None);
         }
         if let Some(from) = &self.from {
             // A kept slot still delivers the rows before a later snapshot, and they must not be overtaken.

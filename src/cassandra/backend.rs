@@ -22,7 +22,9 @@ use super::store::registry::Start;
 use crate::config::{CassandraConfig, Config};
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
-use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Storage, Stream};
+use crate::relay::backend::{
+    Backend, Notice, OpenContext, Opened, Setback, Settled, Storage, Stream,
+};
 use crate::relay::report::state::State;
 use crate::relay::source::Source as _;
 
@@ -90,9 +92,9 @@ impl Backend for Cassandra {
         _: &Config,
         source: CassandraSource,
         failure: Failure,
-        confirmed: Position,
+        settled: Settled,
     ) -> (Failure, Option<Setback>) {
-        source.confirm(confirmed);
+        source.confirm(settled.position);
         if let Err(failure) = source.finish().await {
             debug!(%failure, "cannot store the final progress");
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::Instant;
 
-use super::screen::{Screen, StatusLine, Tone, note, print};
+use super::screen::{Screen, StatusLine, Tone, note, print_json};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
 use crate::admin::clean::{self, CleanEvent};
 use crate::config::Config;
@@ -97,9 +97,7 @@ impl CleanArgs {
             held.fix = fix_with_file(&held.fix, config.file.as_deref());
         }
         if self.json {
-            let json = serde_json::to_string_pretty(&serde_json::json!({"tables": reports}));
-            let json = json.map_err(|error| Failure::definite("writing JSON").cause(error))?;
-            return print(&format!("{json}\n")).map_err(unwritable);
+            return print_json(&serde_json::json!({"tables": reports}));
         }
         let lines: Vec<_> = reports.iter().flat_map(|it| self.lines(it)).collect();
         screen.show(&lines).map_err(unwritable)

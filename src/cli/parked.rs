@@ -348,7 +348,7 @@ async fn preview(
             break;
         }
     }
-    done(ParkedAnswer { events, keys: keys.len() as u64, in_doubt: 0 }, what)
+    done(ParkedAnswer { events, keys: keys.len() as u64, ..ParkedAnswer::default() }, what)
 }
 
 fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
@@ -384,7 +384,7 @@ fn json_line(event: &impl serde::Serialize) -> String {
 }
 
 /// Who has typed the command, as far as the system says.
-fn user() -> String {
+pub(super) fn user() -> String {
     let names = ["SUDO_USER", "USER", "LOGNAME"].iter().filter_map(|name| std::env::var(name).ok());
     let name = names.into_iter().find(|name| !name.is_empty());
     // Containers and cron often set none of them.

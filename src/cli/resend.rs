@@ -31,7 +31,7 @@ Examples:
   pgoutbox resend -c orders.yaml                              # show the progress of the latest resend
   pgoutbox resend -c orders.yaml --cancel";
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(after_help = EXAMPLES, group = ArgGroup::new("wanted")
     .args(["id", "key", "event_type", "aggregate_type", "since", "until", "all"])
     .multiple(true))]
@@ -92,6 +92,17 @@ pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
     let done = runtime()?.block_on(arguments.resend(&config));
     done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+}
+
+/// `pgoutbox resend --id …`.
+pub(super) async fn resend_ids(
+    file: ConfigArgs,
+    config: &Config,
+    id: Vec<String>,
+    only: bool,
+    url: Vec<String>,
+) -> Result<(), Failure> {
+    ResendArgs { config: file, id, only, url, ..ResendArgs::default() }.resend(config).await
 }
 
 impl ResendArgs {

@@ -4,6 +4,8 @@
 use std::env;
 use std::io::{self, IsTerminal, Write};
 
+use super::unwritable;
+use crate::primitives::failure::Failure;
 use crate::primitives::terminal::{cut, escape, escape_lines, terminal_size};
 pub(super) use crate::service::status::{StatusLine, Tone};
 
@@ -93,6 +95,12 @@ fn in_place(lines: &[String], is_first: bool) -> String {
 /// Prints lines of text or JSON at once, with unprintable characters escaped.
 pub(super) fn print(text: &str) -> io::Result<()> {
     write(&escape_lines(text))
+}
+
+pub(super) fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
+    let json = serde_json::to_string_pretty(value);
+    let json = json.map_err(|error| Failure::definite("writing JSON").cause(error))?;
+    print(&format!("{json}\n")).map_err(unwritable)
 }
 
 fn write(text: &str) -> io::Result<()> {

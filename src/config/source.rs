@@ -17,7 +17,7 @@ const AUTO_GATHER: Duration = Duration::from_millis(5);
 /// With a shorter one, polling would keep a processor busy.
 const LEAST_POLL: Duration = Duration::from_millis(10);
 
-const KEYS: [&str; 16] = [
+const KEYS: [&str; 18] = [
     "url",
     "password",
     "password_command",
@@ -34,6 +34,8 @@ const KEYS: [&str; 16] = [
     "max_event_size",
     "gather",
     "wal_sender_timeout",
+    "receipts",
+    "receipt_retention",
 ];
 
 #[derive(Clone, Debug)]
@@ -72,6 +74,9 @@ pub struct SourceConfig {
     pub batches_adaptively: bool,
     /// `wal_sender_timeout` for our own session; `None` leaves the server's.
     pub wal_sender_timeout: Option<Duration>,
+    pub receipts: ReceiptMode,
+    /// How long receipts are kept at least.
+    pub receipt_retention: Duration,
     /// A route has converters, so shapes must carry their column declarations.
     pub needs_declarations: bool,
 }
@@ -83,6 +88,15 @@ pub enum SourceMode {
     Wal,
     /// In the tables themselves, by queries.
     Table,
+}
+
+/// Whether the relay stores a receipt for each event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReceiptMode {
+    /// `init` creates the tables unless they could stop a subscriber.
+    Auto,
+    On,
+    Off,
 }
 
 /// Which changes are read, by where they were written.
@@ -125,6 +139,8 @@ fn of_cassandra(fields: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
         gather: Duration::ZERO,
         batches_adaptively: true,
         wal_sender_timeout: None,
+        receipts: ReceiptMode::Off,
+        receipt_retention: Duration::ZERO,
         needs_declarations: false,
     })
 }
@@ -180,6 +196,15 @@ fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
         // Each poll is a batch already.
         batches_adaptively: gather.is_none() && mode == SourceMode::Wal,
         wal_sender_timeout: fields.read("wal_sender_timeout", |f| f.duration(least_timeout))?,
+        receipts: fields.read_or("receipts", "auto", |field| {
+            field.choice(&[
+                ("auto", ReceiptMode::Auto),
+                ("on", ReceiptMode::On),
+                ("off", ReceiptMode::Off),
+            ])
+        })?,
+        receipt_retention: fields
+            .read_or("receipt_retention", "1d", |f| f.duration(Duration::from_secs(1)))?,
     };
     if let Some(obstacle) = source.obstacle_to_shards().filter(|_| source.sharding.is_split()) {
         let location = fields.get("shard").unwrap_or(field).key_location;

@@ -2,12 +2,14 @@
 
 mod source;
 mod lost;
+mod receipts;
 mod standby;
 mod take;
 mod streaming;
 mod polling;
 
 use self::lost::Lost;
+use self::receipts::SessionReceipts;
 pub use self::source::PostgresSource;
 use self::standby::Standby;
 use self::take::Overlap;
@@ -16,15 +18,14 @@ use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession, functions};
 use crate::postgres::preflight::{Finding, Preflight, Reading, preflight};
 use crate::postgres::replication::publication;
-use crate::postgres::store::parked::ParkingHolder;
 use crate::postgres::store::state::Action;
-use crate::postgres::store::{Decision, Edit, Unsent, View};
+use crate::postgres::store::{Decision, Edit, Owner, Unsent, View};
 use crate::postgres::{resend, store};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
-use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Storage};
+use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled, Storage};
 use crate::relay::resend::Resender;
-use crate::relay::store::Store;
+use crate::relay::store::{Store, StoreContent};
 
 #[derive(Debug)]
 pub struct Postgres {
@@ -35,6 +36,7 @@ pub struct Postgres {
     setback: Option<Lost>,
     standby: Standby,
     overlap: Overlap,
+    receipts: SessionReceipts,
 }
 
 impl Backend for Postgres {
@@ -55,6 +57,7 @@ impl Backend for Postgres {
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<PostgresSource>, Failure> {
         self.setback.take_if(|_| !context.has_setback);
         let mut report = self.checked_and_free(context).await?;
+        self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
         let opened = match report
             .view
             .as_mut()
@@ -77,9 +80,10 @@ impl Backend for Postgres {
         config: &Config,
         source: PostgresSource,
         failure: Failure,
-        confirmed: Position,
+        Settled { position, unrecorded }: Settled,
     ) -> (Failure, Option<Setback>) {
-        let mut lost = Lost { failure, position: confirmed, left: source.abandon().await };
+        self.receipts.unrecorded.extend(unrecorded);
+        let mut lost = Lost { failure, position, left: source.abandon().await };
         let is_lasting = lost.failure.class() != Class::Transient;
         let is_row = is_lasting && lost.left.unsendable.is_some();
         self.overlap = Overlap::default();
@@ -118,6 +122,7 @@ impl Postgres {
             setback: None,
             standby: Standby::default(),
             overlap: Overlap::default(),
+            receipts: SessionReceipts::default(),
         })
     }
 
@@ -165,15 +170,18 @@ impl Postgres {
         edit.commit(&state).await.map(|()| true)
     }
 
-    /// Reads the parked events, which `holder` now owns, and starts the workers. `position` is where the source begins.
+    /// Reads the parked events, which `owner` now owns, and starts the workers. `position` is where the source begins.
     async fn open_store(
         &self,
         config: &Config,
         session: &SqlSession,
-        holder: ParkingHolder,
+        owner: &Owner,
         position: Lsn,
     ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
+        let (holder, receipts) =
+            (owner.holder.clone(), self.receipts.writer(&config.source, owner));
         let content = store::worker::content(session, &holder, position).await?;
+        let content = StoreContent { takes_receipts: receipts.is_some(), ..content };
         let is_open = resend::read(session, &holder.slot).await?.is_some_and(|it| it.is_open());
         let resender =
             resend::worker::start(self.settings.clone(), config, holder.clone(), is_open);
@@ -183,6 +191,7 @@ impl Postgres {
             config.source.clone(),
             holder,
             position,
+            receipts,
         );
         Ok((Storage::Ready(content), Some(store), Some(resender)))
     }

@@ -229,6 +229,7 @@ impl Monitor {
                 unsent_events: backlog.map(|it| it.rows),
                 lag_seconds: backlog.and_then(|it| it.oldest_seconds),
                 gaps,
+                receipts: self.tables.receipts.clone(),
                 shards: set_status(&session, config).await?,
                 inbox_duplicates: inbox_duplicates(&session).await?,
                 ..SlotReport::default()
@@ -258,6 +259,7 @@ impl Monitor {
                 report.missing.push(format!("table gaps: {failure}"));
             }
         }
+        report.receipts.clone_from(&self.tables.receipts);
         report.standbys = self.standbys(job, &looker.session, report.slot.as_ref()).await;
         report.shards = match set_status(&looker.session, &job.config).await {
             Ok(status) => status,

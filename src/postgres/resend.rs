@@ -10,4 +10,5 @@ pub mod worker;
 pub use super::store::resend_job::{
     ResendCursor, ResendFilter, ResendJob, ResendProgress, ask_all, cancel, note, read,
 };
+pub use delivered::has_pending_rows;
 pub use rows::{KEYS, ResendKey, ResendRow, ResendTable, ResendTotals};

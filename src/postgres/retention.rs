@@ -3,6 +3,7 @@
 //! ```text
 //!  CleanedTable ─▶ Cleaning: some blocks of the table at a time ─▶ DELETE, or a partition that has
 //!  which rows go   readers: which relays must have published       nothing else is dropped
+//!                  proof: which rows lack a receipt
 //! ```
 //!
 //! A relay does it in a task of its own, [`Cleaner`], and an operator with `pgoutbox clean`.
@@ -10,6 +11,7 @@
 mod cleaner;
 mod partitions;
 mod readers;
+mod proof;
 mod sweep;
 mod table;
 mod work;

@@ -1,4 +1,4 @@
-//! The only module that reads or writes `pgoutbox.relay` and `pgoutbox.parked` (docs/state.md).
+//! The only module that reads or writes the tables in the schema `pgoutbox` (docs/state.md).
 
 pub mod format;
 pub mod state;
@@ -19,6 +19,8 @@ mod inactive;
 pub mod relays;
 pub mod members;
 pub mod resend_job;
+mod session;
+pub mod receipts;
 pub mod worker;
 
 pub use decision::{Decision, judge};
@@ -26,9 +28,10 @@ pub use format::StateFormat;
 pub use inactive::LeftBehind;
 pub use own_transactions::OwnTransactions;
 pub use owner::Owner;
+pub use session::RenewedSession;
 pub use stored::Stored;
 pub use unsent::{Unsent, count_rows, made_after_slot, tables_with_event};
 pub use view::{View, no_relay};
-pub use write::{Edit, check_writable, create_relay, record_slot, set_timeline};
+pub use write::{Edit, amend, check_writable, create_relay, record_slot, set_timeline};
 
 pub use super::schema::{TableState, table_states};

@@ -5,6 +5,7 @@ mod incarnation;
 mod statements;
 mod index;
 mod column;
+mod creation_time;
 mod mark;
 mod other_status;
 mod rewrite;

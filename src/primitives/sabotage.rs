@@ -54,6 +54,12 @@ pub enum Fault {
     StatisticsAfterSnapshot,
     /// Forgets the time of the last event when a snapshot replaces one that is not stored yet.
     DropEventTime,
+    /// Confirms a position before the receipts of its events are stored.
+    ConfirmBeforeReceipt,
+    /// Removes delivered events from the store before their receipts are stored.
+    RemoveBeforeReceipt,
+    /// Keeps the receipt horizon after a failover, although the slot may be ahead of the receipts.
+    KeepHorizon,
     /// Confirms a transaction before its events are acknowledged.
     ConfirmEarly,
     /// Takes a failed delivery for an acknowledged one.

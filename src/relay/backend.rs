@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 
+use super::receipt::ReceiptBatch;
 use super::report::journal::Journal;
 use super::report::state::State;
 use super::resend::Resender;
@@ -28,15 +29,23 @@ pub trait Backend {
     /// Takes ownership of the stream and fences the previous owner. May wait for it; safe to cancel.
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<Self::Source>, Failure>;
 
-    /// Disposes of a source that failed with everything up to `confirmed` settled. Returns the best explanation of the
+    /// Disposes of a source that failed. Returns the best explanation of the
     /// failure, and a setback if it is likely to recur at the same position.
     async fn closed(
         &mut self,
         config: &Config,
         source: Self::Source,
         failure: Failure,
-        confirmed: Position,
+        settled: Settled,
     ) -> (Failure, Option<Setback>);
+}
+
+/// How far a session had come when its source failed.
+#[derive(Debug)]
+pub struct Settled {
+    pub position: Position,
+    /// Receipts that must be stored before `position` is confirmed.
+    pub unrecorded: Vec<ReceiptBatch>,
 }
 
 /// A preflight finding that the relay logs once at startup.

@@ -35,6 +35,8 @@ pub enum ParkedRequest {
     },
     /// Look for what is to be sent again.
     Resend,
+    /// Count the events in memory that `ids` and `table` select. Changes nothing.
+    Locate(ParkedFilter),
 }
 
 /// What a request was about.
@@ -47,6 +49,9 @@ pub struct ParkedAnswer {
     /// Skipped events that a broker may have stored, or may still store.
     #[serde(skip_serializing_if = "is_zero")]
     pub in_doubt: u64,
+    /// Located events that were rejected, or wait behind such an event. `events` has those in flight.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub waiting: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -81,7 +86,7 @@ impl ParkedRequest {
     fn check(&self) -> Result<(), Failure> {
         let filter = match self {
             Self::Refresh | Self::Resend => return Ok(()),
-            Self::Retry(filter) | Self::Skip { filter, .. } => filter,
+            Self::Retry(filter) | Self::Locate(filter) | Self::Skip { filter, .. } => filter,
         };
         if *filter == ParkedFilter::default() {
             return Err(Failure::configuration("no events selected")
@@ -180,7 +185,7 @@ impl Asks {
 mod tests {
     use super::*;
 
-    const ANSWER: ParkedAnswer = ParkedAnswer { events: 2, keys: 1, in_doubt: 0 };
+    const ANSWER: ParkedAnswer = ParkedAnswer { events: 2, keys: 1, in_doubt: 0, waiting: 0 };
 
     fn everything() -> ParkedFilter {
         ParkedFilter { all: true, ..ParkedFilter::default() }

@@ -13,7 +13,8 @@
 //! | [`resend`] | pages being resent, and live events that wait for them |
 //! | [`shutdown`] | the phase of the session and its deadline |
 //! | [`doubts`] | unacknowledged events that a broker may have |
-//! | [`ack`] | which position may be confirmed |
+//! | [`ack`] | which position is settled |
+//! | [`recorder`] | receipts that are not stored yet, which delay its confirmation |
 
 mod ack;
 mod doubts;
@@ -21,6 +22,7 @@ mod order;
 mod queues;
 mod unsettled;
 mod interface;
+mod recorder;
 mod dispatch;
 mod resending;
 mod pipeline;
@@ -48,6 +50,7 @@ pub use self::pipeline::Pipeline;
 use self::shutdown::Drain;
 use self::status::StatusView;
 use super::backend::Storage;
+use super::receipt::ReceiptBatch;
 use super::report::state::State;
 use super::source::{Batch, Health};
 use super::store::StoreAnswer;
@@ -82,7 +85,8 @@ impl<'a> Core<'a> {
     pub fn new(pipeline: &'a mut Pipeline, start: Position, storage: Storage, now: Now) -> Self {
         pipeline.dispatch.begin_session();
         pipeline.set_active(true);
-        let cx = Context::new(pipeline, start, now);
+        let takes_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
+        let cx = Context::new(pipeline, start, takes_receipts, now);
         Self {
             parker: Parker::new(&cx, start, storage),
             cx,
@@ -101,6 +105,7 @@ impl<'a> Core<'a> {
                 // No operator has to act: the next `open` finds the new owner and stands by.
                 self.disconnect(Failure::transient(failure.to_string()));
             }
+            Input::Store(StoreAnswer::Recorded) => self.cx.receipts.on_recorded(),
             Input::Store(answer) => self.parker.on_store_answer(&mut self.cx, answer, effects),
             Input::Resend(order) => resend::execute(&mut self.cx, &mut self.parker, order),
             Input::Request(request) => self.parker.on_request(&mut self.cx, request, effects),
@@ -123,6 +128,7 @@ impl<'a> Core<'a> {
 
     pub fn accepts_batch(&self) -> bool {
         self.intake.wants_changes(&self.cx)
+            && !self.cx.receipts.is_full()
             && (self.is_looking_ahead() || self.unsettled() < self.cx.pipeline.limits.window_events)
     }
 
@@ -167,6 +173,11 @@ impl<'a> Core<'a> {
         self.redeliveries() == 0 && !self.intake.has_discarded()
     }
 
+    /// The settled position, and the receipts that must be stored before the next session may start there.
+    pub fn resume_point(&self) -> (Position, Vec<ReceiptBatch>) {
+        (self.settled(), self.cx.receipts.unrecorded().cloned().collect())
+    }
+
     fn on_batches(&mut self, batches: &mut dyn Iterator<Item = Batch>) {
         while self.accepts_batch()
             && let Some(batch) = batches.next()
@@ -178,7 +189,12 @@ impl<'a> Core<'a> {
     fn on_sink_reports(&mut self) {
         let Self { cx, parker, outcomes, .. } = self;
         outcomes.counts_refusals = parker.queues().counts_refusals();
-        cx.pipeline.dispatch.collect_reports(&cx.pipeline.router, outcomes, cx.now);
+        cx.pipeline.dispatch.collect_reports(
+            &cx.pipeline.router,
+            outcomes,
+            &mut cx.receipts,
+            cx.now,
+        );
         cx.pipeline.metrics.events_unroutable.inc_by(std::mem::take(&mut outcomes.unroutable));
         outcomes.settled.drain(..).for_each(|number| cx.marks.settle(number));
         outcomes.again.drain(..).for_each(|page| cx.resending.settle(page, None, cx.now.instant));
@@ -253,9 +269,10 @@ impl<'a> Core<'a> {
         self.parker.take_jobs(&mut effects.store_jobs);
         // Once the source is lost, the next session reads again what has not been sent.
         let load = self.load();
-        effects.wake_at =
+        let flush_at =
             if self.is_connected() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
         self.confirm(effects);
+        effects.wake_at = flush_at.into_iter().chain(self.cx.receipts.next_due()).min();
         effects.end = self
             .cx
             .shutdown
@@ -278,16 +295,23 @@ impl<'a> Core<'a> {
 
     fn confirm(&mut self, effects: &mut Effects) {
         self.cx.marks.advance();
-        effects.confirm = match sabotage::active(Fault::ConfirmEarly) {
+        let (settled, is_draining, now) = (self.settled(), !self.is_running(), self.cx.now.instant);
+        effects.confirm =
+            self.cx.receipts.advance(settled, is_draining, now, &mut effects.store_jobs);
+    }
+
+    fn settled(&self) -> Position {
+        match sabotage::active(Fault::ConfirmEarly) {
             true => self.cx.marks.received(),
             false => self.cx.marks.confirmed(),
-        };
+        }
     }
 
     fn is_drained(&self) -> bool {
         let is_reading = self.intake.wants_changes(&self.cx);
         let is_writing = self.cx.shutdown.is_stopping() && self.parker.has_pending_writes(&self.cx);
-        !is_reading && !is_writing && self.cx.pipeline.dispatch.unsettled() == 0
+        let is_recording = self.is_connected() && !self.cx.receipts.is_idle();
+        !is_reading && !is_writing && !is_recording && self.cx.pipeline.dispatch.unsettled() == 0
     }
 
     fn exit_reason(&self) -> Option<Failure> {

@@ -8,7 +8,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tracing::{info, warn};
 
-use super::backend::Stream;
+use super::backend::{Settled, Stream};
 use super::control::{Asks, ParkedAnswer};
 use super::core::{Core, Effects, End, Input, Now, Pipeline, TICK};
 use super::report::liveness::Liveness;
@@ -47,7 +47,7 @@ pub(super) enum SessionEnd<S> {
     SourceLost {
         source: S,
         failure: Failure,
-        confirmed: Position,
+        settled: Settled,
     },
     Exit(Failure),
 }
@@ -86,11 +86,9 @@ impl<'a, S: Source> Driver<'a, S> {
             End::Stopped => SessionEnd::Stopped,
             End::Reopen => SessionEnd::Reopen,
             End::SourceLost(failure) => {
-                return SessionEnd::SourceLost {
-                    source: self.source,
-                    failure,
-                    confirmed: self.effects.confirm,
-                };
+                let (position, unrecorded) = self.core.resume_point();
+                let settled = Settled { position, unrecorded };
+                return SessionEnd::SourceLost { source: self.source, failure, settled };
             }
             End::Exit(failure) => {
                 drop(self.batches);

@@ -10,16 +10,18 @@
 //! `None` if the write already is.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::control::ParkedRequest;
 use super::parked::{ParkedEvent, ParkedPage, ParkedTotals, ParkedUnit, Refusal};
+use super::receipt::ReceiptBatch;
 use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
 
-/// Capacity of the job queue. The core has at most one job of each answered kind pending.
+/// Capacity of the job queue. The core has at most one job of each answered kind pending, or two of [`StoreJob::Record`].
 const JOBS: usize = 64;
 
 #[derive(Debug)]
@@ -34,6 +36,8 @@ pub enum StoreJob {
     Refuse(Place, Refusal),
     /// Applies an operator's request.
     Ask(ParkedRequest),
+    /// Stores receipts. Only if [`StoreContent::takes_receipts`].
+    Record(Arc<[ReceiptBatch]>),
 }
 
 #[derive(Debug)]
@@ -48,6 +52,8 @@ pub enum StoreAnswer {
     /// The events that the request affected, and the store's content afterwards. After an error, the request may or may
     /// not have been applied.
     Asked(Result<(Vec<Place>, StoreContent), Failure>),
+    /// The receipts are stored, or the store has given up and no longer expects receipts for the events so far.
+    Recorded,
     /// The session must end: another process owns the stream, or the outcome of a write cannot be determined.
     Fenced(Failure),
 }
@@ -68,6 +74,8 @@ pub struct StoreContent {
     pub kept: HashSet<(Place, String)>,
     /// Covers all of the content.
     pub barrier: Option<Position>,
+    /// Read only at the start of a session.
+    pub takes_receipts: bool,
 }
 
 /// The relay's handle to a store's worker task, which ends when the handle is dropped.

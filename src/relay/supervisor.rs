@@ -212,14 +212,14 @@ impl<B: Backend> Relay<B> {
                             pipeline.dispatch.take_new_lanes();
                             continue;
                         }
-                        SessionEnd::SourceLost { source, failure, confirmed } => {
+                        SessionEnd::SourceLost { source, failure, settled } => {
                             if opened_at.elapsed() >= STABLE {
                                 attempts = 0;
                             }
                             self.metrics.reconnects.with_label_values(&["source"]).inc();
                             self.publisher.update(|status| status.reconnects += 1);
                             let closed =
-                                self.backend.closed(&self.config, source, failure, confirmed);
+                                self.backend.closed(&self.config, source, failure, settled);
                             let (failure, setback) = liveness.while_waiting(closed).await;
                             pipeline.setback = setback.or(pipeline.setback.take());
                             self.report(failure, pipeline.setback.is_some())?

@@ -32,14 +32,14 @@ use crate::primitives::failure::Failure;
 pub enum Routed {
     Deliver(RoutedEvent),
     /// Its route drops it.
-    Dropped(OutboxEvent),
+    Dropped(OutboxEvent, RouteIndex),
     /// No route matches it, and `on_unmatched: drop` says that this is right.
     Unmatched(OutboxEvent),
     Undeliverable(Undeliverable),
 }
 
-/// What an event that nobody wants comes to.
-type Unwanted = fn(OutboxEvent) -> Routed;
+/// The route that drops an event; `None` if no route matches it.
+type Unwanted = Option<RouteIndex>;
 
 /// An event that can never be delivered, or only after something outside has been fixed.
 #[derive(Debug)]
@@ -103,7 +103,8 @@ impl Router {
         let made = make(&mut plan, &row, self.on_unmatched, names);
         let made = match (made, row.omitted()) {
             (Ok(Continue(complete)), None) => Continue(complete),
-            (Ok(Break(unwanted)), _) => Break(unwanted(event.clone())),
+            (Ok(Break(Some(route))), _) => Break(Routed::Dropped(event.clone(), route)),
+            (Ok(Break(None)), _) => Break(Routed::Unmatched(event.clone())),
             (Ok(Continue(_)) | Err(Obstacle::TooLarge { .. }), Some(obstacle))
             | (Err(obstacle), _) => Break(refuse(&mut plan, &row, &obstacle, max_size, names)),
         };
@@ -251,9 +252,9 @@ fn make(
     plan.defect.map_or(Ok(()), |index| row.check_defect(index))?;
     // An event that nobody wants need not have anything.
     let taker = match plan.routes.first(row) {
-        Ok(Some(Route { target: None, .. })) => return Ok(Break(Routed::Dropped)),
+        Ok(Some(Route { target: None, index, .. })) => return Ok(Break(Some(*index))),
         Ok(None) if on_unmatched == OnUnmatched::Drop => {
-            return Ok(Break(Routed::Unmatched));
+            return Ok(Break(None));
         }
         Ok(taker) => taker.ok_or(Obstacle::NoRoute),
         Err(obstacle) => Err(obstacle),
@@ -263,7 +264,7 @@ fn make(
         return Err(row.omitted().unwrap_or(Obstacle::NoPayload));
     }
     let route = taker?;
-    let Some(target) = &route.target else { return Ok(Break(Routed::Dropped)) };
+    let Some(target) = &route.target else { return Ok(Break(Some(route.index))) };
     let (index, sink, transaction) = (route.index, route.sink, *row.transaction);
     let destination = target.destination(row, names)?;
     let key = target.key(row)?;

@@ -8,11 +8,12 @@ use std::time::Duration;
 use crate::cassandra::backend::{Cassandra, CassandraSource};
 use crate::config::Config;
 use crate::outbox::Position;
+use crate::postgres::audit::Auditor;
 use crate::postgres::backend::{Postgres, PostgresSource};
 use crate::postgres::retention::Cleaner;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
-use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback};
+use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled};
 use crate::relay::source::{Health, Source};
 
 #[derive(Debug)]
@@ -50,16 +51,17 @@ impl AnyBackend {
         Ok(Self::Postgres(Postgres::new(config)?.into()))
     }
 
-    /// Applies the configured retention until the result is dropped.
+    /// Applies the configured retention, and audits the receipts, until the result is dropped.
     pub fn start_cleaner(
         &self,
         config: &Config,
         metrics: Arc<Metrics>,
-        stands_by: impl Fn() -> bool + Send + 'static,
+        stands_by: impl Fn() -> bool + Clone + Send + 'static,
     ) -> Box<dyn Any> {
         match self {
             Self::Postgres(postgres) => {
-                Box::new(Cleaner::start(config, &postgres.settings, metrics, stands_by))
+                let auditor = Auditor::start(config, &postgres.settings, stands_by.clone());
+                Box::new((Cleaner::start(config, &postgres.settings, metrics, stands_by), auditor))
             }
             #[cfg(feature = "cassandra")]
             Self::Cassandra(it) => {
@@ -95,15 +97,15 @@ impl Backend for AnyBackend {
         config: &Config,
         source: AnySource,
         failure: Failure,
-        confirmed: Position,
+        settled: Settled,
     ) -> (Failure, Option<Setback>) {
         match (self, source) {
             (Self::Postgres(it), AnySource::Postgres(source)) => {
-                Box::pin(it.closed(config, *source, failure, confirmed)).await
+                Box::pin(it.closed(config, *source, failure, settled)).await
             }
             #[cfg(feature = "cassandra")]
             (Self::Cassandra(it), AnySource::Cassandra(source)) => {
-                it.closed(config, source, failure, confirmed).await
+                it.closed(config, source, failure, settled).await
             }
             #[cfg(feature = "cassandra")]
             _ => (failure, None),

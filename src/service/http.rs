@@ -8,6 +8,7 @@
 //! | `/status` | the status as JSON |
 //! | `/alerts` | the alert rules with their states, as JSON |
 //! | `/parked` | takes requests about parked events, by POST: see [`operator`] |
+//! | `/trace` | what happened to an event, as JSON: see [`trace`] |
 //! | `/` | the [`page`], which asks `/page.json` for its data |
 //! | `/check` | begins what `pgoutbox check` does, by POST, for the page |
 //!
@@ -18,6 +19,7 @@ mod operator;
 mod checks;
 mod memory;
 mod page;
+mod trace;
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -82,6 +84,7 @@ struct Served {
     /// What it was one to two seconds ago, and after that: for rates.
     before: Mutex<(Option<StatusAnswer>, Option<StatusAnswer>)>,
     checks: Checks,
+    tracing: tokio::sync::Mutex<()>,
 }
 
 /// A running endpoint; it ends when this is dropped.
@@ -118,8 +121,12 @@ impl HttpServer {
             tracing::info!(%address, "http endpoint listening");
         }
         let (status, shown) = watch::channel(status);
-        let served =
-            Arc::new(Served { status: shown, before: Mutex::default(), checks: Checks::default() });
+        let served = Arc::new(Served {
+            status: shown,
+            before: Mutex::default(),
+            checks: Checks::default(),
+            tracing: tokio::sync::Mutex::default(),
+        });
         let task = tokio::spawn(async move {
             tokio::join!(accept(listener, &served), memory::remember(&served));
         });
@@ -184,6 +191,9 @@ async fn respond(
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let mut response = match operator::is_asked(request.uri().path()) {
         true => operator::respond(request, ends, served).await,
+        false if request.method() == Method::GET && request.uri().path() == trace::PATH => {
+            trace::respond(&request.into_parts().0, served).await
+        }
         false => show(&request, served),
     };
     let guards = GUARDS.map(|(name, value)| (name, HeaderValue::from_static(value)));

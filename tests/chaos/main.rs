@@ -17,6 +17,7 @@ mod options;
 mod oracle;
 mod pooler;
 mod postgres;
+mod receipts;
 mod relay;
 mod report;
 mod table;

@@ -207,7 +207,8 @@ impl Walk<'_> {
         }
         self.settled_at = self.step;
         self.totals.add("walks", "settle points", 1);
-        self.consume(true)
+        self.consume(true)?;
+        self.check_receipts()
     }
 
     pub fn await_delivery(&mut self) -> Result {

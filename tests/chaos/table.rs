@@ -75,14 +75,15 @@ impl Table {
         self.name.starts_with("tenant_")
     }
 
-    pub fn create_sql(&self) -> String {
+    pub fn create_sql(&self, is_backdated: bool) -> String {
         let Self { name, shape, .. } = self;
         let id = if shape.composite { "bigint" } else { "uuid" };
-        // Rows are backdated, so that only their delivery protects them from retention.
+        // Only their delivery protects backdated rows from retention. They precede the horizon, and so need no receipt.
+        let age = if is_backdated { "10 min" } else { "0" };
         let mut sql = format!(
             "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \
              aggregate_id text, event_type text NOT NULL, payload text, part int, note int, \
-             created_at timestamptz NOT NULL DEFAULT clock_timestamp() - interval '10 min', "
+             created_at timestamptz NOT NULL DEFAULT clock_timestamp() - interval '{age}', "
         );
         if shape.xid {
             let constraint = if shape.nulls { "" } else { "NOT NULL" };

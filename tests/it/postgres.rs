@@ -11,5 +11,6 @@ pub(crate) mod state_format;
 pub(crate) mod progress;
 pub(crate) mod resend;
 pub(crate) mod cleaning;
+pub(crate) mod receipts;
 pub(crate) mod recorded;
 pub(crate) mod shards;

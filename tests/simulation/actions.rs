@@ -28,6 +28,7 @@ pub enum Setting {
     RateLimit,
     /// A faulty Kafka client, which reports events as withdrawn and sends them anyway. Never generated.
     LeakyClient,
+    Receipts,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

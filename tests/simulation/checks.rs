@@ -5,14 +5,14 @@ use std::ops::Range;
 
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::parked::Fate;
-use pgoutbox::internals::relay::{ParkedRequest, StoreJob};
+use pgoutbox::internals::relay::{FinalOutcome, ParkedRequest, ReceiptBatch, StoreJob};
 
 use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPICS};
 use crate::coverage::Reached;
 use crate::fixtures::payload;
 use crate::sinks::{Message, Observation};
 use crate::source::{Event, MAX_BATCH, Stream};
-use crate::store::Log as _;
+use crate::store::{Log as _, receipt_key};
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +20,9 @@ pub enum Check {
     Confirmation,
     Durability,
     Published,
+    /// An unsent row counts as published, and precedes the receipt horizon.
+    Deleted,
+    Receipt,
     Delivery,
     Order,
     Duplicate,
@@ -313,7 +316,37 @@ impl World<'_> {
                 "event {id} was confirmed before the stream passed its row"
             );
         }
+        (self.confirmed_events..end).try_for_each(|id| self.check_accounted(id))?;
         self.confirmed_events = self.confirmed_events.max(end);
+        Ok(())
+    }
+
+    /// Guarantee 16, for a confirmed event.
+    fn check_accounted(&self, id: usize) -> Checked {
+        ensure!(
+            Receipt,
+            !self.has(Setting::Receipts)
+                || self.facts[id].stored_at.is_some()
+                || self.store.has_receipt(id),
+            "event {id} is confirmed, but has neither a receipt nor a parked row"
+        );
+        Ok(())
+    }
+
+    /// A receipt states what has happened.
+    pub fn check_receipts(&self, batches: &[ReceiptBatch]) -> Checked {
+        for receipt in batches.iter().flat_map(ReceiptBatch::receipts) {
+            let Some(id) = (0..self.facts.len()).find(|id| receipt_key(*id) == receipt.key) else {
+                continue;
+            };
+            let is_true = match receipt.disposition.outcome {
+                FinalOutcome::Delivered => {
+                    self.messages.iter().any(|it| it.event == id && it.topic.is_some())
+                }
+                _ => self.facts[id].is_abandoned,
+            };
+            ensure!(Receipt, is_true, "event {id} has the false receipt {:?}", receipt.disposition);
+        }
         Ok(())
     }
 
@@ -325,6 +358,9 @@ impl World<'_> {
                 id >= self.confirmed_events || facts.is_settled(),
                 "event {id} was deleted undelivered"
             );
+            if id < self.confirmed_events {
+                self.check_accounted(id)?;
+            }
             let is_dead =
                 self.store.rows.get(&event.place).is_some_and(|row| row.fate == Fate::Dead);
             ensure!(

@@ -28,7 +28,7 @@ situations! {
     Duplicate, ReorderedAck, AckAfterGiveBack, Nack, ResetInFlight, SinkFull, DeniedTopic, DeadLetterSent, NewPartition,
     Parked, ParkedUnroutable, HaltedCopy, DeadLetterStored, Discarded, DeliveredFromStore, FailedJob, UncertainWrite,
     MissingRow, Fenced, Skipped, Retried, ResendChecked, ResendCaughtUp, WindowFull, CrashWithPendingJob,
-    WriteAfterTakeover, CleanStop, Reconnect, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
+    WriteAfterTakeover, CleanStop, Reconnect, CarriedReceipts, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
     Outage, Lookahead, Withdrawn, SkippedInDoubt,
 }
 

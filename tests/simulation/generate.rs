@@ -71,6 +71,7 @@ pub fn history(seed: u64) -> History {
         (0.15, Setting::SmallStore),
         (0.1, Setting::RateLimit),
         (0.15, Setting::AttemptLimit),
+        (0.5, Setting::Receipts),
     ];
     let kinds = [
         (0.6, Kind::Poison),

@@ -5,6 +5,7 @@ mod generate;
 mod schema;
 mod server;
 mod world;
+mod receipts;
 mod checks;
 mod surveys;
 mod guard;

@@ -18,6 +18,8 @@ fn every_sabotage_of_the_core_is_caught() {
         (Fault::InventEvent, Check::Delivery),
         (Fault::EndStale, Check::Resend),
         (Fault::SkipReroute, Check::Order),
+        (Fault::ConfirmBeforeReceipt, Check::Receipt),
+        (Fault::RemoveBeforeReceipt, Check::Receipt),
     ] {
         THREAD_FAULT.set(Some(fault));
         let caught = (0..DEFAULT_HISTORIES).map(generate::history).find_map(|history| {

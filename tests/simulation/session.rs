@@ -62,7 +62,8 @@ impl<'a, 'h> Session<'a, 'h> {
         clients: &'a [SharedClient; 2],
         start: Position,
     ) -> Self {
-        let (lease, content) = world.store.open(start, &mut world.wal);
+        let (lease, mut content) = world.store.open(start, &mut world.wal);
+        content.takes_receipts = world.has(Setting::Receipts);
         Self {
             window: pipeline.window().clone(),
             core: Core::new(pipeline, start, Storage::Ready(content), world.now),
@@ -261,7 +262,12 @@ impl<'a, 'h> Session<'a, 'h> {
     }
 
     fn finish(&mut self, end: &End) -> Checked<Exit> {
-        let resume = if self.is_owner() { self.effects.confirm } else { self.world.wal.slot };
+        let (settled, unrecorded) = self.core.resume_point();
+        if matches!(end, End::SourceLost(_)) {
+            self.world.coverage.mark_if(Reached::CarriedReceipts, !unrecorded.is_empty());
+            self.world.store.record(&unrecorded);
+        }
+        let resume = if self.is_owner() { settled } else { self.world.wal.slot };
         let (situation, exit) = match end {
             End::SourceLost(_) => (Reached::Reconnect, Exit::Reconnect(resume)),
             End::Stopped => (Reached::CleanStop, Exit::Process),
@@ -383,10 +389,16 @@ impl<'a, 'h> Session<'a, 'h> {
             StoreJob::Remove(places, _) => ("remove", places.iter().map(id).collect()),
             StoreJob::Refuse(place, _) => ("refuse", vec![id(place)]),
             StoreJob::Ask(_) => ("ask", Vec::new()),
+            StoreJob::Record(batches) => {
+                self.world.check_receipts(batches)?;
+                ("record", Vec::new())
+            }
         };
         self.world.trace((name, ids));
-        let is_first =
-            self.worker.jobs.iter().all(|other| discriminant(other) != discriminant(&job));
+        let pending =
+            self.worker.jobs.iter().filter(|other| discriminant(*other) == discriminant(&job));
+        // A removal does not wait for the answer to an earlier write of receipts.
+        let is_first = pending.count() <= usize::from(matches!(job, StoreJob::Record(_)));
         ensure!(
             Memory,
             is_first || matches!(job, StoreJob::Refuse(..)),

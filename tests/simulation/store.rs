@@ -1,6 +1,6 @@
 //! An in-memory store. [`crate::conformance`] tests it and the PostgreSQL store against the same expectations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::failure::Failure;
@@ -8,7 +8,9 @@ use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::parked::{
     Assignment, Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedUnit, Place, Refusal, Rerouter,
 };
-use pgoutbox::internals::relay::{ParkReceipt, ParkedRequest, StoreAnswer, StoreContent, StoreJob};
+use pgoutbox::internals::relay::{
+    ParkReceipt, ParkedRequest, ReceiptBatch, ReceiptKey, StoreAnswer, StoreContent, StoreJob,
+};
 
 /// The WAL of the server that has the store.
 pub trait Log {
@@ -21,6 +23,7 @@ pub trait Log {
 #[derive(Clone, Default)]
 pub struct MemoryStore {
     pub rows: BTreeMap<Place, ParkedEvent>,
+    pub receipts: BTreeSet<ReceiptKey>,
     epoch: u32,
 }
 
@@ -57,6 +60,14 @@ impl MemoryStore {
         });
     }
 
+    pub fn record(&mut self, batches: &[ReceiptBatch]) {
+        self.receipts.extend(batches.iter().flat_map(|it| ReceiptKey::unpack(&it.keys)));
+    }
+
+    pub fn has_receipt(&self, id: usize) -> bool {
+        self.receipts.contains(&receipt_key(id))
+    }
+
     pub fn is_held_by(&self, lease: Lease) -> bool {
         lease.epoch == self.epoch
     }
@@ -67,7 +78,8 @@ impl MemoryStore {
         job: &StoreJob,
         wal: &mut impl Log,
     ) -> Option<StoreAnswer> {
-        if is_write(job) && !self.is_held_by(lease) {
+        // A receipt is a fact whoever writes it.
+        if is_write(job) && !matches!(job, StoreJob::Record(_)) && !self.is_held_by(lease) {
             let fenced = StoreAnswer::Fenced(Failure::definite("another relay holds the slot"));
             return (!matches!(job, StoreJob::Refuse(..))).then_some(fenced);
         }
@@ -94,9 +106,15 @@ impl MemoryStore {
                 self.refuse(*place, refusal, None);
                 return None;
             }
+            StoreJob::Record(batches) => {
+                self.record(batches);
+                StoreAnswer::Recorded
+            }
             StoreJob::Ask(request) => {
                 let affected = match request {
-                    ParkedRequest::Refresh | ParkedRequest::Resend => Vec::new(),
+                    ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
+                        Vec::new()
+                    }
                     ParkedRequest::Retry(filter) => self.retry(filter),
                     ParkedRequest::Skip { filter, .. } => self.skip(filter),
                 };
@@ -198,6 +216,10 @@ impl MemoryStore {
         }
         content
     }
+}
+
+pub fn receipt_key(id: usize) -> ReceiptKey {
+    ReceiptKey::new(id.to_string().as_bytes(), None)
 }
 
 pub fn is_write(job: &StoreJob) -> bool {

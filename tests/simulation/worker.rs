@@ -63,7 +63,7 @@ impl Worker {
             (Execution::Failed, StoreJob::Park(_)) => Some(StoreAnswer::Parked(Err(failure()))),
             (_, StoreJob::Load(..)) => Some(StoreAnswer::Loaded(Err(failure()))),
             (_, StoreJob::Ask(_)) => Some(StoreAnswer::Asked(Err(failure()))),
-            (_, StoreJob::Park(_) | StoreJob::Remove(..)) => {
+            (_, StoreJob::Park(_) | StoreJob::Remove(..) | StoreJob::Record(_)) => {
                 self.is_repeating = true;
                 self.jobs.push_front(job);
                 None

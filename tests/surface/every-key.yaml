@@ -12,6 +12,8 @@ source:
     max_event_size: 1MiB
     gather: 5ms
     wal_sender_timeout: 30s
+    receipts: auto
+    receipt_retention: 1d
     tables:
       - table: public.outbox
         columns: &columns {id: a, aggregate_type: {value: b}, aggregate_id: {value: c}, event_type: {value: d}, payload: e}
@@ -158,6 +160,7 @@ alerts:
     - publication_gap: {above: 0}
     - table_gaps: {above: 0}
     - manual_table_gaps: {above: 0}
+    - unaccounted_rows: {above: 0}
     - holding_transaction_seconds: {above: 1m}
     - monitor_up: {above: 0}
 ---

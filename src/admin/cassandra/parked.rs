@@ -12,8 +12,11 @@ pub struct ParkedEvents(ParkedIndex);
 
 impl ParkedEvents {
     pub async fn read(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
-        let relay = Connected::open(config, cassandra).await?.relay();
-        ParkedIndex::read(&relay, &config.source).await.map(Self)
+        Self::of(&Connected::open(config, cassandra).await?, config).await
+    }
+
+    pub(super) async fn of(connected: &Connected, config: &Config) -> Result<Self, Failure> {
+        ParkedIndex::read(&connected.relay(), &config.source).await.map(Self)
     }
 
     pub fn find(

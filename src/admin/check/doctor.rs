@@ -17,6 +17,7 @@ mod local_time;
 mod default_partition;
 mod cleaning;
 mod other_status;
+mod receipts;
 
 use std::time::Duration;
 
@@ -67,6 +68,7 @@ pub(super) async fn in_any_mode(context: &Context<'_>) -> Vec<Finding> {
     collect(&mut findings, "time zone", local_time::ask(context)).await;
     collect(&mut findings, "cleaning", cleaning::ask(context)).await;
     collect(&mut findings, "status values", other_status::ask(context)).await;
+    collect(&mut findings, "receipts", receipts::ask(context)).await;
     findings
 }
 

@@ -1,6 +1,7 @@
 //! The steps of `init` on a live server, each of which first looks whether it is done.
 
 mod state;
+mod receipts;
 mod polling;
 mod existing;
 mod register;

@@ -36,6 +36,7 @@ impl RelayLine {
                     sum.events += it.events;
                     sum.keys += it.keys;
                     sum.in_doubt += it.in_doubt;
+                    sum.waiting += it.waiting;
                 }
                 Err(failure) => failures.push(failure),
             }

@@ -58,7 +58,7 @@ impl<'a> Seen<'a> {
                 let sink = config.sinks.get(usize::from(event.sink.0));
                 Ok((sink.map_or("", |(name, _)| name), event))
             }
-            Routed::Dropped(_) => Err(unwanted("its route drops it")),
+            Routed::Dropped(..) => Err(unwanted("its route drops it")),
             Routed::Unmatched(_) => {
                 Err(unwanted("no route matches it, and `on_unmatched` is `drop`"))
             }

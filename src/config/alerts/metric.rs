@@ -67,6 +67,8 @@ pub enum AlertMetric {
     TableGaps,
     /// Gaps that the relay cannot repair automatically.
     ManualTableGaps,
+    /// Published rows without a receipt.
+    UnaccountedRows,
     /// Age of the oldest transaction that holds the slot back.
     HoldingTransactionSeconds,
     /// 1 while the slot monitor can query the server.
@@ -97,7 +99,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 41] = {
+const METRICS: [(AlertMetric, &str, Unit); 42] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -137,6 +139,7 @@ const METRICS: [(AlertMetric, &str, Unit); 41] = {
         (M::PublicationGap, "publication_gap", Unit::Flag),
         (M::TableGaps, "table_gaps", Unit::Count),
         (M::ManualTableGaps, "manual_table_gaps", Unit::Count),
+        (M::UnaccountedRows, "unaccounted_rows", Unit::Count),
         (M::HoldingTransactionSeconds, "holding_transaction_seconds", Unit::Seconds),
         (M::MonitorUp, "monitor_up", Unit::Flag),
         (M::InactiveShards, "inactive_shards", Unit::Count),
@@ -172,6 +175,7 @@ impl AlertMetric {
                     | Self::InactiveShards
                     | Self::Resharding
                     | Self::ManualTableGaps
+                    | Self::UnaccountedRows
                     | Self::HoldingTransactionSeconds
             );
         if is_cassandra { !needs_postgres } else { self != Self::LagSeconds }

@@ -24,6 +24,8 @@ fn what_is_shown_has_the_defaults() {
           events: 15000
         max_event_size: 16MiB
         gather: auto
+        receipts: auto
+        receipt_retention: 1d
     sinks:
       stdout:
         stdout: {}

@@ -38,7 +38,7 @@ impl Postgres {
         }
         let (start, repeated_from) = positions(&session, &owner, action).await?;
         let (storage, store, resender) =
-            self.open_store(config, &session, owner.holder.clone(), repeated_from).await?;
+            self.open_store(config, &session, &owner, repeated_from).await?;
         let overlap = (mode == SourceMode::Wal || action == Action::Backfill)
             .then(|| Arc::clone(&self.overlap.digests));
         let polling = Polling {

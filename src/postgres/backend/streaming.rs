@@ -105,8 +105,8 @@ impl Postgres {
             return Err(Failure::transient("a table was renamed while the session started"));
         }
         let holder = owned.as_ref().map(|(owner, ..)| owner.holder.clone());
-        let (storage, store, resender) = match holder.clone() {
-            Some(holder) => self.open_store(config, &session, holder, confirmed.lsn()).await?,
+        let (storage, store, resender) = match &owned {
+            Some((owner, ..)) => self.open_store(config, &session, owner, confirmed.lsn()).await?,
             None if format == StateFormat::V0 => {
                 (Storage::Unavailable(StateFormat::migration_needed()), None, None)
             }

@@ -67,6 +67,7 @@ impl Postgres {
             Some(_) if checkpoint.overlap_until == UNKNOWN => functions::wal_end(session).await?,
             Some(_) => checkpoint.overlap_until,
         };
+        self.receipts.prepare(session, source, &mut view).await?;
         report(context, &view);
         let lease = if walsender.is_some() { Duration::ZERO } else { LEASE };
         let mut owner = Owner::take(edit, view.state, &view.catalog, lease).await?;

@@ -11,6 +11,7 @@ use crate::postgres::danger::Danger;
 use crate::postgres::gap::TableGap;
 use crate::postgres::standbys::StandbySlot;
 use crate::postgres::store::members::SetStatus;
+use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 
@@ -53,6 +54,9 @@ pub struct SlotReport {
     pub unsent_events: Option<u64>,
     /// Tables with rows that the source will not deliver without a backfill.
     pub gaps: Vec<TableGap>,
+    /// `None` while no row needs a receipt and none is unaccounted for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receipts: Option<ReceiptStatus>,
     /// `None` for an ordinary relay without a reshard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<SetStatus>,

@@ -1,4 +1,4 @@
-//! Counts the unpublished rows of pinned and polled tables, from the stored state.
+//! Counts the unpublished rows of pinned and polled tables, from the stored state, and reads the results of the audit.
 
 use tokio::time::Instant;
 
@@ -7,6 +7,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::gap::TableGap;
 use crate::postgres::poll::{Backlog, BacklogCounter};
 use crate::postgres::store::Stored;
+use crate::postgres::store::receipts::{Findings, ReceiptStatus};
 use crate::postgres::store::state::{Registry, State};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
@@ -21,6 +22,8 @@ pub(super) struct TableMonitor {
     counter: BacklogCounter,
     /// The last gaps, valid for this registry until then.
     gaps: Option<(Vec<TableGap>, Registry, Instant)>,
+    /// As of the last look.
+    pub(super) receipts: Option<ReceiptStatus>,
 }
 
 impl TableMonitor {
@@ -36,6 +39,7 @@ impl TableMonitor {
         let Some(stored) = Stored::read(session, slot).await? else {
             return Ok((Vec::new(), None));
         };
+        self.read_receipts(session, &stored).await;
         let may_have_gaps = stored.is_trusted && stored.current().is_some_and(State::may_have_gaps);
         if !may_have_gaps && (!polls || self.counter.is_idle(session, &stored).await?) {
             return Ok((Vec::new(), polls.then_some(Backlog::EMPTY)));
@@ -65,5 +69,18 @@ impl TableMonitor {
             false => None,
         };
         Ok((self.gaps.as_ref().map(|(gaps, ..)| gaps.clone()).unwrap_or_default(), backlog))
+    }
+
+    /// Keeps the previous result after a failure: the relay reports unusable receipt tables itself.
+    async fn read_receipts(&mut self, session: &SqlSession, stored: &Stored) {
+        let has_unaccounted = self.receipts.as_ref().is_some_and(|it| it.unaccounted_rows > 0);
+        let Some(state) =
+            stored.current().filter(|it| has_unaccounted || it.registry.receipts.is_some())
+        else {
+            return self.receipts = None;
+        };
+        if let Ok(status) = (Findings { session, relay: stored.set() }).status(state).await {
+            self.receipts = Some(status);
+        }
     }
 }

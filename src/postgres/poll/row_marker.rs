@@ -17,7 +17,7 @@ use crate::config::{Config, SourceConfig};
 use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
 use crate::postgres::store::parked::{ParkingHolder, parked_ids};
 use crate::postgres::store::state::State;
-use crate::postgres::store::{Edit, Stored, relays};
+use crate::postgres::store::{Stored, amend, relays};
 use crate::postgres::table::{Catalog, Leftovers, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
@@ -118,19 +118,15 @@ impl RowMarker {
         if found.is_empty() {
             return Ok(false);
         }
-        let edit = Edit::begin(session, &self.holder.slot).await?;
-        let stored = Stored::read(session, &self.holder.slot).await?;
-        let stored = stored.filter(|it| it.is_trusted && it.row.epoch == self.holder.epoch);
-        let mut state = stored
-            .and_then(|it| it.current().cloned())
-            .ok_or_else(|| Failure::transient("another session has taken over the relay"))?;
-        for (table, leftovers) in found {
-            state.edit(table.oid, |entry| {
-                entry.leftovers.retain(|it| it.applies_to(table));
-                leftovers.add_to(&mut entry.leftovers);
-            });
-        }
-        edit.commit(&state).await.map(|()| true)
+        let record = |state: &mut State| {
+            for (table, leftovers) in found {
+                state.edit(table.oid, |entry| {
+                    entry.leftovers.retain(|it| it.applies_to(table));
+                    leftovers.add_to(&mut entry.leftovers);
+                });
+            }
+        };
+        amend(session, &self.holder.slot, self.holder.epoch, record).await.map(|()| true)
     }
 
     /// One line for each table that begins to fail.

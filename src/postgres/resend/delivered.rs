@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::Stored;
+use crate::postgres::store::state::State;
 use crate::postgres::table::page::LONG_READ;
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
@@ -15,6 +16,26 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// After this time without progress, the job reports that it is waiting.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// Whether a row that was committed by `then` is not settled yet.
+pub async fn has_pending_rows(
+    session: &SqlSession,
+    state: &State,
+    table: &Table,
+    then: &Progress,
+) -> Result<bool, Failure> {
+    if state.mark(table).is_none() && state.progress(table.oid).snapshot.covers(&then.snapshot) {
+        return Ok(false);
+    }
+    // Errs towards waiting: it includes the transactions that were still running.
+    let is_later = Progress { horizon: then.snapshot.xmax, ..then.clone() }.is_recent();
+    let sql = format!(
+        "{LONG_READ}SELECT FROM {} WHERE {} AND NOT {is_later} LIMIT 1",
+        table.name.sql(),
+        state.pending(table)
+    );
+    Ok(!session.texts("checking for undelivered rows", &sql).await?.is_empty())
+}
+
 /// Waits until every row that the table has now is settled.
 pub(super) async fn until_delivered(
     session: &SqlSession,
@@ -22,23 +43,13 @@ pub(super) async fn until_delivered(
     table: &Table,
 ) -> Result<(), Failure> {
     let now = Progress::now(session).await?;
-    // Errs towards waiting: it includes the transactions that were still running.
-    let is_later = Progress { horizon: now.snapshot.xmax, ..now.clone() }.is_recent();
     let (mut position, mut deadline) = (None, Instant::now() + PATIENCE);
     while let began = Instant::now()
         && began < deadline
     {
         let stored = Stored::read(session, slot).await?;
         let Some(state) = stored.as_ref().and_then(Stored::current) else { break };
-        if state.mark(table).is_none() && state.progress(table.oid).snapshot.covers(&now.snapshot) {
-            return Ok(());
-        }
-        let sql = format!(
-            "{LONG_READ}SELECT FROM {} WHERE {} AND NOT {is_later} LIMIT 1",
-            table.name.sql(),
-            state.pending(table)
-        );
-        if session.texts("checking for undelivered rows", &sql).await?.is_empty() {
+        if !has_pending_rows(session, state, table, &now).await? {
             return Ok(());
         }
         if position.replace(state.checkpoint.position) < Some(state.checkpoint.position)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::config::SourceConfig;
+use crate::postgres::audit::Expectation;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::shards;
@@ -41,6 +42,8 @@ pub(super) struct TableReader {
     reset: Option<String>,
     /// An SQL literal for a snapshot that sees no row written since.
     pub(super) snapshot: String,
+    /// The rows for which it must have a receipt.
+    expected: Expectation,
 }
 
 /// Rows that are old enough and have to stay.
@@ -62,6 +65,8 @@ pub enum HoldReason {
     /// Parked events need their values.
     Parked,
     OtherStatus,
+    /// They count as published, but have no receipt.
+    Unaccounted,
     /// The database refuses to delete them.
     Rejected,
 }
@@ -101,6 +106,8 @@ impl TableReader {
                 .filter(reads)
                 .map(|read| published(&state, read, table))
                 .reduce(|all, next| format!("{all} AND {next}"))?;
+            let mut expected = Expectation::new(relay.set(), table, &state, &relays);
+            family.tables.values().filter(reads).for_each(|read| expected.add(&state, read));
             let published = match undecided(&state, table, is_own) {
                 Some(rows) => format!("{published} AND ({rows}) IS NOT TRUE"),
                 None => published,
@@ -108,6 +115,7 @@ impl TableReader {
             Some(Self {
                 slot: relay.row.slot.clone(),
                 is_own,
+                expected,
                 set: relay
                     .membership()
                     .filter(|it| it.of > 1 || it.is_pending)
@@ -141,6 +149,18 @@ impl TableReader {
             });
         }
         Ok(readers)
+    }
+
+    /// One for each relay or set of shards.
+    pub(super) fn expectations(readers: &[Self]) -> Vec<Expectation> {
+        let mut sets: Vec<Expectation> = Vec::new();
+        for Self { expected, .. } in readers.iter().filter(|it| !it.is_missing) {
+            match sets.iter_mut().find(|it| it.relay == expected.relay) {
+                Some(set) => set.merge(expected),
+                None => sets.push(expected.clone()),
+            }
+        }
+        sets
     }
 
     /// The rows whose status leaves it open whether they were delivered.

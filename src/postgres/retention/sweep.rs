@@ -7,6 +7,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use tokio::time::Instant;
 
+use super::proof::KeptRows;
 use super::readers::TableReader;
 use super::table::CleanedTable;
 use crate::postgres::client::{CANCELED, LOCKED, SqlSession};
@@ -52,6 +53,7 @@ pub(super) struct Sweep {
     needed: Vec<String>,
     /// Its status is neither `unsent` nor `sent`.
     has_other_status: String,
+    kept: KeptRows,
     lock: String,
     next: i64,
     end: i64,
@@ -69,6 +71,8 @@ pub(super) struct OldRows {
     /// See [`Sweep::needed`]: a row may be in several.
     pub(super) needed: Vec<u64>,
     pub(super) with_other_status: u64,
+    pub(super) unaccounted: u64,
+    pub(super) uncompared: u64,
     /// A constraint or a trigger has rejected their deletion, with this error.
     pub(super) rejected: u64,
     pub(super) rejection: Option<String>,
@@ -79,6 +83,8 @@ impl OldRows {
         self.free += more.free;
         self.unpublished += more.unpublished;
         self.with_other_status += more.with_other_status;
+        self.unaccounted += more.unaccounted;
+        self.uncompared += more.uncompared;
         self.rejected += more.rejected;
         self.rejection = self.rejection.take().or_else(|| more.rejection.clone());
         self.needed.resize(more.needed.len().max(self.needed.len()), 0);
@@ -97,7 +103,13 @@ enum Swept {
 
 impl Sweep {
     /// `part` is one more condition in SQL, and `end` the number of blocks.
-    pub(super) fn new(table: &CleanedTable, readers: &[TableReader], part: &str, end: i64) -> Self {
+    pub(super) fn new(
+        table: &CleanedTable,
+        readers: &[TableReader],
+        kept: KeptRows,
+        part: &str,
+        end: i64,
+    ) -> Self {
         let (rows, name) = (&*table.table, table.table.name.sql());
         let published: Vec<_> = readers.iter().map(|reader| &*reader.published).collect();
         let is_parked =
@@ -115,6 +127,7 @@ impl Sweep {
             needed: unpublished.chain([is_parked]).collect(),
             is_published: format!("{} AND NOT ({has_other_status})", published.join(" AND ")),
             has_other_status,
+            kept,
             lock: format!("pg_try_advisory_xact_lock(hashtextextended({lock}, 0))"),
             next: 0,
             end,
@@ -246,23 +259,38 @@ impl Sweep {
         let count = |condition: &String| format!("count(*) FILTER (WHERE {condition})");
         let counts: Vec<_> = self.needed.iter().map(count).collect();
         let sql = format!(
-            "{PINNED}SELECT {}, {}, {}, {} {there}",
+            "{PINNED}SELECT {}, {}, {}, {}, {}, {} {there}",
             count(&self.is_free()),
             count(&format!("NOT ({})", self.is_published)),
             count(&self.has_other_status),
+            count(&format!("{} AND {}", self.kept.unaccounted, self.is_published)),
+            count(&self.kept.uncompared),
             counts.join(", ")
         );
         let answer = session.texts("counting expired rows", &sql).await?;
         let number = |column| answer.first()?.get(column)?.parse().ok();
         let number = |column: usize| number(column).unwrap_or(0);
-        let needed = (3..counts.len() + 3).map(number).collect();
-        let [free, unpublished, with_other_status] = [0, 1, 2].map(number);
-        Ok(OldRows { free, unpublished, with_other_status, needed, ..OldRows::default() })
+        let needed = (5..counts.len() + 5).map(number).collect();
+        let [free, unpublished, with_other_status, unaccounted, uncompared] =
+            [0, 1, 2, 3, 4].map(number);
+        Ok(OldRows {
+            free,
+            unpublished,
+            with_other_status,
+            unaccounted,
+            uncompared,
+            needed,
+            ..OldRows::default()
+        })
     }
 
     fn is_free(&self) -> String {
         let is_parked = self.needed.last().map_or("false", String::as_str);
-        format!("{} AND NOT ({is_parked})", self.is_published)
+        let KeptRows { unaccounted, uncompared } = &self.kept;
+        format!(
+            "{} AND NOT ({is_parked}) AND NOT {unaccounted} AND NOT {uncompared}",
+            self.is_published
+        )
     }
 }
 

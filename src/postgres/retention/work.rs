@@ -6,6 +6,7 @@ use serde::Serialize;
 use tracing::debug;
 
 use super::partitions::Leaf;
+use super::proof::ReceiptProof;
 use super::readers::{HeldBack, HoldReason, TableReader};
 use super::sweep::{OldRows, Sweep};
 use super::table::{CleanedTable, CleaningWay};
@@ -28,14 +29,25 @@ pub struct Cleaning {
     readers: Vec<TableReader>,
     /// An SQL condition that `readers` still applies: there was no failover, recovery or new relay since.
     is_current: String,
-    /// What is still to be done; the first is under way.
-    parts: VecDeque<CleaningPart>,
+    /// Precedes all parts.
+    proof: ReceiptProof,
+    planned: VecDeque<PlannedPart>,
+    current: Option<CleaningPart>,
     found: OldRows,
     is_dry: bool,
     pub report: CleaningReport,
 }
 
 /// Rows that are deleted, or the partition that goes with all of its rows.
+#[derive(Debug)]
+struct PlannedPart {
+    /// An SQL condition.
+    rows: String,
+    blocks: i64,
+    leaf: Option<Leaf>,
+}
+
+/// The same while it is under way.
 #[derive(Debug)]
 struct CleaningPart {
     sweep: Sweep,
@@ -80,35 +92,34 @@ impl Cleaning {
             relays::unchanged(session).await?
         );
         let readers = TableReader::all(session, source, &table.table).await?;
-        let part = |leaf: Leaf| {
-            let sweep =
-                Sweep::new(&table, &readers, &leaf.condition(&table.time), leaf.blocks.max(1));
-            CleaningPart {
-                sweep,
-                leaf: Some(leaf).filter(|it| !it.is_rest),
-                found: OldRows::default(),
-            }
-        };
         let name = &table.table.name;
-        let parts = match table.way {
-            CleaningWay::Partman => VecDeque::new(),
+        let planned: Vec<_> = match table.way {
+            CleaningWay::Partman => Vec::new(),
             CleaningWay::Days => {
-                let seconds = table.keep.as_secs().cast_signed();
-                Leaf::past(session, name, seconds).await?.into_iter().map(part).collect()
+                let leaves = Leaf::past(session, name, table.keep.as_secs().cast_signed()).await?;
+                let part = |leaf: Leaf| PlannedPart {
+                    rows: leaf.condition(&table.time),
+                    blocks: leaf.blocks.max(1),
+                    leaf: Some(leaf).filter(|it| !it.is_rest),
+                };
+                leaves.into_iter().map(part).collect()
             }
             CleaningWay::Delete => {
                 let size =
                     session.query_one("reading the table size", &block_count(name), &[]).await?;
-                let sweep = Sweep::new(&table, &readers, "true", size.get(0));
-                [CleaningPart { sweep, leaf: None, found: OldRows::default() }].into()
+                vec![PlannedPart { rows: "true".to_owned(), blocks: size.get(0), leaf: None }]
             }
         };
+        let rows: Vec<_> = planned.iter().map(|it| &*it.rows).chain(["false"]).collect();
+        let proof = ReceiptProof::begin(session, &table, &readers, &rows.join(" OR ")).await?;
         let report = CleaningReport { table: name.to_string(), ..CleaningReport::default() };
         Ok(Self {
             source: source.clone(),
             is_current,
             readers,
-            parts,
+            proof,
+            planned: planned.into(),
+            current: None,
             found: OldRows::default(),
             is_dry,
             report,
@@ -118,11 +129,15 @@ impl Cleaning {
 
     /// How much of the part that is under way is done, from 0 to 1.
     pub fn share(&self) -> f64 {
-        self.parts.front().map_or(1.0, |part| part.sweep.share())
+        self.current.as_ref().map_or(f64::from(self.planned.is_empty()), |part| part.sweep.share())
     }
 
     pub async fn step(&mut self, session: &SqlSession) -> Result<CleaningStep, Failure> {
-        let Some(part) = self.parts.front_mut() else {
+        if self.proof.step(session, self.is_dry).await? {
+            return Ok(CleaningStep::On);
+        }
+        self.current = self.current.take().or_else(|| self.next_part());
+        let Some(part) = &mut self.current else {
             self.hold_back();
             return Ok(CleaningStep::Done);
         };
@@ -137,30 +152,37 @@ impl Cleaning {
             }
             return Ok(CleaningStep::On);
         }
-        if let Some(part) = self.parts.pop_front() {
+        if let Some(part) = self.current.take() {
             self.found.add(&part.found);
             if let Some(leaf) = part.leaf
                 && !part.sweep.has_skipped
                 && part.found.needed.iter().all(|rows| *rows == 0)
-                && part.found.with_other_status == 0
+                && part.found.with_other_status + part.found.unaccounted + part.found.uncompared
+                    == 0
             {
-                match self.drop(session, leaf.name.clone()).await {
+                match self.drop(session, &leaf).await {
                     Err(failure) if failure.peer_code() == Some(HAS_DEPENDENTS) => {
                         debug!(%failure, "deleting the rows of a partition that cannot be dropped");
-                        let rows = leaf.condition(&self.table.time);
-                        let sweep =
-                            Sweep::new(&self.table, &self.readers, &rows, leaf.blocks.max(1));
-                        self.parts.push_front(CleaningPart {
-                            sweep,
-                            leaf: None,
-                            found: OldRows::default(),
-                        });
+                        let (rows, blocks) = (leaf.condition(&self.table.time), leaf.blocks.max(1));
+                        self.planned.push_front(PlannedPart { rows, blocks, leaf: None });
                     }
                     dropped => dropped?,
                 }
             }
         }
         Ok(CleaningStep::On)
+    }
+
+    fn next_part(&mut self) -> Option<CleaningPart> {
+        let PlannedPart { rows, blocks, leaf } = self.planned.pop_front()?;
+        let sweep = Sweep::new(
+            &self.table,
+            &self.readers,
+            self.proof.kept_rows(&self.table),
+            &rows,
+            blocks,
+        );
+        Some(CleaningPart { sweep, leaf, found: OldRows::default() })
     }
 
     async fn restart_if_stale(&mut self, session: &SqlSession) -> Result<CleaningStep, Failure> {
@@ -174,9 +196,13 @@ impl Cleaning {
     }
 
     /// Nobody needs what was found in the partition. The function looks again, at what has come since.
-    async fn drop(&mut self, session: &SqlSession, leaf: String) -> Result<(), Failure> {
+    async fn drop(&mut self, session: &SqlSession, leaf: &Leaf) -> Result<(), Failure> {
+        let (rows, leaf) = (leaf.condition(&self.table.time), leaf.name.clone());
         if self.is_dry {
             self.report.partitions.push(leaf);
+            return Ok(());
+        }
+        if self.proof.has_uncompared(session, &self.table, &rows).await? {
             return Ok(());
         }
         let seen: Vec<_> = self.readers.iter().map(|reader| &*reader.snapshot).collect();
@@ -187,7 +213,8 @@ impl Cleaning {
             table.sql(),
             literal(&leaf),
             seen.join(", "),
-            needed_rows(&self.table.table), self.is_current,
+            needed_rows(&self.table.table),
+            self.is_current,
         );
         let answer = session.texts(&format!("dropping partition `{leaf}`"), &sql).await;
         let answer = match answer {
@@ -205,9 +232,16 @@ impl Cleaning {
     }
 
     fn hold_back(&mut self) {
-        let OldRows { unpublished, needed, with_other_status, rejected, rejection, .. } =
-            &self.found;
-        self.report.overdue = unpublished + rejected;
+        let OldRows {
+            unpublished,
+            needed,
+            with_other_status,
+            unaccounted,
+            rejected,
+            rejection,
+            ..
+        } = &self.found;
+        self.report.overdue = unpublished + unaccounted + rejected;
         let by_relays = self.readers.iter().zip(needed).filter(|(_, rows)| **rows > 0);
         self.report.held_back = by_relays.map(|(reader, rows)| reader.holds_back(*rows)).collect();
         let parked = needed.get(self.readers.len()).copied().unwrap_or(0);
@@ -224,6 +258,12 @@ impl Cleaning {
             rows: *with_other_status,
             fix: other.fix(self.source.mode),
             reason: HoldReason::OtherStatus,
+        }));
+        self.report.held_back.extend((*unaccounted > 0).then(|| HeldBack {
+            by: "the audit, which has found published rows without a receipt".to_owned(),
+            rows: *unaccounted,
+            fix: "`pgoutbox audit`".to_owned(),
+            reason: HoldReason::Unaccounted,
         }));
         self.report.held_back.extend(rejection.as_ref().filter(|_| *rejected > 0).map(|error| {
             HeldBack {

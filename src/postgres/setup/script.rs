@@ -14,6 +14,7 @@ use crate::postgres::replication::quote::{
 };
 use crate::postgres::retention::AHEAD;
 use crate::postgres::store::format;
+use crate::postgres::store::receipts::schema;
 use crate::postgres::table::mark_grant_sql;
 
 /// Makes the slot and its marker; not before the publication, and not in place of a slot that was
@@ -80,6 +81,7 @@ pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> 
         grants(config, &source.tables, settings).into_iter().map(|(grant, _)| grant + ";\n"),
     );
     script.push_str(&mark_grants(&source.tables, settings));
+    script.push_str(&schema::script(source, &settings.user));
     if options.partitioned {
         script.push_str(&partitions(&source.tables, settings));
     }
@@ -119,6 +121,7 @@ fn polling(config: &Config, settings: &Settings, options: &ScriptOptions) -> Str
     let grants = grants(config, &source.tables, settings);
     script.extend(grants.into_iter().map(|(grant, _)| grant + ";\n"));
     script.push_str(&mark_grants(&source.tables, settings));
+    script.push_str(&schema::script(source, &settings.user));
     if options.partitioned {
         script.push_str(&partitions(&source.tables, settings));
     }

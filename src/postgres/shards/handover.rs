@@ -220,6 +220,7 @@ impl<'a> Handover<'a> {
             });
         }
         state.checkpoint.progress = Progress { baseline: None, ..shared };
+        state.inherit_horizons(&old().collect::<Vec<_>>());
         state.checkpoint.at = old().filter_map(|it| it.checkpoint.at.clone()).min();
         let (registry, of) =
             (state.registry_mut(), u32::try_from(self.old.len()).unwrap_or(u32::MAX));

@@ -12,9 +12,13 @@ mod read;
 mod renamed_columns;
 mod rerouting;
 mod copies;
+mod keys;
+mod inquiry;
 mod operator;
 
 pub use holder::{OTHER_HOLDER, ParkingHolder};
+pub use inquiry::{ahead_of, undelivered_before};
+pub use keys::{last_skipped_keys, stored_keys};
 pub use operator::{
     ParkedColumn, ParkedLine, ParkedRow, check_unambiguous, find, revive, show, skip,
 };

@@ -3,6 +3,7 @@
 
 mod checkpoint;
 mod registry;
+mod horizon;
 mod predicate;
 mod observe;
 mod action;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 pub use self::action::Action;
 pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Source};
+pub use self::horizon::{Horizon, ReceiptPeriod, TableHorizon};
 pub use self::registry::{
     Entry, Inherited, Membership, Pin, Registry, Repair, ReplacedSet, Selection, Target,
 };

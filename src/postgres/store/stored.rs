@@ -145,6 +145,7 @@ impl Stored {
                 tables.insert(*oid, Entry { filter, name, progress, ..entry.clone() });
             }
         }
+        state.expect_no_receipts();
         state
     }
 

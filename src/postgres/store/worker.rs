@@ -1,23 +1,27 @@
-//! Reads and writes `pgoutbox.parked` for the relay, one job after the other, so that the relay never waits for it.
+//! Reads and writes `pgoutbox.parked` and stores receipts for the relay, one job after the other, so that the relay never waits for it.
 //!
 //! The connection is opened when there is something to do, and does not stay: a server in smart shutdown waits for it.
 
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use super::parked::{self, ParkedWrite, ParkingHolder};
+use super::receipts::ReceiptWriter;
+use super::session::RenewedSession;
 use crate::config::SourceConfig;
 use crate::outbox::Place;
-use crate::postgres::client::{self, Settings, SqlSession, renew_after};
+use crate::postgres::client::{Settings, SqlSession, renew_after};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
+use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedRequest;
 use crate::relay::parked::{ParkedEvent, Refusal};
+use crate::relay::receipt::{Disposition, FinalOutcome, Receipts};
 use crate::relay::store::{ParkReceipt, Store, StoreAnswer, StoreContent, StoreJob};
 
 /// How long the connection stays without a job.
@@ -42,6 +46,7 @@ pub async fn content(
         totals: parked::totals(session, slot).await?,
         kept: parked::kept_since(session, slot, position).await?,
         barrier: Some(holder.barrier(session).await?.into()),
+        takes_receipts: false,
     })
 }
 
@@ -52,20 +57,21 @@ pub fn start(
     source: SourceConfig,
     holder: ParkingHolder,
     position: Lsn,
+    receipts: Option<ReceiptWriter>,
 ) -> Store {
     let name = format!("pgoutbox:{relay} parking");
-    let work = Work { settings, name, source, holder, position, session: None };
+    let session = RenewedSession::new(settings, name, renew_after(source.wal_sender_timeout));
+    let work = Work { source, holder, position, session, receipts };
     Store::spawn(|jobs, answers| work.run(jobs, answers))
 }
 
 struct Work {
-    settings: Settings,
-    name: String,
     source: SourceConfig,
     holder: ParkingHolder,
     /// Where the slot was at the session's start.
     position: Lsn,
-    session: Option<(SqlSession, Instant)>,
+    session: RenewedSession,
+    receipts: Option<ReceiptWriter>,
 }
 
 impl Work {
@@ -75,7 +81,7 @@ impl Work {
                 Ok(Some(job)) => job,
                 Ok(None) => return,
                 Err(_) => {
-                    self.session = None;
+                    self.session.close();
                     match jobs.recv().await {
                         Some(job) => job,
                         None => return,
@@ -95,7 +101,7 @@ impl Work {
             StoreJob::Load(firsts, rows) => {
                 let loaded = async {
                     let (slot, source) = (self.holder.slot.clone(), self.source.clone());
-                    let session = self.session().await?;
+                    let session = self.session.get().await?;
                     parked::load(session, &slot, &source, &firsts, rows, BYTES).await
                 };
                 StoreAnswer::Loaded(loaded.await)
@@ -103,14 +109,21 @@ impl Work {
             StoreJob::Remove(places, dead) => return Some(self.remove(&places, &dead).await),
             StoreJob::Refuse(place, refusal) => {
                 let holder = self.holder.clone();
-                let noted =
-                    async { parked::refuse(self.session().await?, &holder, place, &refusal).await };
+                let noted = async {
+                    parked::refuse(self.session.get().await?, &holder, place, &refusal).await
+                };
                 if let Err(failure) = noted.await {
                     debug!(%failure, "cannot record another rejection of a parked event");
                 }
                 return None;
             }
             StoreJob::Ask(request) => StoreAnswer::Asked(self.ask(request).await),
+            StoreJob::Record(batches) => {
+                if let Some(writer) = &mut self.receipts {
+                    writer.write(&mut self.session, &batches).await;
+                }
+                StoreAnswer::Recorded
+            }
         };
         let (StoreAnswer::Parked(Err(failure))
         | StoreAnswer::Loaded(Err(failure))
@@ -119,7 +132,7 @@ impl Work {
             return Some(answer);
         };
         // What fails on this connection may fail on it again.
-        self.session = None;
+        self.session.close();
         if is_superseded(failure) {
             return Some(StoreAnswer::Fenced(failure.clone()));
         }
@@ -133,11 +146,11 @@ impl Work {
         let mut tries = 0;
         loop {
             let holder = self.holder.clone();
-            let parked = async { parked::park(self.session().await?, &holder, events).await };
+            let parked = async { parked::park(self.session.get().await?, &holder, events).await };
             match parked.await {
                 Err(failure) if !is_certain(&failure) => {
                     debug!(%failure, "the outcome of parking events is unknown; retrying");
-                    self.session = None;
+                    self.session.close();
                     sleep(RETRY.after(tries)).await;
                     tries += 1;
                 }
@@ -165,7 +178,7 @@ impl Work {
         loop {
             let holder = self.holder.clone();
             let removed = async {
-                let session = self.session().await?;
+                let session = self.session.get().await?;
                 // First, since only what is still parked is removed.
                 for (place, refusal) in dead {
                     parked::bury(session, &holder, *place, refusal).await?;
@@ -184,7 +197,7 @@ impl Work {
                     if tries == 0 {
                         warn!(%failure, "cannot remove delivered events from `pgoutbox.parked`; retrying");
                     }
-                    self.session = None;
+                    self.session.close();
                     sleep(RETRY.after(tries)).await;
                     tries += 1;
                 }
@@ -194,25 +207,37 @@ impl Work {
 
     async fn ask(&mut self, request: ParkedRequest) -> Result<(Vec<Place>, StoreContent), Failure> {
         let (holder, position) = (self.holder.clone(), self.position);
-        let session = self.session().await?;
+        let session = self.session.get().await?;
         let places = match request {
-            ParkedRequest::Refresh | ParkedRequest::Resend => Vec::new(),
+            ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => Vec::new(),
             ParkedRequest::Retry(filter) => parked::revive(session, &holder, &filter).await?,
             ParkedRequest::Skip { filter, reason, by } => {
-                parked::skip(session, &holder, &filter, &reason, &by).await?
+                let places = parked::skip(session, &holder, &filter, &reason, &by).await?;
+                if !places.is_empty() {
+                    self.record_skipped(&Disposition::new(
+                        FinalOutcome::Skipped,
+                        Some(by),
+                        Some(reason),
+                    ))
+                    .await?;
+                }
+                places
             }
         };
-        Ok((places, content(session, &holder, position).await?))
+        Ok((places, content(self.session.get().await?, &holder, position).await?))
     }
 
-    async fn session(&mut self) -> Result<&SqlSession, Failure> {
-        let longest = renew_after(self.source.wal_sender_timeout);
-        let young = self.session.take().filter(|(_, since)| since.elapsed() < longest);
-        let session = match young {
-            Some(session) => session,
-            None => (client::connect(&self.settings, &self.name).await?, Instant::now()),
-        };
-        Ok(&self.session.insert(session).0)
+    /// An operator may delete the rows of skipped events, so these get receipts too.
+    async fn record_skipped(&mut self, disposition: &Disposition) -> Result<(), Failure> {
+        let Some(writer) = &mut self.receipts else { return Ok(()) };
+        let (mut receipts, now) = (Receipts::default(), Timestamp::now());
+        for (table, key) in
+            parked::last_skipped_keys(self.session.get().await?, &self.holder.slot).await?
+        {
+            receipts.add_key((&table.schema, &table.table), key, disposition, now);
+        }
+        writer.write(&mut self.session, receipts.batches()).await;
+        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ use super::mirror::{mirrored_fingerprints, mirrored_polling, mirrored_snapshot};
 use super::parked::{self, ParkingHolder};
 use super::process::ThisProcess;
 use super::state::{Checkpoint, State};
-use super::stored::is_original;
+use super::stored::{Stored, is_original};
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::{Catalog, Incarnation, PgSnapshot};
 use crate::primitives::failure::Failure;
@@ -216,6 +216,23 @@ impl<'a> Edit<'a> {
         Incarnation::check(writer.is_some())?;
         Ok(writer.unwrap_or_default())
     }
+}
+
+/// Changes the state beside the session that has `epoch`, whose next write merges the change. After a failure, drop the session.
+pub async fn amend(
+    session: &SqlSession,
+    slot: &str,
+    epoch: i64,
+    change: impl FnOnce(&mut State),
+) -> Result<(), Failure> {
+    let edit = Edit::begin(session, slot).await?;
+    let stored = Stored::read(session, slot).await?;
+    let stored = stored.filter(|it| it.is_trusted && it.row.epoch == epoch);
+    let mut state = stored
+        .and_then(|it| it.current().cloned())
+        .ok_or_else(|| Failure::transient("another session has taken over the relay"))?;
+    change(&mut state);
+    edit.commit(&state).await
 }
 
 /// Creates the relay's first row, and returns whether it was missing. `is_own` unless the slot is adopted.

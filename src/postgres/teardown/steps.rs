@@ -8,6 +8,7 @@ use super::leaving::Leaving;
 use crate::postgres::client::SqlSession;
 use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::store::relays;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
@@ -29,7 +30,7 @@ FROM pg_depend
 WHERE refclassid = 'pg_namespace'::regclass
   AND refobjid = (SELECT oid FROM pg_namespace WHERE nspname = 'pgoutbox')
   AND NOT (classid = 'pg_class'::regclass
-           AND objid IN (SELECT to_regclass('pgoutbox.' || name) FROM unnest($1::text[]) AS name))
+           AND objid IN (SELECT to_regclass('pgoutbox.' || name) FROM unnest($1::text[] || 'receipts_number_seq'::text) AS name))
   AND NOT (classid = 'pg_proc'::regclass
            AND objid IN (SELECT oid FROM pg_proc
                          WHERE proname IN ('notify', 'make_partitions', 'drop_partition')))
@@ -92,8 +93,12 @@ pub async fn steps(
     for leaving in all {
         others += leaving.rows(session, &names, &mut steps).await?;
     }
+    let has_receipts = ReceiptAccess::read(session, None).await? != ReceiptAccess::Missing;
+    if let Some(first) = all.first().filter(|_| has_receipts) {
+        steps.extend(first.receipts(session, &names).await?);
+    }
     if let Some(first) = all.first().filter(|it| others == 0 && !it.tables.is_empty()) {
-        steps.push(first.schema(session).await?);
+        steps.push(first.schema(session, has_receipts).await?);
     }
     steps.extend(all.iter().flat_map(Leaving::reader_and_slot));
     Ok(steps)
@@ -177,19 +182,35 @@ impl Leaving {
         Ok(others)
     }
 
+    /// The receipts go with the last shard of their relay.
+    async fn receipts(
+        &self,
+        session: &SqlSession,
+        leaving: &[&str],
+    ) -> Result<Option<DropStep>, Failure> {
+        let Some(relay) = self.membership().map(|it| &it.set).or(self.name.as_ref()) else {
+            return Ok(None);
+        };
+        let stays =
+            self.relays.iter().any(|it| it.set() == relay && !leaving.contains(&&*it.row.slot));
+        let is_removed = !stays && schema::has_rows(session, relay).await?;
+        Ok(is_removed
+            .then(|| DropStep::Drop(format!("receipts of {relay}"), schema::removal_sql(relay))))
+    }
+
     /// The tables and the schema go with the last relay.
-    async fn schema(&self, session: &SqlSession) -> Result<DropStep, Failure> {
+    async fn schema(&self, session: &SqlSession, has_receipts: bool) -> Result<DropStep, Failure> {
         let what = "schema pgoutbox".to_owned();
-        let stranger =
-            session.query_opt("inspecting the schema", STRANGER, &[&self.tables]).await?;
+        let receipts = schema::TABLES.into_iter().filter(|_| has_receipts);
+        let tables: Vec<_> = self.tables.iter().copied().chain(receipts).collect();
+        let stranger = session.query_opt("inspecting the schema", STRANGER, &[&tables]).await?;
         Ok(match stranger {
             Some(row) => {
                 let stranger: &str = row.get(0);
                 DropStep::Keep(what, format!("it also contains {stranger}"))
             }
             None => {
-                let tables: Vec<_> =
-                    self.tables.iter().map(|it| format!("pgoutbox.{it}")).collect();
+                let tables: Vec<_> = tables.iter().map(|it| format!("pgoutbox.{it}")).collect();
                 let functions = session.query_one("listing functions", FUNCTIONS, &[]).await?;
                 let functions: Option<String> = functions.get(0);
                 let functions = functions.map(|all| format!("DROP FUNCTION {all} CASCADE; "));

@@ -3,6 +3,7 @@
 use super::ack::Marks;
 use super::interface::Now;
 use super::pipeline::Pipeline;
+use super::recorder::Recorder;
 use super::resending::Resending;
 use super::shutdown::Shutdown;
 use super::unsettled::Unsettled;
@@ -14,16 +15,23 @@ pub(super) struct Context<'a> {
     pub(super) now: Now,
     pub(super) pipeline: &'a mut Pipeline,
     pub(super) marks: Marks,
+    pub(super) receipts: Recorder,
     pub(super) resending: Resending,
     pub(super) shutdown: Shutdown,
 }
 
 impl<'a> Context<'a> {
-    pub(super) fn new(pipeline: &'a mut Pipeline, start: Position, now: Now) -> Self {
+    pub(super) fn new(
+        pipeline: &'a mut Pipeline,
+        start: Position,
+        takes_receipts: bool,
+        now: Now,
+    ) -> Self {
         Self {
             now,
             pipeline,
             marks: Marks::new(start),
+            receipts: Recorder::new(takes_receipts, start, now.instant),
             resending: Resending::default(),
             shutdown: Shutdown::default(),
         }

@@ -17,6 +17,7 @@ pub(super) use self::batching::Load;
 pub(super) use self::outgoing::{Outcomes, Outgoing};
 use self::rate::Rate;
 use super::interface::Now;
+use super::recorder::Recorder;
 use crate::primitives::metrics::SinkMetrics;
 use crate::relay::report::board::Board;
 use crate::relay::report::journal::Journal;
@@ -112,9 +113,15 @@ impl Dispatch {
     }
 
     /// Empties the mailboxes, and adds to `outcomes` what concerns other parts.
-    pub(super) fn collect_reports(&mut self, router: &Router, outcomes: &mut Outcomes, now: Now) {
+    pub(super) fn collect_reports(
+        &mut self,
+        router: &Router,
+        outcomes: &mut Outcomes,
+        receipts: &mut Recorder,
+        now: Now,
+    ) {
         for outgoing in &mut self.sinks {
-            outgoing.take_reports(router, outcomes, now, &mut self.jitter);
+            outgoing.take_reports(router, outcomes, receipts, now, &mut self.jitter);
         }
     }
 

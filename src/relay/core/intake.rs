@@ -8,6 +8,7 @@ use tracing::{error, info};
 use super::context::Context;
 use super::lookahead::Lookahead;
 use super::parking::Parker;
+use super::recorder::dropped_by;
 use super::saboteur::Saboteur;
 use super::unsettled::Unsettled;
 use crate::outbox::{OutboxEvent, Place, Position, Transaction};
@@ -17,7 +18,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::window::Share;
 use crate::relay::report::journal::SeenOutcome;
 use crate::relay::source::{Batch, Change};
-use crate::routing::{Routed, RoutedEvent};
+use crate::routing::{RouteIndex, Routed, RoutedEvent};
 
 /// A transaction that arrives this long after its commit is part of a backlog, which then counts for as long again.
 const LATE: Duration = Duration::from_millis(250);
@@ -168,13 +169,13 @@ impl Intake {
                 }
             }
             Routed::Deliver(event) => deliver(cx, parker, event, place, share),
-            Routed::Dropped(event) => {
+            Routed::Dropped(event, route) => {
                 pipeline.metrics.events_dropped.inc();
-                settle_dropped(cx, &event, "by its route");
+                settle_dropped(cx, &event, Some(route));
             }
             Routed::Unmatched(event) => {
                 pipeline.metrics.events_unmatched.inc();
-                settle_dropped(cx, &event, "no route matches it");
+                settle_dropped(cx, &event, None);
             }
             Routed::Undeliverable(event) => {
                 let number = cx.marks.event();
@@ -215,7 +216,9 @@ fn deliver(
     }
 }
 
-fn settle_dropped(cx: &mut Context<'_>, event: &OutboxEvent, why: &str) {
+fn settle_dropped(cx: &mut Context<'_>, event: &OutboxEvent, route: Option<RouteIndex>) {
+    let why = if route.is_some() { "by its route" } else { "no route matches it" };
+    cx.receipts.discarded(event, cx.now, || dropped_by(route, None));
     cx.pipeline.journal.see(event, "", SeenOutcome::Dropped, why);
     let number = cx.marks.event();
     cx.marks.settle(number);

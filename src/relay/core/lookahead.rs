@@ -130,7 +130,7 @@ impl Lookahead {
             Routed::Undeliverable(event) => {
                 self.keys.extend(unroutable_key(&event).map(|key| (event.sink, key)));
             }
-            Routed::Dropped(_) | Routed::Unmatched(_) => {}
+            Routed::Dropped(..) | Routed::Unmatched(_) => {}
         }
     }
 

@@ -220,8 +220,8 @@ impl Parker {
             }
             StoreAnswer::Removed { events, barrier } => self.on_removed(cx, events, barrier),
             StoreAnswer::Asked(result) => effects.reply = self.complete_request(cx, result),
-            // The core ends the session.
-            StoreAnswer::Fenced(_) => return,
+            // The core handles these.
+            StoreAnswer::Fenced(_) | StoreAnswer::Recorded => return,
         }
         self.may_retry = true;
         self.advance_request(cx);

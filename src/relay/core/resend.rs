@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::parking::Parker;
 use super::queues::behind;
+use super::recorder::dropped_by;
 use super::unsettled::Unsettled;
 use crate::outbox::{Place, Role};
 use crate::primitives::failure::Failure;
@@ -36,7 +37,14 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
         let id = event.text(Role::Id).unwrap_or_default().to_vec();
         let routed = match cx.pipeline.router.route(event, &transaction) {
             Routed::Deliver(event) => event.again(&asked_at, to.as_ref()).ok_or_else(no_route),
-            Routed::Dropped(_) | Routed::Unmatched(_) => Err(no_route()),
+            Routed::Dropped(event, route) => {
+                cx.receipts.discarded(&event, cx.now, || dropped_by(Some(route), None));
+                Err(no_route())
+            }
+            Routed::Unmatched(event) => {
+                cx.receipts.discarded(&event, cx.now, || dropped_by(None, None));
+                Err(no_route())
+            }
             Routed::Undeliverable(event) => Err(event.reason),
         };
         match routed {

@@ -38,7 +38,7 @@ impl Rerouter {
             Routed::Deliver(it) => (Some(it.sink), it.destination.name().into_owned()),
             Routed::Undeliverable(it) => (it.sink, it.destination),
             // The core drops and counts it at its next retry.
-            Routed::Dropped(_) | Routed::Unmatched(_) => (None, String::new()),
+            Routed::Dropped(..) | Routed::Unmatched(_) => (None, String::new()),
         };
         Assignment {
             sink: sink.and_then(|sink| self.sinks.get(usize::from(sink.0))).cloned(),

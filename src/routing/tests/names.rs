@@ -132,6 +132,6 @@ fn what_a_route_drops_goes_nowhere() {
     let routes = "routes: [{match: {tenant: t1}, drop: true}, {topic: a}]";
     let mut router = router(routes);
     let mut route = |tenant| router.route(order(|values| values[5] = Some(tenant)), &transaction());
-    assert!(matches!(route("t1"), Routed::Dropped(_)));
+    assert!(matches!(route("t1"), Routed::Dropped(..)));
     assert!(matches!(route("t2"), Routed::Deliver(_)));
 }

@@ -59,7 +59,7 @@ fn an_event_that_cannot_be_routed_is_known_as_far_as_it_can_be() {
 fn an_event_that_nobody_wants_need_not_have_an_id() {
     let nameless = || order(|values| values[0] = None);
     let mut drops = router("routes: [{match: {tenant: t1}, drop: true}, {topic: a}]");
-    assert!(matches!(drops.route(nameless(), &transaction()), Routed::Dropped(_)));
+    assert!(matches!(drops.route(nameless(), &transaction()), Routed::Dropped(..)));
     let mut drops = router("on_unmatched: drop\nroutes: [{match: {tenant: t9}}]");
     assert!(matches!(drops.route(nameless(), &transaction()), Routed::Unmatched(_)));
 }

@@ -66,7 +66,7 @@ fn at(index: RouteIndex, mut routed: Routed) -> Routed {
     match &mut routed {
         Routed::Deliver(event) => event.route = index,
         Routed::Undeliverable(event) => event.route = event.route.map(|_| index),
-        Routed::Dropped(_) | Routed::Unmatched(_) => {}
+        Routed::Dropped(..) | Routed::Unmatched(_) => {}
     }
     routed
 }

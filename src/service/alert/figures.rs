@@ -69,6 +69,9 @@ impl Readings {
             M::PublicationGap => flag(relay.publication_gap.is_some()),
             M::TableGaps => Some(monitor?.gaps.len() as f64),
             M::ManualTableGaps => Some(RankedGaps::manual(&monitor?.gaps).count() as f64),
+            M::UnaccountedRows => {
+                Some(monitor?.receipts.as_ref().map_or(0, |it| it.unaccounted_rows) as f64)
+            }
             M::SlotConfirmedLagBytes => confirmed_lag(relay, report).map(|bytes| bytes as f64),
             M::SlotRetainedWalBytes => slot?.retained_wal_bytes.map(|bytes| bytes as f64),
             M::SlotUnlimitedWalBytes => match monitor?.max_slot_wal_keep_size {
@@ -285,6 +288,10 @@ impl Readings {
             }
             M::TableGaps => words_of_gaps(&RankedGaps::all(&report.gaps))?,
             M::ManualTableGaps => words_of_gaps(&RankedGaps::manual(&report.gaps))?,
+            M::UnaccountedRows => {
+                let (headline, fix) = report.receipts.as_ref()?.problem()?;
+                (headline, Vec::new(), Some(fix))
+            }
             M::WalsenderSynchronous => {
                 let danger = report.synchronous()?;
                 (

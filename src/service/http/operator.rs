@@ -178,7 +178,7 @@ fn elsewhere(holder: &str) -> Failure {
         .fix("send the request to the active relay: `--url http://HOST:PORT`")
 }
 
-fn code_of(failure: &Failure) -> StatusCode {
+pub(super) fn code_of(failure: &Failure) -> StatusCode {
     match failure.class() {
         Class::Configuration => StatusCode::BAD_REQUEST,
         Class::Transient => StatusCode::SERVICE_UNAVAILABLE,

@@ -79,14 +79,17 @@ pub(super) fn file(path: &str) -> Option<Response<Full<Bytes>>> {
 }
 
 pub(super) fn data(uri: &Uri, headers: &HeaderMap, served: &Served) -> Response<Full<Bytes>> {
-    let token = served.status.borrow().config.http_token.clone();
-    let may_look = match &token {
-        Some(token) => show_token(headers, token),
-        None => check_host(headers),
-    };
-    match may_look {
+    match authorize(headers, served) {
         Ok(()) => json(StatusCode::OK, &answer(uri.query().unwrap_or_default(), served)),
         Err(refused) => refusal(&refused),
+    }
+}
+
+/// Whether a request may see events and their keys.
+pub(super) fn authorize(headers: &HeaderMap, served: &Served) -> Result<(), RefusedRequest> {
+    match &served.status.borrow().config.http_token {
+        Some(token) => show_token(headers, token),
+        None => check_host(headers),
     }
 }
 

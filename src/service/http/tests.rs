@@ -193,7 +193,9 @@ async fn an_operators_request_reaches_the_relay() {
     let (_state, server, mut asks) = server_with_desk(State::Streaming).await;
     let relay = tokio::spawn(async move {
         let ask = asks.recv().await.unwrap();
-        ask.answer.send(Ok(ParkedAnswer { events: 3, keys: 1, in_doubt: 0 })).unwrap();
+        ask.answer
+            .send(Ok(ParkedAnswer { events: 3, keys: 1, ..ParkedAnswer::default() }))
+            .unwrap();
         (ask.request, asks.recv().await.is_none())
     });
     let skip = r#"{"skip": {"filter": {"key": "ord-17"}, "reason": "a test", "by": ""}}"#;

@@ -35,6 +35,7 @@ pub(super) fn gauges(
             of_slot(monitor),
             of_server(monitor),
             of_gaps(monitor),
+            of_receipts(monitor, now),
             of_shards(monitor),
             of_cluster(monitor),
         ]);
@@ -212,6 +213,20 @@ fn of_gaps(monitor: &SlotReport) -> Gauges {
         one("table_gaps", "Gaps that wait for a backfill or an operator", seen(Some(all.count()))),
         one("manual_table_gaps", "Gaps that need an operator", seen(Some(manual.count()))),
         one("table_gap_rows", "Lower bound of the unpublished rows in gaps", seen(all.rows())),
+    ]
+}
+
+fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
+    let receipts = monitor.receipts.as_ref();
+    let rows = number(receipts.map(|it| it.unaccounted_rows));
+    let until = receipts.and_then(|it| it.accounted_until.max(it.horizon));
+    vec![
+        one("unaccounted_rows", "Published rows without a receipt", rows),
+        one(
+            "accounted_age_seconds",
+            "Age of the newest commit that the audit has accounted for",
+            until.map(|it| now.seconds_since(it)),
+        ),
     ]
 }
 

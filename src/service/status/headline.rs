@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::{RankedGaps, StatusAnswer};
 use crate::postgres::monitor::SlotReport;
+use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::Tone;
 use crate::relay::report::state::{RelayStatus, State};
@@ -29,6 +30,12 @@ impl Headline {
             && let Some(gap) = RankedGaps::all(&status.monitor.gaps).headline()
         {
             return Self { state, tone: gap.tone, text: gap.text, fix: gap.fix, since };
+        }
+        if relay.state == State::Streaming
+            && let Some((text, fix)) =
+                status.monitor.receipts.as_ref().and_then(ReceiptStatus::problem)
+        {
+            return Self { state, tone: Tone::Bad, text, fix: Some(fix), since };
         }
         let fix_of_alert = alerts.iter().find_map(|alert| alert.fix.clone());
         let (tone, text, fix) = match &relay.state {

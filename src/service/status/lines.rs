@@ -5,6 +5,7 @@ mod slot;
 
 use super::{AlertStatus, GapSummary, RankedGaps, StatusAnswer, StatusLine, Tone};
 use crate::postgres::store::members::SetStatus;
+use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::{HoldsBack, RelayStatus, SinkStatus, State};
@@ -24,6 +25,7 @@ pub fn lines(status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<Status
     lines.extend([events(status, before), unsettled(status), held_by(&status.relay)]);
     lines.extend(parked::lines(status));
     lines.extend(retention(status));
+    lines.extend(status.monitor.receipts.iter().flat_map(receipts));
     lines.extend(slot::lines(status));
     lines.extend(status.relay.sinks.iter().flat_map(sink));
     lines.extend(alerts(&status.alerts));
@@ -102,6 +104,16 @@ fn retention(status: &StatusAnswer) -> Option<StatusLine> {
     let rows = counted(status.overdue_rows, "expired row");
     let text = format!("{rows} kept; `pgoutbox clean` names the cause and the fix");
     (status.overdue_rows > 0).then(|| StatusLine::new("retention", text).tone(Tone::Warning))
+}
+
+fn receipts(status: &ReceiptStatus) -> Vec<StatusLine> {
+    if let Some((text, fix)) = status.problem() {
+        return vec![
+            StatusLine::new("receipts", text).tone(Tone::Bad),
+            StatusLine::new("receipts", format!("  fix: {fix}")),
+        ];
+    }
+    status.summary().map(|text| StatusLine::new("receipts", text)).into_iter().collect()
 }
 
 fn events(status: &StatusAnswer, before: Option<&StatusAnswer>) -> StatusLine {

@@ -24,7 +24,7 @@ use super::{error, failures, partition, properties, size};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::sabotage::{self, Fault};
-use crate::sink::{DeliveryId, Outcome, Pace, Report};
+use crate::sink::{DeliveryId, Outcome, Pace, RecordOffset, Report};
 
 /// librdkafka repeats itself without end: one line of a kind in this time is enough.
 const LOG_EVERY: Duration = Duration::from_secs(10);
@@ -163,7 +163,10 @@ impl ProducerContext for Callbacks {
                 let lane = partition::lane(topic.index, partition);
                 failures::clear(&mut self.shared.suspects.lock(), id, lane);
                 self.shared.connected();
-                self.acknowledged.lock().push(Report::Outcome(id, Outcome::Acknowledged));
+                // The offset is negative if the broker has recognized a duplicate without knowing its offset.
+                let record = |offset| Outcome::Appended(RecordOffset { partition, offset });
+                let outcome = u64::try_from(message.offset()).map_or(Outcome::Acknowledged, record);
+                self.acknowledged.lock().push(Report::Outcome(id, outcome));
             }
             Err((error, message)) => {
                 let partition = u32::try_from(message.partition()).unwrap_or(u32::MAX);

@@ -26,7 +26,10 @@ pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 pub fn clean(walk: &mut Walk, relay: usize) -> Result<bool> {
-    walk.try_command(relay, &["clean", "--keep", "1m"])
+    walk.try_command(
+        relay,
+        &["clean", "--keep", if walk.scenario.retention { "1m" } else { "1ms" }],
+    )
 }
 
 pub fn resend(walk: &mut Walk, relay: usize) -> Result<bool> {

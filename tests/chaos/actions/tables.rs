@@ -27,7 +27,7 @@ impl Walk<'_> {
         self.note(format!("t{index} is {name} {shape:?}"));
         let has_cached_sequence = shape.seq && self.scenario.database.sequence_cache;
         let mut table = Table { index, name, shape, children: 0, has_cached_sequence };
-        let mut sql = table.create_sql();
+        let mut sql = table.create_sql(self.scenario.retention);
         if shape.layout != Layout::Plain {
             sql += &format!("; {}", table.next_child_sql());
             table.children = 1;

@@ -30,6 +30,7 @@ async fn parked_events_outlive_their_rows_and_keep_their_order() {
     wait_listed(&narrow, &[(&first, "parked"), (&behind, "parked"), (&skipped, "parked")]).await;
     has_words(&succeeds(&narrow, &format!("parked show {}", first.id())), &["k0", "no route"]);
     scene.wait_committed("billing", &last).await;
+    fails(&narrow, "wait", &["3 parked or dead-lettered events", &first.id()]);
     skip(&narrow, &[&skipped.id()]);
     relay.terminate().await;
     fails(&narrow, "drop", &["2 parked events", "--force"]);
@@ -37,10 +38,16 @@ async fn parked_events_outlive_their_rows_and_keep_their_order() {
     let bucket = &first.bucket;
     scene.keyspace.run(&format!("DELETE FROM $k.outbox_events WHERE topic = 'orders' AND partition_id = 0 AND bucket = '{bucket}'")).await;
     scene.insert(5, 0).await;
-    let _relay = Relay::streaming(&scene.settings).await;
+    let mut relay = Relay::streaming(&scene.settings).await;
     scene.delivers(&[4, 1, 2, 5]);
     succeeds(&scene.settings, &format!("parked retry --id {}", skipped.id()));
     scene.delivers(&[4, 1, 2, 5, 3]);
+    wait_listed(&scene.settings, &[]).await;
+    scene.insert(6, 0).await;
+    succeeds(&scene.settings, "wait");
+    relay.kill();
+    scene.delivers(&[4, 1, 2, 5, 3, 6]);
+    fails(&scene.settings, "wait --timeout 0s", &["timed out", "topic `orders`"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -80,6 +80,9 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
     })
     .await;
 
+    browser.click("#trace").await;
+    browser.wait_for("#traced", &["dropped by route 2", "public.outbox", "resend"]).await;
+
     browser.resize(400, 800).await;
     let width = browser.evaluate("document.documentElement.scrollWidth").await;
     assert_eq!(width, 400, "it scrolls sideways");

@@ -108,7 +108,7 @@ impl Subject for Postgres {
         let (source, start) = (fixtures::config(&[]).source.clone(), Lsn::new(start));
         let content = postgres::store::content(&self.session, &holder, start).await.unwrap();
         self.worker =
-            Some(postgres::store::start(self.settings.clone(), NAME, source, holder, start));
+            Some(postgres::store::start(self.settings.clone(), NAME, source, holder, start, None));
         content
     }
 

@@ -73,6 +73,10 @@ pub enum Action {
     /// Restarts the relay with `mode: table`. It switches back as soon as it has dropped the slot.
     SwitchToPolling,
     Recover,
+    /// Restarts the relay as a release without receipts, or as this one again.
+    ToggleReceipts,
+    /// The next write of receipts fails for good.
+    FailReceipts,
 
     /// The reader takes up to this many messages, or a backfill reads a page.
     Read(usize),

@@ -11,6 +11,7 @@ use crate::coverage::situations;
 situations! {
     Backfilled, BackfillResumed, BackfillParked, CopyReleased, Suppressed, Rejoined, Recovered, NewSlot, ReplacedSlot, Drain,
     Gap, Held, Renamed, Tagged, Fenced, UncertainWrite, LaggingFailover, Resumed, CleanStop, BlockedSurvey,
+    DiscardedReceipts, CarriedReceipts,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,7 +28,7 @@ pub fn row_id(event: &ParkedEvent) -> RowId {
 }
 
 impl World<'_> {
-    /// No row counts as published before it is settled: retention could delete it.
+    /// No row counts as published before it is settled, and the audit raises no false alarm.
     pub fn check_published(&self) -> Checked {
         let (server, state) = (&self.server, self.stored_state());
         let is_parked = |id| {
@@ -35,14 +36,28 @@ impl World<'_> {
         };
         for table in TableId::ALL {
             let progress = state.progress(table.oid());
-            for (id, xmin) in server.visible(table) {
-                let is_settled = self.facts[id].is_delivered
-                    || server.rows[id].kind == RowKind::Filtered
-                    || is_parked(id);
+            for row @ (id, _) in
+                server.visible(table).filter(|row| server.is_published(&progress, *row))
+            {
+                if server.rows[id].kind == RowKind::Filtered || is_parked(id) {
+                    continue;
+                }
+                let (is_delivered, is_kept) =
+                    (self.facts[id].is_delivered, self.lacks_receipt(&state, row));
+                ensure!(
+                    Deleted,
+                    is_delivered || is_kept,
+                    "row {id} of {table:?} is not settled, but retention may delete it"
+                );
                 ensure!(
                     Published,
-                    is_settled || !server.is_published(&progress, (id, xmin)),
+                    is_delivered,
                     "row {id} of {table:?} is not settled, but {progress:?} covers it"
+                );
+                ensure!(
+                    Receipt,
+                    !is_kept,
+                    "row {id} of {table:?} is delivered, but the audit reports it"
                 );
             }
         }

@@ -32,6 +32,8 @@ const CHOICES: &[Choice] = &[
     (2, 0.15, |it| Action::RenameColumn(it.table())),
     (1, 0.15, |it| Action::Rewrite(it.table())),
     (1, 0.2, |it| Action::CrashServer(it.rng.random_range(0..3))),
+    (1, 0.15, |_| Action::ToggleReceipts),
+    (1, 0.15, |_| Action::FailReceipts),
     (1, 0.35, |it| Action::Failover(it.rng.random_range(0..6), it.rng.random_bool(0.8))),
     (1, 0.05, |_| Action::Restore),
     (1, 0.15, |_| Action::ReplaceSlot),

@@ -1,4 +1,7 @@
 //! Each disabled rule of `docs/state.md`, and each reverted fix, fails the simulation.
+//!
+//! `Published` means that an unsent row counts as published, but that its missing receipt protects it from retention.
+//! `Deleted` means that a failover has also moved the receipt horizon past the row.
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
@@ -7,7 +10,7 @@ use super::actions::Execution::*;
 use super::actions::RowKind::*;
 use super::actions::TableId::*;
 use super::world;
-use crate::checks::Check::{Delivery, Drain, Order, Published};
+use crate::checks::Check::{Deleted, Delivery, Drain, Order, Published, Receipt};
 
 const ORDER: Action = Write(Orders, 0, Event);
 const LEGACY: Action = Write(Legacy, 0, Event);
@@ -48,7 +51,7 @@ fn rule_4_a_snapshot_is_not_stored_on_a_promoted_standby() {
     let (row, filtered) = (Write(Tenant, 0, Event), Write(Tenant, 1, Filtered));
     is_caught(
         Fault::IgnoreIncarnation,
-        Published,
+        Deleted,
         &[
             &[
                 Publish(Tenant),
@@ -81,7 +84,7 @@ fn rule_7_a_replaced_slot_is_detected() {
 fn rule_7_no_standby_has_a_position_without_its_pins() {
     is_caught(
         Fault::SkipBarrier,
-        Published,
+        Deleted,
         &[&[LEGACY, ToggleLegacy, Read(50), Flush, Failover(2, true), ToggleLegacy]],
     );
 }
@@ -163,6 +166,12 @@ fn rule_13_backfilled_events_are_parked_before_streamed_ones() {
             &[Unpublish(Tenant), Write(Tenant, 0, Event)],
         ],
     );
+}
+
+#[test]
+fn a_failover_moves_the_receipt_horizon() {
+    let unreplicated_receipt = [ORDER, Read(50), Check, Read(50), RunSink, RunStore, Flush];
+    is_caught(Fault::KeepHorizon, Receipt, &[&[Run], &unreplicated_receipt, &[Failover(1, true)]]);
 }
 
 #[test]

@@ -131,6 +131,7 @@ fn parse((id, is_renamed, lacks_column): Variant) -> Arc<Table> {
             ("xid", 5069, "U", Some("pg_current_xact_id()")),
         ]);
     }
+    columns.push(("created_at", 1184, "D", Some("now()")));
     let column = |(number, (name, type_oid, category, default)): (
         i16,
         (&str, u32, &str, Option<&str>),

@@ -247,7 +247,16 @@ impl Session<'_, '_> {
 
     fn run_store(&mut self) -> Checked {
         for job in std::mem::take(&mut self.jobs) {
-            let answer = if self.fence.holds(&self.world.server) {
+            let answer = if let StoreJob::Record(batches) = &job {
+                // The model of a backfill overwrites the state, whereas the poller merges such a change.
+                let may_fail = self.fence.holds(&self.world.server)
+                    && matches!(self.source, Source::Stream(_));
+                match may_fail && std::mem::take(&mut self.world.fails_receipts) {
+                    true => self.world.restart_receipts(),
+                    false => self.world.store_receipts(batches)?,
+                }
+                Some(StoreAnswer::Recorded)
+            } else if self.fence.holds(&self.world.server) {
                 let mut store = MemoryStore::clone(&self.world.server.data.parked);
                 let answer = store.execute(
                     self.lease,
@@ -326,9 +335,11 @@ impl Session<'_, '_> {
     fn finish(&mut self, end: &End) -> Checked<Exit> {
         if let End::SourceLost(_) = end {
             *self.process = Process::default();
+            let (position, unrecorded) = self.core.resume_point();
+            self.world.coverage.mark_if(Reached::CarriedReceipts, !unrecorded.is_empty());
+            self.world.store_receipts(&unrecorded)?;
             if let Source::Stream(stream) = &self.source {
-                let (epoch, stored, position) =
-                    (self.fence.epoch, stream.guard.permit.stored, self.effects.confirm);
+                let (epoch, stored) = (self.fence.epoch, stream.guard.permit.stored);
                 self.process.resume =
                     Some(Resume { timeline: stream.timeline, epoch, stored, position });
             }

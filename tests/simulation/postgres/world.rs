@@ -41,6 +41,8 @@ pub struct World<'h> {
     pub is_synchronized: bool,
     /// The slot may be at a position that the stored state cannot explain.
     pub was_slot_disturbed: bool,
+    pub stores_receipts: bool,
+    pub fails_receipts: bool,
     pub coverage: Coverage<Reached>,
     /// The position up to which the slot must be drained before it is dropped.
     polls_from: Lsn,
@@ -98,6 +100,8 @@ impl<'h> World<'h> {
             facts: Vec::new(),
             is_synchronized: history.iter().any(parks),
             was_slot_disturbed: false,
+            stores_receipts: true,
+            fails_receipts: false,
             coverage: Coverage::default(),
             polls_from: Lsn::ZERO,
             history,
@@ -116,6 +120,7 @@ impl<'h> World<'h> {
         state.checkpoint.position = self.server.create_slot();
         state.observe(&self.settings.config().source, &self.catalog(&state));
         state.oids().into_iter().for_each(|oid| state.rejoin(oid, &self.server.progress()));
+        self.prepare_receipts(&mut state);
         self.server.execute(Change::State(state, 0));
         self.server.replicated = self.server.wal.len();
     }
@@ -220,6 +225,11 @@ impl<'h> World<'h> {
                 self.polls_from = if has_slot { server.wal_end() } else { Lsn::ZERO };
             }
             Action::Recover => self.recover(),
+            Action::ToggleReceipts => {
+                self.stores_receipts ^= true;
+                return Some(Exit::Process);
+            }
+            Action::FailReceipts => self.fails_receipts = true,
             Action::Wait(millis) => {
                 self.now.instant += Duration::from_millis(millis);
                 self.now.wall =
@@ -292,6 +302,7 @@ impl<'h> World<'h> {
         self.settings.polls = false;
         state.observe(&self.settings.config().source, &self.catalog(&state));
         state.checkpoint.overlap_until = Lsn::new(u64::MAX);
+        self.prepare_receipts(&mut state);
         self.take_over(state.clone());
         state.attach_slot(self.server.create_slot());
         self.take_over(state);
@@ -324,6 +335,7 @@ impl<'h> World<'h> {
             }
         }
         self.conditions.accepts_poison = true;
+        self.fails_receipts = false;
         self.settings.omits_legacy = false;
         self.settings.lists_new_name = self.server.data.tables[0].is_renamed;
     }

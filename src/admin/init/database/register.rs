@@ -8,6 +8,7 @@ use crate::config::SourceMode;
 use crate::postgres::client::{self, functions};
 use crate::postgres::preflight::{self, Context};
 use crate::postgres::replication::slot;
+use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::state::{Membership, Source, State};
 use crate::postgres::store::{self, Decision, Edit, StateFormat, Stored, View, relays};
 use crate::postgres::table::{Catalog, Progress};
@@ -72,6 +73,7 @@ impl Init<'_> {
         }
         state.remember(source);
         existing.register(&mut state, true);
+        state.set_missing_horizons(current_horizon(session).await?, &catalog);
         edit.commit(&state).await
     }
 
@@ -164,6 +166,7 @@ impl Init<'_> {
             state.attach_slot(position);
         } else {
             (state.checkpoint.source, state.checkpoint.position) = (Source::Slot, position);
+            self.start_receipts(&mut state, &catalog).await?;
         }
         store::record_slot(session, name, position).await?;
         edit.take(&mut state, &catalog).await?;
@@ -253,6 +256,7 @@ impl Init<'_> {
         let holder = edit.take(&mut state, &catalog).await?;
         if !matches!(start, Start::AdoptedSlot(_)) {
             holder.renumber(session).await?;
+            self.start_receipts(&mut state, &catalog).await?;
         }
         edit.save(&state).await
     }

@@ -34,7 +34,7 @@ impl Init<'_> {
             };
             self.say(verb, &format!("table pgoutbox.{name}"))?;
         }
-        Ok(())
+        self.receipt_tables().await
     }
 
     fn warn_unmigrated(&mut self) -> Result<(), Failure> {
@@ -49,6 +49,6 @@ impl Init<'_> {
     }
 }
 
-fn is_denied(failure: &Failure) -> bool {
+pub(super) fn is_denied(failure: &Failure) -> bool {
     failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code())
 }

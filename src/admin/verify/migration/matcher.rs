@@ -121,7 +121,7 @@ impl<'a> Matcher<'a> {
         };
         let ours = match self.router.route(row.clone(), &Transaction::default()) {
             Routed::Deliver(ours) => ours,
-            Routed::Dropped(_) => {
+            Routed::Dropped(..) => {
                 return unsent("a route drops the event", "routes[].drop".to_owned());
             }
             Routed::Unmatched(_) => {

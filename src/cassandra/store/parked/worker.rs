@@ -143,6 +143,7 @@ impl ParkedStore {
                     }
                     continue;
                 }
+                StoreJob::Record(_) => StoreAnswer::Recorded,
                 StoreJob::Ask(request) => {
                     let asked =
                         self.ask(request).await.map(|places| (places, self.index.content(start)));
@@ -226,7 +227,9 @@ impl ParkedStore {
 
     async fn ask(&mut self, request: ParkedRequest) -> Result<Vec<Place>, WriteError> {
         let (filter, skip) = match request {
-            ParkedRequest::Refresh | ParkedRequest::Resend => return Ok(Vec::new()),
+            ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
+                return Ok(Vec::new());
+            }
             ParkedRequest::Retry(filter) => (filter, None),
             ParkedRequest::Skip { filter, reason, by } => {
                 (filter, Some(Skip { at: Timestamp::now(), by, reason }))

@@ -70,7 +70,12 @@ impl State {
             pin.selections.extend(selections);
             pin.inherited.extend(inherited);
         });
-        self.edit(root.oid, |entry| entry.leftovers.extend(leftovers));
+        let inherited = self.horizon(member.oid, root).zip(self.horizon(root.oid, root));
+        self.edit(root.oid, |entry| {
+            entry.leftovers.extend(leftovers);
+            entry.horizon =
+                inherited.and_then(|(member, own)| entry.horizon_at(own.max(member), root));
+        });
         self.forget(member.oid);
     }
 
@@ -85,9 +90,9 @@ impl State {
         let Some(entry) = self.entry(table.oid) else {
             let pin = Some(Pin::new(Repair::Backfill, "it is new to the relay"));
             let pin = pin.filter(|_| !sabotage::active(Fault::TrustNewTables));
-            self.registry_mut()
-                .tables
-                .insert(table.oid, Entry::new(table, Progress::default(), pin));
+            let entry = Entry::new(table, Progress::default(), pin);
+            let horizon = self.registry.receipts.and_then(|it| entry.horizon_at(it.horizon, table));
+            self.registry_mut().tables.insert(table.oid, Entry { horizon, ..entry });
             return;
         };
         let is_continuous = table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
@@ -109,6 +114,9 @@ impl State {
                 entry.key = key.cloned();
             }
         });
+        if self.horizon(table.oid, table).is_none() {
+            self.edit(table.oid, |entry| entry.horizon = None);
+        }
     }
 
     /// Pins all tables if the slot is at a position that this relay never confirmed. `pg_upgrade` also recreates slots.
@@ -174,6 +182,7 @@ impl State {
             ..self.clone()
         };
         copy.registry_mut().tables = catalog.tables.values().map(|table| entry(table)).collect();
+        copy.keep_only_horizon_times();
         copy
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
+use super::{ReceiptPeriod, TableHorizon};
 use crate::config::{Shard, SourceConfig};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Leftovers, Mark, Progress, ShardKey, Table};
@@ -24,6 +25,9 @@ pub struct Registry {
     /// `None` for a relay that has never been sharded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<Membership>,
+    /// `None` while no row needs a receipt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receipts: Option<ReceiptPeriod>,
 }
 
 /// A relay's place in a set of shards.
@@ -68,6 +72,9 @@ pub struct Entry {
     pub mark: Option<Mark>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<Leftovers>,
+    /// `None` while none of its rows needs a receipt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub horizon: Option<TableHorizon>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -169,6 +176,7 @@ impl Entry {
             key: table.valid_shard_key().cloned(),
             mark: None,
             leftovers: Vec::new(),
+            horizon: None,
         }
     }
 }

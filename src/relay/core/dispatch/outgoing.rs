@@ -223,6 +223,11 @@ impl Outgoing {
         (self.sink.lanes() == Lanes::SlowStart).then(|| self.sink.lane(event).0)
     }
 
+    /// The events that are queued for the sink or in flight.
+    pub fn events(&self) -> impl Iterator<Item = &RoutedEvent> {
+        self.order.events().map(|it| &it.event)
+    }
+
     /// Outstanding probes of the lookahead.
     pub fn probes(&self) -> usize {
         self.order.events().filter(|event| event.is_probe()).count()

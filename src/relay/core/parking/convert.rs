@@ -85,7 +85,7 @@ pub(super) fn parked(
 
 /// The queues that the store holds.
 pub(super) fn queues(cx: &Context<'_>, content: StoreContent) -> Parking {
-    let StoreContent { units, totals, kept, barrier } = content;
+    let StoreContent { units, totals, kept, barrier, .. } = content;
     let stored = units.into_iter().map(|unit| stored_queue(cx, unit)).collect();
     Parking::new(
         cx.pipeline.limits.parked,

@@ -4,14 +4,16 @@ use tracing::{error, warn};
 
 use super::{Parker, convert};
 use crate::config::Refused;
-use crate::outbox::{Place, Transaction};
+use crate::outbox::{OutboxEvent, Place, Transaction};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::window::Share;
 use crate::relay::backend::Storage;
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, Tried, Waits};
+use crate::relay::core::recorder::dropped_by;
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::parked::{Fate, Refusal};
+use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::report::journal::SeenOutcome;
 use crate::relay::store::StoreJob;
 use crate::routing::{RouteIndex, UNMATCHED, Undeliverable};
@@ -52,7 +54,8 @@ impl Parker {
         }
         let refusal = convert::refusal(event.refusal.as_deref(), &cause, attempts.unwrap_or(1));
         let (route, is_of_event) = (Some(event.event.route), cause.failure.is_of_event());
-        let fate = self.decide(cx, route, &cause, is_of_event, refusal.attempts);
+        let fate =
+            self.decide(cx, &event.event.event, route, &cause, is_of_event, refusal.attempts);
         if fate == Some(Fate::Dead) {
             warn!(event = cause.event, reason = %cause.failure, "event permanently rejected; dead-lettering it");
             if let Some(letter) =
@@ -63,6 +66,7 @@ impl Parker {
                 return cx.send(Unsettled { event: letter, tried, refusal: None, ..event });
             }
         }
+        record_if_dead(cx, &event.event.event, fate, &cause);
         let Some(number) = event.number else {
             let Some(tried) = event.tried else { return };
             return self.reject_stored(cx, tried, event.place, fate, cause, refusal);
@@ -99,9 +103,9 @@ impl Parker {
             SeenOutcome::Refused,
             &cause.failure.to_string(),
         );
-        let Some(fate) = self.decide(cx, route, &cause, true, 1) else {
-            return cx.marks.settle(number);
-        };
+        let fate = self.decide(cx, &row, route, &cause, true, 1);
+        record_if_dead(cx, &row, fate, &cause);
+        let Some(fate) = fate else { return cx.marks.settle(number) };
         let refusal = Some(convert::refusal(None, &cause, 1));
         let held = convert::held_row(cx, row, transaction, number, place, share);
         self.hold(
@@ -123,14 +127,16 @@ impl Parker {
     ) {
         let cause = count_unroutable(cx, event);
         let refusal = convert::refusal(earlier, &cause, 1);
-        let fate = self.decide(cx, event.route, &cause, true, refusal.attempts);
+        let fate = self.decide(cx, &event.event, event.route, &cause, true, refusal.attempts);
+        record_if_dead(cx, &event.event, fate, &cause);
         self.reject_stored(cx, tried, place, fate, cause, refusal);
     }
 
     /// Decides an event's fate and counts it. `None` discards the event, as the configuration or `run --skip` demands.
     fn decide(
         &self,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
+        row: &OutboxEvent,
         route: Option<RouteIndex>,
         cause: &Cause,
         is_skippable: bool,
@@ -140,6 +146,10 @@ impl Parker {
         if is_skippable && cx.pipeline.skip.contains(event) {
             warn!(event, destination, reason = %failure, "skipped an undeliverable event named by `--skip`");
             metrics.events_skipped.inc();
+            let (by, reason) = ("`run --skip`".to_owned(), failure.peer_code().map(str::to_owned));
+            cx.receipts.discarded(row, cx.now, || {
+                Disposition::new(FinalOutcome::Skipped, Some(by), reason)
+            });
             return None;
         }
         let policy = cx.pipeline.router.refused(route);
@@ -147,6 +157,7 @@ impl Parker {
             (Refused::Drop, true) => {
                 warn!(event, reason = %failure, "event permanently rejected; dropped as configured by its route");
                 metrics.events_refused.inc();
+                cx.receipts.discarded(row, cx.now, || dropped_by(route, failure.peer_code()));
                 None
             }
             _ if matches!(self.storage, Storage::Unavailable(_)) => Some(Fate::Halted),
@@ -213,6 +224,15 @@ impl Parker {
                 self.queues.put_back(tried, place, cause, cx.now.instant);
             }
         }
+    }
+}
+
+/// A dead letter that goes to the store has a receipt too, because an operator may delete its row.
+fn record_if_dead(cx: &mut Context<'_>, row: &OutboxEvent, fate: Option<Fate>, cause: &Cause) {
+    if fate == Some(Fate::Dead) {
+        let reason = cause.failure.peer_code().map(str::to_owned);
+        cx.receipts
+            .discarded(row, cx.now, || Disposition::new(FinalOutcome::DeadLettered, None, reason));
     }
 }
 

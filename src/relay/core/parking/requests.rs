@@ -20,7 +20,8 @@ use crate::relay::core::dispatch::Outgoing;
 use crate::relay::core::interface::Effects;
 use crate::relay::core::queues::{HeldEvent, Ripe};
 use crate::relay::core::unsettled::Unsettled;
-use crate::relay::parked::{EventName, qualified_name};
+use crate::relay::parked::{EventName, ParkedFilter, qualified_name};
+use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::report::journal::Tone;
 use crate::relay::store::{StoreContent, StoreJob};
 
@@ -59,7 +60,9 @@ impl Parker {
         request: ParkedRequest,
         effects: &mut Effects,
     ) {
-        if let Storage::Ephemeral(failure) | Storage::Unavailable(failure) = &self.storage {
+        if let ParkedRequest::Locate(filter) = &request {
+            effects.reply = Some(Ok(self.locate(cx, filter)));
+        } else if let Storage::Ephemeral(failure) | Storage::Unavailable(failure) = &self.storage {
             effects.reply = Some(Err(failure.clone()));
         } else if request == ParkedRequest::Resend {
             effects.wake_resender = true;
@@ -67,6 +70,22 @@ impl Parker {
         } else {
             self.request = Some(PendingRequest::new(request, cx.now.instant));
             self.advance_request(cx);
+        }
+    }
+
+    /// Counts the selected events in memory.
+    fn locate(&self, cx: &Context<'_>, filter: &ParkedFilter) -> ParkedAnswer {
+        let with_sinks = cx.pipeline.dispatch.sinks().flat_map(Outgoing::events);
+        let with_sinks =
+            with_sinks.filter(|it| filter.names(&String::from_utf8_lossy(&it.id), &it.event.shape));
+        let includes = |schema: &str, table: &str| filter.includes_table(schema, table);
+        let unrecorded: usize =
+            filter.ids.iter().map(|id| cx.receipts.count_unrecorded(id, includes)).sum();
+        let waiting = self.queues.held().filter(|it| filter.names(&it.id, &it.event.shape));
+        ParkedAnswer {
+            events: (with_sinks.count() + unrecorded) as u64,
+            waiting: waiting.count() as u64,
+            ..ParkedAnswer::default()
         }
     }
 
@@ -117,11 +136,21 @@ impl Parker {
         Some(result.map(|(affected, content)| {
             let affected: HashSet<Place> = affected.into_iter().collect();
             match request {
-                ParkedRequest::Refresh | ParkedRequest::Resend => {
+                ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
                     self.complete_refresh(cx, content)
                 }
                 ParkedRequest::Retry(_) => self.complete_retry(cx, &affected, content),
                 ParkedRequest::Skip { filter, reason, by } => {
+                    let skipped = Disposition::new(
+                        FinalOutcome::Skipped,
+                        Some(by.clone()),
+                        Some(reason.clone()),
+                    );
+                    for held in
+                        self.queues.held().filter(|it| filter.held.contains(&event_name(it)))
+                    {
+                        cx.receipts.discarded(&held.event, cx.now, || skipped.clone());
+                    }
                     let answer = self.complete_skip(cx, affected, &filter.held, content);
                     let ParkedAnswer { events, in_doubt, .. } = answer;
                     info!(events, in_doubt, reason, by, "an operator skipped parked events");
@@ -144,7 +173,7 @@ impl Parker {
             self.rebuild_queues(cx, content, &[]);
             self.recall_blocked(cx);
         }
-        ParkedAnswer { events, keys, in_doubt: 0 }
+        ParkedAnswer { events, keys, ..ParkedAnswer::default() }
     }
 
     fn complete_retry(
@@ -156,7 +185,7 @@ impl Parker {
         let units = content.units.iter().filter(|unit| firsts.contains(&unit.first));
         let keys = firsts.len() as u64;
         let events = units.map(|unit| unit.events).sum::<u64>().max(keys);
-        let answer = ParkedAnswer { events, keys, in_doubt: 0 };
+        let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
         info!(?answer, "retrying parked events at an operator's request");
         cx.pipeline.journal.note(
             Tone::Plain,
@@ -189,7 +218,7 @@ impl Parker {
                 || cx.pipeline.dispatch.sinks().any(|sink| sink.is_in_doubt(*place))
         };
         let in_doubt = stored.into_iter().chain(unstored).filter(is_in_doubt).count() as u64;
-        ParkedAnswer { events, keys: 0, in_doubt }
+        ParkedAnswer { events, in_doubt, ..ParkedAnswer::default() }
     }
 
     /// Takes skipped events from the sinks, which would otherwise send them.

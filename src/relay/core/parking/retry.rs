@@ -3,15 +3,16 @@
 use tracing::warn;
 
 use super::{Parker, convert};
-use crate::outbox::{Position, Value};
+use crate::outbox::{OutboxEvent, Place, Position, Value};
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, Tried, behind};
+use crate::relay::core::recorder::dropped_by;
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::parked::{Fate, ParkedEvent, ParkedPage};
 use crate::relay::store::StoreJob;
-use crate::routing::{Routed, Undeliverable};
+use crate::routing::{RouteIndex, Routed, Undeliverable};
 
 impl Parker {
     /// Sends the queues whose backoff has expired, and loads those that are stored.
@@ -78,10 +79,11 @@ impl Parker {
                     None => cx.send(event),
                 }
             }
-            dropped @ (Routed::Dropped(_) | Routed::Unmatched(_)) => {
-                self.count_dropped(cx, &id, &dropped);
-                cx.marks.settle(number);
-                self.queues.delivered(tried, place, true);
+            Routed::Dropped(event, route) => {
+                self.drop_waiting(cx, &id, &event, Some(route), (tried, place, Some(number)));
+            }
+            Routed::Unmatched(event) => {
+                self.drop_waiting(cx, &id, &event, None, (tried, place, Some(number)));
             }
             Routed::Undeliverable(event) => {
                 self.queues.called_back(tried, place, true);
@@ -106,9 +108,11 @@ impl Parker {
                     cx.send(event);
                 }
             }
-            dropped @ (Routed::Dropped(_) | Routed::Unmatched(_)) => {
-                self.count_dropped(cx, &id, &dropped);
-                self.queues.delivered(tried, place, false);
+            Routed::Dropped(event, route) => {
+                self.drop_waiting(cx, &id, &event, Some(route), (tried, place, None));
+            }
+            Routed::Unmatched(event) => {
+                self.drop_waiting(cx, &id, &event, None, (tried, place, None));
             }
             Routed::Undeliverable(event) => {
                 let event = explain_missing_row(event, cx.pipeline.limits.max_event_size);
@@ -129,12 +133,22 @@ impl Parker {
         Some(self.queues.cause(queue).unwrap_or_else(|| convert::cause(cx, &event.event, behind())))
     }
 
-    /// The current routes drop an event that was waiting.
-    fn count_dropped(&mut self, cx: &Context<'_>, event: &str, routed: &Routed) {
+    /// The current routes drop an event that was waiting. It has a `number` unless it is stored.
+    fn drop_waiting(
+        &mut self,
+        cx: &mut Context<'_>,
+        event: &str,
+        row: &OutboxEvent,
+        route: Option<RouteIndex>,
+        (tried, place, number): (Tried, Place, Option<u64>),
+    ) {
+        cx.receipts.discarded(row, cx.now, || dropped_by(route, None));
+        number.into_iter().for_each(|number| cx.marks.settle(number));
+        self.queues.delivered(tried, place, number.is_some());
         let metrics = &cx.pipeline.metrics;
-        let (counter, setting) = match routed {
-            Routed::Unmatched(_) => (&metrics.events_unmatched, "`on_unmatched`"),
-            _ => (&metrics.events_dropped, "its route"),
+        let (counter, setting) = match route {
+            None => (&metrics.events_unmatched, "`on_unmatched`"),
+            Some(_) => (&metrics.events_dropped, "its route"),
         };
         counter.inc();
         if let Some(suppressed) = self.drop_log.admit(cx.now.instant) {

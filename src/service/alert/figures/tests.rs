@@ -6,6 +6,7 @@ use crate::config::AlertRule;
 use crate::postgres::client::{Managed, Manager};
 use crate::postgres::gap::TableGap;
 use crate::postgres::monitor::{HoldingTransaction, SlotReport, Walsender};
+use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
@@ -442,6 +443,7 @@ fn whatever_is_wrong_has_words() {
         resharding_to: Some(3),
     };
     slot.shards = Some(shards);
+    slot.receipts = Some(ReceiptStatus { unaccounted_rows: 1, ..ReceiptStatus::default() });
     slot.gaps.push(TableGap { fix: Some(CHECK.to_owned()), ..TableGap::default() });
     let figures = slot.slot.as_mut().unwrap();
     figures.wal_status = Some("extended".to_owned());

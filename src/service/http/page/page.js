@@ -101,7 +101,7 @@ function display(said) {
   document.title = `${said.headline.state} – ${said.name}`;
   find("#name").textContent = said.name;
   find("#version").textContent = `pgoutbox ${said.version}`;
-  for (const part of [find("#room"), charts[0].figure]) part.hidden = Boolean(said.group);
+  for (const part of [find("#room"), charts[0].figure, find("#trace")]) part.hidden = Boolean(said.group);
   displayHeadline(said.headline, said.now);
   displayGaps(said);
   displayPosition(said);
@@ -215,6 +215,23 @@ function displayEvents(news) {
       it.payload === null ? null : make("code", { class: "payload" }, it.payload)))));
 }
 
+// Looks the text up as an ID, and then as a key.
+async function trace(text) {
+  const query = async (name) => (await ask(`trace?${name}=${encodeURIComponent(text)}`)).events;
+  const byId = await query("id");
+  const byKey = byId.every((it) => it.table === null && it.state === "unknown") ? await query("key") : [];
+  return byKey.length ? byKey : byId;
+}
+
+function displayTrace(traced) {
+  const tones = { delivered: "good", parked: "warning", dead_lettered: "warning", unaccounted: "bad" };
+  const time = (label, at) => (at ? `${label} ${new Date(at).toLocaleString("en-GB")}` : null);
+  find("#traced").replaceChildren(...traced.map((it) => toned(tones[it.state] ?? "plain", make("div", {},
+    make("p", {}, make("code", {}, it.id), " ", ...prose(it.summary)),
+    make("p", { class: "note" }, [it.table, time("created", it.created_at), time("since", it.at)].filter(Boolean).join(", ")),
+    it.next_step ? make("div", { class: "fix" }, ...fix(it.next_step)) : null))));
+}
+
 function displayParked({ parked, more_parked: more, gaps }) {
   const retry = (it) => question(
     { title: `Retry ${it.events === 1 ? "this event" : `${it.events} events`} now?`, text: it.text, button: "Retry" },
@@ -263,7 +280,17 @@ find("#pause").addEventListener("click", (event) => {
   event.target.textContent = paused ? "Resume" : "Pause";
   displayEvents([]);
 });
-find("#filter").addEventListener("input", () => displayEvents([]));
+find("#filter").addEventListener("input", () => {
+  displayTrace([]);
+  displayEvents([]);
+});
+find("#events form").addEventListener("submit", async (event) => {
+  event.preventDefault();
+  const text = find("#filter").value.trim();
+  if (!text || find("#trace").hidden) return;
+  const traced = await trace(text).catch((error) => [{ id: text, summary: error.message, next_step: error.fix }]);
+  if (text === find("#filter").value.trim()) displayTrace(traced);
+});
 find("#outcome").addEventListener("change", () => displayEvents([]));
 document.addEventListener("visibilitychange", look);
 look();

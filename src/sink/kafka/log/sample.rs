@@ -10,7 +10,9 @@ use tokio::task::spawn_blocking;
 
 use super::{BATCH, PartitionSpan, TopicLogs, consumer, first_offsets};
 use crate::primitives::failure::Failure;
+use crate::sink::RecordOffset;
 use crate::sink::kafka::admin::Quiet;
+use crate::sink::kafka::cluster::blocking;
 use crate::sink::kafka::error;
 
 /// A batch ends with the record that takes it past this size.
@@ -61,6 +63,35 @@ impl TopicLogs {
             }
         });
         batches
+    }
+
+    /// The record at this place, if the topic still has it.
+    pub async fn record(
+        &self,
+        topic: &str,
+        place: RecordOffset,
+    ) -> Result<Option<WholeRecord>, Failure> {
+        let (offset, spans) = (place.offset.cast_signed(), self.spans(topic, None).await?);
+        let mut spans = spans.into_iter();
+        let Some(span) = spans
+            .find(|it| it.partition == place.partition && (it.start..it.end).contains(&offset))
+        else {
+            return Ok(None);
+        };
+        let (this, topic, span) = (
+            self.clone(),
+            topic.to_owned(),
+            PartitionSpan { start: offset, end: offset + 1, ..span },
+        );
+        blocking(move || {
+            let mut found = None;
+            this.each_message(&consumer(&this.properties)?, &topic, &[span], |message| {
+                found = Some(WholeRecord::of(message));
+                false
+            })?;
+            Ok(found.filter(|record| record.offset == offset))
+        })
+        .await
     }
 
     fn sample_topic(

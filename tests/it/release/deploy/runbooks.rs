@@ -18,8 +18,8 @@ const FOLDER: &str = "docs/runbooks";
 const SECTIONS: [&str; 4] = ["## Meaning", "## Diagnosis", "## Remediation", "## Resolution"];
 
 /// Commands of this release.
-const COMMANDS: [&str; 9] =
-    ["run", "check", "init", "recover", "drop", "status", "alerts", "parked", "reshard"];
+const COMMANDS: [&str; 10] =
+    ["run", "check", "init", "recover", "drop", "status", "alerts", "parked", "reshard", "audit"];
 
 fn pages() -> BTreeSet<String> {
     let entries = fs::read_dir(path(FOLDER)).unwrap();

@@ -73,6 +73,8 @@ async fn observe_kafka_relay(fields: &mut Fields) {
     fields.command(&settings, "parked list", &[]);
     fields.command(&settings, "parked show", &[&database.id(2).await]);
     fields.command(&settings, "verify", &[]);
+    fields.command(&settings, "trace", &[&database.id(1).await, "--record"]);
+    fields.command(&settings, "audit", &[]);
     sql.run("UPDATE outbox SET created_at = now() - interval '1 day'").await;
     fields.command(&settings, "clean", &["--keep", "1h", "--dry-run"]);
 

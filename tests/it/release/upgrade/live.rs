@@ -42,6 +42,12 @@ async fn polling_relays_survive_upgrade_and_rollback() {
     }
 }
 
+/// The rows that the release has delivered have no receipts, and must raise no alarm.
+fn assert_accounted_for(deployment: &Deployment) {
+    let audit = Relay::command(&deployment.current, "audit", &["--json"]);
+    assert!(audit.status.success(), "{audit:?}");
+}
+
 async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     // The first release requires `wal_level = logical`, which the newest server does not set.
     let deployment = Deployment::new(Server::Oldest, release, mode).await;
@@ -67,6 +73,7 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     let relay = deployment.start_current().await;
     deployment.wait_until_settled(&history).await;
     stop(relay).await;
+    assert_accounted_for(&deployment);
 
     eprintln!("rolling back");
     history.merge(Deployment::workload(100).run(database).await);
@@ -83,5 +90,6 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     if release.parks_and_resends() {
         assert_eq!(deployment.resent().await.len(), SHIPMENTS);
     }
+    assert_accounted_for(&deployment);
     stop(relay).await;
 }

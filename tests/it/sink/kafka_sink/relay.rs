@@ -227,7 +227,7 @@ impl Relay {
     fn settle_by(&mut self, id: u64, outcome: Outcome) {
         let (event, state) = &mut self.events[id as usize];
         match outcome {
-            Outcome::Acknowledged => {
+            Outcome::Acknowledged | Outcome::Appended(_) => {
                 *state = State::Settled;
                 let (lane, _) = self.sink.lane(event);
                 self.warm.insert(lane);

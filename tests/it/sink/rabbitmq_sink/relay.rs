@@ -251,7 +251,7 @@ impl Relay {
         let state = &mut self.events[id as usize].1;
         assert_eq!(*state, State::Out, "{id}: {outcome:?}");
         match outcome {
-            Outcome::Acknowledged => {
+            Outcome::Acknowledged | Outcome::Appended(_) => {
                 *state = State::Settled;
                 self.acked += 1;
             }

@@ -54,6 +54,7 @@ impl<'a, 'h> Session<'a, 'h> {
         );
         state.observe(&config.source, &catalog);
         let action = next_session(&config.source, &mut state, &catalog, true);
+        world.prepare_receipts(&mut state);
         if state.checkpoint.source == StateSource::Tables {
             world.take_over(state);
             return None;
@@ -82,7 +83,8 @@ impl<'a, 'h> Session<'a, 'h> {
                 Some(Source::Stream(Box::new(Stream::new(world, guard, tables, resume)))),
             )
         };
-        let (lease, content) = store.open(repeated_from, &mut Barrier::of(action, world, true));
+        let (lease, mut content) = store.open(repeated_from, &mut Barrier::of(action, world, true));
+        content.takes_receipts = world.stores_receipts;
         world.server.execute(server::Change::Parked(Rc::new(store)));
         let source = source.unwrap_or_else(|| {
             Source::Backfill(Box::new(Backfill::new(world, catalog, fence.clone(), start)))

@@ -13,9 +13,10 @@ use crate::relay::core::dispatch::returned;
 use crate::relay::core::interface::Now;
 use crate::relay::core::order::Delivery;
 use crate::relay::core::queues::{Tried, is_unavailability};
+use crate::relay::core::recorder::{Recorder, dropped_by};
 use crate::relay::core::unsettled::Unsettled;
-use crate::routing::{Destination, Router, SinkIndex};
-use crate::sink::{DeliveryId, Lane, Outcome, Pace, Report};
+use crate::routing::{Destination, RoutedEvent, Router, SinkIndex};
+use crate::sink::{DeliveryId, Lane, Outcome, Pace, RecordOffset, Report};
 
 /// What the reports of a sink mean for the rest of the relay.
 #[derive(Debug, Default)]
@@ -41,10 +42,11 @@ pub struct Outcomes {
 
 impl Outgoing {
     /// Acts on what the sink has reported, and adds to `outcomes` what is for others to do.
-    pub fn take_reports(
+    pub(in crate::relay::core) fn take_reports(
         &mut self,
         router: &Router,
         outcomes: &mut Outcomes,
+        receipts: &mut Recorder,
         now: Now,
         jitter: &mut SmallRng,
     ) {
@@ -52,7 +54,12 @@ impl Outgoing {
         self.mailbox.take(&mut reports);
         for report in reports.drain(..) {
             match report {
-                Report::Outcome(id, Outcome::Acknowledged) => self.acknowledged(id, outcomes, now),
+                Report::Outcome(id, Outcome::Acknowledged) => {
+                    self.acknowledged(id, None, outcomes, receipts, now);
+                }
+                Report::Outcome(id, Outcome::Appended(record)) => {
+                    self.acknowledged(id, Some(record), outcomes, receipts, now);
+                }
                 Report::Outcome(id, Outcome::Rejected(failure)) => {
                     self.metrics.failed(failure.peer_code().unwrap_or("rejected"));
                     self.refused(id, failure, outcomes, now);
@@ -60,7 +67,13 @@ impl Outgoing {
                 Report::Outcome(id, Outcome::Returned(failure))
                     if returned::is_unroutable(&failure) && self.drops_unroutable(id, router) =>
                 {
-                    outcomes.unroutable += u64::from(self.settle(id, outcomes, now).is_some());
+                    let Some(Unsettled { event, .. }) = self.settle(id, outcomes, now) else {
+                        continue;
+                    };
+                    outcomes.unroutable += 1;
+                    receipts.discarded(&event.event, now, || {
+                        dropped_by(Some(event.route), failure.peer_code())
+                    });
                 }
                 Report::Outcome(id, Outcome::Returned(failure)) => {
                     self.metrics.failed(failure.peer_code().unwrap_or("returned"));
@@ -106,21 +119,32 @@ impl Outgoing {
         Some(settled)
     }
 
-    fn acknowledged(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) {
+    fn acknowledged(
+        &mut self,
+        id: DeliveryId,
+        record: Option<RecordOffset>,
+        outcomes: &mut Outcomes,
+        receipts: &mut Recorder,
+        now: Now,
+    ) {
         let Some(Unsettled { event, again, .. }) = self.settle(id, outcomes, now) else { return };
+        receipts.acknowledged(&event, &self.name, record, now.wall);
+        self.metrics.delivered.inc();
+        // How long it took at first says nothing now.
+        if again.is_none() {
+            self.observe_latency(&event, now);
+        }
+    }
+
+    fn observe_latency(&mut self, event: &RoutedEvent, now: Now) {
         let (acknowledged, metrics) = (now.wall, &self.metrics);
         let since = |micros| acknowledged.seconds_since(Timestamp::from_micros(micros));
         let delay = since(event.transaction.commit_time_micros);
-        metrics.delivered.inc();
-        // How long it took at first says nothing now.
-        if again.is_some() {
-            return;
-        }
         metrics.delivery_seconds.observe(delay);
         if let Some(created) = event.event.created_at_micros() {
             metrics.created_delivery_seconds.observe(since(created));
         }
-        self.board.acknowledged(&event, delay);
+        self.board.acknowledged(event, delay);
         if enabled!(Level::TRACE) {
             let (id, destination) = (String::from_utf8_lossy(&event.id), event.destination.name());
             let event_type = String::from_utf8_lossy(event.event_type().unwrap_or_default());
@@ -188,7 +212,7 @@ impl Outgoing {
             _ => Fault::IgnoreReturn,
         };
         if sabotage::active(ignored) {
-            self.acknowledged(id, outcomes, now);
+            self.settle(id, outcomes, now);
             return true;
         }
         if sabotage::active(Fault::ResendLate)
@@ -202,7 +226,7 @@ impl Outgoing {
 
     fn reset(&mut self, pace: Pace, outcomes: &mut Outcomes, now: Now) {
         if sabotage::active(Fault::SkipResend) {
-            self.order.out().into_iter().for_each(|id| self.acknowledged(id, outcomes, now));
+            self.order.out().into_iter().for_each(|id| drop(self.settle(id, outcomes, now)));
         }
         outcomes.has_returns = true;
         self.doubt_in_flight();

@@ -1,0 +1,57 @@
+//! `pgoutbox wait`: compares each shard's stored cursors with the time of the call.
+
+use super::ParkedEvents;
+use crate::admin::wait::{DeliveryTarget, undeliverable};
+use crate::cassandra::offset::Cursor;
+use crate::cassandra::preflight::Connected;
+use crate::config::{CassandraConfig, Config};
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::show_duration;
+use crate::relay::parked::{Fate, ParkedFilter};
+
+/// The rows whose offsets precede a moment.
+pub(in crate::admin) struct WrittenRows {
+    time: Timestamp,
+    shards: Vec<(Config, Connected)>,
+    cassandra: CassandraConfig,
+}
+
+impl WrittenRows {
+    pub(in crate::admin) async fn until_now(
+        config: &Config,
+        cassandra: &CassandraConfig,
+    ) -> Result<Self, Failure> {
+        let (time, mut shards) = (Timestamp::now(), Vec::new());
+        for shard in config.selected_shards() {
+            let connected =
+                Connected::open(&shard, shard.source.cassandra.as_ref().unwrap_or(cassandra))
+                    .await?;
+            shards.push((shard, connected));
+        }
+        Ok(Self { time, shards, cassandra: cassandra.clone() })
+    }
+}
+
+impl DeliveryTarget for WrittenRows {
+    async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
+        let (end, mut obstacle) = (Cursor::at(self.time), None);
+        for (config, connected) in &self.shards {
+            let topics = connected.lease(&connected.relay()).await?.progress.topics;
+            let is_behind = |name: &&String| topics.get(*name).is_none_or(|it| it.cursor < end);
+            let delay = show_duration(self.cassandra.delay);
+            let behind = self.cassandra.topics.iter().find(is_behind);
+            obstacle = obstacle.or(behind.map(|name| format!("topic `{name}` is not delivered up to {}; the relay reads it with a delay of {delay}", self.time)));
+            // After the cursors, which pass an event only once it is delivered or stored.
+            let all = ParkedFilter { all: true, ..ParkedFilter::default() };
+            let stored = ParkedEvents::of(connected, config).await?;
+            let mut parked =
+                stored.find(&all, &[Fate::Parked, Fate::Halted, Fate::Dead], None, usize::MAX);
+            parked.retain(|it| it.committed_at <= self.time);
+            if let Some(first) = parked.first() {
+                return Err(undeliverable(parked.len() as u64, &first.id, first.reason.as_deref()));
+            }
+        }
+        Ok(obstacle)
+    }
+}

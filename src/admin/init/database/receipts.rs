@@ -1,0 +1,65 @@
+//! Creates the receipt tables where that is safe, and sets the horizons of new relays and tables.
+
+use super::Init;
+use super::state::is_denied;
+use crate::config::Origin;
+use crate::postgres::setup::live;
+use crate::postgres::store::receipts::current_horizon;
+use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
+use crate::postgres::store::state::State;
+use crate::postgres::table::Catalog;
+use crate::primitives::failure::Failure;
+
+impl Init<'_> {
+    /// A deployment that runs `init` as the relay's role continues without receipts.
+    pub(super) async fn receipt_tables(&mut self) -> Result<(), Failure> {
+        match self.enable_receipts().await {
+            Err(failure) if is_denied(&failure) => self
+                .say("deferred", "receipts: an administrator must run `pgoutbox init --url ADMIN`"),
+            result => result,
+        }
+    }
+
+    async fn enable_receipts(&mut self) -> Result<(), Failure> {
+        let (source, session, role) =
+            (&self.context.config.source, self.context.session, &self.context.settings.user);
+        if !schema::is_wanted(source) {
+            return Ok(());
+        }
+        let access = ReceiptAccess::read(session, Some(role)).await?;
+        if access == ReceiptAccess::Ready {
+            return self.say("exists", "table pgoutbox.receipts");
+        }
+        if access == ReceiptAccess::Missing {
+            if let Some(publication) = schema::obstructing_publication(session, source).await? {
+                let why = format!(
+                    "receipts: a subscriber of publication {publication} would stop at the new tables; `receipts: on` creates them anyway"
+                );
+                return self.say("deferred", &why);
+            }
+            live::migrate(session, &schema::create_sql()).await?;
+            self.say("created", "table pgoutbox.receipts; a running relay uses it after a reload")?;
+        }
+        if ReceiptAccess::read(session, Some(role)).await? == ReceiptAccess::Denied {
+            session.batch("granting privileges", &schema::grant_sql(role)).await?;
+            self.say("granted", &schema::grant_sql(role))?;
+        }
+        Ok(())
+    }
+
+    /// Expects receipts for the rows committed from now on. The relay's first session withdraws that if it stores none.
+    pub(super) async fn start_receipts(
+        &self,
+        state: &mut State,
+        catalog: &Catalog,
+    ) -> Result<(), Failure> {
+        let (source, session) = (&self.context.config.source, self.context.session);
+        state.expect_no_receipts();
+        if source.origin == Origin::Any
+            && schema::is_enabled(session, source, Some(&self.context.settings.user)).await?
+        {
+            state.expect_receipts(current_horizon(session).await?, None, catalog);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,137 @@
+//! Finds the outbox rows to trace, and what the stored state says about them.
+
+use std::sync::Arc;
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::TraceTarget;
+use crate::config::Config;
+use crate::outbox::time_micros;
+use crate::postgres::client::SqlSession;
+use crate::postgres::resend::{ResendFilter, ResendTable};
+use crate::postgres::store::View;
+use crate::postgres::store::state::State;
+use crate::postgres::table::Table;
+use crate::postgres::table::page::LONG_READ;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::parked::ParkedFilter;
+use crate::relay::receipt::ReceiptKey;
+use crate::routing::Router;
+
+/// The most rows per table.
+const MAX_ROWS: usize = 20;
+
+/// The SQLSTATE class of a text that is no value of the ID's type.
+const INVALID_VALUE: &str = "22";
+
+pub(super) struct OutboxRow {
+    pub(super) table: Arc<Table>,
+    /// That of the shard which the row belongs to.
+    pub(super) state: State,
+    pub(super) id: String,
+    pub(super) created_at: Option<Timestamp>,
+    /// No row filter excludes it.
+    pub(super) is_event: bool,
+    pub(super) is_published: bool,
+    /// It follows the table's horizon.
+    pub(super) needs_receipt: bool,
+}
+
+impl OutboxRow {
+    pub(super) fn key(&self) -> ReceiptKey {
+        ReceiptKey::new(
+            self.id.as_bytes(),
+            self.created_at.filter(|_| self.table.shape.created_at.is_some()),
+        )
+    }
+}
+
+/// `views` belong to `shards`. Each table's rows are in the order of their inserts.
+pub(super) async fn find(
+    session: &SqlSession,
+    shards: &[Config],
+    views: &[View],
+    target: &TraceTarget,
+    selected: &ParkedFilter,
+) -> Result<Vec<OutboxRow>, Failure> {
+    let mut rows = Vec::new();
+    for (config, View { state, catalog, .. }) in shards.iter().zip(views) {
+        let queries: Vec<_> = match target {
+            TraceTarget::Id(id) => {
+                let query = |table: &Arc<Table>| {
+                    (
+                        Arc::clone(table),
+                        format!("WHERE {}", table.has_id_in(std::slice::from_ref(id))),
+                    )
+                };
+                catalog
+                    .tables
+                    .values()
+                    .filter(|it| it.may_select() && it.check_shape().is_ok())
+                    .map(query)
+                    .collect()
+            }
+            TraceTarget::Key(key) => {
+                let filter = ResendFilter { key: Some(key.clone()), ..ResendFilter::default() };
+                let tables =
+                    ResendTable::all(session, config, &mut Router::new(config), &filter, true)
+                        .await?;
+                tables.iter().map(|it| (Arc::clone(&it.table), it.rest())).collect()
+            }
+        };
+        for (table, condition) in queries {
+            if selected.includes_table(&table.name.schema, &table.name.table) {
+                rows.extend(read(session, &table, state, &condition).await?);
+            }
+        }
+    }
+    // The other shards exclude the row.
+    rows.retain(|row| row.is_event || shards.len() == 1);
+    Ok(rows)
+}
+
+async fn read(
+    session: &SqlSession,
+    table: &Arc<Table>,
+    state: &State,
+    condition: &str,
+) -> Result<Vec<OutboxRow>, Failure> {
+    let created = table.creation_time().map(|it| it.sql);
+    let sql = format!(
+        "{LONG_READ}SET LOCAL lock_timeout = '5s';
+         SELECT concat({}), {}, {} IS TRUE, {}, {} FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
+         ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS}",
+        escape_identifier(&table.id),
+        created.as_deref().unwrap_or("NULL"),
+        state.events(table),
+        state.published(table),
+        state.horizon(table.oid, table).map_or("false".to_owned(), |it| it.later_rows(table)),
+        table.name.sql(),
+        table.order_sql().or(created.clone()).unwrap_or("1".to_owned())
+    );
+    let found = match session.texts(&format!("looking for events in `{}`", table.name), &sql).await
+    {
+        Err(failure) if failure.peer_code().is_some_and(|code| code.starts_with(INVALID_VALUE)) => {
+            Vec::new()
+        }
+        found => found?,
+    };
+    let row = |row: &tokio_postgres::SimpleQueryRow| {
+        let [is_event, is_published, needs_receipt] =
+            [2, 3, 4].map(|column| row.get(column) == Some("t"));
+        OutboxRow {
+            table: Arc::clone(table),
+            state: state.clone(),
+            id: row.get(0).unwrap_or_default().to_owned(),
+            created_at: row
+                .get(1)
+                .and_then(|it| time_micros(it.as_bytes()))
+                .map(Timestamp::from_micros),
+            is_event,
+            is_published,
+            needs_receipt,
+        }
+    };
+    Ok(found.iter().rev().map(row).collect())
+}

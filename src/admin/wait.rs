@@ -1,0 +1,179 @@
+//! `pgoutbox wait`: tells from the stored state whether everything committed before a moment is delivered.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::connection;
+use crate::config::{Config, SourceConfig, SourceMode};
+use crate::postgres::client::{Settings, SqlSession, functions, renew_after};
+use crate::postgres::replication::slot;
+use crate::postgres::resend::has_pending_rows;
+use crate::postgres::store::receipts::schema::ReceiptAccess;
+use crate::postgres::store::receipts::{Findings, current_horizon};
+use crate::postgres::store::state::Source;
+use crate::postgres::store::{RenewedSession, View, parked};
+use crate::postgres::table::Progress;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::{counted, show_bytes, show_duration};
+
+const APPLICATION_NAME: &str = "pgoutbox wait";
+/// Between two checks, plus the time that the last one took.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The events to wait for.
+pub(super) trait DeliveryTarget {
+    /// Why some are not delivered yet. Fails if waiting would not help.
+    async fn obstacle(&mut self) -> Result<Option<String>, Failure>;
+}
+
+/// Everything that PostgreSQL had committed at one moment.
+struct Committed {
+    session: RenewedSession,
+    shards: Vec<SourceConfig>,
+    progress: Progress,
+    time: Timestamp,
+    /// `None` until a shard needs it: polling calls no WAL function.
+    wal_end: Option<Lsn>,
+}
+
+pub async fn wait(config: &Config, limit: Duration) -> Result<(), Failure> {
+    #[cfg(feature = "cassandra")]
+    if let Some(cassandra) = &config.source.cassandra {
+        let target = super::cassandra::WrittenRows::until_now(config, cassandra).await?;
+        return until_delivered(target, limit).await;
+    }
+    until_delivered(Committed::until_now(config).await?, limit).await
+}
+
+/// The failure for `count` undeliverable events, of which `first` is the oldest.
+pub(super) fn undeliverable(count: u64, first: &str, reason: Option<&str>) -> Failure {
+    let reason = reason.map(|it| format!(": {it}")).unwrap_or_default();
+    let events = counted(count, "parked or dead-lettered event");
+    Failure::fixable(format!("{events} cannot be delivered, starting with `{first}`{reason}"))
+        .fix("`pgoutbox parked list`")
+}
+
+async fn until_delivered(mut target: impl DeliveryTarget, limit: Duration) -> Result<(), Failure> {
+    // Even a limit of zero gets one answer.
+    let (deadline, mut latest) = (Instant::now() + limit, None);
+    while let began = Instant::now()
+        && (began < deadline || latest.is_none())
+    {
+        let patience =
+            if latest.is_some() { deadline } else { deadline.max(began + Duration::from_secs(10)) };
+        latest = Some(match timeout_at(patience, target.obstacle()).await {
+            Ok(Ok(None)) => return Ok(()),
+            Ok(Ok(Some(obstacle))) => obstacle,
+            Ok(Err(failure)) if failure.class() == Class::Transient => failure.to_string(),
+            Ok(Err(failure)) => return Err(failure),
+            Err(_) => latest.unwrap_or_else(|| "the database does not respond".to_owned()),
+        });
+        sleep((PAUSE + began.elapsed()).min(deadline.saturating_duration_since(Instant::now())))
+            .await;
+    }
+    let message =
+        format!("timed out after {}: {}", show_duration(limit), latest.unwrap_or_default());
+    Err(Failure::transient(message).fix("`pgoutbox status` shows the cause"))
+}
+
+impl Committed {
+    async fn until_now(config: &Config) -> Result<Self, Failure> {
+        if config.source.slot.is_none() {
+            return Err(Failure::configuration("`wait` requires `source.postgres.slot`"));
+        }
+        let settings = Settings::of(config)?;
+        let session = connection::to_state(config, &settings, APPLICATION_NAME).await?;
+        Ok(Self {
+            progress: Progress::now(&session).await?,
+            time: current_horizon(&session).await?.time,
+            wal_end: match config.source.mode {
+                SourceMode::Wal => Some(flushed_wal_end(&session).await?),
+                SourceMode::Table => None,
+            },
+            shards: config.selected_shards().into_iter().map(|it| it.source).collect(),
+            session: RenewedSession::new(settings, APPLICATION_NAME.to_owned(), renew_after(None)),
+        })
+    }
+
+    async fn check(&mut self) -> Result<Option<String>, Failure> {
+        let (session, mut obstacle) = (self.session.get().await?, None);
+        for source in &self.shards {
+            let view = View::require(session, source).await?;
+            if view.state.checkpoint.source == Source::Slot && self.wal_end.is_none() {
+                self.wal_end = Some(flushed_wal_end(session).await?);
+            }
+            obstacle = obstacle.or(unsettled(session, &view, &self.progress, self.wal_end).await?);
+            // After the progress, which covers an event only once it is delivered or stored.
+            let (slot, xmax) = (&view.stored.row.slot, self.progress.snapshot.xmax);
+            if let Some((count, first, reason)) =
+                parked::undelivered_before(session, slot, self.time, xmax).await?
+            {
+                return Err(undeliverable(count, &first, reason.as_deref()));
+            }
+            if obstacle.is_none()
+                && ReceiptAccess::read(session, None).await? == ReceiptAccess::Ready
+            {
+                let status =
+                    Findings { session, relay: view.stored.set() }.status(&view.state).await?;
+                status
+                    .problem()
+                    .map_or(Ok(()), |(problem, fix)| Err(Failure::fixable(problem).fix(fix)))?;
+            }
+        }
+        Ok(obstacle)
+    }
+}
+
+impl DeliveryTarget for Committed {
+    async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
+        self.check().await.inspect_err(|_| self.session.close())
+    }
+}
+
+/// Why one relay has not settled everything that was committed by `then`.
+async fn unsettled(
+    session: &SqlSession,
+    view: &View,
+    then: &Progress,
+    wal_end: Option<Lsn>,
+) -> Result<Option<String>, Failure> {
+    let View { stored, state, catalog, slot: found } = view;
+    let (name, streams) = (&stored.row.slot, state.checkpoint.source == Source::Slot);
+    if !stored.is_trusted || streams && !view.has_usable_slot() {
+        let message = format!(
+            "relay `{name}` has lost its slot, or its state comes from a copy of the database"
+        );
+        return Err(Failure::fixable(message).fix("`pgoutbox recover`"));
+    }
+    // Only the slot has logical messages and deleted rows.
+    if let Some((found, end)) = found.as_ref().zip(wal_end).filter(|_| streams) {
+        let behind = end.bytes_since(slot::untagged(found.confirmed_flush_lsn.unwrap_or_default()));
+        if behind > 0 {
+            let reader = if found.holder.is_some() { "" } else { ", and no relay is reading it" };
+            return Ok(Some(format!(
+                "slot `{name}` has not confirmed the last {} of WAL{reader}",
+                show_bytes(behind as f64)
+            )));
+        }
+    }
+    for table in catalog.tables.values().filter(|it| !streams || state.pin_of(it.oid).is_some()) {
+        if has_pending_rows(session, state, table, then).await? {
+            let why =
+                state.pin_of(table.oid).map(|pin| format!(" ({})", pin.reason)).unwrap_or_default();
+            return Ok(Some(format!(
+                "relay `{name}` has not delivered all rows of table `{}`{why}",
+                table.name
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// The slot reaches only flushed WAL. A later commit makes the server flush it.
+async fn flushed_wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
+    let end = functions::wal_end(session).await?;
+    session.batch("flushing the WAL", "SELECT pg_current_xact_id()").await.map(|()| end)
+}

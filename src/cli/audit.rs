@@ -1,0 +1,161 @@
+//! `pgoutbox audit`: finds published rows without a receipt, and resends or accepts them.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use tokio::time::sleep;
+
+use super::parked::user;
+use super::resend::resend_ids;
+use super::screen::{Screen, StatusLine, Tone, note, print_json};
+use super::{ConfigArgs, runtime, unwritable, with_file};
+use crate::admin::audit;
+use crate::config::Config;
+use crate::postgres::audit::Audit;
+use crate::postgres::store::receipts::{MAX_UNACCOUNTED, UnaccountedRow};
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
+
+/// Further rows are listed only as JSON.
+const SHOWN: usize = 100;
+/// How often, and after which pause, the receipts of resent rows are looked for.
+const RECEIPT_CHECKS: (u32, Duration) = (20, Duration::from_millis(250));
+
+const EXAMPLES: &str = "\
+A row that counts as published but has no receipt may never have been sent. Retention keeps it until it is resent or
+accepted. A running relay audits new rows by itself; this command scans every table in full.
+
+Exit codes: 0 if no unaccounted row remains, 1 otherwise.
+
+Examples:
+  pgoutbox audit -c orders.yaml                # list unaccounted rows
+  pgoutbox audit -c orders.yaml --resend       # send the listed rows, and the later events of their keys
+  pgoutbox audit -c orders.yaml --accept --reason 'imported history'";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES, group = ArgGroup::new("action").args(["resend", "accept"]))]
+pub(super) struct AuditArgs {
+    #[command(flatten)]
+    config: ConfigArgs,
+    /// Resend the rows that earlier audits have listed; requires a running relay
+    #[arg(long)]
+    resend: bool,
+    /// With --resend: omit the later events of each key; not allowed for compacted topics
+    #[arg(long, requires = "resend")]
+    only: bool,
+    /// Accept that the rows that earlier audits have listed are not sent, so that retention may delete them
+    #[arg(long, requires = "reason")]
+    accept: bool,
+    /// Why the rows are accepted; stored in their receipts
+    #[arg(long, value_name = "TEXT", requires = "accept")]
+    reason: Option<String>,
+    /// Resend or accept only the row with this ID; can be repeated
+    #[arg(long, value_name = "ID", requires = "action", allow_hyphen_values = true)]
+    id: Vec<String>,
+    /// Print the result as JSON
+    #[arg(long, conflicts_with = "action")]
+    json: bool,
+    /// URL of the relay's HTTP endpoint; repeat it for several shards [default: from `http.listen`]
+    #[arg(long, value_name = "URL", value_delimiter = ',', requires = "resend")]
+    url: Vec<String>,
+}
+
+pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
+    arguments.config.refuse_shard("audit")?;
+    let config = arguments.config.load_postgres("audit")?;
+    let done = runtime()?.block_on(arguments.audit(&config));
+    done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+}
+
+impl AuditArgs {
+    async fn audit(&self, config: &Config) -> Result<(), Failure> {
+        // The printed fix has `WHY` where the reason belongs.
+        if self.reason.as_deref().is_some_and(|it| matches!(it.trim(), "" | "WHY")) {
+            return Err(Failure::configuration("a reason is required to accept rows")
+                .fix("give a reason, such as `--reason 'imported history'`"));
+        }
+        let mut audit = audit::open(config).await?;
+        let remaining = match &self.reason {
+            Some(reason) => self.accept(&mut audit, reason).await?,
+            None if self.resend => self.resend(&mut audit, config).await?,
+            None => self.list(&mut audit).await?,
+        };
+        if remaining == 0 {
+            return Ok(());
+        }
+        let bound = if remaining >= MAX_UNACCOUNTED { "at least " } else { "" };
+        let message = format!(
+            "{bound}{} without a receipt may be undelivered",
+            counted(remaining as u64, "published row")
+        );
+        Err(Failure::fixable(message)
+            .fix("`pgoutbox audit --resend`, or `pgoutbox audit --accept --reason WHY`"))
+    }
+
+    async fn list(&self, audit: &mut Audit) -> Result<usize, Failure> {
+        let (compared, omitted) = audit.run().await?;
+        let rows = audit.findings().await?.list().await?;
+        if self.json {
+            print_json(
+                &serde_json::json!({"compared": compared, "omitted": omitted, "unaccounted": rows}),
+            )?;
+            return Ok(rows.len());
+        }
+        omitted.iter().for_each(|text| note(text));
+        let line = |UnaccountedRow { table, id, created_at, .. }: &UnaccountedRow| {
+            let created = created_at.map(|at| format!(", created at {at}")).unwrap_or_default();
+            StatusLine::new("unaccounted", format!("{id} in {table}{created}")).tone(Tone::Bad)
+        };
+        let mut lines = vec![StatusLine::new("compared", counted(compared, "published row"))];
+        lines.extend(rows.iter().take(SHOWN).map(line));
+        lines.extend((rows.len() > SHOWN).then(|| {
+            StatusLine::new("", format!("and {} more; --json lists all", rows.len() - SHOWN))
+        }));
+        Screen::new(false).show(&lines).map_err(unwritable)?;
+        Ok(rows.len())
+    }
+
+    async fn accept(&self, audit: &mut Audit, reason: &str) -> Result<usize, Failure> {
+        let (selected, others) = self.select(audit).await?;
+        audit::accept(audit, &selected, user(), reason.to_owned()).await?;
+        let line = StatusLine::new("accepted", counted(selected.len() as u64, "row"));
+        Screen::new(false).show(&[line]).map_err(unwritable)?;
+        Ok(others)
+    }
+
+    async fn resend(&self, audit: &mut Audit, config: &Config) -> Result<usize, Failure> {
+        let (selected, others) = self.select(audit).await?;
+        if selected.is_empty() {
+            note("no unaccounted rows are listed");
+            return Ok(others);
+        }
+        // `resend` knows a `char(n)` ID without its padding.
+        let ids = selected.iter().flat_map(|row| [&*row.id, row.id.trim_end_matches(' ')]);
+        let mut ids: Vec<_> = ids.map(str::to_owned).collect();
+        ids.dedup();
+        resend_ids(self.config.clone(), config, ids, self.only, self.url.clone()).await?;
+        for _ in 0..RECEIPT_CHECKS.0 {
+            if audit.resolve().await?.len() <= others {
+                break;
+            }
+            sleep(RECEIPT_CHECKS.1).await;
+        }
+        Ok(audit.findings().await?.list().await?.len())
+    }
+
+    /// The listed rows that `--id` selects, and the number of the others.
+    async fn select(&self, audit: &mut Audit) -> Result<(Vec<UnaccountedRow>, usize), Failure> {
+        let listed = audit.resolve().await?;
+        if listed.len() >= MAX_UNACCOUNTED {
+            note("the list is full; run `pgoutbox audit` afterwards to find the remaining rows");
+        }
+        if let Some(id) = self.id.iter().find(|id| listed.iter().all(|row| row.id != **id)) {
+            return Err(Failure::definite(format!("no unaccounted row has the ID `{id}`"))
+                .fix("`pgoutbox audit`"));
+        }
+        let (selected, others): (Vec<_>, Vec<_>) =
+            listed.into_iter().partition(|row| self.id.is_empty() || self.id.contains(&row.id));
+        Ok((selected, others.len()))
+    }
+}

@@ -1,0 +1,101 @@
+//! The task in which a relay audits its tables and expires its receipts.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+
+use super::Audit;
+use crate::config::{Config, SourceConfig};
+use crate::postgres::client::{Settings, SqlSession, renew_after};
+use crate::postgres::store::receipts::current_horizon;
+use crate::postgres::store::receipts::schema::ReceiptAccess;
+use crate::postgres::store::{RenewedSession, Stored, amend};
+use crate::postgres::table::Catalog;
+use crate::primitives::failure::Failure;
+use crate::primitives::sabotage;
+
+/// Before the first audit, and after a failed one.
+const FIRST_PAUSE: Duration = Duration::from_secs(60);
+/// The least and the most time between two audits. Within these, audits take at most a tenth of the time.
+const PAUSES: (Duration, Duration) = (Duration::from_secs(300), Duration::from_secs(1800));
+const DUTY: u32 = 10;
+
+/// Ends the task when it is dropped.
+#[derive(Debug)]
+pub struct Auditor {
+    _task: JoinSet<()>,
+}
+
+impl Auditor {
+    pub fn start(
+        config: &Config,
+        settings: &Settings,
+        stands_by: impl Fn() -> bool + Send + 'static,
+    ) -> Self {
+        let (source, mut task) = (config.source.clone(), JoinSet::new());
+        let (name, max_age) =
+            (format!("pgoutbox:{} audit", config.name), renew_after(source.wal_sender_timeout));
+        let mut audit =
+            Audit::new(RenewedSession::new(settings.clone(), name, max_age), &source, true);
+        task.spawn(async move {
+            let Some(slot) = &source.slot else { return };
+            let mut pause = FIRST_PAUSE;
+            loop {
+                sleep(pause.min(sabotage::max_wait())).await;
+                if stands_by() {
+                    continue;
+                }
+                let began = Instant::now();
+                pause = match round(&mut audit, &source, slot).await {
+                    Ok(()) => (began.elapsed() * DUTY).clamp(PAUSES.0, PAUSES.1),
+                    Err(failure) => {
+                        debug!(%failure, "audit postponed");
+                        FIRST_PAUSE
+                    }
+                };
+                audit.session().close();
+            }
+        });
+        Self { _task: task }
+    }
+}
+
+/// Receipts also expire after they were turned off.
+async fn round(audit: &mut Audit, source: &SourceConfig, slot: &str) -> Result<(), Failure> {
+    let session = audit.session().get().await?;
+    if ReceiptAccess::read(session, None).await? != ReceiptAccess::Ready {
+        return Ok(());
+    }
+    set_missing_horizons(session, source, slot).await?;
+    if source.sharding.own.index != 0 {
+        return Ok(());
+    }
+    audit.run().await?;
+    audit.expire().await
+}
+
+/// A table loses its horizon when its row filter or its columns change.
+async fn set_missing_horizons(
+    session: &SqlSession,
+    source: &SourceConfig,
+    slot: &str,
+) -> Result<(), Failure> {
+    let Some(stored) = Stored::read(session, slot).await? else { return Ok(()) };
+    let Some(known) = stored.current().filter(|it| it.registry.receipts.is_some()) else {
+        return Ok(());
+    };
+    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    if !catalog.tables.values().any(|table| known.lacks_horizon(table)) {
+        return Ok(());
+    }
+    let now = current_horizon(session).await?;
+    amend(session, slot, stored.row.epoch, |state| {
+        // A later change may concern rows from after `now`.
+        if state.registry == known.registry {
+            state.set_missing_horizons(now, &catalog);
+        }
+    })
+    .await
+}

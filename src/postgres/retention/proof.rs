@@ -1,0 +1,143 @@
+//! Compares a table's expired rows with the receipts before any of them is deleted.
+
+use std::collections::VecDeque;
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::readers::TableReader;
+use super::table::CleanedTable;
+use crate::postgres::audit::{Comparison, Expectation, TableSize};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::{literal, text_array};
+use crate::postgres::store::receipts::schema::ReceiptAccess;
+use crate::postgres::store::receipts::{self, Findings, MAX_UNACCOUNTED};
+use crate::postgres::table::Progress;
+use crate::postgres::table::page::LONG_READ;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+
+#[derive(Debug, Default)]
+pub(super) struct ReceiptProof {
+    comparisons: VecDeque<Comparison>,
+    /// The IDs of the rows without a receipt.
+    unaccounted: Vec<String>,
+    /// More rows may lack one.
+    is_incomplete: bool,
+    /// SQL conditions for rows that need a receipt, but that the comparisons do not cover.
+    uncompared: Vec<String>,
+}
+
+/// SQL conditions for the rows that must stay. Never NULL.
+#[derive(Clone, Debug)]
+pub(super) struct KeptRows {
+    pub(super) unaccounted: String,
+    /// The next pass compares them.
+    pub(super) uncompared: String,
+}
+
+impl ReceiptProof {
+    /// `parts` is an SQL condition for the rows that this pass may delete.
+    pub(super) async fn begin(
+        session: &SqlSession,
+        table: &CleanedTable,
+        readers: &[TableReader],
+        parts: &str,
+    ) -> Result<Self, Failure> {
+        let mut proof = Self::default();
+        if ReceiptAccess::read(session, None).await? != ReceiptAccess::Ready {
+            return Ok(proof);
+        }
+        let keep = i64::try_from(table.keep.as_micros()).unwrap_or(i64::MAX);
+        let now = receipts::current_horizon(session).await?.time;
+        let expired_at = Timestamp::from_micros(now.as_micros().saturating_sub(keep).max(0));
+        let is_expired =
+            format!("{} < {}::timestamptz", table.time, literal(&expired_at.to_string()));
+        // The rows that every later query sees, as they are now.
+        let is_settled = format!("NOT {}", Progress::now(session).await?.is_recent());
+        let is_member = format!("tableoid = ANY (ARRAY{:?}::oid[])", table.table.members);
+        for mut expected in TableReader::expectations(readers) {
+            let findings = Findings { session, relay: &expected.relay.clone() };
+            let listed = findings.list().await?;
+            proof.is_incomplete |= listed.len() >= MAX_UNACCOUNTED;
+            let own = listed.iter().filter(|row| row.may_be_in(&table.table, &expected.state));
+            proof.unaccounted.extend(own.map(|row| row.id.clone()));
+            if expected.since.is_none() {
+                continue;
+            }
+            expected.exempt_before(findings.progress().await?.expired_before);
+            proof.uncompared.push(format!(
+                "NOT {is_member} OR {} AND ({is_expired} AND {is_settled}) IS NOT TRUE",
+                expected.rows()
+            ));
+            if may_have_expired_rows(table, &expected, expired_at) {
+                let size = TableSize::read(session, &table.table).await?;
+                let rows = format!("({parts}) AND {is_expired}");
+                proof.comparisons.push_back(Comparison::new(expected, &rows, size, &listed));
+            }
+        }
+        Ok(proof)
+    }
+
+    /// Returns false if there was nothing left to compare.
+    pub(super) async fn step(
+        &mut self,
+        session: &SqlSession,
+        is_dry: bool,
+    ) -> Result<bool, Failure> {
+        let Some(comparison) = self.comparisons.front_mut() else { return Ok(false) };
+        if comparison.step(session).await? {
+            return Ok(true);
+        }
+        if !is_dry {
+            Findings { session, relay: comparison.relay() }.add(&comparison.found).await?;
+        }
+        self.is_incomplete |= comparison.found.len() >= MAX_UNACCOUNTED;
+        self.unaccounted.extend(comparison.found.drain(..).map(|row| row.id));
+        self.comparisons.pop_front();
+        Ok(true)
+    }
+
+    /// Whether a row has arrived among `rows` since the comparisons. `pgoutbox.drop_partition` would miss one that has
+    /// an old `xid`.
+    pub(super) async fn has_uncompared(
+        &self,
+        session: &SqlSession,
+        table: &CleanedTable,
+        rows: &str,
+    ) -> Result<bool, Failure> {
+        if self.uncompared.is_empty() {
+            return Ok(false);
+        }
+        let (name, uncompared) = (table.table.name.sql(), self.kept_rows(table).uncompared);
+        let sql = format!("{LONG_READ}SELECT FROM {name} WHERE {rows} AND {uncompared} LIMIT 1");
+        Ok(!session.texts("checking a partition for new rows", &sql).await?.is_empty())
+    }
+
+    /// Valid once [`ReceiptProof::step`] has returned false.
+    pub(super) fn kept_rows(&self, table: &CleanedTable) -> KeptRows {
+        let unaccounted = match (self.is_incomplete, &*self.unaccounted) {
+            (true, _) => "true".to_owned(),
+            (false, []) => "false".to_owned(),
+            (false, ids) => format!(
+                "(concat({}) = ANY ({}))",
+                escape_identifier(&table.table.id),
+                text_array(ids)
+            ),
+        };
+        let uncompared = self.uncompared.iter().map(String::as_str).chain(["false"]);
+        KeptRows {
+            unaccounted,
+            uncompared: format!("({})", uncompared.collect::<Vec<_>>().join(" OR ")),
+        }
+    }
+}
+
+/// Spares a scan while the horizon is younger than the retention period.
+fn may_have_expired_rows(
+    table: &CleanedTable,
+    expected: &Expectation,
+    expired_at: Timestamp,
+) -> bool {
+    let has_one_time = table.table.creation_time().is_some_and(|it| it.sql == table.time);
+    !has_one_time || expected.since < Some(expired_at)
+}

@@ -1,0 +1,118 @@
+//! Creates the receipt tables, and tests whether a role can use them.
+
+use postgres_protocol::escape::escape_identifier;
+
+use crate::config::{ReceiptMode, SourceConfig};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::{dollar_quote, literal, text_array};
+use crate::primitives::failure::Failure;
+
+pub const TABLES: [&str; 3] = ["receipts", "unaccounted", "audit"];
+
+const CREATE: &str = include_str!("../../../../migrations/0011_receipts.sql");
+
+// Digests do not compress.
+const STORAGE: &str = "ALTER TABLE pgoutbox.receipts ALTER keys SET STORAGE EXTERNAL, ALTER details SET STORAGE EXTERNAL;\n";
+
+const ACCESS: &str = "\
+SELECT count(DISTINCT class.oid), coalesce(bool_and(has_table_privilege(coalesce($1::text::name, current_user), class.oid, privilege)), false)
+FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = relnamespace, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege
+WHERE nspname = 'pgoutbox' AND relname = ANY ($2::text[]::name[])";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReceiptAccess {
+    Missing,
+    Denied,
+    Ready,
+}
+
+impl ReceiptAccess {
+    /// That of `role`, or else of the session's role.
+    pub async fn read(session: &SqlSession, role: Option<&str>) -> Result<Self, Failure> {
+        let row = session
+            .query_one("checking for `pgoutbox.receipts`", ACCESS, &[&role, &&TABLES[..]])
+            .await?;
+        Ok(match (row.get::<_, i64>(0).unsigned_abs() == TABLES.len() as u64, row.get(1)) {
+            (false, _) => Self::Missing,
+            (true, false) => Self::Denied,
+            (true, true) => Self::Ready,
+        })
+    }
+}
+
+/// Whether a relay with this configuration stores receipts when it connects as `role`.
+pub async fn is_enabled(
+    session: &SqlSession,
+    source: &SourceConfig,
+    role: Option<&str>,
+) -> Result<bool, Failure> {
+    Ok(is_wanted(source) && ReceiptAccess::read(session, role).await? == ReceiptAccess::Ready)
+}
+
+pub fn is_wanted(source: &SourceConfig) -> bool {
+    source.receipts != ReceiptMode::Off && source.slot.is_some()
+}
+
+/// A publication that would include the new tables and may have a subscriber, which stops at a table that it lacks.
+pub async fn obstructing_publication(
+    session: &SqlSession,
+    source: &SourceConfig,
+) -> Result<Option<String>, Failure> {
+    let row = session.query_opt("listing publications", &obstruction_sql(source), &[]).await?;
+    Ok(row.map(|row| row.get(0)))
+}
+
+/// Creates the tables unless they exist.
+pub fn create_sql() -> String {
+    format!("{CREATE}{STORAGE}")
+}
+
+pub fn grant_sql(role: &str) -> String {
+    let tables = TABLES.map(|table| format!("pgoutbox.{table}")).join(", ");
+    format!("GRANT SELECT, INSERT, UPDATE, DELETE ON TABLE {tables} TO {}", escape_identifier(role))
+}
+
+/// The part of `init --print` that enables receipts.
+pub fn script(source: &SourceConfig, role: &str) -> String {
+    if !is_wanted(source) {
+        return String::new();
+    }
+    let body = format!(
+        "BEGIN\nIF to_regclass('pgoutbox.receipts') IS NULL THEN\n\
+         -- A subscriber of a publication that includes these tables would stop. `receipts: on` omits this test.\n\
+         IF EXISTS ({}) THEN RETURN; END IF;\n{CREATE}{STORAGE}END IF;\n{};\nEND",
+        obstruction_sql(source),
+        grant_sql(role)
+    );
+    let quote = dollar_quote(&body);
+    format!("\nDO {quote}\n{body}\n{quote};\n")
+}
+
+pub async fn has_rows(session: &SqlSession, relay: &str) -> Result<bool, Failure> {
+    let each =
+        TABLES.map(|table| format!("EXISTS (SELECT FROM pgoutbox.{table} WHERE relay = $1)"));
+    let sql = format!("SELECT {}", each.join(" OR "));
+    Ok(session.query_one("reading `pgoutbox.receipts`", &sql, &[&relay]).await?.get(0))
+}
+
+/// Deletes the rows of one relay.
+pub fn removal_sql(relay: &str) -> String {
+    let each = TABLES
+        .map(|table| format!("DELETE FROM pgoutbox.{table} WHERE relay = {}", literal(relay)));
+    format!("SET LOCAL statement_timeout = '1h'; {}", each.join("; "))
+}
+
+/// The relay's own publication counts only if the database has another logical slot.
+fn obstruction_sql(source: &SourceConfig) -> String {
+    if source.receipts == ReceiptMode::On {
+        return "SELECT '' WHERE false".to_owned();
+    }
+    format!(
+        "SELECT pubname::text FROM pg_publication
+    WHERE (puballtables OR oid IN (SELECT pnpubid FROM pg_publication_namespace WHERE pnnspid = to_regnamespace('pgoutbox')))
+      AND (pubname::text <> {} OR EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database() AND slot_name::text <> ALL ({})))
+    ORDER BY 1 LIMIT 1",
+        literal(&source.publication),
+        text_array(&source.slot)
+    )
+}

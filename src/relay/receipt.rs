@@ -1,0 +1,273 @@
+//! Receipts: the final outcome of each event, in the packed form in which they are stored (docs/receipts.md).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
+
+use crate::outbox::{OutboxEvent, Role, Shape};
+use crate::primitives::timestamp::Timestamp;
+use crate::sink::RecordOffset;
+
+/// The most events in one batch, which bounds the size of a stored row.
+const BATCH_EVENTS: usize = 4096;
+
+/// Identifies an event within its table. The digests are stored, so their computation must never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ReceiptKey {
+    pub id: u64,
+    /// A digest of the creation time, which tells reused IDs apart. 0 if the time is unknown.
+    version: u16,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FinalOutcome {
+    Delivered,
+    DeadLettered,
+    Dropped,
+    Skipped,
+    /// An operator has accepted that an unaccounted row is not sent.
+    Accepted,
+}
+
+/// An outcome with the details that many events share.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
+pub struct Disposition {
+    pub outcome: FinalOutcome,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sink: Option<String>,
+    /// A topic or an exchange.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub destination: Option<String>,
+    /// The route, setting or operator that decided.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    pub key: ReceiptKey,
+    pub disposition: Disposition,
+    /// Accurate to 1 ms.
+    pub at: Timestamp,
+    pub record: Option<RecordOffset>,
+}
+
+/// Receipts of one table.
+#[derive(Clone, Debug, Default)]
+pub struct ReceiptBatch {
+    /// Empty for logical messages, whose `table` is their prefix.
+    pub schema: String,
+    pub table: String,
+    /// The oldest and the newest creation time; `None` unless every event has one.
+    pub created: Option<(Timestamp, Timestamp)>,
+    pub settled_from: Timestamp,
+    pub dispositions: Vec<Disposition>,
+    /// [`ReceiptKey::to_bytes`] of each event.
+    pub keys: Vec<u8>,
+    /// Unsigned LEB128 numbers for each event: the index of its disposition, the milliseconds since `settled_from`, and
+    /// either 0 or its partition plus 1 and its offset.
+    pub details: Vec<u8>,
+}
+
+/// Collects receipts into batches.
+#[derive(Debug, Default)]
+pub struct Receipts {
+    batches: Vec<ReceiptBatch>,
+    /// The batch that takes each table's next receipt.
+    open: HashMap<(String, String), usize>,
+    /// The same for the latest event, which usually shares its shape with the next one.
+    latest: Option<(Arc<Shape>, usize)>,
+    /// For each batch, the indexes of its dispositions.
+    indexes: Vec<foldhash::HashMap<Disposition, usize>>,
+    count: usize,
+}
+
+impl ReceiptKey {
+    pub const BYTES: usize = 10;
+
+    /// `id` is the column's text. Trailing spaces do not count, because `char(n)` adds them.
+    pub fn new(id: &[u8], created: Option<Timestamp>) -> Self {
+        let length = id.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1);
+        let version = |created: Timestamp| {
+            let mixed = created.as_micros().cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15);
+            u16::try_from(mixed >> 48).unwrap_or_default().max(1)
+        };
+        Self {
+            id: SipHasher13::new().hash(id.get(..length).unwrap_or(id)),
+            version: created.map_or(0, version),
+        }
+    }
+
+    /// Whether both can be the same event. A stream or a table may lack the creation time.
+    pub fn matches(self, other: Self) -> bool {
+        self.id == other.id
+            && (self.version == other.version || self.version.min(other.version) == 0)
+    }
+
+    pub fn to_bytes(self) -> [u8; Self::BYTES] {
+        let ([a, b, c, d, e, f, g, h], [i, j]) =
+            (self.id.to_be_bytes(), self.version.to_be_bytes());
+        [a, b, c, d, e, f, g, h, i, j]
+    }
+
+    /// The keys in a concatenation of [`ReceiptKey::to_bytes`].
+    pub fn unpack(bytes: &[u8]) -> impl Iterator<Item = Self> {
+        bytes.as_chunks().0.iter().map(|&[id @ .., high, low]: &[u8; Self::BYTES]| Self {
+            id: u64::from_be_bytes(id),
+            version: u16::from_be_bytes([high, low]),
+        })
+    }
+}
+
+impl Disposition {
+    pub fn new(outcome: FinalOutcome, by: Option<String>, reason: Option<String>) -> Self {
+        Self { outcome, sink: None, destination: None, by, reason }
+    }
+}
+
+impl ReceiptBatch {
+    /// Ends early if the batch is malformed.
+    pub fn receipts(&self) -> impl Iterator<Item = Receipt> {
+        let mut details = self.details.iter().copied();
+        ReceiptKey::unpack(&self.keys).map_while(move |key| {
+            let index = usize::try_from(read_number(&mut details)?).ok()?;
+            let micros = i64::try_from(read_number(&mut details)?).ok()?.checked_mul(1000)?;
+            let record = match read_number(&mut details)?.checked_sub(1) {
+                None => None,
+                Some(partition) => Some(RecordOffset {
+                    partition: partition.try_into().ok()?,
+                    offset: read_number(&mut details)?,
+                }),
+            };
+            let at = Timestamp::from_micros(self.settled_from.as_micros().checked_add(micros)?);
+            Some(Receipt { key, disposition: self.dispositions.get(index)?.clone(), at, record })
+        })
+    }
+
+    fn is_full(&self) -> bool {
+        self.keys.len() >= BATCH_EVENTS * ReceiptKey::BYTES
+    }
+}
+
+impl Receipts {
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    pub fn add_event(
+        &mut self,
+        event: &OutboxEvent,
+        disposition: &Disposition,
+        at: Timestamp,
+        record: Option<RecordOffset>,
+    ) {
+        let shape = &event.shape;
+        let batch = match &self.latest {
+            Some((latest, batch)) if Arc::ptr_eq(latest, shape) && self.has_room(*batch) => *batch,
+            _ => {
+                let batch = self.open_batch(&shape.schema, &shape.table, at);
+                self.latest.insert((Arc::clone(shape), batch)).1
+            }
+        };
+        let created = event.created_at_micros().map(Timestamp::from_micros);
+        let key = ReceiptKey::new(event.text(Role::Id).unwrap_or_default(), created);
+        self.push(batch, key, created, disposition, at, record);
+    }
+
+    /// Adds a receipt for an event of which only the key is known.
+    pub fn add_key(
+        &mut self,
+        (schema, table): (&str, &str),
+        key: ReceiptKey,
+        disposition: &Disposition,
+        at: Timestamp,
+    ) {
+        let batch = self.open_batch(schema, table, at);
+        self.push(batch, key, None, disposition, at, None);
+    }
+
+    pub fn batches(&self) -> &[ReceiptBatch] {
+        &self.batches
+    }
+
+    pub fn into_batches(self) -> Vec<ReceiptBatch> {
+        self.batches
+    }
+
+    fn has_room(&self, batch: usize) -> bool {
+        self.batches.get(batch).is_some_and(|it| !it.is_full())
+    }
+
+    fn open_batch(&mut self, schema: &str, table: &str, settled_from: Timestamp) -> usize {
+        let name = (schema.to_owned(), table.to_owned());
+        if let Some(batch) = self.open.get(&name).filter(|batch| self.has_room(**batch)) {
+            return *batch;
+        }
+        let ((schema, table), batch) = (name.clone(), self.batches.len());
+        self.batches.push(ReceiptBatch { schema, table, settled_from, ..ReceiptBatch::default() });
+        self.indexes.push(foldhash::HashMap::default());
+        self.open.insert(name, batch);
+        batch
+    }
+
+    fn push(
+        &mut self,
+        batch: usize,
+        key: ReceiptKey,
+        created: Option<Timestamp>,
+        disposition: &Disposition,
+        at: Timestamp,
+        record: Option<RecordOffset>,
+    ) {
+        let Some((batch, indexes)) = self.batches.get_mut(batch).zip(self.indexes.get_mut(batch))
+        else {
+            return;
+        };
+        let index = indexes.get(disposition).copied().unwrap_or_else(|| {
+            indexes.insert(disposition.clone(), batch.dispositions.len());
+            batch.dispositions.push(disposition.clone());
+            batch.dispositions.len() - 1
+        });
+        let range = if batch.keys.is_empty() { created.zip(created) } else { batch.created };
+        batch.created =
+            range.zip(created).map(|((oldest, newest), it)| (oldest.min(it), newest.max(it)));
+        batch.keys.extend_from_slice(&key.to_bytes());
+        let micros = at.as_micros().saturating_sub(batch.settled_from.as_micros());
+        write_number(&mut batch.details, index as u64);
+        write_number(&mut batch.details, u64::try_from(micros / 1000).unwrap_or(0));
+        write_number(&mut batch.details, record.map_or(0, |it| u64::from(it.partition) + 1));
+        record.into_iter().for_each(|it| write_number(&mut batch.details, it.offset));
+        self.count += 1;
+    }
+}
+
+fn write_number(bytes: &mut Vec<u8>, mut number: u64) {
+    loop {
+        let [low, ..] = number.to_le_bytes();
+        number >>= 7;
+        if number == 0 {
+            return bytes.push(low);
+        }
+        bytes.push(low | 0x80);
+    }
+}
+
+fn read_number(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = bytes.next()?;
+        number |= u64::from(byte & 0x7F) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,56 @@
+use proptest::prelude::*;
+
+use super::*;
+
+fn time(micros: i64) -> Timestamp {
+    Timestamp::from_micros(micros)
+}
+
+#[test]
+fn the_stored_digests_never_change() {
+    let key = ReceiptKey::new(b"order-17", Some(time(1_796_029_500_000_250)));
+    insta::assert_snapshot!(format!("{:02x?}", key.to_bytes()), @"[d8, ea, 63, 69, 55, f0, 1e, 5c, c7, 15]");
+}
+
+#[test]
+fn a_reused_id_matches_only_without_a_creation_time() {
+    let [first, second, unknown] =
+        [Some(time(1)), Some(time(2)), None].map(|at| ReceiptKey::new(b"7", at));
+    assert!(!first.matches(second));
+    assert!(first.matches(unknown) && unknown.matches(second));
+    assert!(!unknown.matches(ReceiptKey::new(b"8", None)));
+    assert_eq!(unknown, ReceiptKey::new(b"7  ", None));
+}
+
+#[test]
+fn a_batch_has_one_table_and_a_bounded_size() {
+    let (mut receipts, accepted) =
+        (Receipts::default(), Disposition::new(FinalOutcome::Accepted, None, None));
+    for table in std::iter::repeat_n("a", BATCH_EVENTS).chain(["b", "a"]) {
+        receipts.add_key(("public", table), ReceiptKey::new(b"1", None), &accepted, time(0));
+    }
+    let sizes: Vec<_> =
+        receipts.batches().iter().map(|it| (&*it.table, it.receipts().count())).collect();
+    assert_eq!(sizes, [("a", BATCH_EVENTS), ("b", 1), ("a", 1)]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn receipts_read_back_as_written(entries in prop::collection::vec(any::<(u8, u32, Option<(u32, u64)>)>(), 1..50)) {
+        let mut receipts = Receipts::default();
+        let batch = receipts.open_batch("public", "outbox", time(0));
+        let receipt = |(id, millis, record): (u8, u32, Option<(u32, u64)>)| Receipt {
+            key: ReceiptKey::new(&[id], Some(time(millis.into()))),
+            disposition: Disposition::new(FinalOutcome::Dropped, Some(format!("route {}", id % 3)), None),
+            at: time(i64::from(millis) * 1000),
+            record: record.map(|(partition, offset)| RecordOffset { partition, offset }),
+        };
+        let written: Vec<_> = entries.into_iter().map(receipt).collect();
+        for it in &written {
+            receipts.push(batch, it.key, None, &it.disposition, it.at, it.record);
+        }
+        prop_assert_eq!(receipts.batches()[0].receipts().collect::<Vec<_>>(), written);
+    }
+}

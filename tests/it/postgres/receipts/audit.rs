@@ -1,0 +1,181 @@
+//! Operations that make an unsent row count as published. Retention keeps the row, and the audit names it.
+
+use serde_json::json;
+
+use super::{COLUMNS, Outbox, payloads, row};
+use crate::support::{Relay, Server, skip, wait_until};
+
+quick!(an_attached_partition_is_kept_reported_and_resent);
+on_postgres!(
+    a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted,
+    a_receipt_of_another_tenant_proves_nothing,
+    a_daily_partition_is_dropped_only_with_its_receipts,
+    a_full_list_stops_retention,
+    renames_updates_and_excluded_rows_raise_no_alarm,
+);
+
+async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
+    let outbox = Outbox::create(server, "", "PARTITION BY RANGE (id)").await;
+    outbox.run("CREATE TABLE low PARTITION OF outbox FOR VALUES FROM (0) TO (100)").await;
+    outbox.init().await;
+    let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    outbox
+        .run(&format!(
+            "CREATE TABLE high (LIKE outbox INCLUDING ALL); {}",
+            row("high", 100, "order", "b")
+        ))
+        .await;
+    outbox.run("ALTER TABLE outbox ATTACH PARTITION high FOR VALUES FROM (100) TO (200)").await;
+    outbox.insert(1, "order", "a").await;
+    let alerts =
+        |status: &serde_json::Value| status["alerts"][0]["name"] == "PgoutboxUnaccountedRows";
+    let status = wait_until("the alert", async || relay.status().await.filter(alerts)).await;
+    assert!(
+        status["alerts"][0]["summary"].as_str().unwrap().contains("`100` in `public.outbox`"),
+        "{status}"
+    );
+    assert_eq!(relay.metric("pgoutbox_unaccounted_rows", &[]).await, Some(1.0));
+    outbox.wait_cleaned("100").await;
+    outbox.says("check", 0, &["1 published row without a receipt"]);
+    outbox.says("wait", 1, &["`100` in `public.outbox`", "audit"]);
+    assert_eq!(outbox.state(100), "unaccounted");
+
+    outbox.says("audit --resend", 0, &["1 event"]);
+    assert_eq!(payloads(&relay), ["1", "100"]);
+    outbox.wait_cleaned("").await;
+    relay
+        .wait_status("no unaccounted row", |it| it["monitor"]["receipts"]["unaccounted_rows"] == 0)
+        .await;
+}
+
+async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Server) {
+    let mut outbox = Outbox::create(server, ", PRIMARY KEY (id)", "").await;
+    outbox.set("mode", "table");
+    outbox.init().await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.says("wait", 0, &[]);
+    outbox.run("INSERT INTO outbox (id, aggregate_type, payload, xid) SELECT 2, 'order', '2', xid FROM outbox").await;
+    outbox.wait_cleaned("2").await;
+    outbox.says("clean --keep 1ms", 0, &["without a receipt", "pgoutbox audit"]);
+    outbox.says("audit", 1, &["2 in public.outbox"]);
+    outbox.says("audit --accept --reason WHY", 2, &["a reason is required"]);
+    outbox.says("audit --accept --reason copied --id 3", 1, &["no unaccounted row has the ID `3`"]);
+    outbox.says("audit --accept --reason copied", 0, &["1 row"]);
+    outbox.says("audit", 0, &[]);
+    outbox.wait_cleaned("").await;
+    outbox.says("trace 2", 0, &["accepted as undelivered", "copied"]);
+}
+
+async fn a_receipt_of_another_tenant_proves_nothing(server: Server) {
+    let mut outbox = Outbox::create(server, "", "").await;
+    outbox.run(&format!("CREATE TABLE other (id bigserial, {COLUMNS})")).await;
+    outbox.set("tables", json!(["public.outbox", "public.other"]));
+    outbox.set("mode", "table");
+    outbox.init().await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.run(&row("other", 1, "order", "a")).await;
+    outbox.says("wait", 0, &[]);
+    outbox.run("INSERT INTO outbox SELECT * FROM other").await;
+    let events = &outbox.json("trace 1")["events"];
+    let states: Vec<_> =
+        events.as_array().unwrap().iter().map(|it| json!([it["table"], it["state"]])).collect();
+    assert_eq!(
+        states,
+        [json!(["public.outbox", "unaccounted"]), json!(["public.other", "delivered"])]
+    );
+    assert_eq!(outbox.json("audit")["unaccounted"][0]["table"], "public.outbox");
+}
+
+async fn a_daily_partition_is_dropped_only_with_its_receipts(server: Server) {
+    let mut outbox = Outbox::create(server, "", "").await;
+    outbox.run("DROP TABLE outbox").await;
+    outbox.set("tables", json!([{"table": "public.outbox", "retention": {"keep": "1d"}}]));
+    outbox.says(
+        &format!("init --create-table --partitioned --url {}", outbox.database.admin_url()),
+        0,
+        &[],
+    );
+    // The horizon is moved back, as if the relay had been running for a week.
+    outbox
+        .run(r#"UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint, resend = regexp_replace(resend::text, '"time": "[^"]+"', '"time": "2020-01-01T00:00:00Z"', 'g')::jsonb WHERE slot LIKE '%/state'"#)
+        .await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    let insert = |table: &str, days: u32| {
+        format!(
+            "INSERT INTO {table} (aggregate_type, aggregate_id, event_type, payload, seq, created_at) VALUES ('order', 'a', 'order', '1', {days}, now() - interval '{days} days')"
+        )
+    };
+    let attach = |table: &str, days: u32| {
+        format!(
+            "DO $$ BEGIN EXECUTE format('ALTER TABLE outbox ATTACH PARTITION {table} FOR VALUES FROM (%L) TO (%L)',
+                 now() - interval '{days} days 1 hour', now() - interval '{days} days' + interval '1 hour'); END $$"
+        )
+    };
+    let like = "(LIKE outbox INCLUDING ALL EXCLUDING IDENTITY)";
+    outbox
+        .run(&format!(
+            "CREATE TABLE unread {like}; {}; {}",
+            insert("unread", 5),
+            attach("unread", 5)
+        ))
+        .await;
+    outbox
+        .run(&format!("CREATE TABLE sent {like}; {}; {}", attach("sent", 4), insert("outbox", 4)))
+        .await;
+    wait_until("the delivered partition to be dropped", async || {
+        outbox.says("clean", 0, &[]);
+        (outbox.value("SELECT to_regclass('sent') IS NULL").await == "t").then_some(())
+    })
+    .await;
+    outbox.says("clean", 0, &["without a receipt"]);
+    assert_eq!(outbox.value("SELECT count(*) FROM unread").await, "1");
+}
+
+async fn a_full_list_stops_retention(server: Server) {
+    let mut outbox = Outbox::create(server, "", "").await;
+    outbox.set("mode", "table");
+    outbox.init().await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert(0, "order", "a").await;
+    outbox.says("wait", 0, &[]);
+    outbox.run("INSERT INTO outbox (payload, xid) SELECT n, xid FROM outbox, generate_series(1, 10005) AS n").await;
+    outbox.says("clean --keep 1ms", 0, &["without a receipt"]);
+    assert_eq!(outbox.value("SELECT count(*) FROM outbox").await, "10006");
+    outbox.says("audit --accept --reason test", 0, &["10000 rows", "the list is full"]);
+    outbox.wait_cleaned("10001 10002 10003 10004 10005").await;
+}
+
+async fn renames_updates_and_excluded_rows_raise_no_alarm(server: Server) {
+    let mut outbox = Outbox::create(server, ", note text, PRIMARY KEY (id)", "").await;
+    outbox.insert(1, "order", "skipped by init").await;
+    outbox.settings = outbox.settings.clone().with_short_waits();
+    outbox.run("CREATE PUBLICATION $name FOR TABLE outbox WHERE (aggregate_id <> 'filtered') WITH (publish = 'insert')").await;
+    outbox.says(&format!("init --existing skip --url {}", outbox.database.admin_url()), 0, &[]);
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    for (id, event_type, key) in
+        [(2, "order", "a"), (3, "order", "filtered"), (4, "audit", "a"), (5, "unrouted", "b")]
+    {
+        outbox.insert(id, event_type, key).await;
+    }
+    outbox.says("wait", 1, &["parked", "`5`"]);
+    skip(&outbox.settings, &["5"]);
+    outbox.wait_published().await;
+    relay.terminate().await;
+    outbox.run("DELETE FROM pgoutbox.parked; UPDATE outbox SET note = 'x'; ALTER TABLE outbox RENAME TO events").await;
+    outbox.set("tables", json!(["public.events"]));
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    outbox.run(&row("events", 6, "order", "a")).await;
+    outbox.says("wait", 0, &[]);
+    relay.terminate().await;
+    assert_eq!(outbox.json("audit"), json!({"compared": 4, "omitted": [], "unaccounted": []}));
+    assert_eq!(
+        [1, 2, 3, 4, 5].map(|id| outbox.state(id)),
+        ["unknown", "delivered", "excluded", "dropped", "skipped"]
+    );
+
+    outbox.run("ALTER PUBLICATION $name SET TABLE events").await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.says("wait", 0, &[]);
+    outbox.says("audit", 0, &[]);
+}

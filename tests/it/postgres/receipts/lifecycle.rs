@@ -1,0 +1,98 @@
+//! Receipts from `init` to `drop`: turned off, unwritable, expired, and beside a subscriber.
+
+use super::Outbox;
+use crate::support::{Relay, Server, wait_until};
+
+on_postgres!(
+    a_period_without_receipts_raises_no_alarm,
+    delivery_continues_while_receipts_cannot_be_stored,
+    receipts_expire_after_their_audit,
+    init_spares_a_subscriber_of_all_tables,
+);
+
+const RECEIPTS: &str = "SELECT count(*) FROM pgoutbox.receipts";
+
+async fn a_period_without_receipts_raises_no_alarm(server: Server) {
+    let outbox = Outbox::new(server).await;
+    for (id, receipts) in [(1, "auto"), (2, "off"), (3, "auto")] {
+        let mut relay =
+            Relay::streaming(&outbox.settings.clone().with("source.postgres.receipts", receipts))
+                .await;
+        outbox.insert(id, "order", "a").await;
+        outbox.wait_published().await;
+        relay.terminate().await;
+    }
+    assert_eq!(outbox.json("audit")["compared"], 1);
+    assert_eq!([1, 2, 3].map(|id| outbox.state(id)), ["delivered", "unknown", "delivered"]);
+    outbox.wait_cleaned("").await;
+    outbox.says(
+        &format!("drop --force --url {}", outbox.database.admin_url()),
+        0,
+        &["receipts of"],
+    );
+    assert_eq!(outbox.value("SELECT to_regnamespace('pgoutbox')").await, "");
+}
+
+async fn delivery_continues_while_receipts_cannot_be_stored(server: Server) {
+    let outbox = Outbox::new(server).await;
+    let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    let locker = outbox.database.connect().await;
+    locker.run("BEGIN; LOCK TABLE pgoutbox.receipts IN SHARE MODE").await;
+    outbox.insert(1, "order", "a").await;
+    relay.wait_for_log(&["cannot store receipts"]).await;
+    outbox.says("wait", 0, &[]);
+    locker.run("COMMIT").await;
+    outbox.wait_published().await;
+    outbox.says("audit", 0, &[]);
+    let mut id = 1;
+    wait_until("receipts to be stored again", async || {
+        id += 1;
+        outbox.insert(id, "order", "a").await;
+        relay.log().contains("receipts are stored again").then_some(())
+    })
+    .await;
+    outbox.insert(id + 1, "order", "a").await;
+    outbox.wait_published().await;
+    let audit = outbox.json("audit");
+    assert!(audit["compared"].as_u64() > Some(0) && audit["unaccounted"][0].is_null(), "{audit}");
+}
+
+async fn receipts_expire_after_their_audit(server: Server) {
+    let mut outbox = Outbox::create(server, "", "").await;
+    outbox.set("mode", "table");
+    outbox.set("receipt_retention", "1s");
+    outbox.init().await;
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.says("wait", 0, &[]);
+    relay.terminate().await;
+    outbox.run("INSERT INTO outbox (id, payload, xid) SELECT 2, '2', xid FROM outbox").await;
+    assert_eq!(outbox.value(RECEIPTS).await, "1");
+    let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    wait_until("the receipt to expire", async || {
+        (outbox.value(RECEIPTS).await == "0").then_some(())
+    })
+    .await;
+    outbox.wait_cleaned("2").await;
+    outbox.says("trace 1", 0, &["unknown, or expired before"]);
+    assert_eq!(outbox.state(2), "unaccounted");
+}
+
+async fn init_spares_a_subscriber_of_all_tables(server: Server) {
+    let mut outbox = Outbox::create(server, ", PRIMARY KEY (id)", "").await;
+    outbox.run("CREATE PUBLICATION everything FOR ALL TABLES").await;
+    let (init, exists) = (
+        format!("init --url {}", outbox.database.admin_url()),
+        "SELECT to_regclass('pgoutbox.receipts') IS NOT NULL",
+    );
+    outbox.says(&init, 0, &["a subscriber of publication everything"]);
+    outbox.says("check", 0, &["`everything`"]);
+    assert_eq!(outbox.value(exists).await, "f");
+    outbox.set("receipts", "on");
+    outbox.says(&init, 0, &["table pgoutbox.receipts"]);
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.says("wait", 0, &[]);
+    assert_eq!(outbox.state(1), "delivered");
+    outbox.run("DELETE FROM pgoutbox.receipts; DELETE FROM pgoutbox.unaccounted; DELETE FROM pgoutbox.audit").await;
+}

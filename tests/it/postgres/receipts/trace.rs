@@ -1,0 +1,102 @@
+//! The answers of `trace`, and the exit codes of `wait`.
+
+use serde_json::{Value, json};
+
+use super::{Outbox, row};
+use crate::support::{PrivateKafka, Reader, Relay, Server, Settings, Topics, skip, wait_until};
+
+quick!(an_event_is_traced_from_its_insert_to_its_outcome);
+on_postgres!(
+    a_kafka_event_is_traced_in_flight_and_read_back,
+    shards_are_awaited_and_audited_as_one_relay
+);
+
+async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
+    let outbox = Outbox::new(server).await;
+    outbox.insert(1, "order", "a").await;
+    outbox
+        .run(&format!(
+            "BEGIN; {}; DELETE FROM outbox WHERE id = 2; COMMIT",
+            row("outbox", 2, "order", "a")
+        ))
+        .await;
+    outbox.insert(3, "audit", "a").await;
+    outbox.says("trace 1", 0, &["not read yet", "no running relay"]);
+    outbox.says("wait --timeout 0s", 1, &["timed out", "no relay is reading it"]);
+
+    let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    outbox.says("wait", 0, &["delivered"]);
+    outbox.says("trace 2", 0, &["(no row)", "delivered to `outbox.event.order`"]);
+    outbox.says("trace 3", 0, &["dropped by route 2"]);
+    outbox.insert(4, "unrouted", "b").await;
+    outbox.insert(5, "order", "b").await;
+    outbox.says("wait", 1, &["parked", "`4`", "no route"]);
+    wait_until("both events to be parked", async || (outbox.state(5) == "parked").then_some(()))
+        .await;
+    outbox.says("trace 5", 0, &["parked behind event `4`", "no route", "parked show"]);
+    skip(&outbox.settings, &["4"]);
+    wait_until("the rest of the key", async || (outbox.command("wait").0 == 0).then_some(())).await;
+
+    let (code, body) = relay.get("/trace?key=b").await.unwrap();
+    let events = &serde_json::from_str::<Value>(&body).unwrap()["events"];
+    assert_eq!(
+        json!([code, events[0]["state"], events[1]["state"]]),
+        json!([200, "skipped", "delivered"])
+    );
+    assert_eq!(relay.get("/trace").await.unwrap().0, 400);
+    relay.terminate().await;
+    assert_eq!(outbox.state(1), "delivered");
+    for id in ["99", "';--", "\u{1b}[2J", "99999999999999999999"] {
+        outbox.says(&format!("trace {id}"), 0, &["unknown, or expired before"]);
+    }
+}
+
+async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {
+    let (kafka, mut outbox) = (PrivateKafka::lent().await, Outbox::new(server).await);
+    let topics = Topics::new(&kafka.brokers(), "trace");
+    topics.create("order", 3, 1, &[]).await;
+    outbox.settings = Settings::new(&outbox.database, &topics);
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.says("wait", 0, &[]);
+    kafka.signal(0, "STOP");
+    outbox.insert(2, "order", "a").await;
+    wait_until("the event to be in flight", async || {
+        (outbox.state(2) == "in_flight").then_some(())
+    })
+    .await;
+    outbox.says("wait --timeout 300ms", 1, &["timed out after 300ms"]);
+    kafka.signal(0, "CONT");
+    outbox.says("wait", 0, &[]);
+    let mut reader = Reader::new(&topics);
+    let record = &reader.read_count(2)[1];
+    let event = &outbox.json("trace 2 --record")["events"][0];
+    assert_eq!(
+        json!([
+            event["destination"],
+            event["partition"],
+            event["offset"],
+            event["record"]["key"],
+            event["record"]["value"]
+        ]),
+        json!([topics.name("order"), record.partition, 1, "a", "2"])
+    );
+}
+
+async fn shards_are_awaited_and_audited_as_one_relay(server: Server) {
+    let mut outbox = Outbox::create(server, "", "").await;
+    outbox.settings = outbox.settings.clone().with_shards(2);
+    outbox.init().await;
+    let _first = Relay::start_shard(&outbox.settings, 0);
+    outbox.run("INSERT INTO outbox (aggregate_type, aggregate_id, payload) SELECT 'order', n, n FROM generate_series(1, 20) AS n").await;
+    outbox.says("wait --shard 0", 0, &[]);
+    wait_until("only the stopped shard to be behind", async || {
+        outbox.command("wait --timeout 1s").1.contains("_1of2` has not confirmed").then_some(())
+    })
+    .await;
+    let _second = Relay::start_shard(&outbox.settings, 1);
+    outbox.says("wait", 0, &[]);
+    outbox.wait_published().await;
+    assert_eq!(outbox.json("audit"), json!({"compared": 20, "omitted": [], "unaccounted": []}));
+    assert_eq!([1, 2, 3, 4].map(|id| outbox.state(id)), ["delivered"; 4]);
+}
