@@ -17,3 +17,4 @@ mod session;
 pub mod backend;
 pub mod retention;
 pub mod teardown;
+pub mod monitor;

@@ -36,11 +36,11 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-use crate::config::Config;
-use crate::postgres::preflight::command_by_line;
+use crate::config::{Config, PostgresConfig};
 use crate::primitives::failure::{Class, Failure, with_file as fix_with_file};
 use crate::primitives::terminal::escape_lines;
 use crate::primitives::unit::parse_duration;
+use crate::report::finding::command_by_line;
 
 const EXAMPLES: &str = "\
 Quick start, without a configuration file or a broker:
@@ -140,14 +140,10 @@ impl ConfigArgs {
     }
 
     /// The same for a command that has no Cassandra form.
-    pub(crate) fn load_postgres(&self, command: &str) -> Result<Config, Failure> {
-        let config = self.load()?;
-        match config.source.cassandra {
-            Some(_) => {
-                Err(Failure::configuration(format!("`pgoutbox {command}` needs PostgreSQL")))
-            }
-            None => Ok(config),
-        }
+    pub(crate) fn load_postgres(&self, command: &str) -> Result<Config<PostgresConfig>, Failure> {
+        let unsupported =
+            || Failure::configuration(format!("`pgoutbox {command}` needs PostgreSQL"));
+        self.load()?.postgres().ok_or_else(unsupported)
     }
 
     /// For a command that always covers the whole set of PostgreSQL shards.
@@ -207,7 +203,7 @@ fn ended(outcome: Result<ExitCode, Failure>) -> ExitCode {
 }
 
 /// `failure` with the configuration's file in the commands of its fix.
-fn with_file(failure: Failure, config: &Config) -> Failure {
+fn with_file<S>(failure: Failure, config: &Config<S>) -> Failure {
     match failure.known_fix().map(|fix| fix_with_file(fix, config.file.as_deref())) {
         Some(fix) => failure.fix(fix),
         None => failure,

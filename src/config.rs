@@ -8,9 +8,9 @@
 mod alerts;
 mod amqp;
 mod aws;
-#[cfg_attr(not(feature = "cassandra"), allow(dead_code, reason = "parsed only to be refused"))]
+#[cfg(feature = "cassandra")]
 mod buckets;
-#[cfg_attr(not(feature = "cassandra"), allow(dead_code, reason = "parsed only to be refused"))]
+#[cfg(feature = "cassandra")]
 mod cassandra;
 mod cloudevents;
 mod command;
@@ -31,6 +31,7 @@ mod parking;
 mod password;
 mod pattern;
 mod percent;
+mod postgres;
 mod rabbitmq;
 mod regexes;
 mod route;
@@ -71,9 +72,8 @@ pub use aws::AwsIam;
 pub use aws::AwsRole;
 #[cfg(feature = "cassandra")]
 pub use buckets::{Buckets, MinuteFormat};
-pub use cassandra::CassandraConfig;
 #[cfg(feature = "cassandra")]
-pub use cassandra::ReadConsistency;
+pub use cassandra::{CassandraConfig, ReadConsistency};
 pub use cloudevents::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
 pub use command::SecretCommand;
 pub use condition::{Condition, MatchConfig};
@@ -94,6 +94,7 @@ pub use password::PasswordSource;
 pub use pattern::Rename;
 pub(crate) use pattern::compile as compile_regex;
 pub(crate) use percent::{PercentError, percent_decode};
+pub use postgres::{Origin, PostgresConfig, ReceiptMode, SourceMode};
 pub use rabbitmq::{ManagementConfig, RabbitMqConfig, Sasl};
 pub use route::RouteConfig;
 #[cfg(any(test, feature = "internals"))]
@@ -102,7 +103,7 @@ pub(crate) use scalars::{Branch, Scalar, Tree, documents};
 pub use schema::SchemaConfig;
 pub use shard::{MAX_SHARDS, Shard, Sharding};
 pub use sink::{KafkaConfig, SinkConfig};
-pub use source::{Origin, ReceiptMode, SourceConfig, SourceMode};
+pub use source::{SizeLimits, SourceConfig};
 pub use table::{ColumnConfig, MarkConfig, OnOperation, Operation, RetentionConfig, TableConfig};
 pub use table_pattern::TablePattern;
 pub use target::TargetConfig;
@@ -110,12 +111,12 @@ pub use template::{Filter, TemplatePart, TemplateText};
 pub(crate) use template::{MAX_AMQP_NAME, is_topic};
 pub use tls::TlsFiles;
 
-/// One relay's whole configuration.
+/// One relay's whole configuration. Code for one backend narrows `S` to that backend's settings.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct Config<S = SourceConfig> {
     /// The relay's name: in metrics, logs and `application_name`.
     pub name: String,
-    pub source: SourceConfig,
+    pub source: S,
     /// In the file's order; never empty (stdout by default).
     pub sinks: Vec<(String, SinkConfig)>,
     /// The first match wins; never empty.
@@ -149,11 +150,55 @@ pub struct Config {
     pub shown: String,
 }
 
-impl Config {
+impl<S> Config<S> {
     /// Where the routes to this sink lead, and where their dead letters go.
     pub fn targets(&self, sink: usize) -> impl Iterator<Item = &TargetConfig> {
         let routes = self.routes.iter().filter(move |route| route.sink == sink);
         routes.flat_map(|route| [&route.target].into_iter().chain(route.dead_letter()))
+    }
+
+    /// The same configuration with another source, or another type of it.
+    pub fn with_source<T>(&self, source: T) -> Config<T> {
+        Config {
+            source,
+            name: self.name.clone(),
+            sinks: self.sinks.clone(),
+            routes: self.routes.clone(),
+            on_unmatched: self.on_unmatched,
+            parking: self.parking,
+            on_halt: self.on_halt,
+            max_rate: self.max_rate,
+            grace_period: self.grace_period,
+            http_listen: self.http_listen,
+            pod_ip: self.pod_ip,
+            http_token: self.http_token.clone(),
+            http_payloads: self.http_payloads,
+            monitor: self.monitor.clone(),
+            alerts: self.alerts.clone(),
+            file: self.file.clone(),
+            shard_flag: self.shard_flag,
+            inputs: self.inputs.clone(),
+            shown: self.shown.clone(),
+        }
+    }
+
+    /// The form that the PostgreSQL backend takes.
+    pub fn for_postgres(&self, source: &PostgresConfig) -> Config<PostgresConfig> {
+        self.with_source(source.clone())
+    }
+}
+
+impl Config<PostgresConfig> {
+    /// The form that backend-independent code takes.
+    pub fn generic(&self) -> Config {
+        self.with_source(self.source.clone().into())
+    }
+}
+
+impl Config {
+    /// `None` for another source.
+    pub fn postgres(&self) -> Option<Config<PostgresConfig>> {
+        self.source.postgres().map(|source| self.for_postgres(source))
     }
 
     /// Reads `path`, with the process's environment. Fails at the first thing that is wrong.
@@ -279,8 +324,8 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         "alerts",
     ])?;
     let source = source::source(&fields)?;
-    let is_cassandra = source.cassandra.is_some();
-    let has_slot = source.slot.is_some() || is_cassandra;
+    let is_cassandra = source.group().is_some();
+    let has_slot = source.postgres().is_none_or(|it| it.slot.is_some());
     let sinks = fields.read_or("sinks", "{stdout: {stdout: {}}}", |f| sink::sinks(f, has_slot))?;
     let unmatched =
         [("park", OnUnmatched::Park), ("halt", OnUnmatched::Halt), ("drop", OnUnmatched::Drop)];
@@ -311,9 +356,15 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         source,
         sinks,
     };
-    config.source.needs_declarations =
-        config.routes.iter().any(|route| route.message.converters.is_used());
-    config.move_port(0);
+    match &mut config.source {
+        SourceConfig::Postgres(source) => {
+            source.needs_declarations =
+                config.routes.iter().any(|route| route.message.converters.is_used());
+        }
+        #[cfg(feature = "cassandra")]
+        SourceConfig::Cassandra(_) => {}
+    }
+    config.move_port(0, config.source.sharding().port_offset);
     config.alerts.rules.retain(|rule| rule.metric.applies(is_cassandra));
     Ok(Config { shown: show::show(root), ..config })
 }

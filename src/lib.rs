@@ -9,6 +9,7 @@ mod outbox;
 mod routing;
 mod sink;
 mod relay;
+mod report;
 mod postgres;
 #[cfg(feature = "cassandra")]
 mod cassandra;
@@ -32,8 +33,8 @@ pub mod internals {
     pub mod config {
         pub use crate::config::{
             AlertMetric, AlertRule, AmqpUrl, Config, CreateTopics, KafkaConfig, KafkaTokens,
-            OidcClient, PasswordSource, RabbitMqConfig, Sasl, Secret, SecretCommand, TlsFiles,
-            TokenSource, WAL_STATUSES,
+            OidcClient, PasswordSource, PostgresConfig, RabbitMqConfig, Sasl, Secret,
+            SecretCommand, SourceConfig, TlsFiles, TokenSource, WAL_STATUSES,
         };
     }
     /// What must hold for any input, whoever sends or writes it.

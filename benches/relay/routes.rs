@@ -73,7 +73,8 @@ fn setup(routes: &str) -> (Router, Vec<OutboxEvent>) {
     let config = Config::parse(&text, None, &|_| None).unwrap();
     let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "created_at"];
     let columns = names.map(|name| Column { name: name.to_owned(), type_oid: 25 }).to_vec();
-    let shape = Arc::new(Shape::resolve(&config.source.tables[0], columns).unwrap());
+    let shape =
+        Arc::new(Shape::resolve(&config.source.postgres().unwrap().tables[0], columns).unwrap());
     let payload = "x".repeat(400);
     let events = (0..TYPES).map(|number| {
         let (id, kind) = (format!("id-{number}"), format!("Type{number}"));

@@ -1,7 +1,7 @@
 //! `pgoutbox audit`: compares all published rows with their receipts, and accepts unaccounted ones.
 
 use super::connection;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::postgres::audit::Audit;
 use crate::postgres::client::{Settings, renew_after};
 use crate::postgres::store::RenewedSession;
@@ -14,7 +14,7 @@ use crate::relay::receipt::{Disposition, FinalOutcome, Receipts};
 const APPLICATION_NAME: &str = "pgoutbox audit";
 
 /// Fails unless the relay's role can use the receipts.
-pub async fn open(config: &Config) -> Result<Audit, Failure> {
+pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
     if config.source.slot.is_none() {
         return Err(Failure::configuration("`audit` requires `source.postgres.slot`"));
     }

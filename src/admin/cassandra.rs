@@ -10,7 +10,8 @@ use std::time::Duration;
 pub use self::parked::ParkedEvents;
 pub use self::resend::GroupResends;
 pub(super) use self::wait::WrittenRows;
-use super::drop::{DropOptions, DropStep};
+use super::check::RowSample;
+use super::drop::DropOptions;
 use super::init::{InitObserver, InitOptions};
 use crate::cassandra::inventory;
 use crate::cassandra::offset::Offset;
@@ -21,10 +22,11 @@ use crate::cassandra::setup::{self, SetupOptions};
 use crate::cassandra::teardown::Teardown;
 use crate::config::{CassandraConfig, Config};
 use crate::outbox::Transaction;
-use crate::postgres::preflight::{Finding, Level};
-use crate::postgres::retention::{CleaningReport, HeldBack, HoldReason};
 use crate::primitives::failure::Failure;
-use crate::routing::{Destination, Routed, Router};
+use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
+use crate::report::finding::{Finding, Level};
+use crate::report::teardown::DropStep;
+use crate::routing::{Destination, RouteIndex, Routed, Router};
 
 /// Fails at the first of the options that was given.
 fn refuse_options<const N: usize>(options: [(&str, bool); N]) -> Result<(), Failure> {
@@ -55,23 +57,24 @@ pub fn script(cassandra: &CassandraConfig, options: &InitOptions) -> Result<Stri
 }
 
 pub async fn init(
-    config: &Config,
     cassandra: &CassandraConfig,
     options: &InitOptions,
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
     let mut report = |verb: &str, what: &str| observer.report(verb, what);
-    setup::init(&config.source, cassandra, setup_options(options)?, &mut report).await
+    setup::init(cassandra, setup_options(options)?, &mut report).await
 }
 
 /// The source's findings, and the sinks and destinations of a sample of its rows.
 pub(super) async fn check(
     config: &Config,
     cassandra: &CassandraConfig,
-) -> (Vec<Finding>, Vec<(usize, Destination)>) {
-    let connected = match Connected::open(config, cassandra).await {
+) -> (Vec<Finding>, RowSample) {
+    let connected = match Connected::open(cassandra).await {
         Ok(connected) => connected,
-        Err(failure) => return (vec![Finding::from_failure("Cassandra", &failure)], Vec::new()),
+        Err(failure) => {
+            return (vec![Finding::from_failure("Cassandra", &failure)], RowSample::default());
+        }
     };
     let finding = |Check { subject, outcome }| match outcome {
         Outcome::Ok(message) => Finding::ok(subject, message),
@@ -82,13 +85,14 @@ pub(super) async fn check(
     };
     let findings = connected.checks(config).await.into_iter().map(finding).collect();
     // A failure to read has its own finding.
-    (findings, destinations(config, &connected.outbox).await.unwrap_or_default())
+    let destinations = destinations(config, &connected.outbox).await.unwrap_or_default();
+    (findings, RowSample { destinations, ..RowSample::default() })
 }
 
 async fn destinations(
     config: &Config,
     outbox: &Outbox,
-) -> Result<Vec<(usize, Destination)>, Failure> {
+) -> Result<Vec<(RouteIndex, Destination)>, Failure> {
     let (mut router, mut found) = (Router::new(config), HashSet::new());
     let heads = inventory::sample(outbox, SAMPLE).await?;
     for head in heads.iter().filter(|head| outbox.config.topics.contains(&head.topic)).take(50) {
@@ -107,7 +111,7 @@ async fn destinations(
             if let Routed::Deliver(event) =
                 router.route(outbox.event(&head.topic, &row, None), &Transaction::default())
             {
-                found.insert((usize::from(event.sink.0), event.destination));
+                found.insert((event.route, event.destination));
             }
         }
     }
@@ -116,7 +120,6 @@ async fn destinations(
 
 /// One report per topic. `keep` overrides the configured period.
 pub async fn clean(
-    config: &Config,
     cassandra: &CassandraConfig,
     keep: Option<Duration>,
     is_dry: bool,
@@ -125,7 +128,7 @@ pub async fn clean(
         Failure::configuration("`source.cassandra.retention` is not configured")
             .fix("`pgoutbox clean --keep 3d`")
     })?;
-    let connected = Connected::open(config, cassandra).await?;
+    let connected = Connected::open(cassandra).await?;
     let report = |Cleaned { topic, rows, held }| CleaningReport {
         table: format!("topic {topic}"),
         rows,
@@ -149,16 +152,12 @@ pub struct GroupDrop {
 }
 
 impl GroupDrop {
-    pub async fn plan(
-        config: &Config,
-        cassandra: &CassandraConfig,
-        options: &DropOptions,
-    ) -> Result<Self, Failure> {
+    pub async fn plan(cassandra: &CassandraConfig, options: &DropOptions) -> Result<Self, Failure> {
         refuse_options([("--url", options.url.is_some()), ("--slot", options.slot.is_some())])?;
         let (teardown, mut refusal, mut steps) =
             (Teardown::find(cassandra).await?, None, Vec::new());
         if let Some(teardown) = &teardown {
-            refusal = if options.force { None } else { teardown.refusal(&config.source).await? };
+            refusal = if options.force { None } else { teardown.refusal().await? };
             let why = "its consumers can resume from them; until they do, they hold back retention";
             steps.push(DropStep::Drop(
                 format!("the state and parked events of group {}", teardown.group.name),

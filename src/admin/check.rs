@@ -12,32 +12,36 @@
 mod doctor;
 mod scatter;
 mod cloudevents;
-mod rows;
 mod surveyed;
 mod kafka;
 mod rabbitmq;
 mod sinks;
+mod rows;
 
 pub use doctor::replication_connection;
 pub use kafka::compacted;
 pub use rows::destinations_of;
+pub(super) use sinks::RowSample;
 
 use std::time::Duration;
 
-use crate::config::{Config, SourceMode};
+use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, SslMode};
-use crate::postgres::preflight::{
-    Context, Finding, Preflight, Reading, polling, preflight, reword,
-};
+use crate::postgres::preflight::{Context, Preflight, Reading, polling, preflight, reword};
 use crate::primitives::failure::{Failure, with_file};
+use crate::report::finding::Finding;
 
 /// Everything there is to check. Fails only where the configuration cannot be used.
 pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
-    #[cfg(feature = "cassandra")]
-    if let Some(cassandra) = &config.source.cassandra {
-        let (findings, destinations) = super::cassandra::check(config, cassandra).await;
-        return Ok([findings, sinks::ask(config, None, destinations).await?].concat());
-    }
+    let (findings, sample) = match &config.source {
+        SourceConfig::Postgres(source) => postgres(&config.for_postgres(source)).await?,
+        #[cfg(feature = "cassandra")]
+        SourceConfig::Cassandra(source) => super::cassandra::check(config, source).await,
+    };
+    Ok([findings, sinks::ask(config, sample).await?].concat())
+}
+
+async fn postgres(config: &Config<PostgresConfig>) -> Result<(Vec<Finding>, RowSample), Failure> {
     let (settings, mut findings, mut session) = (Settings::of(config)?, Vec::new(), None);
     for shard in config.selected_shards() {
         let (mut found, connected) = Box::pin(database(&shard, &settings)).await?;
@@ -49,13 +53,13 @@ pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
             break;
         }
     }
-    findings.extend(sinks::ask(config, session.as_ref(), Vec::new()).await?);
-    Ok(findings)
+    let Some(session) = session else { return Ok((findings, RowSample::default())) };
+    Ok((findings, rows::sample(config, &session).await))
 }
 
 /// The findings about PostgreSQL for one relay or shard, and the session, if it could connect.
 async fn database(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     settings: &Settings,
 ) -> Result<(Vec<Finding>, Option<SqlSession>), Failure> {
     let (preflight, session) = preflight(config, settings, Reading::New).await?;

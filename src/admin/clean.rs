@@ -5,14 +5,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::connection;
-use crate::config::{Config, RetentionConfig, TableConfig};
+use crate::config::{Config, PostgresConfig, RetentionConfig, TableConfig};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::retention::{
-    CleanedTable, Cleaning, CleaningReport, CleaningStep, CleaningWay,
-};
+use crate::postgres::retention::{CleanedTable, Cleaning, CleaningStep, CleaningWay};
 use crate::primitives::failure::Failure;
+use crate::report::cleaning::CleaningReport;
 
 /// Before another try where a relay cleans the table just now: it gives way.
 const BUSY: Duration = Duration::from_millis(200);
@@ -20,7 +19,7 @@ const BUSY: Duration = Duration::from_millis(200);
 /// The tables to clean. Rows are selected during the scan, batch by batch.
 pub struct CleanPlan<'a> {
     session: SqlSession,
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
     settings: Settings,
     tables: Vec<(TableConfig, RetentionConfig)>,
 }
@@ -39,7 +38,10 @@ pub enum CleanEvent<'a> {
 type CleanObserver<'a> = &'a mut dyn FnMut(CleanEvent<'_>) -> Result<(), Failure>;
 
 /// Selects the tables that have a retention period; `keep` overrides it for all tables.
-pub async fn plan(config: &Config, keep: Option<Duration>) -> Result<CleanPlan<'_>, Failure> {
+pub async fn plan(
+    config: &Config<PostgresConfig>,
+    keep: Option<Duration>,
+) -> Result<CleanPlan<'_>, Failure> {
     config.source.slot.as_deref().ok_or_else(|| {
         Failure::configuration(
             "`clean` requires `source.postgres.slot` to determine which rows are published",

@@ -1,6 +1,6 @@
 //! Opens the SQL session of a command.
 
-use crate::config::{Config, Secret};
+use crate::config::{Config, PostgresConfig, Secret};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::preflight::suitable_server;
 use crate::postgres::shards;
@@ -30,7 +30,7 @@ pub(super) fn administrator(
 
 /// Connects to the primary, even if it can no longer serve a relay. Fails on a standby.
 pub(super) async fn to_primary(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     settings: &Settings,
     application_name: &str,
 ) -> Result<SqlSession, Failure> {
@@ -44,7 +44,7 @@ pub(super) async fn to_primary(
 
 /// Connects and checks that the relay's stored state, if it has any, is in the current format and has this many shards.
 pub(super) async fn to_state(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     settings: &Settings,
     application_name: &str,
 ) -> Result<SqlSession, Failure> {

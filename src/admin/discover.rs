@@ -8,9 +8,10 @@ use crate::config::SourceMode;
 use crate::outbox::Role;
 use crate::postgres::client::{self, Settings, SqlSession};
 use crate::postgres::discovery::{self, FoundOutbox, FoundServer};
-use crate::postgres::preflight::{Level, suitable_server};
+use crate::postgres::preflight::suitable_server;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
+use crate::report::finding::Level;
 
 /// The roles that the default route needs.
 pub const STANDARD: [Role; 4] = [Role::Id, Role::AggregateType, Role::AggregateId, Role::Payload];

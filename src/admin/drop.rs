@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::connection::{self, administrator};
-use crate::config::{Config, Secret, Shard, SourceConfig};
+use crate::config::{Config, PostgresConfig, Secret, Shard};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::shards;
 use crate::postgres::store::members::Members;
-pub use crate::postgres::teardown::DropStep;
 use crate::postgres::teardown::{self, Leaving};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
+use crate::report::teardown::DropStep;
 
 pub struct DropOptions {
     /// The administrator's URL; without it, the relay's role connects.
@@ -39,7 +39,10 @@ impl DropPlan {
 }
 
 /// Determines which objects to drop and which to keep.
-pub async fn plan(config: &Config, options: DropOptions) -> Result<DropPlan, Failure> {
+pub async fn plan(
+    config: &Config<PostgresConfig>,
+    options: DropOptions,
+) -> Result<DropPlan, Failure> {
     let admin = administrator(&Settings::of(config)?, options.url.as_ref())?;
     let session = connection::to_primary(config, &admin, "pgoutbox drop").await?;
     let (source, named) = (&config.source, options.slot.as_deref());
@@ -63,7 +66,7 @@ pub async fn plan(config: &Config, options: DropOptions) -> Result<DropPlan, Fai
 /// The relay, or every shard that its set has, had or is about to have.
 async fn leaving(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     named: Option<&str>,
     members: &Members,
 ) -> Result<Vec<Leaving>, Failure> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 pub(super) use self::database::{PendingStep, pending};
 use super::connection::administrator;
-use crate::config::{Config, Secret, SourceMode};
+use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::Settings;
 use crate::postgres::setup::script::{ScriptOptions, script};
 use crate::primitives::failure::Failure;
@@ -56,7 +56,7 @@ pub trait InitObserver {
 
 /// The validated target state. Which objects already exist is determined when it is applied.
 pub struct InitPlan<'a> {
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
     options: &'a InitOptions,
     settings: Settings,
     admin: Settings,
@@ -77,7 +77,10 @@ impl InitPlan<'_> {
 }
 
 /// Validates the options without connecting.
-pub fn plan<'a>(config: &'a Config, options: &'a InitOptions) -> Result<InitPlan<'a>, Failure> {
+pub fn plan<'a>(
+    config: &'a Config<PostgresConfig>,
+    options: &'a InitOptions,
+) -> Result<InitPlan<'a>, Failure> {
     if options.notify && config.source.mode == SourceMode::Wal {
         let message = "`--notify` requires `mode: table`; logical replication needs no trigger";
         return Err(Failure::configuration(message));
@@ -99,7 +102,7 @@ pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Resu
 }
 
 /// A lack of privileges has one fix that always works.
-fn explained(failure: Failure, config: &Config, options: &InitOptions) -> Failure {
+fn explained(failure: Failure, config: &Config<PostgresConfig>, options: &InitOptions) -> Failure {
     if failure.peer_code() != Some("42501") || failure.known_fix().is_some() {
         return failure;
     }

@@ -1,12 +1,13 @@
 //! `pgoutbox parked`: reads parked events. Only the running relay changes them.
 
 use super::connection;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig, SourceConfig};
 use crate::outbox::Place;
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::store::parked::{self, ParkedLine, ParkedRow};
+use crate::postgres::store::parked::{self};
 use crate::primitives::failure::Failure;
 use crate::relay::parked::{Fate, ParkedFilter};
+use crate::report::parked::{ParkedLine, ParkedRow};
 
 /// The parked events of one relay, or of a set of shards.
 pub enum ParkedTable {
@@ -22,13 +23,22 @@ pub enum ParkedTable {
 impl ParkedTable {
     /// Validates the configuration, awaits `refresh`, which lets the relay bring the table up to date, and connects.
     pub async fn open(config: &Config, refresh: impl Future<Output = ()>) -> Result<Self, Failure> {
-        #[cfg(feature = "cassandra")]
-        if let Some(cassandra) = &config.source.cassandra {
-            refresh.await;
-            return Ok(Self::Cassandra(
-                super::cassandra::ParkedEvents::read(config, cassandra).await?.into(),
-            ));
+        match &config.source {
+            SourceConfig::Postgres(source) => {
+                Self::open_postgres(&config.for_postgres(source), refresh).await
+            }
+            #[cfg(feature = "cassandra")]
+            SourceConfig::Cassandra(source) => {
+                refresh.await;
+                Ok(Self::Cassandra(super::cassandra::ParkedEvents::read(source).await?.into()))
+            }
         }
+    }
+
+    async fn open_postgres(
+        config: &Config<PostgresConfig>,
+        refresh: impl Future<Output = ()>,
+    ) -> Result<Self, Failure> {
         let slots: Vec<_> =
             config.selected_shards().into_iter().filter_map(|it| it.source.slot).collect();
         if slots.is_empty() {

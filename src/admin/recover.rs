@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::connection::{self, administrator};
-use crate::config::{Config, Secret, SourceMode};
+use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, functions};
 use crate::postgres::preflight::wrong_kind;
 use crate::postgres::replication::quote::TableName;
@@ -34,7 +34,7 @@ pub struct RecoverOptions {
 
 pub struct RecoverPlan<'a> {
     session: SqlSession,
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
     request: Request,
     pub slot: &'a str,
     /// The rows to backfill.
@@ -67,7 +67,10 @@ struct Request {
     excluded: Vec<(u32, String)>,
 }
 
-pub async fn plan(config: &Config, options: RecoverOptions) -> Result<RecoverPlan<'_>, Failure> {
+pub async fn plan(
+    config: &Config<PostgresConfig>,
+    options: RecoverOptions,
+) -> Result<RecoverPlan<'_>, Failure> {
     let (source, settings) = (&config.source, Settings::of(config)?);
     let Some(name) = &source.slot else {
         return Err(Failure::definite(
@@ -146,7 +149,7 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
 }
 
 impl Request {
-    fn apply_to(&self, config: &Config, view: &mut View) {
+    fn apply_to(&self, config: &Config<PostgresConfig>, view: &mut View) {
         if self.options.accept {
             view.accept(&config.source);
         }

@@ -4,17 +4,16 @@ use std::sync::Arc;
 
 use super::connection;
 use crate::admin::check::{compacted, destinations_of};
-use crate::config::{Config, SinkConfig, TargetConfig, is_topic};
+use crate::config::{Config, PostgresConfig, SinkConfig, TargetConfig, is_topic};
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::functions::wal_end;
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::resend::{
-    self, ResendFilter, ResendJob, ResendProgress, ResendTable, ResendTotals,
-};
+use crate::postgres::resend::{self, ResendFilter, ResendJob, ResendTable, ResendTotals};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
+use crate::report::resend::{ResendProgress, ResendStatus};
 use crate::routing::{Destination, ResendTarget, Router};
 
 /// The events to resend and their destination; see `pgoutbox resend --help`.
@@ -47,7 +46,7 @@ pub trait ResendStore {
     async fn apply(&self, request: &Self::Request) -> Result<(), Failure>;
 
     /// The latest job, with its progress.
-    async fn latest(&self) -> Result<ResendJob, Failure>;
+    async fn latest(&self) -> Result<ResendStatus, Failure>;
 
     async fn cancel(&self) -> Result<(), Failure>;
 }
@@ -63,12 +62,12 @@ pub struct ResendPlan<R> {
 /// Access to the resend jobs of a relay, or of its shards, in PostgreSQL.
 pub struct ResendJobs {
     session: SqlSession,
-    shards: Vec<(String, Config)>,
+    shards: Vec<(String, Config<PostgresConfig>)>,
 }
 
 impl ResendJobs {
-    pub async fn open(config: &Config) -> Result<Self, Failure> {
-        let named = |shard: Config| Some((shard.source.slot.clone()?, shard));
+    pub async fn open(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
+        let named = |shard: Config<PostgresConfig>| Some((shard.source.slot.clone()?, shard));
         let shards: Option<_> = config.selected_shards().into_iter().map(named).collect();
         let shards = shards
             .ok_or_else(|| Failure::configuration("`resend` requires `source.postgres.slot`"))?;
@@ -113,14 +112,16 @@ impl ResendStore for ResendJobs {
     }
 
     /// The sum of the open jobs and those of the latest request.
-    async fn latest(&self) -> Result<ResendJob, Failure> {
+    async fn latest(&self) -> Result<ResendStatus, Failure> {
         let mut jobs = Vec::new();
         for (slot, _) in &self.shards {
             jobs.extend(resend::read(&self.session, slot).await?);
         }
         let latest = jobs.iter().map(|job| job.asked_at).max();
         jobs.retain(|job| job.is_open() || Some(job.asked_at) == latest);
-        jobs.into_iter().reduce(ResendJob::merge).ok_or_else(nothing)
+        let ResendJob { events, is_canceled, progress, .. } =
+            jobs.into_iter().reduce(ResendJob::merge).ok_or_else(nothing)?;
+        Ok(ResendStatus { events, is_canceled, progress })
     }
 
     async fn cancel(&self) -> Result<(), Failure> {
@@ -135,7 +136,7 @@ impl ResendStore for ResendJobs {
 /// One relay's job, or why it has no events to resend. `None` if the options contain no selection.
 async fn plan(
     session: &SqlSession,
-    config: &Config,
+    config: &Config<PostgresConfig>,
     options: &ResendOptions,
 ) -> Result<Option<Result<ResendJob, Failure>>, Failure> {
     let filter = ResendFilter {
@@ -182,7 +183,7 @@ async fn plan(
 }
 
 impl ResendOptions {
-    fn target(&self, config: &Config) -> Result<Option<ResendTarget>, Failure> {
+    fn target(&self, config: &Config<PostgresConfig>) -> Result<Option<ResendTarget>, Failure> {
         let leads =
             |is_it: fn(&TargetConfig) -> bool| config.routes.iter().any(|it| is_it(&it.target));
         match (&self.topic, &self.exchange) {
@@ -249,7 +250,7 @@ async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
 
 /// A compacted topic would keep the old event in place of the newest of its key.
 async fn refuse_compacted(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     session: &SqlSession,
     router: &mut Router,
     tables: &[ResendTable],

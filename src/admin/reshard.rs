@@ -10,14 +10,15 @@ use tokio::time::sleep;
 
 use super::connection::{self, administrator};
 use super::init::{self, InitObserver, InitOptions, PendingStep};
-use crate::config::{Config, Secret, Shard, SourceConfig, SourceMode};
+use crate::config::{Config, PostgresConfig, Secret, Shard, SourceMode};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::shards::{self, Handover};
 use crate::postgres::store::members::Members;
 use crate::postgres::store::{StateFormat, no_relay};
-use crate::postgres::teardown::{self, DropStep, Leaving};
+use crate::postgres::teardown::{self, Leaving};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::unit::counted;
+use crate::report::teardown::DropStep;
 
 /// Between two attempts to hand over.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -37,7 +38,7 @@ pub struct ReshardOptions {
 
 pub struct ReshardPlan<'a> {
     session: SqlSession,
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
     options: &'a ReshardOptions,
     members: Members,
     /// The current shard count.
@@ -48,7 +49,7 @@ pub struct ReshardPlan<'a> {
 
 /// Validates the change. Creates nothing.
 pub async fn plan<'a>(
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
     options: &'a ReshardOptions,
 ) -> Result<ReshardPlan<'a>, Failure> {
     let source = &config.source;
@@ -217,7 +218,7 @@ impl ReshardPlan<'_> {
         self.members.pending_count().filter(|of| *of != self.options.to)
     }
 
-    fn sources(&self, of: u32) -> Vec<SourceConfig> {
+    fn sources(&self, of: u32) -> Vec<PostgresConfig> {
         Shard::all(of).map(|shard| self.config.source.for_shard(shard)).collect()
     }
 }

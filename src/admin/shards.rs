@@ -1,7 +1,7 @@
 //! What the database knows about a set of shards (`pgoutbox status`).
 
 use super::connection;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::Settings;
 use crate::postgres::shards;
 use crate::postgres::store::members::SetStatus;
@@ -9,7 +9,7 @@ use crate::postgres::store::relays;
 use crate::primitives::failure::Failure;
 
 /// The set's status, and the number of parked events of each shard.
-pub async fn overview(config: &Config) -> Result<(SetStatus, Vec<u64>), Failure> {
+pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec<u64>), Failure> {
     let session = connection::to_state(config, &Settings::of(config)?, "pgoutbox status").await?;
     let members = shards::verify_count(&session, &config.source).await?;
     let status = members.status().ok_or_else(|| shards::no_state(&config.source))?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::config::{Config, SourceMode};
+use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::backend::PostgresSource;
 use crate::postgres::client::Settings;
 use crate::postgres::preflight::{Reading, preflight};
@@ -17,7 +17,7 @@ use crate::relay::source::Batch;
 
 /// Checks what `run` would, but for slot and marker, and begins to read.
 pub async fn start(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     unconfirmed: bool,
 ) -> Result<(PostgresSource, mpsc::Receiver<Batch>), Failure> {
     let copied = config.source.slot.clone().filter(|_| unconfirmed);
@@ -51,7 +51,7 @@ pub async fn start(
     let metrics = Metrics::new(&config.name, []).map_err(|error| {
         Failure::configuration("cannot register metrics for this relay name").cause(error)
     })?;
-    let window = Window::new(subscription.source.window_bytes);
+    let window = Window::new(subscription.source.limits.window_bytes);
     let (wal, changes) = Wal::start(subscription, None, window, Arc::new(metrics)).await?;
     Ok((PostgresSource::Wal(wal), changes))
 }

@@ -12,7 +12,7 @@ pub use self::answer::{EventState, TracedEvent};
 pub use self::record::{StoredRecord, read_record};
 use self::rows::OutboxRow;
 use super::connection;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::postgres::audit::CLOCK_SKEW;
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::store::receipts::schema::ReceiptAccess;
@@ -52,7 +52,7 @@ struct AuditResults {
 
 /// One answer per table that has the event, or a single unknown one. `locate` asks the running relay, if there is one.
 pub async fn trace<F>(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     target: &TraceTarget,
     table: Option<String>,
     locate: impl Fn(ParkedFilter) -> F,

@@ -22,7 +22,7 @@ use self::rows::{ComparedRow, ComparedTable, RelayNotes};
 use self::sinks::{CLIENT, kafka_sinks, literal_topic, topic_logs};
 use super::check::compacted;
 use super::connection;
-use crate::config::{Config, RouteConfig, TemplatePart, TimestampConfig};
+use crate::config::{Config, PostgresConfig, RouteConfig, TemplatePart, TimestampConfig};
 use crate::outbox::Transaction;
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::{Settings, SqlSession};
@@ -41,7 +41,7 @@ pub struct VerifyWish {
 }
 
 struct Comparison<'a> {
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
     session: &'a SqlSession,
     wish: &'a VerifyWish,
     began: Timestamp,
@@ -71,7 +71,7 @@ pub struct VerifyPlan {
 
 /// Connects and resolves the time range.
 pub async fn plan(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     since: Option<&str>,
     until: Option<&str>,
     topic: Option<String>,
@@ -83,7 +83,7 @@ pub async fn plan(
 
 /// Compares; `tell` hears what it does, and how much of that is done.
 pub async fn verify(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     VerifyPlan { session, wish }: &VerifyPlan,
     tell: &mut dyn FnMut(&str, f64),
 ) -> Result<VerifyReport, Failure> {
@@ -137,7 +137,7 @@ fn identity_of(place: &EventPlace) -> u64 {
 }
 
 /// Whether a record is never much older than its row.
-fn has_row_times(config: &Config) -> bool {
+fn has_row_times(config: &Config<PostgresConfig>) -> bool {
     config.routes.iter().all(|route| match &route.message.timestamp {
         TimestampConfig::Commit | TimestampConfig::Broker => true,
         TimestampConfig::Column { column, .. } => {
@@ -181,7 +181,7 @@ impl Comparison<'_> {
         let dead_letters: Vec<String> =
             routes.filter_map(|it| literal_topic(it.dead_letter()?)).collect();
         for (sink, logs) in &self.logs {
-            let mut names = literal_destinations(self.config, *sink);
+            let mut names = literal_destinations(&self.config.generic(), *sink);
             if let Some(wanted) = &self.wish.topic {
                 names.retain(|name| dead_letters.contains(name));
                 names.push(wanted.clone());

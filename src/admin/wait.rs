@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection;
-use crate::config::{Config, SourceConfig, SourceMode};
+use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, functions, renew_after};
 use crate::postgres::replication::slot;
 use crate::postgres::resend::has_pending_rows;
@@ -32,7 +32,7 @@ pub(super) trait DeliveryTarget {
 /// Everything that PostgreSQL had committed at one moment.
 struct Committed {
     session: RenewedSession,
-    shards: Vec<SourceConfig>,
+    shards: Vec<PostgresConfig>,
     progress: Progress,
     time: Timestamp,
     /// `None` until a shard needs it: polling calls no WAL function.
@@ -40,12 +40,16 @@ struct Committed {
 }
 
 pub async fn wait(config: &Config, limit: Duration) -> Result<(), Failure> {
-    #[cfg(feature = "cassandra")]
-    if let Some(cassandra) = &config.source.cassandra {
-        let target = super::cassandra::WrittenRows::until_now(config, cassandra).await?;
-        return until_delivered(target, limit).await;
+    match &config.source {
+        SourceConfig::Postgres(source) => {
+            until_delivered(Committed::until_now(&config.for_postgres(source)).await?, limit).await
+        }
+        #[cfg(feature = "cassandra")]
+        SourceConfig::Cassandra(source) => {
+            until_delivered(super::cassandra::WrittenRows::until_now(config, source).await?, limit)
+                .await
+        }
     }
-    until_delivered(Committed::until_now(config).await?, limit).await
 }
 
 /// The failure for `count` undeliverable events, of which `first` is the oldest.
@@ -80,7 +84,7 @@ async fn until_delivered(mut target: impl DeliveryTarget, limit: Duration) -> Re
 }
 
 impl Committed {
-    async fn until_now(config: &Config) -> Result<Self, Failure> {
+    async fn until_now(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         if config.source.slot.is_none() {
             return Err(Failure::configuration("`wait` requires `source.postgres.slot`"));
         }

@@ -43,12 +43,12 @@ pub struct Cassandra {
 impl Backend for Cassandra {
     type Source = CassandraSource;
 
-    fn cursor_name(&self, _: &Config) -> Option<String> {
+    fn cursor_name(&self) -> Option<String> {
         None
     }
 
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
-        let checks = Connected::open(config, &self.config).await?.checks(config).await;
+        let checks = Connected::open(&self.config).await?.checks(config).await;
         first_error(&checks)?;
         let warnings = checks.into_iter().filter_map(|check| match check.outcome {
             Outcome::Warning(failure) => Some(Notice::Warning {
@@ -61,7 +61,7 @@ impl Backend for Cassandra {
     }
 
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<CassandraSource>, Failure> {
-        let connected = Connected::open(context.config, &self.config).await?;
+        let connected = Connected::open(&self.config).await?;
         first_error(&connected.checks(context.config).await)?;
         let (lease, stored) = self.acquire(&connected, context).await?;
         let (store, progress, starts) = tokio::select! {
@@ -69,7 +69,7 @@ impl Backend for Cassandra {
             failure = renew(&lease, &stored) => return Err(failure),
         };
         lease.lock().await.save(&progress).await?;
-        info!(group = self.config.group, shard = self.config.shard.index, "acquired the lease");
+        info!(group = self.config.group, shard = self.config.shard().index, "acquired the lease");
         let (start, abandoned) = (Position::new(progress.position, 0), store.abandoned());
         let (rows, locks) = (connected.relay(), self.locks.clone());
         let holder =
@@ -157,7 +157,7 @@ impl Cassandra {
             sleep(STANDBY).await;
         }
         self.configure(connected, &starts, &mut progress).await?;
-        let mut store = ParkedStore::open(lease, &context.config.source).await?;
+        let mut store = ParkedStore::open(lease, &self.config.events).await?;
         progress.position = store.forget_from(progress.position, &self.config.topics).await?;
         store.reroute(context.config).await?;
         Ok((store, progress, starts))

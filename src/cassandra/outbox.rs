@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::client::{Cells, Client, Consistency, Query, TableName, identifier};
 use super::offset::{Offset, uuid_text};
 use super::schema::{self, Kind};
-use crate::config::{CassandraConfig, ReadConsistency, SourceConfig};
+use crate::config::{CassandraConfig, ReadConsistency};
 use crate::outbox::{Column, OutboxEvent, Shape, Tuple, Value, pairs, types};
 use crate::primitives::failure::Failure;
 
@@ -66,11 +66,7 @@ pub enum Projection {
 
 impl Outbox {
     /// Fails if the table does not fit the configuration.
-    pub async fn describe(
-        client: Client,
-        source: &SourceConfig,
-        config: &CassandraConfig,
-    ) -> Result<Arc<Self>, Failure> {
+    pub async fn describe(client: Client, config: &CassandraConfig) -> Result<Arc<Self>, Failure> {
         let (spec, names) = (schema::outbox(config), &config.columns);
         let table = spec.require(&client).await?;
         let [topic, partition, bucket, offset, key, value] = [
@@ -109,7 +105,10 @@ impl Outbox {
             key: table.kind(&names.key),
             version: kind(&names.version),
             headers: kind(&names.headers),
-            shape: Arc::new(shape(source, columns(table.kind(&names.value), kind(&names.version)))),
+            shape: Arc::new(Shape::of(
+                &config.events,
+                columns(table.kind(&names.value), kind(&names.version)),
+            )),
             in_bucket,
             name: spec.name,
         }))
@@ -121,7 +120,7 @@ impl Outbox {
 
     /// The partitions of the configured shard.
     pub fn own_partitions(&self) -> Vec<u32> {
-        (0..self.config.partitions).filter(|it| self.config.shard.has(*it)).collect()
+        (0..self.config.partitions).filter(|it| self.config.shard().has(*it)).collect()
     }
 
     /// The first `limit` rows after `after` and up to `until`.
@@ -198,11 +197,6 @@ impl Outbox {
             Some((_, json)) => json_headers(json).map(|pairs| Some(Cow::Owned(pairs))).ok_or(json),
         }
     }
-}
-
-/// The shape of events with these columns. A Cassandra source has exactly one table.
-pub fn shape(source: &SourceConfig, columns: Vec<Column>) -> Shape {
-    Shape::of(&source.tables.first().cloned().unwrap_or_default(), columns)
 }
 
 /// The topic and ID of the row behind an event.

@@ -44,9 +44,9 @@ pub struct Connected {
 }
 
 impl Connected {
-    pub async fn open(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
+    pub async fn open(cassandra: &CassandraConfig) -> Result<Self, Failure> {
         let client = Client::connect(cassandra).await?;
-        let outbox = Outbox::describe(client.clone(), &config.source, cassandra).await?;
+        let outbox = Outbox::describe(client.clone(), cassandra).await?;
         for table in schema::tables(cassandra).iter().skip(1) {
             table.require(&client).await?;
         }
@@ -56,7 +56,7 @@ impl Connected {
 
     /// The state of the configured shard.
     pub fn relay(&self) -> StatePartition {
-        self.registry.relay(&self.group, self.outbox.config.shard.index)
+        self.registry.relay(&self.group, self.outbox.config.shard().index)
     }
 
     pub async fn lease(&self, relay: &StatePartition) -> Result<LeaseRow, Failure> {

@@ -19,7 +19,7 @@ use super::offset::{Cursor, ago, minute_of, minute_start};
 use super::outbox::{Outbox, Projection};
 use super::preflight::Connected;
 use super::scan::{Scan, whole};
-use crate::config::{Buckets, CassandraConfig, Config};
+use crate::config::{Buckets, CassandraConfig};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
@@ -123,22 +123,19 @@ async fn delete(
 
 /// Cleans periodically until the set is dropped. Only the active relay of the first shard does.
 pub fn start(
-    config: &Config,
     cassandra: &CassandraConfig,
     metrics: Arc<Metrics>,
     stands_by: impl Fn() -> bool + Send + 'static,
 ) -> JoinSet<()> {
-    let (config, cassandra, mut task) = (config.clone(), cassandra.clone(), JoinSet::new());
-    let Some(keep) = cassandra.keep.filter(|_| cassandra.shard.index == 0) else { return task };
+    let (cassandra, mut task) = (cassandra.clone(), JoinSet::new());
+    let Some(keep) = cassandra.keep.filter(|_| cassandra.shard().index == 0) else { return task };
     task.spawn(async move {
         loop {
             sleep((keep / 10).min(Duration::from_secs(600))).await;
             if stands_by() {
                 continue;
             }
-            match async { clean(&Connected::open(&config, &cassandra).await?, keep, false).await }
-                .await
-            {
+            match async { clean(&Connected::open(&cassandra).await?, keep, false).await }.await {
                 Ok(reports) => report(&reports, &metrics),
                 Err(failure) => {
                     warn!(%failure, fix = failure.known_fix(), "cannot delete old rows");

@@ -13,7 +13,7 @@ use super::store::handover::Handover;
 use super::store::lease::LeaseRow;
 use super::store::locks::{Lock, LockTable};
 use super::store::registry::{Group, Registry, Start};
-use crate::config::{CassandraConfig, SourceConfig};
+use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -54,7 +54,6 @@ pub fn script(config: &CassandraConfig, create_table: bool) -> String {
 }
 
 pub async fn init(
-    source: &SourceConfig,
     config: &CassandraConfig,
     options: SetupOptions,
     report: Report<'_>,
@@ -70,7 +69,7 @@ pub async fn init(
         report(if is_missing { "created" } else { "found" }, &format!("table {}", table.name))?;
     }
     let (outbox, registry) =
-        (Outbox::describe(client.clone(), source, config).await?, Registry::new(&client, config));
+        (Outbox::describe(client.clone(), config).await?, Registry::new(&client, config));
     first_error(&sampled(&outbox).await)?;
     // Before the group exists, so that a refusal leaves nothing that holds back retention.
     let starts =

@@ -16,7 +16,7 @@ use super::store::registry::{Group, Registry};
 use super::store::requests::unswept_from;
 use super::store::sent::SentLog;
 use super::store::table::StatePartition;
-use crate::config::{CassandraConfig, Shard, SourceConfig};
+use crate::config::{CassandraConfig, Shard};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::parked::Fate;
@@ -43,9 +43,9 @@ impl Teardown {
     }
 
     /// Why dropping the group would lose events, or stop a relay. The fix ends where the forcing command belongs.
-    pub async fn refusal(&self, source: &SourceConfig) -> Result<Option<Failure>, Failure> {
+    pub async fn refusal(&self) -> Result<Option<Failure>, Failure> {
         let (name, outbox) =
-            (&self.group.name, Outbox::describe(self.client.clone(), source, &self.config).await?);
+            (&self.group.name, Outbox::describe(self.client.clone(), &self.config).await?);
         let (mut parked, mut late) = (0, 0);
         for (index, relay) in (0..).zip(self.registry.relays(&self.group)) {
             let Some(row) = LeaseRow::read(&relay).await? else { continue };
@@ -56,7 +56,7 @@ impl Teardown {
                     return Ok(Some(failure.fix("stop its relays first, or stop them with")));
                 }
             }
-            let records = ParkedIndex::read(&relay, source).await?.records;
+            let records = ParkedIndex::read(&relay, &self.config.events).await?.records;
             parked +=
                 records.values().filter(|it| matches!(it.fate, Fate::Parked | Fate::Dead)).count()
                     as u64;

@@ -11,7 +11,7 @@ use super::resend::resend_ids;
 use super::screen::{Screen, StatusLine, Tone, note, print_json};
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::audit;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::postgres::audit::Audit;
 use crate::postgres::store::receipts::{MAX_UNACCOUNTED, UnaccountedRow};
 use crate::primitives::failure::Failure;
@@ -69,7 +69,7 @@ pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
 }
 
 impl AuditArgs {
-    async fn audit(&self, config: &Config) -> Result<(), Failure> {
+    async fn audit(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         // The printed fix has `WHY` where the reason belongs.
         if self.reason.as_deref().is_some_and(|it| matches!(it.trim(), "" | "WHY")) {
             return Err(Failure::configuration("a reason is required to accept rows")
@@ -124,7 +124,11 @@ impl AuditArgs {
         Ok(others)
     }
 
-    async fn resend(&self, audit: &mut Audit, config: &Config) -> Result<usize, Failure> {
+    async fn resend(
+        &self,
+        audit: &mut Audit,
+        config: &Config<PostgresConfig>,
+    ) -> Result<usize, Failure> {
         let (selected, others) = self.select(audit).await?;
         if selected.is_empty() {
             note("no unaccounted rows are listed");
@@ -134,7 +138,8 @@ impl AuditArgs {
         let ids = selected.iter().flat_map(|row| [&*row.id, row.id.trim_end_matches(' ')]);
         let mut ids: Vec<_> = ids.map(str::to_owned).collect();
         ids.dedup();
-        resend_ids(self.config.clone(), config, ids, self.only, self.url.clone()).await?;
+        resend_ids(self.config.clone(), &config.generic(), ids, self.only, self.url.clone())
+            .await?;
         for _ in 0..RECEIPT_CHECKS.0 {
             if audit.resolve().await?.len() <= others {
                 break;

@@ -8,8 +8,8 @@ use clap::Args;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::check::everything;
-use crate::postgres::preflight::{Finding, Level};
 use crate::primitives::failure::Failure;
+use crate::report::finding::{Finding, Level};
 
 const EXAMPLES: &str = "\
 Exit code: 0 if no check reports an error, 1 if any does, 2 if the configuration is invalid.

@@ -10,10 +10,10 @@ use tokio::time::Instant;
 use super::screen::{Screen, StatusLine, Tone, note, print_json};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
 use crate::admin::clean::{self, CleanEvent};
-use crate::config::Config;
-use crate::postgres::retention::CleaningReport;
+use crate::config::{Config, PostgresConfig, SourceConfig};
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::unit::counted;
+use crate::report::cleaning::CleaningReport;
 
 const EXAMPLES: &str = "\
 A row is deleted only if every relay that reads its table has published it and no parked event needs it.
@@ -53,12 +53,23 @@ pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
 impl CleanArgs {
     async fn clean(&self, config: &Config) -> Result<(), Failure> {
         let mut screen = Screen::new(true);
-        #[cfg(feature = "cassandra")]
-        if let Some(cassandra) = &config.source.cassandra {
-            let reports =
-                crate::admin::cassandra::clean(config, cassandra, self.keep, self.dry_run).await?;
-            return self.show(config, reports, &mut screen);
-        }
+        let reports = match &config.source {
+            SourceConfig::Postgres(source) => {
+                self.clean_tables(&config.for_postgres(source), &mut screen).await?
+            }
+            #[cfg(feature = "cassandra")]
+            SourceConfig::Cassandra(source) => {
+                crate::admin::cassandra::clean(source, self.keep, self.dry_run).await?
+            }
+        };
+        self.show(config, reports, &mut screen)
+    }
+
+    async fn clean_tables(
+        &self,
+        config: &Config<PostgresConfig>,
+        screen: &mut Screen,
+    ) -> Result<Vec<CleaningReport>, Failure> {
         let plan = clean::plan(config, self.keep).await?;
         let is_watched = !self.json && io::stdout().is_terminal();
         let mut shown = Instant::now();
@@ -80,11 +91,10 @@ impl CleanArgs {
             }
             Ok(())
         };
-        let reports = match self.dry_run {
-            true => plan.preview(&mut observe).await?,
-            false => clean::apply(&plan, &mut observe).await?,
-        };
-        self.show(config, reports, &mut screen)
+        match self.dry_run {
+            true => plan.preview(&mut observe).await,
+            false => clean::apply(&plan, &mut observe).await,
+        }
     }
 
     fn show(

@@ -34,7 +34,7 @@ pub(super) fn run(command: ConfigCommand) -> Result<ExitCode, Failure> {
     let ConfigCommand::Show(ShowArgs { config }) = command;
     let config = config.load()?;
     // A broken connection string may have its password anywhere.
-    if config.source.cassandra.is_none() {
+    if let Some(config) = config.postgres() {
         Settings::of(&config)?;
     }
     io::stdout().write_all(config.shown.as_bytes()).map_err(unwritable)?;

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use self::table::Layout;
 use self::url::BareUrl;
 use crate::admin::discover::Catalog;
-use crate::config::{Config, Secret, SourceMode};
+use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::Settings;
 use crate::postgres::discovery::FoundServer;
 use crate::primitives::failure::Failure;
@@ -118,7 +118,10 @@ impl Direct {
     }
 
     /// The configuration to run with. Asks for what the options leave open, if there is somebody to ask.
-    pub(super) fn decide(&mut self, creates_table: bool) -> Result<Config, Failure> {
+    pub(super) fn decide(
+        &mut self,
+        creates_table: bool,
+    ) -> Result<Config<PostgresConfig>, Failure> {
         if let Some(failure) = self.unreadable.clone().filter(|_| !self.options.poll) {
             if !asked(&format!("{failure}.\nPoll the table instead?")) {
                 let fix = failure.known_fix().unwrap_or_default().to_owned();
@@ -132,7 +135,7 @@ impl Direct {
     }
 
     /// What there is to know once events flow.
-    pub(super) fn reading(&self, config: &Config) -> String {
+    pub(super) fn reading(&self, config: &Config<PostgresConfig>) -> String {
         let table = &self.table;
         let mut lines = vec![match (&config.source.slot, config.source.mode) {
             (Some(slot), SourceMode::Wal) => {

@@ -6,9 +6,10 @@ use clap::Args;
 
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::drop::{self, DropOptions, DropStep};
-use crate::config::{Config, Secret};
+use crate::admin::drop::{self, DropOptions};
+use crate::config::{Config, Secret, SourceConfig};
 use crate::primitives::failure::Failure;
+use crate::report::teardown::DropStep;
 
 const EXAMPLES: &str = "\
 Removes the replication slot, the relay state and the parked events. The publication is removed if `init` created
@@ -42,31 +43,32 @@ pub(super) struct DropArgs {
 
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
-    if config.source.cassandra.is_none() {
-        arguments.config.refuse_shard("drop")?;
-    }
     let done = runtime()?.block_on(arguments.drop(&config));
     done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
 }
 
 impl DropArgs {
     async fn drop(self, config: &Config) -> Result<(), Failure> {
-        let Self { url, slot, force, dry_run, .. } = self;
+        let Self { url, slot, force, dry_run, config: file } = self;
         let options = DropOptions { url, slot, force };
-        #[cfg(feature = "cassandra")]
-        if let Some(cassandra) = &config.source.cassandra {
-            let plan =
-                crate::admin::cassandra::GroupDrop::plan(config, cassandra, &options).await?;
-            if !dry_run {
-                plan.apply().await?;
+        match &config.source {
+            SourceConfig::Postgres(source) => {
+                file.refuse_shard("drop")?;
+                let plan = drop::plan(&config.for_postgres(source), options).await?;
+                if !dry_run {
+                    drop::apply(&plan).await?;
+                }
+                show(&plan.steps, dry_run).and_then(|()| plan.check())
             }
-            return show(&plan.steps, dry_run).and_then(|()| plan.check());
+            #[cfg(feature = "cassandra")]
+            SourceConfig::Cassandra(source) => {
+                let plan = crate::admin::cassandra::GroupDrop::plan(source, &options).await?;
+                if !dry_run {
+                    plan.apply().await?;
+                }
+                show(&plan.steps, dry_run).and_then(|()| plan.check())
+            }
         }
-        let plan = drop::plan(config, options).await?;
-        if !dry_run {
-            drop::apply(&plan).await?;
-        }
-        show(&plan.steps, dry_run).and_then(|()| plan.check())
     }
 }
 

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use super::direct::{Direct, DirectArgs};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
 use crate::admin::init::{self, InitObserver, InitOptions, inbox};
-use crate::config::{Config, Secret};
+use crate::config::{Config, Secret, SourceConfig};
 use crate::postgres::client::Settings;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape_lines;
@@ -148,11 +148,13 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
 }
 
 fn script(config: &Config, options: &InitOptions) -> Result<String, Failure> {
-    #[cfg(feature = "cassandra")]
-    if let Some(cassandra) = &config.source.cassandra {
-        return crate::admin::cassandra::script(cassandra, options);
+    match &config.source {
+        SourceConfig::Postgres(source) => {
+            init::plan(&config.for_postgres(source), options)?.script()
+        }
+        #[cfg(feature = "cassandra")]
+        SourceConfig::Cassandra(source) => crate::admin::cassandra::script(source, options),
     }
-    init::plan(config, options)?.script()
 }
 
 /// Plans and applies the setup, with one line on `out` for each step.
@@ -161,14 +163,17 @@ pub(super) async fn init(
     options: &InitOptions,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    #[cfg(feature = "cassandra")]
-    if let Some(cassandra) = &config.source.cassandra {
-        let done =
-            crate::admin::cassandra::init(config, cassandra, options, &mut Console(out)).await;
-        return done.map_err(|failure| with_file(failure, config));
-    }
-    let plan = init::plan(config, options)?;
-    init::apply(&plan, &mut Console(out)).await.map_err(|failure| with_file(failure, config))
+    let done = match &config.source {
+        SourceConfig::Postgres(source) => {
+            init::apply(&init::plan(&config.for_postgres(source), options)?, &mut Console(out))
+                .await
+        }
+        #[cfg(feature = "cassandra")]
+        SourceConfig::Cassandra(source) => {
+            crate::admin::cassandra::init(source, options, &mut Console(out)).await
+        }
+    };
+    done.map_err(|failure| with_file(failure, config))
 }
 
 pub(super) struct Console<'a>(pub(super) &'a mut dyn Write);

@@ -23,12 +23,12 @@ use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::parked::{ParkedTable, end_page};
 use crate::config::Config;
 use crate::outbox::Place;
-use crate::postgres::store::parked::ParkedLine;
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 use crate::relay::control::{ParkedAnswer, ParkedRequest};
 use crate::relay::parked::{Fate, ParkedFilter};
+use crate::report::parked::ParkedLine;
 
 /// Rows that are read at a time where all of them count.
 const PAGE: usize = 1000;

@@ -7,7 +7,7 @@ use clap::Args;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::recover::{self, RecoverOptions, RecoveryStart, SlotFate};
-use crate::config::{Config, Secret};
+use crate::config::{Config, PostgresConfig, Secret};
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 
 const EXAMPLES: &str = "\
@@ -66,7 +66,7 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
 }
 
 impl RecoverArgs {
-    async fn recover(self, config: &Config) -> Result<(), Failure> {
+    async fn recover(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let Self { url, from, skip, accept, without, dry_run, .. } = self;
         let options = RecoverOptions { url, from, skip, accept, without };
         let plan = recover::plan(config, options).await?;

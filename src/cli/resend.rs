@@ -14,7 +14,7 @@ use super::parked::RelayLine;
 use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendStore};
-use crate::config::Config;
+use crate::config::{Config, SourceConfig};
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::unit::counted;
 use crate::relay::control::ParkedRequest;
@@ -107,12 +107,16 @@ pub(super) async fn resend_ids(
 
 impl ResendArgs {
     async fn resend(&self, config: &Config) -> Result<(), Failure> {
-        #[cfg(feature = "cassandra")]
-        if let Some(cassandra) = &config.source.cassandra {
-            let jobs = crate::admin::cassandra::GroupResends::open(config, cassandra).await?;
-            return self.submit(&jobs, config).await;
+        match &config.source {
+            SourceConfig::Postgres(source) => {
+                self.submit(&ResendJobs::open(&config.for_postgres(source)).await?, config).await
+            }
+            #[cfg(feature = "cassandra")]
+            SourceConfig::Cassandra(source) => {
+                self.submit(&crate::admin::cassandra::GroupResends::open(source).await?, config)
+                    .await
+            }
         }
-        self.submit(&ResendJobs::open(config).await?, config).await
     }
 
     async fn submit(&self, jobs: &impl ResendStore, config: &Config) -> Result<(), Failure> {

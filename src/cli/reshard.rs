@@ -10,7 +10,7 @@ use super::init::Console;
 use super::{ConfigArgs, duration, runtime, with_file};
 use crate::admin::init::InitObserver;
 use crate::admin::reshard::{self, ReshardOptions};
-use crate::config::{Config, MAX_SHARDS, Secret};
+use crate::config::{Config, MAX_SHARDS, PostgresConfig, Secret};
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::unit::counted;
 
@@ -56,7 +56,7 @@ pub(super) fn run(arguments: ReshardArgs) -> Result<ExitCode, Failure> {
 }
 
 impl ReshardArgs {
-    async fn reshard(self, config: &Config) -> Result<(), Failure> {
+    async fn reshard(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let Self { to, url, timeout, share_publication, dry_run, .. } = self;
         let (options, mut out) =
             (ReshardOptions { url, to, share_publication, timeout }, io::stdout());
@@ -85,7 +85,7 @@ impl ReshardArgs {
 /// Adds the configuration file to the commands that a line names.
 struct Progress<'a> {
     console: Console<'a>,
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
 }
 
 impl InitObserver for Progress<'_> {

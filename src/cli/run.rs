@@ -86,7 +86,7 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
         timeout: INIT_TIMEOUT,
         ..InitOptions::default()
     };
-    let code = start(config, options, Some(setup), Some(&direct))?;
+    let code = start(config.generic(), options, Some(setup), Some(&direct))?;
     direct::write(&direct.next_steps());
     Ok(code)
 }
@@ -131,8 +131,8 @@ async fn run_relay(
             }
         }
     }
-    if let Some(direct) = direct {
-        tokio::spawn(direct::tell(relay.status(), direct.reading(config), direct.broker()));
+    if let Some((direct, config)) = direct.zip(config.postgres()) {
+        tokio::spawn(direct::tell(relay.status(), direct.reading(&config), direct.broker()));
     }
     service.run(relay, asked).await
 }

@@ -64,7 +64,7 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
         None if arguments.config.is_absent() => (USUAL.to_owned(), None),
         None => {
             let config = arguments.config.load()?;
-            if config.selected_shards().len() > 1 {
+            if let Some(config) = config.postgres().filter(|it| it.selected_shards().len() > 1) {
                 return runtime()?.block_on(set::run(&config, arguments.watch, arguments.json));
             }
             (configured(&config)?, config.file)

@@ -16,7 +16,7 @@ use self::event::{Seen, Wanted};
 use super::screen::{Screen, print};
 use super::{ConfigArgs, duration, runtime, unwritable, with_file};
 use crate::admin::tail::start;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::Transaction;
 use crate::primitives::failure::Failure;
 use crate::relay::source::Change;
@@ -56,7 +56,7 @@ pub(super) struct TailArgs {
 
 pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("tail")?;
-    config.require_shard_index()?;
+    config.generic().require_shard_index()?;
     let (runtime, time, file) = (runtime()?, arguments.time, config.clone());
     let ended = runtime.block_on(async {
         // On another thread, so that a reader of standard output who sleeps does not keep the slot.
@@ -75,7 +75,7 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Prints events until there are as many as were asked for.
-async fn tail(config: Config, arguments: TailArgs) -> Result<(), Failure> {
+async fn tail(config: Config<PostgresConfig>, arguments: TailArgs) -> Result<(), Failure> {
     let TailArgs { unconfirmed, count, filter, json, .. } = arguments;
     let (mut source, mut changes) = start(&config, unconfirmed).await?;
     let (mut router, mut screen) = (Router::new(&config), Screen::new(false));

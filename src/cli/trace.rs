@@ -10,7 +10,7 @@ use super::parked::RelayLine;
 use super::screen::{Screen, StatusLine, Tone, note, print_json};
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::trace::{EventState, StoredRecord, TraceTarget, TracedEvent, read_record, trace};
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::relay::control::ParkedRequest;
 
@@ -59,12 +59,12 @@ pub(super) fn run(arguments: TraceArgs) -> Result<ExitCode, Failure> {
 }
 
 impl TraceArgs {
-    async fn trace(&self, config: &Config) -> Result<(), Failure> {
+    async fn trace(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let target = match &self.key {
             Some(key) => TraceTarget::Key(key.clone()),
             None => TraceTarget::Id(self.id.clone().unwrap_or_default()),
         };
-        let relay = match RelayLine::new(config, &self.url) {
+        let relay = match RelayLine::new(&config.generic(), &self.url) {
             Err(failure) if !self.url.is_empty() => return Err(failure),
             relay => &relay.ok(),
         };

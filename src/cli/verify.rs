@@ -15,7 +15,7 @@ use super::screen::{Screen, StatusLine, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::verify::migration::{MigrationReport, MigrationRequest, compare};
 use crate::admin::verify::{self, VerifyReport, verify};
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape;
 
@@ -81,7 +81,7 @@ pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
 
 fn finish<R>(
     work: impl Future<Output = Result<R, Failure>>,
-    config: &Config,
+    config: &Config<PostgresConfig>,
 ) -> Result<R, Failure> {
     let runtime = runtime()?;
     let report = runtime.block_on(work);
@@ -95,7 +95,7 @@ impl VerifyArgs {
         &self,
         report: &R,
         lines: fn(&R) -> Vec<StatusLine>,
-        config: &Config,
+        config: &Config<PostgresConfig>,
     ) -> Result<(), Failure> {
         if self.json {
             let json = serde_json::to_string_pretty(report);
@@ -107,7 +107,7 @@ impl VerifyArgs {
         Screen::new(false).show(&lines).map_err(unwritable)
     }
 
-    async fn compare(&self, config: &Config) -> Result<MigrationReport, Failure> {
+    async fn compare(&self, config: &Config<PostgresConfig>) -> Result<MigrationReport, Failure> {
         let request = MigrationRequest {
             since: self.since.as_deref(),
             until: self.until.as_deref(),
@@ -121,7 +121,7 @@ impl VerifyArgs {
         report
     }
 
-    async fn verify(&self, config: &Config) -> Result<VerifyReport, Failure> {
+    async fn verify(&self, config: &Config<PostgresConfig>) -> Result<VerifyReport, Failure> {
         let Self { since, until, topic, .. } = self;
         let plan = verify::plan(config, since.as_deref(), until.as_deref(), topic.clone()).await?;
         let mut signs = SignsOfLife::new();

@@ -5,10 +5,13 @@ use std::time::Duration;
 use super::buckets::{Buckets, buckets};
 use super::field::{Field, Fields};
 use super::password::password;
+use super::postgres::LEAST_POLL;
 use super::tls::tls;
-use super::{ColumnConfig, ConfigError, PasswordSource, Shard, TableConfig, TlsFiles};
+use super::{
+    ColumnConfig, ConfigError, PasswordSource, Shard, Sharding, SizeLimits, TableConfig, TlsFiles,
+};
 
-pub(super) const KEYS: [&str; 26] = [
+const KEYS: [&str; 26] = [
     "contact_points",
     "datacenter",
     "user",
@@ -55,6 +58,8 @@ pub struct CassandraConfig {
     pub keyspace: String,
     pub table: String,
     pub columns: OutboxColumns,
+    /// The roles of an event's columns, which have their default names whatever the table calls them.
+    pub events: TableConfig,
     pub lock_table: String,
     /// Group, topic, partition, offset and expiry.
     pub lock_columns: [String; 5],
@@ -62,7 +67,7 @@ pub struct CassandraConfig {
     /// Sorted.
     pub topics: Vec<String>,
     pub partitions: u32,
-    pub shard: Shard,
+    pub sharding: Sharding,
     pub buckets: Buckets,
     /// How far reading stays behind the clock.
     pub delay: Duration,
@@ -70,6 +75,8 @@ pub struct CassandraConfig {
     pub sweeps: Vec<Duration>,
     pub consistency: ReadConsistency,
     pub page_size: usize,
+    pub poll_interval: Duration,
+    pub limits: SizeLimits,
     pub lease: Duration,
     /// How long consumed rows are kept; `None` leaves them.
     pub keep: Option<Duration>,
@@ -96,29 +103,15 @@ pub enum ReadConsistency {
 }
 
 impl CassandraConfig {
-    /// The roles of an event's columns, which have their default names whatever the table calls them.
-    pub(super) fn table_config(&self) -> TableConfig {
-        let roles = [
-            ("id", "offset"),
-            ("aggregate_type", "topic"),
-            ("aggregate_id", "key"),
-            ("payload", "value"),
-        ];
-        TableConfig {
-            schema: self.keyspace.clone(),
-            table: self.table.clone(),
-            columns: roles
-                .map(|(role, name)| (role.into(), ColumnConfig::Name(name.into())))
-                .into(),
-            ..TableConfig::default()
-        }
+    pub fn shard(&self) -> Shard {
+        self.sharding.own
     }
 }
 
-pub(super) fn cassandra(fields: &Fields<'_>) -> Result<CassandraConfig, ConfigError> {
-    if !cfg!(feature = "cassandra") {
-        return Err(fields.field.invalid("needs a build with the Cargo feature `cassandra`"));
-    }
+pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigError> {
+    let fields = &field.fields(&KEYS)?;
+    let keyspace = identifier(fields.need("keyspace")?)?;
+    let table = fields.read_or("table", "outbox_events", identifier)?;
     let partitions = bounded(fields.need("partitions")?, MAX_PARTITIONS)?;
     let consistencies = [
         ("each_quorum", ReadConsistency::EachQuorum),
@@ -135,8 +128,9 @@ pub(super) fn cassandra(fields: &Fields<'_>) -> Result<CassandraConfig, ConfigEr
         tls: fields.read("tls", tls)?,
         verify_address: fields
             .read_or("verify_address", "true", |f| f.choice(&[("true", true), ("false", false)]))?,
-        keyspace: identifier(fields.need("keyspace")?)?,
-        table: fields.read_or("table", "outbox_events", identifier)?,
+        events: events(&keyspace, &table),
+        keyspace,
+        table,
         columns: fields.read_or("columns", "{}", columns)?,
         lock_table: fields.read_or("lock_table", "consumer_lock", identifier)?,
         lock_columns: fields.read_or("lock_columns", "{}", lock_columns)?,
@@ -147,16 +141,33 @@ pub(super) fn cassandra(fields: &Fields<'_>) -> Result<CassandraConfig, ConfigEr
             topics
         })?,
         partitions,
-        shard: super::shard::of_cassandra(fields, partitions)?.own,
+        sharding: super::shard::of_cassandra(fields, partitions)?,
         buckets: fields.read_or("buckets", "{}", buckets)?,
         delay: fields.read_or("delay", "10s", |field| duration(field, Duration::ZERO))?,
         sweeps: fields.read_or("sweeps", "[1m, 10m, 1h]", sweeps)?,
         consistency: fields.read_or("consistency", "each_quorum", |f| f.choice(&consistencies))?,
         page_size: fields.read_or("page_size", "5000", |field| bounded(field, MAX_PAGE))? as usize,
+        poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
+        limits: SizeLimits::read(fields)?,
         lease: fields.read_or("lease", "15s", |field| duration(field, 2 * second))?,
         keep: fields
             .read("retention", |it| duration(it.fields(&["keep"])?.need("keep")?, 60 * second))?,
     })
+}
+
+fn events(keyspace: &str, table: &str) -> TableConfig {
+    let roles = [
+        ("id", "offset"),
+        ("aggregate_type", "topic"),
+        ("aggregate_id", "key"),
+        ("payload", "value"),
+    ];
+    TableConfig {
+        schema: keyspace.to_owned(),
+        table: table.to_owned(),
+        columns: roles.map(|(role, name)| (role.into(), ColumnConfig::Name(name.into()))).into(),
+        ..TableConfig::default()
+    }
 }
 
 fn login(fields: &Fields<'_>) -> Result<Option<(String, PasswordSource)>, ConfigError> {

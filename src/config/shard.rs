@@ -1,7 +1,9 @@
 //! `shard`: which part of an outbox a process relays, and the names that follow from that.
 
 use super::field::{Field, Fields};
-use super::{ColumnConfig, Config, ConfigError, OnOperation, Operation, SourceConfig, TableConfig};
+use super::{
+    ColumnConfig, Config, ConfigError, OnOperation, Operation, PostgresConfig, TableConfig,
+};
 use crate::primitives::failure::Failure;
 
 /// Override `index` and set `of`, so that all shards can use one file.
@@ -70,7 +72,7 @@ impl Sharding {
     }
 }
 
-impl SourceConfig {
+impl PostgresConfig {
     /// The same source for another member of the set, or of a set with another count.
     #[must_use]
     pub fn for_shard(&self, own: Shard) -> Self {
@@ -130,18 +132,9 @@ impl Sharding {
 }
 
 impl Config {
-    /// The configuration of another PostgreSQL shard.
-    #[must_use]
-    pub fn for_shard(&self, shard: Shard) -> Self {
-        let mut config = Self { source: self.source.for_shard(shard), ..self.clone() };
-        let before = std::mem::replace(&mut config.source.sharding.port_offset, shard.index);
-        config.move_port(before);
-        config
-    }
-
     /// Fails if there are several shards and none is selected.
     pub fn require_shard_index(&self) -> Result<(), Failure> {
-        let Sharding { own, has_index, .. } = self.source.sharding;
+        let Sharding { own, has_index, .. } = *self.source.sharding();
         let missing = || {
             Failure::configuration(format!("`shard.of` is {}, but no shard is selected", own.of))
                 .fix(format!("add `--shard` or set `{INDEX_VARIABLE}`, from 0 to {}", own.of - 1))
@@ -149,22 +142,39 @@ impl Config {
         has_index.then_some(()).ok_or_else(missing)
     }
 
+    /// The relays that a command addresses. Each Cassandra shard has its own configuration.
+    pub fn selected_shards(&self) -> Vec<Self> {
+        let shards = |set: Config<PostgresConfig>| {
+            set.selected_shards().iter().map(Config::generic).collect()
+        };
+        self.postgres().map_or_else(|| vec![self.clone()], shards)
+    }
+}
+
+impl Config<PostgresConfig> {
+    /// The configuration of another PostgreSQL shard.
+    #[must_use]
+    pub fn for_shard(&self, shard: Shard) -> Self {
+        let mut config = Self { source: self.source.for_shard(shard), ..self.clone() };
+        let before = std::mem::replace(&mut config.source.sharding.port_offset, shard.index);
+        config.move_port(before, shard.index);
+        config
+    }
+
     /// Every member of the PostgreSQL set.
     pub fn all_shards(&self) -> Vec<Self> {
-        match self.source.cassandra {
-            Some(_) => vec![self.clone()],
-            None => Shard::all(self.source.sharding.own.of).map(|it| self.for_shard(it)).collect(),
-        }
+        Shard::all(self.source.sharding.own.of).map(|it| self.for_shard(it)).collect()
     }
 
     /// The members that a command covers: all, unless `--shard` selects one.
     pub fn selected_shards(&self) -> Vec<Self> {
         if self.shard_flag.is_some() { vec![self.clone()] } else { self.all_shards() }
     }
+}
 
-    /// Replaces the offset `before` in the HTTP port with the current one. Port 0 stays.
-    pub(super) fn move_port(&mut self, before: u32) {
-        let offset = self.source.sharding.port_offset;
+impl<S> Config<S> {
+    /// Replaces the offset `before` in the HTTP port. Port 0 stays.
+    pub(super) fn move_port(&mut self, before: u32, offset: u32) {
         if let Some(listen) = self.http_listen.as_mut().filter(|it| it.port() != 0) {
             let port = (u32::from(listen.port()) + offset).saturating_sub(before);
             listen.set_port(u16::try_from(port).unwrap_or(u16::MAX));
@@ -182,6 +192,7 @@ pub(super) fn of_postgres(source: &Fields<'_>) -> Result<Sharding, ConfigError> 
 }
 
 /// The same for Cassandra. An index in the file moves no port: each such file has its own.
+#[cfg(feature = "cassandra")]
 pub(super) fn of_cassandra(source: &Fields<'_>, partitions: u32) -> Result<Sharding, ConfigError> {
     let fields = source.read("shard", |field| field.fields(&["index", "of"]))?;
     if fields.is_none() && (source.field.expander.env)(COUNT_VARIABLE).is_none() {
@@ -238,13 +249,15 @@ fn read(
 mod tests {
     use super::*;
 
-    fn parse(source: &str, variables: &[(&str, &str)]) -> Result<Config, String> {
+    fn parse(source: &str, variables: &[(&str, &str)]) -> Result<Config<PostgresConfig>, String> {
         let text = format!("source: {{postgres: {{url: x, slot: orders, {source}}}}}");
         let env = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| it.1.to_owned());
-        Config::parse(&text, None, &env).map_err(|error| error.to_string())
+        Config::parse(&text, None, &env)
+            .map(|it| it.postgres().unwrap())
+            .map_err(|error| error.to_string())
     }
 
-    fn names(config: &Config) -> (&str, &str, u16) {
+    fn names(config: &Config<PostgresConfig>) -> (&str, &str, u16) {
         let source = &config.source;
         (source.slot.as_deref().unwrap(), &source.publication, config.http_listen.unwrap().port())
     }

@@ -1,281 +1,114 @@
-//! `source`, and its settings for PostgreSQL.
+//! `source`: the choice of a backend, and the settings that all backends have.
 
-use std::time::Duration;
-
+#[cfg(feature = "cassandra")]
+use super::CassandraConfig;
 use super::field::{Field, Fields};
-use super::password::password_or_iam;
-use super::{
-    CassandraConfig, ConfigError, LogicalConfig, PasswordSource, Secret, Sharding, TableConfig,
-    TablePattern, cassandra, logical, shard, table,
-};
-
-/// While events gather nothing else of the slot is looked after.
-const LONGEST_GATHER: Duration = Duration::from_millis(100);
-/// The reader's part of `gather: auto`.
-const AUTO_GATHER: Duration = Duration::from_millis(5);
-
-/// With a shorter one, polling would keep a processor busy.
-const LEAST_POLL: Duration = Duration::from_millis(10);
-
-const KEYS: [&str; 18] = [
-    "url",
-    "password",
-    "password_command",
-    "aws_iam",
-    "mode",
-    "poll_interval",
-    "slot",
-    "publication",
-    "shard",
-    "origin",
-    "tables",
-    "messages",
-    "window",
-    "max_event_size",
-    "gather",
-    "wal_sender_timeout",
-    "receipts",
-    "receipt_retention",
-];
+use super::{ConfigError, PostgresConfig, Sharding, TableConfig, postgres};
 
 #[derive(Clone, Debug)]
-pub struct SourceConfig {
-    /// If set, only `tables`, `poll_interval` and the size limits apply besides it.
-    pub cassandra: Option<CassandraConfig>,
-    /// URL or key=value string, without its password if `password` is given.
-    pub url: Secret,
-    /// Replaces the URL's password.
-    pub password: Option<PasswordSource>,
-    pub mode: SourceMode,
-    /// The longest pause between two looks at an idle table, where it is polled.
-    pub poll_interval: Duration,
-    /// The persistent slot; `None` is a temporary one. Where the tables are polled it is only a name: that of the
-    /// relay in `pgoutbox.relay`.
-    pub slot: Option<String>,
-    pub publication: String,
-    /// `slot` and `publication` are already those of this shard.
-    pub sharding: Sharding,
-    pub origin: Origin,
-    /// The outbox tables that are named.
-    pub tables: Vec<TableConfig>,
-    /// Others, by their names. Which there are, only the server knows.
-    pub patterns: Vec<TablePattern>,
-    /// Logical messages that are events.
-    pub messages: Vec<LogicalConfig>,
+pub enum SourceConfig {
+    Postgres(Box<PostgresConfig>),
+    #[cfg(feature = "cassandra")]
+    Cassandra(Box<CassandraConfig>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct SizeLimits {
     /// The most bytes of unsettled events.
     pub window_bytes: usize,
     /// The most unsettled events.
     pub window_events: usize,
     /// A larger event is a poison event.
     pub max_event_size: usize,
-    /// How long events that come often gather, to go on together.
-    pub gather: Duration,
-    /// `gather: auto`: Kafka sinks may add to it.
-    pub batches_adaptively: bool,
-    /// `wal_sender_timeout` for our own session; `None` leaves the server's.
-    pub wal_sender_timeout: Option<Duration>,
-    pub receipts: ReceiptMode,
-    /// How long receipts are kept at least.
-    pub receipt_retention: Duration,
-    /// A route has converters, so shapes must carry their column declarations.
-    pub needs_declarations: bool,
 }
 
-/// Where events are read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SourceMode {
-    /// In the write-ahead log, through a replication slot.
-    Wal,
-    /// In the tables themselves, by queries.
-    Table,
+impl SourceConfig {
+    pub fn postgres(&self) -> Option<&PostgresConfig> {
+        match self {
+            Self::Postgres(it) => Some(it.as_ref()),
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(_) => None,
+        }
+    }
+
+    pub fn limits(&self) -> SizeLimits {
+        match self {
+            Self::Postgres(it) => it.limits,
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(it) => it.limits,
+        }
+    }
+
+    pub fn sharding(&self) -> &Sharding {
+        match self {
+            Self::Postgres(it) => &it.sharding,
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(it) => &it.sharding,
+        }
+    }
+
+    /// The consumer group, if the source has groups rather than a slot.
+    pub fn group(&self) -> Option<&str> {
+        match self {
+            Self::Postgres(_) => None,
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(it) => Some(&it.group),
+        }
+    }
+
+    /// The column roles and ordering of this table, or of this message prefix if there is no schema.
+    pub fn kind(&self, schema: &str, table: &str) -> Option<&TableConfig> {
+        match self {
+            Self::Postgres(it) => it.kind(schema, table),
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(it) => Some(&it.events),
+        }
+    }
+
+    /// The same for all tables and prefixes.
+    pub fn kinds(&self) -> Vec<&TableConfig> {
+        match self {
+            Self::Postgres(it) => it.kinds().collect(),
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(it) => vec![&it.events],
+        }
+    }
+
+    /// Whether Kafka sinks may delay events to batch them.
+    pub fn batches_adaptively(&self) -> bool {
+        self.postgres().is_none_or(|it| it.batches_adaptively)
+    }
 }
 
-/// Whether the relay stores a receipt for each event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReceiptMode {
-    /// `init` creates the tables unless they could stop a subscriber.
-    Auto,
-    On,
-    Off,
+impl From<PostgresConfig> for SourceConfig {
+    fn from(source: PostgresConfig) -> Self {
+        Self::Postgres(source.into())
+    }
 }
 
-/// Which changes are read, by where they were written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// All of them.
-    Any,
-    /// Those written here, and not what replication brought.
-    None,
+impl SizeLimits {
+    pub(super) fn read(source: &Fields<'_>) -> Result<Self, ConfigError> {
+        let (window_bytes, window_events) = source.read_or("window", "{}", window)?;
+        // PostgreSQL itself holds no value above 1GiB.
+        let max_event_size =
+            source.read_or("max_event_size", "16MiB", |f| f.size(1 << 10, 1 << 30))?;
+        Ok(Self { window_bytes, window_events, max_event_size })
+    }
 }
 
 pub(super) fn source(root: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
     let source = root.need("source")?.fields(&["postgres", "cassandra"])?;
     match (source.get("cassandra"), source.get("postgres")) {
-        (Some(field), None) => of_cassandra(&field.fields(&cassandra::KEYS)?),
+        #[cfg(feature = "cassandra")]
+        (Some(field), None) => {
+            Ok(SourceConfig::Cassandra(super::cassandra::cassandra(field)?.into()))
+        }
+        #[cfg(not(feature = "cassandra"))]
+        (Some(field), None) => {
+            Err(field.invalid("needs a build with the Cargo feature `cassandra`"))
+        }
         (Some(field), Some(_)) => Err(field.invalid("cannot be combined with `source.postgres`")),
-        (None, _) => of_postgres(source.need("postgres")?),
-    }
-}
-
-fn of_cassandra(fields: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
-    let cassandra = cassandra::cassandra(fields)?;
-    let (window_bytes, window_events) = fields.read_or("window", "{}", window)?;
-    Ok(SourceConfig {
-        tables: vec![cassandra.table_config()],
-        sharding: shard::of_cassandra(fields, cassandra.partitions)?,
-        cassandra: Some(cassandra),
-        poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
-        window_bytes,
-        window_events,
-        max_event_size: max_event_size(fields)?,
-        url: Secret::new(""),
-        password: None,
-        mode: SourceMode::Table,
-        slot: None,
-        publication: String::new(),
-        origin: Origin::Any,
-        patterns: Vec::new(),
-        messages: Vec::new(),
-        gather: Duration::ZERO,
-        batches_adaptively: true,
-        wal_sender_timeout: None,
-        receipts: ReceiptMode::Off,
-        receipt_retention: Duration::ZERO,
-        needs_declarations: false,
-    })
-}
-
-/// PostgreSQL itself holds no value above 1GiB.
-fn max_event_size(fields: &Fields<'_>) -> Result<usize, ConfigError> {
-    fields.read_or("max_event_size", "16MiB", |f| f.size(1 << 10, 1 << 30))
-}
-
-fn of_postgres(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
-    let fields = field.fields(&KEYS)?;
-    let least_timeout = Duration::from_secs(1);
-    let messages = fields.read("messages", logical::messages)?.unwrap_or_default();
-    let may_have_none = !messages.is_empty();
-    let (tables, patterns) =
-        fields.read_or("tables", "[public.outbox]", |field| table::tables(field, may_have_none))?;
-    let (window_bytes, window_events) = fields.read_or("window", "{}", window)?;
-    let modes = [("wal", SourceMode::Wal), ("table", SourceMode::Table)];
-    let mode = fields.read_or("mode", "wal", |field| field.choice(&modes))?;
-    let slot = fields.read("slot", slot)?;
-    if mode == SourceMode::Table {
-        polled(&fields, slot.as_deref(), &messages)?;
-    }
-    let patterns_alike = patterns.iter().map(|pattern| &pattern.like);
-    if slot.is_none() && tables.iter().chain(patterns_alike).any(|it| it.retention.is_some()) {
-        let location = fields.get("tables").map(|it| it.key_location).unwrap_or_default();
-        let message = "`retention` requires `slot` to determine which rows are published";
-        return Err(ConfigError::invalid(location, message));
-    }
-    let publication = fields.read_or("publication", "pgoutbox", publication)?;
-    let sharding = shard::of_postgres(&fields)?;
-    let gather = fields.read_or("gather", "auto", gather)?;
-    let source = SourceConfig {
-        needs_declarations: false,
-        sharding: Sharding { set: slot.clone(), publication: publication.clone(), ..sharding },
-        cassandra: None,
-        url: fields.need("url")?.filled_text().map(Secret::new)?,
-        password: password_or_iam(&fields)?,
-        mode,
-        poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
-        slot,
-        publication,
-        origin: fields.read_or("origin", "any", |field| {
-            field.choice(&[("any", Origin::Any), ("none", Origin::None)])
-        })?,
-        tables,
-        patterns,
-        messages,
-        window_bytes,
-        window_events,
-        max_event_size: max_event_size(&fields)?,
-        gather: gather.unwrap_or(AUTO_GATHER),
-        // Each poll is a batch already.
-        batches_adaptively: gather.is_none() && mode == SourceMode::Wal,
-        wal_sender_timeout: fields.read("wal_sender_timeout", |f| f.duration(least_timeout))?,
-        receipts: fields.read_or("receipts", "auto", |field| {
-            field.choice(&[
-                ("auto", ReceiptMode::Auto),
-                ("on", ReceiptMode::On),
-                ("off", ReceiptMode::Off),
-            ])
-        })?,
-        receipt_retention: fields
-            .read_or("receipt_retention", "1d", |f| f.duration(Duration::from_secs(1)))?,
-    };
-    if let Some(obstacle) = source.obstacle_to_shards().filter(|_| source.sharding.is_split()) {
-        let location = fields.get("shard").unwrap_or(field).key_location;
-        return Err(ConfigError::invalid(location, obstacle));
-    }
-    Ok(source.for_shard(source.sharding.own))
-}
-
-/// What polling cannot do without, and what it cannot do.
-fn polled(
-    fields: &Fields<'_>,
-    slot: Option<&str>,
-    messages: &[LogicalConfig],
-) -> Result<(), ConfigError> {
-    let refuse = |key: &str, message: &str| {
-        let location = fields.get(key).map(|field| field.key_location).unwrap_or_default();
-        Err(ConfigError::invalid(location, message))
-    };
-    if slot.is_none() {
-        let message = "`mode: table` requires `slot`: no replication slot is created, but the name \
-             identifies the relay's position in `pgoutbox.relay`";
-        return refuse("mode", message);
-    }
-    if !messages.is_empty() {
-        return refuse(
-            "messages",
-            "`messages` cannot be combined with `mode: table`: logical messages exist only in \
-             the WAL",
-        );
-    }
-    Ok(())
-}
-
-/// `None` is `auto`.
-fn gather(field: &Field<'_>) -> Result<Option<Duration>, ConfigError> {
-    if field.text()? == "auto" {
-        return Ok(None);
-    }
-    let gather = field.duration(Duration::ZERO)?;
-    let is_short = gather <= LONGEST_GATHER;
-    is_short.then_some(Some(gather)).ok_or_else(|| field.invalid("must be at most 100ms"))
-}
-
-impl SourceConfig {
-    /// The consumer group, if the source has groups rather than a slot.
-    pub fn group(&self) -> Option<&str> {
-        self.cassandra.as_ref().map(|cassandra| cassandra.group.as_str())
-    }
-
-    /// The configuration of this table, if it is one of the outbox tables.
-    pub fn table(&self, schema: &str, table: &str) -> Option<TableConfig> {
-        let like = self.kind(schema, table)?.clone();
-        Some(TableConfig { schema: schema.to_owned(), table: table.to_owned(), ..like })
-    }
-
-    /// What the events of this table look like, or those of this prefix if there is no schema.
-    pub fn kind(&self, schema: &str, table: &str) -> Option<&TableConfig> {
-        let messages = self.messages.iter().map(|messages| &messages.table);
-        let mut named = self.tables.iter().chain(messages);
-        let pattern = || self.patterns.iter().find(|pattern| pattern.fits(schema, table));
-        named
-            .find(|it| it.schema == schema && it.table == table)
-            .or_else(|| pattern().map(|pattern| &pattern.like))
-    }
-
-    /// What each kind of event looks like: a table's rows, those of tables that are alike, and the messages of a
-    /// prefix.
-    pub fn kinds(&self) -> impl Iterator<Item = &TableConfig> {
-        let patterns = self.patterns.iter().map(|pattern| &pattern.like);
-        let messages = self.messages.iter().map(|messages| &messages.table);
-        self.tables.iter().chain(patterns).chain(messages)
+        (None, _) => postgres::postgres(source.need("postgres")?).map(Into::into),
     }
 }
 
@@ -284,15 +117,4 @@ fn window(field: &Field<'_>) -> Result<(usize, usize), ConfigError> {
     let fields = field.fields(&["bytes", "events"])?;
     let bytes = fields.read_or("bytes", "16MiB", |f| f.size(1 << 20, 1 << 40))?;
     Ok((bytes, fields.read_or("events", "15000", Field::count)?))
-}
-
-/// PostgreSQL manual, "Replication Slots": lower-case letters, digits and underscores.
-fn slot(field: &Field<'_>) -> Result<String, ConfigError> {
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-    let must = "must be 1 to 63 lower-case letters, digits and `_`";
-    field.valid_text(must, |slot| (1..=63).contains(&slot.len()) && slot.chars().all(plain))
-}
-
-fn publication(field: &Field<'_>) -> Result<String, ConfigError> {
-    field.valid_text("must be 1 to 63 bytes", |name| (1..=63).contains(&name.len()))
 }

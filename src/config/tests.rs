@@ -24,13 +24,13 @@ const KAFKA: &str = "sinks:\n  events: {kafka: {brokers: localhost:9092}}\n";
 fn an_url_alone_is_a_whole_configuration() {
     let config = parse("source: {postgres: {url: postgres://localhost/shop}}").unwrap();
     assert_eq!(config.name, "pgoutbox");
-    assert_eq!(config.source.url.expose(), "postgres://localhost/shop");
-    assert_eq!(config.source.slot, None);
-    assert_eq!(config.source.publication, "pgoutbox");
-    assert_eq!(config.source.tables, [TableConfig::default()]);
-    assert_eq!(config.source.window_bytes, 16 << 20);
-    assert_eq!(config.source.window_events, 15_000);
-    assert_eq!(config.source.max_event_size, 16 << 20);
+    assert_eq!(config.source.postgres().unwrap().url.expose(), "postgres://localhost/shop");
+    assert_eq!(config.source.postgres().unwrap().slot, None);
+    assert_eq!(config.source.postgres().unwrap().publication, "pgoutbox");
+    assert_eq!(config.source.postgres().unwrap().tables, [TableConfig::default()]);
+    assert_eq!(config.source.limits().window_bytes, 16 << 20);
+    assert_eq!(config.source.limits().window_events, 15_000);
+    assert_eq!(config.source.limits().max_event_size, 16 << 20);
     assert_eq!(config.monitor.interval, Duration::from_secs(5));
     assert!(matches!(&*config.sinks, [(name, SinkConfig::Stdout)] if name == "stdout"));
     let [route] = &*config.routes else { panic!("one route") };
@@ -96,12 +96,12 @@ monitor: {interval: 1s}
 fn every_key_is_read() {
     let config = parse(WHOLE).unwrap();
     assert_eq!(config.name, "orders");
-    let source = &config.source;
+    let source = config.source.postgres().unwrap();
     assert_eq!(source.password, Some(PasswordSource::Fixed(Secret::new("s3cret"))));
     assert_eq!(source.slot.as_deref(), Some("pgoutbox"));
     assert_eq!(source.publication, "Outbox");
-    assert_eq!((source.window_bytes, source.window_events), (8 << 20, 100));
-    assert_eq!(source.max_event_size, 1_000_000);
+    assert_eq!((source.limits.window_bytes, source.limits.window_events), (8 << 20, 100));
+    assert_eq!(source.limits.max_event_size, 1_000_000);
     assert_eq!(source.wal_sender_timeout, Some(Duration::from_secs(30)));
     assert_eq!(config.monitor.interval, Duration::from_secs(1));
     assert_eq!(config.on_unmatched, OnUnmatched::Drop);
@@ -118,7 +118,7 @@ fn every_key_is_read() {
 #[test]
 fn tables_keep_their_exact_names_and_columns() {
     let config = parse(WHOLE).unwrap();
-    let [outbox, sales] = &*config.source.tables else { panic!("two tables") };
+    let [outbox, sales] = &*config.source.postgres().unwrap().tables else { panic!("two tables") };
     assert_eq!(outbox.columns["id"], ColumnConfig::Name("event_id".to_owned()));
     assert_eq!(outbox.columns["aggregate_type"], ColumnConfig::Value("order".to_owned()));
     assert_eq!(outbox.order_by, ["tenant", "aggregate_id"]);
@@ -160,9 +160,15 @@ fn routes_refer_to_sinks_and_keep_their_templates() {
 #[test]
 fn a_scalar_stays_the_text_that_was_written() {
     let config = parse(&with("    password: 0012\n", "")).unwrap();
-    assert_eq!(config.source.password, Some(PasswordSource::Fixed(Secret::new("0012"))));
+    assert_eq!(
+        config.source.postgres().unwrap().password,
+        Some(PasswordSource::Fixed(Secret::new("0012")))
+    );
     let config = parse(&with("    password: 1.10\n", "")).unwrap();
-    assert_eq!(config.source.password, Some(PasswordSource::Fixed(Secret::new("1.10"))));
+    assert_eq!(
+        config.source.postgres().unwrap().password,
+        Some(PasswordSource::Fixed(Secret::new("1.10")))
+    );
 }
 
 #[test]
@@ -669,7 +675,8 @@ fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
              sinks: {{k: {{kafka: {{brokers: 'b:1', properties: {{{properties}}}}}}}}}"
         );
         let config = Config::parse(&text, None, &|_| None).unwrap();
-        config.source.batches_adaptively && config.sinks[0].1.batches_adaptively()
+        config.source.postgres().unwrap().batches_adaptively
+            && config.sinks[0].1.batches_adaptively()
     };
     assert!(adapts("", "") && adapts("gather: auto", "compression.type: lz4"));
     assert!(!adapts("gather: 5ms", "") && !adapts("mode: table", ""));

@@ -218,7 +218,7 @@ mod tests {
             prefix: Bytes::from_static(b"outbox"),
             content: Ok(Bytes::from_static(content.as_bytes())),
         };
-        let mut messages = LogicalMessages::new(&config.source.messages);
+        let mut messages = LogicalMessages::new(&config.source.postgres().unwrap().messages);
         let event = messages.event(&message, &transaction).unwrap();
         let again = messages.event(&message, &transaction).unwrap();
         assert!(Arc::ptr_eq(&event.shape, &again.shape) && event.tuple == again.tuple);

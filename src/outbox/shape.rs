@@ -123,7 +123,7 @@ mod tests {
             let tables = format!("[{{table: public.outbox, {columns}}}]");
             let text = format!("source: {{postgres: {{url: x, tables: {tables}}}}}");
             let config = Config::parse(&text, None, &|_| None).unwrap();
-            let column = config.source.tables[0].columns.get(role.name());
+            let column = config.source.postgres().unwrap().tables[0].columns.get(role.name());
             assert_eq!(column, Some(&ColumnConfig::Name("x".to_owned())));
         }
     }

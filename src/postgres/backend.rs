@@ -13,10 +13,10 @@ use self::receipts::SessionReceipts;
 pub use self::source::PostgresSource;
 use self::standby::Standby;
 use self::take::Overlap;
-use crate::config::{Config, SourceMode};
+use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession, functions};
-use crate::postgres::preflight::{Finding, Preflight, Reading, preflight};
+use crate::postgres::preflight::{Preflight, Reading, preflight};
 use crate::postgres::replication::publication;
 use crate::postgres::store::state::Action;
 use crate::postgres::store::{Decision, Edit, Owner, Unsent, View};
@@ -26,9 +26,11 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled, Storage};
 use crate::relay::resend::Resender;
 use crate::relay::store::{Store, StoreContent};
+use crate::report::finding::Finding;
 
 #[derive(Debug)]
 pub struct Postgres {
+    pub source: PostgresConfig,
     pub settings: Settings,
     /// How the last stream failed. Without it, the next one starts at the slot's position.
     lost: Option<Lost>,
@@ -42,11 +44,13 @@ pub struct Postgres {
 impl Backend for Postgres {
     type Source = PostgresSource;
 
-    fn cursor_name(&self, config: &Config) -> Option<String> {
-        config.source.slot.clone().filter(|_| config.source.mode == SourceMode::Wal)
+    fn cursor_name(&self) -> Option<String> {
+        self.source.slot.clone().filter(|_| self.source.mode == SourceMode::Wal)
     }
 
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
+        let config = &config.for_postgres(&self.source);
+
         let report = checked(config, &self.settings).await?;
         let text = |finding: &Finding| format!("{}: {}", finding.subject, finding.message);
         let warnings =
@@ -55,6 +59,8 @@ impl Backend for Postgres {
     }
 
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<PostgresSource>, Failure> {
+        let config = Box::new(context.config.for_postgres(&self.source));
+        let context = context.with_config(&config);
         self.setback.take_if(|_| !context.has_setback);
         let mut report = self.checked_and_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
@@ -82,6 +88,7 @@ impl Backend for Postgres {
         failure: Failure,
         Settled { position, unrecorded }: Settled,
     ) -> (Failure, Option<Setback>) {
+        let config = &config.for_postgres(&self.source);
         self.receipts.unrecorded.extend(unrecorded);
         let mut lost = Lost { failure, position, left: source.abandon().await };
         let is_lasting = lost.failure.class() != Class::Transient;
@@ -115,8 +122,9 @@ impl Backend for Postgres {
 
 impl Postgres {
     /// Parses the connection string; connects to nothing.
-    pub fn new(config: &Config) -> Result<Self, Failure> {
+    pub fn new(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         Ok(Self {
+            source: config.source.clone(),
             settings: Settings::of(config)?,
             lost: None,
             setback: None,
@@ -127,7 +135,10 @@ impl Postgres {
     }
 
     /// The same as [`checked`], once no other process holds the lease or the slot.
-    async fn checked_and_free(&mut self, context: OpenContext<'_>) -> Result<Preflight, Failure> {
+    async fn checked_and_free(
+        &mut self,
+        context: OpenContext<'_, PostgresConfig>,
+    ) -> Result<Preflight, Failure> {
         loop {
             let report = checked(context.config, &self.settings).await?;
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
@@ -146,7 +157,11 @@ impl Postgres {
     }
 
     /// Gives up a slot that the server cannot decode any further, if `recover` has permitted that.
-    async fn replace_slot(&self, config: &Config, lost: &Lost) -> Result<bool, Failure> {
+    async fn replace_slot(
+        &self,
+        config: &Config<PostgresConfig>,
+        lost: &Lost,
+    ) -> Result<bool, Failure> {
         let Some((slot, (epoch, _))) = config.source.slot.as_ref().zip(lost.left.written) else {
             return Ok(false);
         };
@@ -173,7 +188,7 @@ impl Postgres {
     /// Reads the parked events, which `owner` now owns, and starts the workers. `position` is where the source begins.
     async fn open_store(
         &self,
-        config: &Config,
+        config: &Config<PostgresConfig>,
         session: &SqlSession,
         owner: &Owner,
         position: Lsn,
@@ -198,7 +213,7 @@ impl Postgres {
 
     /// What the end of a stream means, where the server's own words say less than the catalog; `is_row` if the
     /// server could not send a row.
-    async fn explain(&self, config: &Config, lost: &Lost, is_row: bool) -> Failure {
+    async fn explain(&self, config: &Config<PostgresConfig>, lost: &Lost, is_row: bool) -> Failure {
         let (source, failure) = (&config.source, &lost.failure);
         let (Some(slot), true) = (&source.slot, is_row || publication::is_missing(failure)) else {
             return failure.clone();
@@ -223,7 +238,10 @@ impl Postgres {
 }
 
 /// Everything that `run` needs of PostgreSQL, or the first thing that is missing.
-async fn checked(config: &Config, settings: &Settings) -> Result<Preflight, Failure> {
+async fn checked(
+    config: &Config<PostgresConfig>,
+    settings: &Settings,
+) -> Result<Preflight, Failure> {
     let (report, _) = preflight(config, settings, Reading::Old).await?;
     match report.first_error() {
         Some(failure) => Err(failure),

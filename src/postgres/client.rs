@@ -36,7 +36,6 @@ pub use dial::dial;
 pub use error::{CANCELED, INTERNAL, LOCKED, failure, from_fields, is_lasting};
 pub use listener::listen;
 pub use manager::{Managed, Manager};
-pub use remedy::Remedy;
 pub use renewal::renew_after;
 pub use servers::Servers;
 pub use session::SqlSession;

@@ -3,7 +3,8 @@
 
 use std::fmt;
 
-use super::client::{Managed, Remedy};
+use super::client::Managed;
+use crate::report::finding::{Finding, Remedy};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Danger {
@@ -47,6 +48,12 @@ pub fn release_standby(remaining: &str) -> Remedy {
 }
 
 const RECOVER: &str = "`pgoutbox recover` backfills unpublished rows and creates a new slot";
+
+impl From<Danger> for Finding {
+    fn from(Danger { subject, message, remedy }: Danger) -> Self {
+        Self::warning(subject, message).remedy(remedy)
+    }
+}
 
 impl Danger {
     /// The relay's walsender is a synchronous standby; `None` if its `sync_state` is `async`.

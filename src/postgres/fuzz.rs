@@ -28,7 +28,7 @@ static CONFIG: LazyLock<Config> = LazyLock::new(|| {
 pub fn pgoutput(bytes: &[u8]) {
     let config = &*CONFIG;
     let mut router = Router::new(config);
-    let mut logical = LogicalMessages::new(&config.source.messages);
+    let mut logical = LogicalMessages::new(config.source.postgres().map_or(&[], |it| &it.messages));
     let (mut relations, mut transaction) = (HashMap::new(), Transaction::default());
     for message in messages(bytes) {
         let event = match Message::decode(message) {

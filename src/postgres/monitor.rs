@@ -30,12 +30,13 @@ use super::client::{Settings, SqlSession, connect, renew_after};
 use super::danger::Danger;
 use super::standbys::{self, StandbySlot};
 use super::store::members::{Members, SetStatus};
-use crate::config::{Config, SourceMode, WalVolume};
+use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
+use crate::report::lag::LagReport;
 use look::{Looker, free_bytes, inbox_duplicates};
 use tables::TableMonitor;
 use watcher::{Disk, Watcher};
@@ -67,14 +68,18 @@ pub struct SlotMonitor {
 /// What is watched.
 #[derive(Clone, Debug)]
 struct Job {
-    config: Config,
+    config: Config<PostgresConfig>,
     settings: Settings,
     relay: Receiver<RelayStatus>,
 }
 
 impl SlotMonitor {
     /// Begins to watch the slot of `relay`. Must be called in a runtime.
-    pub fn start(config: &Config, settings: &Settings, relay: Receiver<RelayStatus>) -> Self {
+    pub fn start(
+        config: &Config<PostgresConfig>,
+        settings: &Settings,
+        relay: Receiver<RelayStatus>,
+    ) -> Self {
         let (jobs, job) = watch::channel(Job::of(config, settings, relay));
         let (sender, reports) = watch::channel(SlotReport::default());
         tokio::spawn(Monitor::new(sender, &job.borrow()).run(job.clone()));
@@ -83,13 +88,22 @@ impl SlotMonitor {
 
     /// Watches for the relay that takes over in this process, with another configuration of the same name.
     /// What was seen so far is remembered, so lag and forecast go on, and so do the reports.
-    pub fn turn_to(&self, config: &Config, settings: &Settings, relay: Receiver<RelayStatus>) {
+    pub fn turn_to(
+        &self,
+        config: &Config<PostgresConfig>,
+        settings: &Settings,
+        relay: Receiver<RelayStatus>,
+    ) {
         self.jobs.send_replace(Job::of(config, settings, relay));
     }
 }
 
 impl Job {
-    fn of(config: &Config, settings: &Settings, relay: Receiver<RelayStatus>) -> Self {
+    fn of(
+        config: &Config<PostgresConfig>,
+        settings: &Settings,
+        relay: Receiver<RelayStatus>,
+    ) -> Self {
         Self { config: config.clone(), settings: settings.clone(), relay }
     }
 
@@ -174,7 +188,7 @@ impl Monitor {
                 debug!(%failure, "slot monitoring is still failing");
             }
             // The figures stay; their time says how old they are.
-            self.reports.send_modify(|report| report.failure = Some(failure.to_string()));
+            self.reports.send_modify(|report| report.lag.failure = Some(failure.to_string()));
             sleep(RECONNECT.after(failures)).await;
             failures = failures.saturating_add(1);
         }
@@ -223,11 +237,11 @@ impl Monitor {
             let silent = |_| Failure::transient("counting unpublished rows: timed out");
             let (gaps, backlog) = counted.map_err(silent)??;
             let standbys = self.standbys(job, &session, None).await;
+            let lag_seconds = backlog.and_then(|it| it.oldest_seconds);
             self.reports.send_replace(SlotReport {
-                looked_at,
+                lag: LagReport { looked_at, lag_seconds, ..LagReport::default() },
                 standbys,
                 unsent_events: backlog.map(|it| it.rows),
-                lag_seconds: backlog.and_then(|it| it.oldest_seconds),
                 gaps,
                 receipts: self.tables.receipts.clone(),
                 shards: set_status(&session, config).await?,
@@ -291,7 +305,7 @@ impl Monitor {
     fn publish(&mut self, report: SlotReport) {
         debug!(
             wal_position = %report.wal_position,
-            lag_seconds = report.lag_seconds,
+            lag_seconds = report.lag.lag_seconds,
             seconds_to_exhaustion = report.seconds_to_exhaustion,
             "sampled slot status"
         );
@@ -307,7 +321,10 @@ impl Monitor {
     }
 }
 
-async fn set_status(session: &SqlSession, config: &Config) -> Result<Option<SetStatus>, Failure> {
+async fn set_status(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+) -> Result<Option<SetStatus>, Failure> {
     let Some(set) = &config.source.sharding.set else { return Ok(None) };
     Ok(Members::read(session, set).await?.status())
 }

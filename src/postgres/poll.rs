@@ -41,7 +41,7 @@ pub use self::wakeup::WakeupTrigger;
 use super::store::Owner;
 use super::table::Catalog;
 use super::wal::Remains;
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::outbox::Position;
 use crate::postgres::client::{Settings, SqlSession};
 use crate::primitives::failure::Failure;
@@ -57,7 +57,7 @@ const BATCHES: usize = 4;
 pub struct Polling {
     pub settings: Settings,
     pub application_name: String,
-    pub source: SourceConfig,
+    pub source: PostgresConfig,
     /// Receives the digests of the latest settled events, if a slot may stream them again.
     pub overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
 }

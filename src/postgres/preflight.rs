@@ -1,12 +1,10 @@
 //! What `run` checks of PostgreSQL before it reads. `check` reports the same findings, and more.
 
-mod finding;
 pub mod server;
 pub mod table;
 mod slot;
 pub mod polling;
 
-pub use finding::{Finding, Level, command_by_line};
 pub use server::suitable_server;
 pub use slot::{judge, wrong_kind};
 pub use table::{Reading, coverage, endangered};
@@ -16,18 +14,19 @@ use std::collections::HashMap;
 use super::shards;
 use super::store::members::{Member, Members};
 use super::store::{Decision, StateFormat, View, lease};
-use crate::config::{Config, SourceConfig, SourceMode};
+use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{self, Managed, Settings, SqlSession};
 use crate::postgres::replication::publication::Coverage;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::primitives::failure::{Failure, with_file};
+use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
 /// What every question to PostgreSQL may use.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    pub config: &'a Config,
+    pub config: &'a Config<PostgresConfig>,
     pub settings: &'a Settings,
     pub session: &'a SqlSession,
 }
@@ -61,7 +60,7 @@ impl Preflight {
     }
 
     /// Whether the relay belongs to a set that `reshard` has not started yet.
-    pub fn is_pending(&self, source: &SourceConfig) -> bool {
+    pub fn is_pending(&self, source: &PostgresConfig) -> bool {
         self.members.get(source.sharding.own).is_some_and(Member::is_pending)
     }
 
@@ -132,7 +131,7 @@ impl Preflight {
 /// Everything that `run` needs of PostgreSQL, asked over one ordinary session, which is given back for more
 /// questions. Fails only where a route cannot be compiled.
 pub async fn preflight(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     settings: &Settings,
     reading: Reading,
 ) -> Result<(Preflight, Option<SqlSession>), Failure> {

@@ -18,7 +18,5 @@ mod work;
 
 pub use cleaner::Cleaner;
 pub use partitions::{AHEAD, Days};
-#[cfg(feature = "cassandra")]
-pub use readers::{HeldBack, HoldReason};
 pub use table::{CleanedTable, CleaningWay, drop_function};
-pub use work::{Cleaning, CleaningReport, CleaningStep};
+pub use work::{Cleaning, CleaningStep};

@@ -7,7 +7,7 @@ pub use self::handover::Handover;
 pub use self::transition::{
     cancel, drop_pending_slot, drop_replaced_slots, forget_replaced, is_prepared, restart_pending,
 };
-use crate::config::{Shard, SourceConfig};
+use crate::config::{PostgresConfig, Shard};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::Stored;
 use crate::postgres::store::members::Members;
@@ -19,7 +19,7 @@ use crate::primitives::failure::Failure;
 const DENIED: &str = "42501";
 
 /// Fails if the configuration would divide the rows differently than the stored set, or cannot divide them.
-pub async fn verify(session: &SqlSession, source: &SourceConfig) -> Result<Members, Failure> {
+pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Members, Failure> {
     let members = verify_count(session, source).await?;
     if source.sharding.is_split() {
         let catalog = Catalog::read(session, source, Vec::new()).await?;
@@ -48,7 +48,7 @@ pub async fn verify(session: &SqlSession, source: &SourceConfig) -> Result<Membe
 /// Like [`verify`], for a relay that is about to run: a shard must also have its state.
 pub async fn verify_member(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
 ) -> Result<Members, Failure> {
     let members = verify(session, source).await?;
     let needs_state = source.sharding.is_split() && source.slot.is_some();
@@ -59,7 +59,10 @@ pub async fn verify_member(
 }
 
 /// Fails unless the configured count is the stored one, or that of a pending reshard.
-pub async fn verify_count(session: &SqlSession, source: &SourceConfig) -> Result<Members, Failure> {
+pub async fn verify_count(
+    session: &SqlSession,
+    source: &PostgresConfig,
+) -> Result<Members, Failure> {
     let Some(set) = &source.sharding.set else { return Ok(Members::default()) };
     let members = match Members::read(session, set).await {
         // The caller cannot use the state either, and reports the missing privilege with its fix.
@@ -110,7 +113,7 @@ fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
 }
 
 /// The failure for a shard whose state does not exist. Unlike an ordinary relay, it never adopts a slot.
-pub fn no_state(source: &SourceConfig) -> Failure {
+pub fn no_state(source: &PostgresConfig) -> Failure {
     let (Shard { index, of }, set) = (source.sharding.own, source.sharding.set.as_deref());
     Failure::fixable(format!(
         "shard {index} of {of} of `{}` has no relay state",

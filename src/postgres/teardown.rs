@@ -8,4 +8,4 @@ mod steps;
 mod undelivered;
 
 pub use leaving::Leaving;
-pub use steps::{DropStep, execute, steps};
+pub use steps::{execute, steps};

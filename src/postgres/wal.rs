@@ -36,7 +36,7 @@ use self::reader::{Channels, Reader};
 use super::progress::{Permit, StreamState, WalSnapshot};
 use super::store::{Owner, StateFormat};
 use super::table::{Catalog, Digests};
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::outbox::Position;
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::replication::Identity;
@@ -58,7 +58,7 @@ pub struct Subscription {
     /// `pgoutbox:<relay>`.
     pub application_name: String,
     /// Without a slot, a temporary one is made.
-    pub source: SourceConfig,
+    pub source: PostgresConfig,
     /// The configuration, for commands in what is logged.
     pub file: Option<PathBuf>,
     /// The slot whose position the temporary one begins at; without it, that is the end of the WAL.

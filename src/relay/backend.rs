@@ -10,7 +10,7 @@ use super::report::state::State;
 use super::resend::Resender;
 use super::source::{Batch, Source};
 use super::store::{Store, StoreContent};
-use crate::config::Config;
+use crate::config::{Config, SourceConfig};
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
@@ -21,7 +21,7 @@ pub trait Backend {
     type Source: Source;
 
     /// The name of the server-side cursor that the status shows, if there is one.
-    fn cursor_name(&self, config: &Config) -> Option<String>;
+    fn cursor_name(&self) -> Option<String>;
 
     /// Checks everything that [`Backend::open`] needs. Returns the findings that do not prevent a start.
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure>;
@@ -56,9 +56,9 @@ pub enum Notice {
 }
 
 /// What the relay lends to [`Backend::open`].
-#[derive(Clone, Copy, Debug)]
-pub struct OpenContext<'a> {
-    pub config: &'a Config,
+#[derive(Debug)]
+pub struct OpenContext<'a, S = SourceConfig> {
+    pub config: &'a Config<S>,
     /// The source reserves memory here before it reads.
     pub window: &'a Window,
     pub metrics: &'a Arc<Metrics>,
@@ -67,6 +67,22 @@ pub struct OpenContext<'a> {
     pub has_setback: bool,
     /// Takes the relay's state while `open` waits for another process to release the stream.
     pub waiting: &'a watch::Sender<State>,
+}
+
+// A derived implementation would require `S: Copy`.
+impl<S> Copy for OpenContext<'_, S> {}
+
+impl<S> Clone for OpenContext<'_, S> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<'a> OpenContext<'a> {
+    pub fn with_config<S>(self, config: &'a Config<S>) -> OpenContext<'a, S> {
+        let Self { window, metrics, journal, has_setback, waiting, .. } = self;
+        OpenContext { config, window, metrics, journal, has_setback, waiting }
+    }
 }
 
 #[derive(Debug)]

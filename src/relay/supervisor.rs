@@ -69,14 +69,14 @@ impl<B: Backend> Relay<B> {
     /// Connects to nothing.
     pub fn new(config: Config, backend: B, options: Options) -> Result<Self, Failure> {
         let names = config.sinks.iter().map(|(name, _)| name.as_str());
-        let metrics = Metrics::of_shard(&config.name, config.source.sharding.own.label(), names)
+        let metrics = Metrics::of_shard(&config.name, config.source.sharding().own.label(), names)
             .map_err(|error| {
                 Failure::configuration("cannot register the sinks' metrics").cause(error)
             })?;
         let (desk, requests) = Desk::new();
         Ok(Self {
             publisher: Publisher::new(
-                backend.cursor_name(&config),
+                backend.cursor_name(),
                 config.source.group().map(str::to_owned),
                 options.journal.clone(),
             ),
@@ -170,7 +170,7 @@ impl<B: Backend> Relay<B> {
             let sink = start::start(&self.config, index, &mailbox, &metrics, false).await;
             let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;
             dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
-            if self.config.source.batches_adaptively && config.batches_adaptively() {
+            if self.config.source.batches_adaptively() && config.batches_adaptively() {
                 dispatch.batch_adaptively();
             }
         }

@@ -80,10 +80,10 @@ pub struct Router {
 }
 
 impl Router {
-    pub fn new(config: &Config) -> Self {
+    pub fn new(config: &Config<impl Clone + Into<SourceConfig>>) -> Self {
         Self {
             routes: config.routes.clone(),
-            source: config.source.clone(),
+            source: config.source.clone().into(),
             file: config.file.clone(),
             on_unmatched: config.on_unmatched,
             unmatched: match config.on_unmatched {
@@ -98,7 +98,7 @@ impl Router {
 
     pub fn route(&mut self, event: OutboxEvent, transaction: &Transaction) -> Routed {
         let mut plan = self.plans.of(&event.shape, &self.routes, &self.source);
-        let (names, max_size) = (&mut self.names, self.source.max_event_size);
+        let (names, max_size) = (&mut self.names, self.source.limits().max_event_size);
         let row = Row::new(&event, transaction);
         let made = make(&mut plan, &row, self.on_unmatched, names);
         let made = match (made, row.omitted()) {

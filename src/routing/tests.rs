@@ -344,7 +344,8 @@ fn a_value_from_the_configuration_stands_in_for_a_column() {
     let config = Config::parse(text, None, &|_| None).unwrap();
     let columns = ["id", "aggregate_id", "payload"];
     let columns = columns.map(|name| Column { name: name.to_owned(), type_oid: TEXT }).to_vec();
-    let shape = Arc::new(Shape::resolve(&config.source.tables[0], columns).unwrap());
+    let shape =
+        Arc::new(Shape::resolve(&config.source.postgres().unwrap().tables[0], columns).unwrap());
     let row = event(&shape, [Some("e1"), Some("o-7"), Some("{}")]);
     let routed = deliver(&mut Router::new(&config), row);
     assert_eq!(routed.destination.name(), "outbox.event.order");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 #[cfg(feature = "cassandra")]
 use crate::cassandra::backend::{Cassandra, CassandraSource};
-use crate::config::Config;
+use crate::config::{Config, SourceConfig};
 use crate::outbox::Position;
 use crate::postgres::audit::Auditor;
 use crate::postgres::backend::{Postgres, PostgresSource};
@@ -44,11 +44,13 @@ macro_rules! either {
 impl AnyBackend {
     /// Connects to nothing.
     pub fn new(config: &Config) -> Result<Self, Failure> {
-        #[cfg(feature = "cassandra")]
-        if let Some(cassandra) = &config.source.cassandra {
-            return Ok(Self::Cassandra(Cassandra::new(cassandra).into()));
+        match &config.source {
+            SourceConfig::Postgres(source) => {
+                Ok(Self::Postgres(Postgres::new(&config.for_postgres(source))?.into()))
+            }
+            #[cfg(feature = "cassandra")]
+            SourceConfig::Cassandra(source) => Ok(Self::Cassandra(Cassandra::new(source).into())),
         }
-        Ok(Self::Postgres(Postgres::new(config)?.into()))
     }
 
     /// Applies the configured retention, and audits the receipts, until the result is dropped.
@@ -60,12 +62,13 @@ impl AnyBackend {
     ) -> Box<dyn Any> {
         match self {
             Self::Postgres(postgres) => {
+                let config = &config.for_postgres(&postgres.source);
                 let auditor = Auditor::start(config, &postgres.settings, stands_by.clone());
                 Box::new((Cleaner::start(config, &postgres.settings, metrics, stands_by), auditor))
             }
             #[cfg(feature = "cassandra")]
             Self::Cassandra(it) => {
-                Box::new(crate::cassandra::retention::start(config, &it.config, metrics, stands_by))
+                Box::new(crate::cassandra::retention::start(&it.config, metrics, stands_by))
             }
         }
     }
@@ -74,8 +77,8 @@ impl AnyBackend {
 impl Backend for AnyBackend {
     type Source = AnySource;
 
-    fn cursor_name(&self, config: &Config) -> Option<String> {
-        either!(self, it => it.cursor_name(config))
+    fn cursor_name(&self) -> Option<String> {
+        either!(self, it => it.cursor_name())
     }
 
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {

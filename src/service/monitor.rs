@@ -1,8 +1,5 @@
 //! Watches the source from outside the relay, so that it also reports on one that is in standby or halted.
 
-#[cfg(feature = "cassandra")]
-mod lag;
-
 use tokio::sync::watch;
 
 use super::backend::AnyBackend;
@@ -14,18 +11,31 @@ use crate::relay::Relay;
 pub enum Monitor {
     Slot(SlotMonitor),
     #[cfg(feature = "cassandra")]
-    Group(lag::LagMonitor),
+    Group {
+        reports: watch::Receiver<SlotReport>,
+        _task: tokio::task::JoinSet<()>,
+    },
 }
 
 impl Monitor {
     pub fn start(relay: &Relay<AnyBackend>) -> Self {
         match &relay.backend {
-            AnyBackend::Postgres(it) => {
-                Self::Slot(SlotMonitor::start(&relay.config, &it.settings, relay.status()))
-            }
+            AnyBackend::Postgres(it) => Self::Slot(SlotMonitor::start(
+                &relay.config.for_postgres(&it.source),
+                &it.settings,
+                relay.status(),
+            )),
             #[cfg(feature = "cassandra")]
             AnyBackend::Cassandra(it) => {
-                Self::Group(lag::LagMonitor::start(&relay.config, &it.config))
+                let ((sender, reports), mut task) =
+                    (watch::channel(SlotReport::default()), tokio::task::JoinSet::new());
+                let publish = move |lag| sender.send_modify(|report| report.lag = lag);
+                task.spawn(crate::cassandra::monitor::run(
+                    it.config.clone(),
+                    relay.config.monitor.interval,
+                    publish,
+                ));
+                Self::Group { reports, _task: task }
             }
         }
     }
@@ -34,7 +44,11 @@ impl Monitor {
     pub fn turn_to(&mut self, relay: &Relay<AnyBackend>) {
         match (&self, &relay.backend) {
             (Self::Slot(monitor), AnyBackend::Postgres(it)) => {
-                monitor.turn_to(&relay.config, &it.settings, relay.status());
+                monitor.turn_to(
+                    &relay.config.for_postgres(&it.source),
+                    &it.settings,
+                    relay.status(),
+                );
             }
             #[cfg(feature = "cassandra")]
             _ => *self = Self::start(relay),
@@ -45,7 +59,7 @@ impl Monitor {
         match self {
             Self::Slot(monitor) => monitor.reports.clone(),
             #[cfg(feature = "cassandra")]
-            Self::Group(monitor) => monitor.reports.clone(),
+            Self::Group { reports, .. } => reports.clone(),
         }
     }
 }

@@ -115,7 +115,7 @@ impl Status {
             overdue_rows: self.metrics.cleaning.overdue_rows.get().unsigned_abs(),
             confirmed_lag_bytes: confirmed_lag(&relay, &monitor),
             oldest_unacknowledged_seconds: oldest_age(&relay, now),
-            monitor_age_seconds: monitor.looked_at.map(|at| now.seconds_since(at)),
+            monitor_age_seconds: monitor.lag.looked_at.map(|at| now.seconds_since(at)),
             alerts: alerts.iter().filter(|alert| alert.state == "firing").cloned().collect(),
             hint: match &relay.state {
                 State::Halted { fix, .. } => fix.clone(),
@@ -198,8 +198,8 @@ pub fn metrics_at_start() -> String {
 /// streams, the monitor otherwise. While neither can hear it, nobody knows.
 pub(crate) fn confirmed_lag(relay: &RelayStatus, slots: &SlotReport) -> Option<u64> {
     let of_slot = slots.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
-    let is_gone = relay.slot.is_some() && slots.looked_at.is_some() && slots.slot.is_none();
-    let is_away = slots.failure.is_some() && matches!(relay.state, State::Starting { .. });
+    let is_gone = relay.slot.is_some() && slots.lag.looked_at.is_some() && slots.slot.is_none();
+    let is_away = slots.lag.failure.is_some() && matches!(relay.state, State::Starting { .. });
     match of_slot {
         _ if is_away => None,
         Some(lag) if slots.wal_position > relay.received.lsn() => {
@@ -221,6 +221,7 @@ mod tests {
     use crate::postgres::monitor::SlotFigures;
     use crate::primitives::lsn::Lsn;
     use crate::relay::report::state::{BlockedDestination, SinkStatus, State};
+    use crate::report::lag::LagReport;
 
     fn blocked() -> RelayStatus {
         RelayStatus {
@@ -325,7 +326,10 @@ mod tests {
         };
         assert_eq!(age(&status), None);
         let a_minute_ago = Timestamp::from_micros(Timestamp::now().as_micros() - 60_000_000);
-        let report = SlotReport { looked_at: Some(a_minute_ago), ..SlotReport::default() };
+        let report = SlotReport {
+            lag: LagReport { looked_at: Some(a_minute_ago), ..LagReport::default() },
+            ..SlotReport::default()
+        };
         status.slots = watch::Sender::new(report).subscribe();
         let age = age(&status).unwrap();
         assert!((60.0..90.0).contains(&age), "{age}");

@@ -126,6 +126,22 @@ fn the_relay_is_independent_of_postgresql() {
 }
 
 #[test]
+fn cassandra_and_the_checks_of_sinks_use_nothing_of_postgresql() {
+    let rule = |source: &Source| {
+        [paths(source, &["crate/postgres"], &[]), patterns(source, &["PostgresConfig"])].concat()
+    };
+    let checks = ["sinks", "kafka", "rabbitmq", "scatter", "cloudevents", "surveyed"]
+        .map(|name| format!("admin/check/{name}"));
+    for module in checks.iter().map(String::as_str).chain(["cassandra", "admin/cassandra"]) {
+        enforce(
+            module,
+            rule,
+            &["use crate::postgres::preflight::Context;", "&Config<PostgresConfig>"],
+        );
+    }
+}
+
+#[test]
 fn the_core_is_synchronous_and_deterministic() {
     let examples = [
         "async fn f() {}",

@@ -375,7 +375,7 @@ impl World<'_> {
     /// Guarantee 9. `held` is the core's own count; `extra` of those events may come from the store, a resend or the
     /// lookahead. `taken` are the IDs of the events that it has read, without those that the lookahead passed over.
     pub fn check_memory(&self, taken: Range<usize>, held: usize, extra: usize) -> Checked {
-        let limit = self.config.source.window_events + MAX_BATCH;
+        let limit = self.config.source.limits().window_events + MAX_BATCH;
         ensure!(Memory, held < limit + extra, "the core holds {held} events");
         if taken.len() >= limit {
             let unsettled = self.facts[taken].iter().filter(|it| !it.is_settled()).count();

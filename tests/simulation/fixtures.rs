@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pgoutbox::internals::config::Config;
+use pgoutbox::internals::config::{Config, SourceConfig};
 use pgoutbox::internals::metrics::Metrics;
 use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
 use pgoutbox::lsn::Lsn;
@@ -25,7 +25,7 @@ thread_local! {
     static SHAPE: Arc<Shape> = {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
         let columns = names.map(|name| Column { name: name.to_owned(), type_oid: 25 });
-        Arc::new(Shape::of(&config(&[]).source.table("public", "outbox").unwrap(), columns.into()))
+        Arc::new(Shape::of(&config(&[]).source.postgres().unwrap().table("public", "outbox").unwrap(), columns.into()))
     };
 }
 
@@ -75,9 +75,10 @@ routes:
 {rest}"
     );
     let mut config = Config::parse(&text, None, &|_| None).unwrap();
-    (config.source.window_events, config.source.window_bytes) = (window, window * 2048);
+    let SourceConfig::Postgres(source) = &mut config.source else { unreachable!() };
+    (source.limits.window_events, source.limits.window_bytes) = (window, window * 2048);
     if routing.has_short_key {
-        config.source.tables[0].order_by = vec!["aggregate_id".to_owned()];
+        source.tables[0].order_by = vec!["aggregate_id".to_owned()];
     }
     config
 }

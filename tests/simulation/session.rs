@@ -130,7 +130,7 @@ impl<'a, 'h> Session<'a, 'h> {
         self.extra_events = self.extra_events.min(held);
         self.world
             .coverage
-            .mark_if(Reached::WindowFull, held >= self.world.config.source.window_events);
+            .mark_if(Reached::WindowFull, held >= self.world.config.source.limits().window_events);
         if self.core.is_looking_ahead() {
             self.world.coverage.mark(Reached::Lookahead);
         } else {

@@ -2,21 +2,26 @@
 
 use crate::cassandra::preflight::Connected;
 use crate::cassandra::store::parked::{ParkedIndex, Record};
-use crate::config::{CassandraConfig, Config};
+use crate::cassandra::store::table::StatePartition;
+use crate::config::CassandraConfig;
 use crate::outbox::{OutboxEvent, Place, Value, pairs, types};
-use crate::postgres::store::parked::{ParkedColumn, ParkedLine, ParkedRow};
 use crate::primitives::failure::{Class, Failure};
 use crate::relay::parked::{Fate, ParkedFilter};
+use crate::report::parked::{ParkedColumn, ParkedLine, ParkedRow};
 
 pub struct ParkedEvents(ParkedIndex);
 
 impl ParkedEvents {
-    pub async fn read(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
-        Self::of(&Connected::open(config, cassandra).await?, config).await
+    pub async fn read(cassandra: &CassandraConfig) -> Result<Self, Failure> {
+        let connected = Connected::open(cassandra).await?;
+        Self::of(&connected.relay(), cassandra).await
     }
 
-    pub(super) async fn of(connected: &Connected, config: &Config) -> Result<Self, Failure> {
-        ParkedIndex::read(&connected.relay(), &config.source).await.map(Self)
+    pub(super) async fn of(
+        relay: &StatePartition,
+        cassandra: &CassandraConfig,
+    ) -> Result<Self, Failure> {
+        ParkedIndex::read(relay, &cassandra.events).await.map(Self)
     }
 
     pub fn find(

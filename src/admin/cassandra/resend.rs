@@ -14,18 +14,17 @@ use crate::cassandra::resend::count;
 use crate::cassandra::store::progress::Progress;
 use crate::cassandra::store::requests::ResendRequest;
 use crate::cassandra::store::table::StatePartition;
-use crate::config::{CassandraConfig, Config};
-use crate::postgres::resend::{ResendFilter, ResendJob, ResendProgress};
+use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::parse_duration;
+use crate::report::resend::{ResendProgress, ResendStatus};
 
 pub struct GroupResends(Connected);
 
 impl GroupResends {
-    pub async fn open(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
-        Connected::open(config, cassandra).await.map(Self)
+    pub async fn open(cassandra: &CassandraConfig) -> Result<Self, Failure> {
+        Connected::open(cassandra).await.map(Self)
     }
 
     /// Each shard with its last request.
@@ -127,7 +126,7 @@ impl ResendStore for GroupResends {
         Ok(())
     }
 
-    async fn latest(&self) -> Result<ResendJob, Failure> {
+    async fn latest(&self) -> Result<ResendStatus, Failure> {
         let shards = self.shards().await?;
         let request = shards
             .iter()
@@ -149,15 +148,8 @@ impl ResendStore for GroupResends {
         let ends: Option<Vec<_>> = states.iter().map(|it| it.ended_at).collect();
         let (sent, ended_at) =
             (states.iter().map(|it| it.sent).sum(), ends.and_then(|it| it.into_iter().max()));
-        Ok(ResendJob {
-            filter: ResendFilter::default(),
-            only: false,
-            to: None,
-            rate: None,
-            asked_at: request.asked_at,
-            lsn: Lsn::ZERO,
+        Ok(ResendStatus {
             events: request.events,
-            keys: 0,
             is_canceled: request.is_canceled,
             progress: ResendProgress { sent, ended_at, ..ResendProgress::default() },
         })

@@ -4,6 +4,7 @@ use super::ParkedEvents;
 use crate::admin::wait::{DeliveryTarget, undeliverable};
 use crate::cassandra::offset::Cursor;
 use crate::cassandra::preflight::Connected;
+use crate::cassandra::store::table::StatePartition;
 use crate::config::{CassandraConfig, Config};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -13,8 +14,8 @@ use crate::relay::parked::{Fate, ParkedFilter};
 /// The rows whose offsets precede a moment.
 pub(in crate::admin) struct WrittenRows {
     time: Timestamp,
-    shards: Vec<(Config, Connected)>,
-    cassandra: CassandraConfig,
+    connected: Connected,
+    shards: Vec<StatePartition>,
 }
 
 impl WrittenRows {
@@ -22,29 +23,28 @@ impl WrittenRows {
         config: &Config,
         cassandra: &CassandraConfig,
     ) -> Result<Self, Failure> {
-        let (time, mut shards) = (Timestamp::now(), Vec::new());
-        for shard in config.selected_shards() {
-            let connected =
-                Connected::open(&shard, shard.source.cassandra.as_ref().unwrap_or(cassandra))
-                    .await?;
-            shards.push((shard, connected));
-        }
-        Ok(Self { time, shards, cassandra: cassandra.clone() })
+        let (time, connected) = (Timestamp::now(), Connected::open(cassandra).await?);
+        let shards = match config.shard_flag {
+            Some(_) => vec![connected.relay()],
+            None => connected.registry.relays(&connected.group),
+        };
+        Ok(Self { time, connected, shards })
     }
 }
 
 impl DeliveryTarget for WrittenRows {
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
         let (end, mut obstacle) = (Cursor::at(self.time), None);
-        for (config, connected) in &self.shards {
-            let topics = connected.lease(&connected.relay()).await?.progress.topics;
+        let cassandra = &self.connected.outbox.config;
+        for relay in &self.shards {
+            let topics = self.connected.lease(relay).await?.progress.topics;
             let is_behind = |name: &&String| topics.get(*name).is_none_or(|it| it.cursor < end);
-            let delay = show_duration(self.cassandra.delay);
-            let behind = self.cassandra.topics.iter().find(is_behind);
+            let delay = show_duration(cassandra.delay);
+            let behind = cassandra.topics.iter().find(is_behind);
             obstacle = obstacle.or(behind.map(|name| format!("topic `{name}` is not delivered up to {}; the relay reads it with a delay of {delay}", self.time)));
             // After the cursors, which pass an event only once it is delivered or stored.
             let all = ParkedFilter { all: true, ..ParkedFilter::default() };
-            let stored = ParkedEvents::of(connected, config).await?;
+            let stored = ParkedEvents::of(relay, cassandra).await?;
             let mut parked =
                 stored.find(&all, &[Fate::Parked, Fate::Halted, Fate::Dead], None, usize::MAX);
             parked.retain(|it| it.committed_at <= self.time);

@@ -1,7 +1,7 @@
 //! CloudEvents settings that the relay can send, but that consumers may reject.
 
 use crate::config::{Config, TemplatePart};
-use crate::postgres::preflight::Finding;
+use crate::report::finding::Finding;
 
 /// Only the fixed text of `source` is known before there are events.
 pub(super) fn invalid_sources(config: &Config) -> Vec<Finding> {

@@ -24,11 +24,12 @@ use std::time::Duration;
 use tokio_postgres::error::SqlState;
 
 use super::within;
-use crate::postgres::client::Remedy;
-use crate::postgres::preflight::{Context, Finding, polling};
+use crate::postgres::preflight::{Context, polling};
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::replication::{Connection, Identity};
 use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
+use crate::report::finding::Remedy;
 
 /// How long one question may take.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use super::surveyed::Surveyed;
 use crate::config::KafkaConfig;
-use crate::postgres::preflight::Finding;
 use crate::primitives::failure::{Class, Failure};
+use crate::report::finding::Finding;
 use crate::routing::Destination;
 use crate::sink::kafka::cluster::{self, Broker};
 use crate::sink::start::literal_destinations;
@@ -48,7 +48,7 @@ pub(super) async fn ask(
     findings.extend(out_of_reach(&sink.subject, &brokers, leaders));
     match cluster {
         Ok(cluster) => {
-            let size = sink.config.source.max_event_size;
+            let size = sink.config.source.limits().max_event_size;
             findings.extend(topics::judge(&sink.subject, &cluster, size));
         }
         Err(failure) => findings.push(Finding::not_checked(&sink.subject, "topics are", &failure)),

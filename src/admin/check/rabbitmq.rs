@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::surveyed::Surveyed;
 use crate::config::{RabbitMqConfig, RouteConfig, TargetConfig};
-use crate::postgres::preflight::Finding;
+use crate::report::finding::Finding;
 use crate::routing::Destination;
 use crate::sink::start::FixedDestinations;
 
@@ -20,7 +20,8 @@ pub(super) async fn ask(
     known: Option<&FixedDestinations>,
 ) -> Vec<Finding> {
     let limit = known.and_then(|known| known.largest);
-    let too_large = |limit| too_large(&sink.subject, limit, sink.config.source.max_event_size);
+    let too_large =
+        |limit| too_large(&sink.subject, limit, sink.config.source.limits().max_event_size);
     let mut findings: Vec<Finding> = limit.and_then(too_large).into_iter().collect();
     findings.extend(known.iter().flat_map(|known| &known.missing).map(|missing| {
         Finding::ok(&sink.subject, format!("{missing} does not exist yet: `run` creates it"))

@@ -1,10 +1,13 @@
 //! Where the rows that the outbox tables hold now would go.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
-use crate::config::Config;
+use super::scatter::scatters;
+use super::{RowSample, within};
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::table::columns;
@@ -19,8 +22,27 @@ const MAX_ROWS: usize = 10_000;
 /// Different rows of each table that are routed.
 const MAX_DIFFERENT: usize = 1_000;
 
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession) -> RowSample {
+    let mut sample = RowSample::default();
+    if !scatters(&config.generic(), &[]).is_empty() {
+        sample.shapes = within(TIMEOUT, shapes(config, session)).await.unwrap_or_default();
+    }
+    if config.routes.iter().any(|route| route.target.depends_on_events()) {
+        match within(TIMEOUT, destinations(config, session)).await {
+            Ok(found) => sample.destinations = found,
+            Err(failure) => sample.failure = Some(failure),
+        }
+    }
+    sample
+}
+
 /// The columns and roles of each outbox table.
-pub(super) async fn shapes(config: &Config, session: &SqlSession) -> Result<Vec<Shape>, Failure> {
+async fn shapes(
+    config: &Config<PostgresConfig>,
+    session: &SqlSession,
+) -> Result<Vec<Shape>, Failure> {
     let mut shapes = Vec::new();
     for table in &publication::tables(session, &config.source).await? {
         shapes.push(Shape::of(table, columns(session, table).await?));
@@ -29,8 +51,8 @@ pub(super) async fn shapes(config: &Config, session: &SqlSession) -> Result<Vec<
 }
 
 /// The destinations, each with its route.
-pub(super) async fn destinations(
-    config: &Config,
+async fn destinations(
+    config: &Config<PostgresConfig>,
     session: &SqlSession,
 ) -> Result<Vec<(RouteIndex, Destination)>, Failure> {
     let mut router = Router::new(config);

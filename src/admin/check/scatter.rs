@@ -13,12 +13,13 @@ use route::{TableRoute, show};
 
 use crate::config::{ColumnConfig, Config, TableConfig, TargetConfig};
 use crate::outbox::{Role, RoleSource, Shape};
-use crate::postgres::preflight::Finding;
+use crate::report::finding::Finding;
 
 /// All that `config` scatters, each case once, by table and route. `shapes` are the tables whose columns are known.
 pub(super) fn scatters(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
-    let tables = config.source.kinds().map(|table| with_missing_roles(config, table, shapes));
+    let tables =
+        config.source.kinds().into_iter().map(|table| with_missing_roles(config, table, shapes));
     for finding in tables.flat_map(|table| of_table(config, &table)) {
         if !findings.contains(&finding) {
             findings.push(finding);

@@ -5,64 +5,50 @@
 //! Where events go is known from the routes as far as they say it literally, and else from the rows that
 //! the outbox tables hold now.
 
-use std::time::Duration;
-
 use super::surveyed::Surveyed;
-use super::{kafka, rabbitmq, rows, scatter, within};
+use super::{kafka, rabbitmq, scatter};
 use crate::config::{Config, SchemaConfig, SinkConfig};
 use crate::net::registry;
-use crate::postgres::client::SqlSession;
-use crate::postgres::preflight::Finding;
+use crate::outbox::Shape;
 use crate::primitives::failure::{Class, Failure};
-use crate::routing::Destination;
+use crate::report::finding::Finding;
+use crate::routing::{Destination, RouteIndex};
 use crate::sink::start::{FixedDestinations, Trial, try_sinks};
 
-/// How long reading rows may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// What a backend has read from its outbox tables. It may omit what the routes do not depend on.
+#[derive(Default)]
+pub(in crate::admin) struct RowSample {
+    /// So that a fix names only columns that exist.
+    pub shapes: Vec<Shape>,
+    pub destinations: Vec<(RouteIndex, Destination)>,
+    /// Why the destinations are unknown.
+    pub failure: Option<Failure>,
+}
 
-/// Starts every sink and stops it again, and looks at the routes and at every broker. Rows are read over
-/// `session`, if there is one; otherwise `rows` has their sinks and destinations. Fails only where the configuration cannot be compiled.
-pub(super) async fn ask(
-    config: &Config,
-    session: Option<&SqlSession>,
-    mut rows: Vec<(usize, Destination)>,
-) -> Result<Vec<Finding>, Failure> {
+/// Starts every sink and stops it again, and checks the routes and every broker. Fails only where the configuration cannot
+/// be compiled.
+pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Finding>, Failure> {
     let trials = try_sinks(config).await?;
-    let mut findings = scatter::scatters(config, &[]);
-    if let Some(session) = session.filter(|_| !findings.is_empty())
-        && let Ok(shapes) = within(PATIENCE, rows::shapes(config, session)).await
-    {
-        // A fix must name only columns that exist.
-        findings = scatter::scatters(config, &shapes);
-    }
+    let mut findings = scatter::scatters(config, &sample.shapes);
     findings.extend(super::cloudevents::invalid_sources(config));
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
         findings.push(of_schema(schema).await);
     }
-    let mut optional = Vec::new();
-    let depends_on_events = config.routes.iter().any(|route| route.target.depends_on_events());
-    if let Some(session) = session.filter(|_| depends_on_events) {
-        match within(PATIENCE, rows::destinations(config, session)).await {
-            Ok(found) => {
-                let mut required = Vec::new();
-                for (index, destination) in found {
-                    let Some(route) = config.routes.get(usize::from(index.0)) else { continue };
-                    let list = if route.drops_unroutable { &mut optional } else { &mut required };
-                    list.push((route.sink, destination));
-                }
-                optional.retain(|it| !required.contains(it));
-                rows = [required, optional.clone()].concat();
-            }
-            // A table or a grant that is missing has its own line.
-            Err(failure) if failure.class() == Class::Fixable => {}
-            Err(failure) => {
-                findings.push(Finding::not_checked(
-                    "routes",
-                    "destinations of existing rows are",
-                    &failure,
-                ));
-            }
-        }
+    let (mut required, mut optional) = (Vec::new(), Vec::new());
+    for (index, destination) in sample.destinations {
+        let Some(route) = config.routes.get(usize::from(index.0)) else { continue };
+        let list = if route.drops_unroutable { &mut optional } else { &mut required };
+        list.push((route.sink, destination));
+    }
+    optional.retain(|it| !required.contains(it));
+    let rows = [required, optional.clone()].concat();
+    // A table or a grant that is missing has its own line.
+    if let Some(failure) = sample.failure.filter(|it| it.class() != Class::Fixable) {
+        findings.push(Finding::not_checked(
+            "routes",
+            "destinations of existing rows are",
+            &failure,
+        ));
     }
     for (index, (name, sink)) in config.sinks.iter().enumerate() {
         let known = trials.iter().find(|trial| trial.sink == *name);

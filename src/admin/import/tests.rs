@@ -8,7 +8,7 @@ mod options;
 mod workers;
 
 use super::*;
-use crate::config::ColumnConfig;
+use crate::config::{ColumnConfig, SourceConfig};
 use crate::config::{Config, SinkConfig, TokenSource};
 
 /// The import of `text` without flags.
@@ -102,7 +102,7 @@ fn what_is_written_is_a_configuration_without_secrets() {
 
 /// What decides about an event's record, as text without places in the file.
 fn essence(config: &Config) -> String {
-    let Config { source, routes, .. } = config;
+    let Config { source, routes, .. } = config.postgres().unwrap();
     let tables: Vec<_> = source.kinds().collect();
     let text = format!("{:#?}", (&source.slot, &source.publication, tables, routes));
     // The import names Debezium's column, and an example its role.
@@ -134,8 +134,9 @@ fn a_connector_becomes_its_twin() {
             *column == ColumnConfig::Name(role.replace('_', ""))
         };
         for config in [&mut imported, &mut twin] {
-            let messages = config.source.messages.iter_mut().map(|it| &mut it.table);
-            for table in config.source.tables.iter_mut().chain(messages) {
+            let SourceConfig::Postgres(source) = &mut config.source else { unreachable!() };
+            let messages = source.messages.iter_mut().map(|it| &mut it.table);
+            for table in source.tables.iter_mut().chain(messages) {
                 table.columns.retain(|role, column| !is_default(role, column));
             }
         }

@@ -15,10 +15,10 @@ use postgres_protocol::escape::escape_identifier;
 pub(in crate::admin) use self::set::{PendingStep, pending};
 use super::{InitObserver, InitOptions, InitPlan};
 use crate::admin::check;
-use crate::config::{Config, SourceMode};
+use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight;
-use crate::postgres::preflight::{Context, Finding, Level};
+use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::live::{self, RelayRole};
@@ -28,6 +28,7 @@ use crate::postgres::store::members::Member;
 use crate::postgres::store::{StateFormat, relays};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
+use crate::report::finding::{Finding, Level};
 
 pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
 
@@ -119,7 +120,7 @@ struct Init<'a> {
 }
 
 impl Init<'_> {
-    fn for_shard<'b>(&'b mut self, config: &'b Config) -> Init<'b> {
+    fn for_shard<'b>(&'b mut self, config: &'b Config<PostgresConfig>) -> Init<'b> {
         let Self { context, admin, options, answer, .. } = *self;
         Init {
             context: Context { config, ..context },

@@ -4,11 +4,12 @@ use super::InitObserver;
 use super::database::APPLICATION_NAME;
 use crate::config::SourceMode;
 use crate::postgres::client::{self, Settings};
-use crate::postgres::preflight::{Level, suitable_server};
+use crate::postgres::preflight::suitable_server;
 use crate::postgres::setup::inbox;
 pub use crate::postgres::setup::inbox::script;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
+use crate::report::finding::Level;
 
 pub async fn create(
     settings: &Settings,

@@ -1,7 +1,7 @@
 //! What `reshard` refuses before it creates anything.
 
 use super::ReshardPlan;
-use crate::config::{Shard, SourceConfig, SourceMode};
+use crate::config::{PostgresConfig, Shard, SourceMode};
 use crate::postgres::preflight;
 use crate::postgres::replication::slot;
 use crate::postgres::shards::{self, Handover};
@@ -43,7 +43,7 @@ impl ReshardPlan<'_> {
         handover.obstacle(session).await
     }
 
-    async fn validate_tables(&self, new: &SourceConfig) -> Result<(), Failure> {
+    async fn validate_tables(&self, new: &PostgresConfig) -> Result<(), Failure> {
         let (catalog, publication) =
             (Catalog::read(&self.session, new, Vec::new()).await?, &new.publication);
         catalog.require_named(new)?;

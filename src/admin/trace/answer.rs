@@ -3,12 +3,12 @@
 use serde::Serialize;
 
 use super::StoredRecord;
-use crate::postgres::store::parked::ParkedLine;
 use crate::primitives::shell;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
 use crate::relay::parked::{Fate, qualified_name};
 use crate::relay::receipt::{Disposition, FinalOutcome, Receipt};
+use crate::report::parked::ParkedLine;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]

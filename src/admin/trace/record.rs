@@ -5,7 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
 
 use super::TracedEvent;
-use crate::config::{Config, SinkConfig};
+use crate::config::{Config, PostgresConfig, SinkConfig};
 use crate::primitives::failure::Failure;
 use crate::sink::RecordOffset;
 use crate::sink::kafka::log::{TopicLogs, WholeRecord};
@@ -21,7 +21,7 @@ pub struct StoredRecord {
 
 /// `None` if the event was not delivered to Kafka.
 pub async fn read_record(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     event: &TracedEvent,
 ) -> Result<Option<StoredRecord>, Failure> {
     let TracedEvent {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use postgres_protocol::escape::escape_identifier;
 
 use super::TraceTarget;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::time_micros;
 use crate::postgres::client::SqlSession;
 use crate::postgres::resend::{ResendFilter, ResendTable};
@@ -50,7 +50,7 @@ impl OutboxRow {
 /// `views` belong to `shards`. Each table's rows are in the order of their inserts.
 pub(super) async fn find(
     session: &SqlSession,
-    shards: &[Config],
+    shards: &[Config<PostgresConfig>],
     views: &[View],
     target: &TraceTarget,
     selected: &ParkedFilter,

@@ -19,7 +19,7 @@ use self::matcher::Matcher;
 pub use self::report::{Difference, DifferenceGroup, MigrationReport};
 use self::tables::OutboxTables;
 use self::topics::Cluster;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::net::registry;
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::{Settings, connect};
@@ -51,7 +51,7 @@ struct Migration<'a> {
 
 /// Runs the comparison; `tell` receives its progress.
 pub async fn compare(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     request: MigrationRequest<'_>,
     tell: Progress<'_>,
 ) -> Result<MigrationReport, Failure> {

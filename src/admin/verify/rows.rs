@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
 
 use super::compared::Doing;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
@@ -65,7 +65,10 @@ pub(super) struct ComparedRow {
 }
 
 impl RelayNotes {
-    pub(super) async fn read(session: &SqlSession, config: &Config) -> Result<Self, Failure> {
+    pub(super) async fn read(
+        session: &SqlSession,
+        config: &Config<PostgresConfig>,
+    ) -> Result<Self, Failure> {
         let mut notes = Self { views: Vec::new(), kept: HashMap::new() };
         for shard in config.selected_shards() {
             let slot = shard.source.slot.as_deref().unwrap_or_default();
@@ -114,7 +117,7 @@ impl ComparedTable {
     /// All outbox tables; of their rows, those that were written in this time.
     pub(super) async fn all(
         session: &SqlSession,
-        config: &Config,
+        config: &Config<PostgresConfig>,
         router: &Router,
         notes: &RelayNotes,
         (since, until): (Option<Timestamp>, Option<Timestamp>),

@@ -2,14 +2,16 @@
 
 use std::collections::HashMap;
 
-use crate::config::{Config, KafkaConfig, SinkConfig, TargetConfig};
+use crate::config::{Config, KafkaConfig, PostgresConfig, SinkConfig, TargetConfig};
 use crate::primitives::failure::Failure;
 use crate::sink::kafka::log::TopicLogs;
 
 pub(super) const CLIENT: &str = "pgoutbox-verify";
 
 /// The topics of each Kafka sink, by the sink's index. Fails if there is no such sink.
-pub(super) async fn topic_logs(config: &Config) -> Result<HashMap<usize, TopicLogs>, Failure> {
+pub(super) async fn topic_logs(
+    config: &Config<PostgresConfig>,
+) -> Result<HashMap<usize, TopicLogs>, Failure> {
     let mut logs = HashMap::new();
     for (index, kafka) in kafka_sinks(config) {
         logs.insert(index, TopicLogs::find(kafka, CLIENT).await?);
@@ -23,7 +25,9 @@ pub(super) async fn topic_logs(config: &Config) -> Result<HashMap<usize, TopicLo
     Ok(logs)
 }
 
-pub(super) fn kafka_sinks(config: &Config) -> impl Iterator<Item = (usize, &KafkaConfig)> {
+pub(super) fn kafka_sinks(
+    config: &Config<PostgresConfig>,
+) -> impl Iterator<Item = (usize, &KafkaConfig)> {
     config.sinks.iter().enumerate().filter_map(|(index, (_, sink))| match sink {
         SinkConfig::Kafka(kafka) => Some((index, kafka)),
         _ => None,

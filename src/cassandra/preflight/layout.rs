@@ -140,7 +140,7 @@ mod tests {
     use super::*;
     use crate::cassandra::offset::Offset;
     use crate::cassandra::preflight::Outcome;
-    use crate::config::Config;
+    use crate::config::{Config, SourceConfig};
     use crate::primitives::timestamp::Timestamp;
 
     /// The outcome for rows of 2026-01-02T03:04:05Z.
@@ -148,7 +148,10 @@ mod tests {
         let text = format!(
             "source: {{cassandra: {{contact_points: a, keyspace: k, group: g, topics: t, partitions: 2, buckets: {buckets}}}}}"
         );
-        let config = Config::parse(&text, None, &|_| None).unwrap().source.cassandra.unwrap();
+        let SourceConfig::Cassandra(config) = Config::parse(&text, None, &|_| None).unwrap().source
+        else {
+            unreachable!()
+        };
         let offset = Offset::before(Timestamp::from_micros(1_767_323_045_000_000));
         let head = |(partition, bucket): &(i64, &str)| Head {
             topic: "t".into(),

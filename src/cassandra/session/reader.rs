@@ -47,13 +47,13 @@ impl Reader {
         sent: SentLog,
         starts: BTreeMap<String, Start>,
     ) -> Self {
-        let source = &context.config.source;
+        let (limits, poll_interval) = (feed.outbox.config.limits, feed.outbox.config.poll_interval);
         let scan = |(topic, start): (&String, &Start)| {
             let partitions = start.of(feed.outbox.own_partitions());
             let mut scan =
                 Scan::new(&feed.outbox, topic, partitions, Projection::Rows, feed.cursor(topic));
-            scan.max_rows = scan.max_rows.min(source.window_events);
-            scan.max_bytes = scan.max_bytes.min(source.window_bytes / 4) / starts.len();
+            scan.max_rows = scan.max_rows.min(limits.window_events);
+            scan.max_bytes = scan.max_bytes.min(limits.window_bytes / 4) / starts.len();
             (scan, Instant::now())
         };
         Self {
@@ -62,7 +62,7 @@ impl Reader {
             rows,
             sweeper: Sweeper::new(sent, starts, Arc::clone(context.metrics)),
             resender: Resender::default(),
-            poll_interval: source.poll_interval,
+            poll_interval,
             requests_at: Instant::now(),
         }
     }

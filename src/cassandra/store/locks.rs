@@ -135,7 +135,7 @@ impl LockTable {
             group,
             topics,
             partitions,
-            shard,
+            sharding,
             lock_columns: [.., offset, until],
             ..
         } = &self.config;
@@ -149,7 +149,7 @@ impl LockTable {
         .into();
         let (mut locks, mut queries) = (Vec::new(), Vec::new());
         for topic in topics {
-            for partition in (0..*partitions).filter(|it| shard.has(*it)) {
+            for partition in (0..*partitions).filter(|it| sharding.own.has(*it)) {
                 queries.push(Query::new(
                     Arc::clone(&text),
                     [(**group).into(), (**topic).into(), partition.into()],

@@ -78,11 +78,11 @@ impl Registry {
     /// The configured group, which must have the configured number of shards.
     pub async fn require(&self, config: &CassandraConfig) -> Result<Group, Failure> {
         let group = self.group(&config.group).await?.ok_or_else(|| no_state(&config.group))?;
-        if group.shards == config.shard.of {
+        if group.shards == config.shard().of {
             return Ok(group);
         }
         let Group { name, shards, .. } = group;
-        Err(Failure::fixable(format!("group `{name}` has {shards} shards, but the configuration has {}", config.shard.of))
+        Err(Failure::fixable(format!("group `{name}` has {shards} shards, but the configuration has {}", config.shard().of))
             .fix(format!(
                 "set `source.cassandra.shard.of` to {shards}; to change the count, stop all its relays, then run \
                  `pgoutbox drop` and `pgoutbox init`"
@@ -92,7 +92,7 @@ impl Registry {
     /// Returns whether the group is new.
     pub async fn add_group(&self, config: &CassandraConfig) -> Result<bool, Failure> {
         let generation = format!("{:016x}", rand::random::<u64>());
-        let group = StoredGroup { format: FORMAT, shards: config.shard.of, generation };
+        let group = StoredGroup { format: FORMAT, shards: config.shard().of, generation };
         self.rows.replace(GROUP, &config.group, None, &group).await
     }
 

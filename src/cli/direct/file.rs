@@ -3,7 +3,7 @@
 use super::table::{Layout, PROCESSED_AT};
 use super::{Direct, mapping};
 use crate::admin::import::yaml::{Mapping, Node, comment, render};
-use crate::config::{Config, SourceMode, literal};
+use crate::config::{Config, PostgresConfig, SourceMode, literal};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
@@ -140,18 +140,20 @@ impl Direct {
     }
 
     /// What is to run. Without `--slot` its slot goes with it.
-    pub(super) fn config(&self) -> Result<Config, Failure> {
+    pub(super) fn config(&self) -> Result<Config<PostgresConfig>, Failure> {
         let urls = [Some(&self.database), self.rabbitmq.as_ref()];
         let env = |name: &str| {
             let url = urls.into_iter().flatten().find(|url| url.variable == name)?;
             Some(url.password.as_ref()?.expose().to_owned())
         };
         let parsed = Config::parse(&self.content(None), None, &env);
-        let mut config = parsed.map_err(|error| {
+        let config = parsed.map_err(|error| {
             // There is no file to look into.
             let place = |c: char| c.is_ascii_digit() || matches!(c, ':' | ' ');
             Failure::configuration(error.to_string().trim_start_matches(place))
         })?;
+        let mut config =
+            config.postgres().ok_or_else(|| Failure::configuration("`--url` needs PostgreSQL"))?;
         if self.options.slot.is_none() && config.source.mode == SourceMode::Wal {
             config.source.slot = None;
         }

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use crate::cli::screen::{StatusLine, Tone};
-use crate::postgres::store::parked::{ParkedColumn, ParkedLine, ParkedRow};
 use crate::primitives::shell;
 use crate::primitives::terminal::cut;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::relay::parked::{Fate, qualified_name};
+use crate::report::parked::{ParkedColumn, ParkedLine, ParkedRow};
 
 /// Characters of a value that are shown.
 const BEGINNING: usize = 300;

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use super::unit;
 use crate::cli::screen::{StatusLine, Tone};
-use crate::postgres::store::parked::ParkedLine;
 use crate::primitives::failure::with_file;
 use crate::primitives::terminal::cut;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_seconds};
 use crate::relay::parked::Fate;
+use crate::report::parked::ParkedLine;
 
 const HEADER: [&str; 5] = ["KEY", "CAUSE", "EVENTS", "AGE", "FIRST EVENT"];
 /// Longest key or id in the table, in characters.

@@ -9,10 +9,10 @@ use crate::admin::resend::ResendStore;
 use crate::cli::screen::{Screen, StatusLine, Tone};
 use crate::cli::unwritable;
 use crate::config::Config;
-use crate::postgres::resend::{ResendJob, ResendProgress};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_duration};
+use crate::report::resend::{ResendProgress, ResendStatus};
 
 /// Between two looks, and between two lines where those stay.
 const LOOK: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
         let job = jobs.latest().await?;
         let before = *before.get_or_insert(job.progress.sent);
         still = if last.as_ref() == Some(&job) { still + 1 } else { 0 };
-        let is_over = !job.is_open();
+        let is_over = job.progress.ended_at.is_some();
         let unheard = if !is_over && still >= STILL { wake().await.err() } else { None };
         if is_over || unheard.is_some() || looks.is_multiple_of(every) {
             let seconds = Timestamp::now().seconds_since(began);
@@ -58,7 +58,7 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
 }
 
 /// `new` were sent in the last `seconds`.
-fn lines(job: &ResendJob, new: u64, seconds: f64) -> Vec<StatusLine> {
+fn lines(job: &ResendStatus, new: u64, seconds: f64) -> Vec<StatusLine> {
     let ResendProgress { sent, not_sent, refused, left_out, waits, ended_at, .. } = &job.progress;
     // Live events of long keys come on top.
     let mut text = format!("{sent} of {}", counted(job.events.max(*sent), "event"));

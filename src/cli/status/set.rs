@@ -12,7 +12,7 @@ use super::{INTERVAL, ask, configured};
 use crate::admin::shards::overview;
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
 use crate::cli::{report, unwritable, with_file};
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::postgres::store::members::SetStatus;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_bytes};
@@ -38,7 +38,11 @@ struct ShardAnswer {
     relay: Option<StatusAnswer>,
 }
 
-pub(super) async fn run(config: &Config, watch: bool, json: bool) -> Result<ExitCode, Failure> {
+pub(super) async fn run(
+    config: &Config<PostgresConfig>,
+    watch: bool,
+    json: bool,
+) -> Result<ExitCode, Failure> {
     let mut screen = Screen::new(watch);
     if !watch {
         let answer = SetAnswer::read(config).await.map_err(|failure| with_file(failure, config))?;
@@ -62,12 +66,13 @@ pub(super) async fn run(config: &Config, watch: bool, json: bool) -> Result<Exit
 }
 
 impl SetAnswer {
-    async fn read(config: &Config) -> Result<Self, Failure> {
+    async fn read(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let (set, parked) = overview(config).await?;
         let is_in_force = set.of == config.source.sharding.own.of;
-        let of_shard = async |(shard, parked_events): (Config, u64)| {
-            let (index, answer) =
-                (shard.source.sharding.own.index, async { ask(&configured(&shard)?).await });
+        let of_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
+            let (index, answer) = (shard.source.sharding.own.index, async {
+                ask(&configured(&shard.generic())?).await
+            });
             let (status, relay) = answer.await.ok().unzip();
             let running = is_in_force && !set.inactive.contains(&index);
             ShardAnswer {
@@ -83,7 +88,12 @@ impl SetAnswer {
         Ok(Self { shards, resharding_to: set.resharding_to, set })
     }
 
-    fn show(&self, config: &Config, screen: &mut Screen, json: bool) -> io::Result<()> {
+    fn show(
+        &self,
+        config: &Config<PostgresConfig>,
+        screen: &mut Screen,
+        json: bool,
+    ) -> io::Result<()> {
         if json {
             return print(&(serde_json::to_string(self)? + "\n"));
         }

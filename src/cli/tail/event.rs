@@ -6,7 +6,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::cli::screen::{StatusLine, Tone};
-use crate::config::{Config, Refused};
+use crate::config::{Config, PostgresConfig, Refused};
 use crate::outbox::{OutboxEvent, Role, Transaction};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::terminal::cut;
@@ -51,7 +51,7 @@ impl<'a> Seen<'a> {
         row: OutboxEvent,
         transaction: Transaction,
         router: &mut Router,
-        config: &'a Config,
+        config: &'a Config<PostgresConfig>,
     ) -> Self {
         let routed = match router.route(row.clone(), &transaction) {
             Routed::Deliver(event) => {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::Audit;
-use crate::config::{Config, SourceConfig};
+use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Settings, SqlSession, renew_after};
 use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
@@ -30,7 +30,7 @@ pub struct Auditor {
 
 impl Auditor {
     pub fn start(
-        config: &Config,
+        config: &Config<PostgresConfig>,
         settings: &Settings,
         stands_by: impl Fn() -> bool + Send + 'static,
     ) -> Self {
@@ -63,7 +63,7 @@ impl Auditor {
 }
 
 /// Receipts also expire after they were turned off.
-async fn round(audit: &mut Audit, source: &SourceConfig, slot: &str) -> Result<(), Failure> {
+async fn round(audit: &mut Audit, source: &PostgresConfig, slot: &str) -> Result<(), Failure> {
     let session = audit.session().get().await?;
     if ReceiptAccess::read(session, None).await? != ReceiptAccess::Ready {
         return Ok(());
@@ -79,7 +79,7 @@ async fn round(audit: &mut Audit, source: &SourceConfig, slot: &str) -> Result<(
 /// A table loses its horizon when its row filter or its columns change.
 async fn set_missing_horizons(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     slot: &str,
 ) -> Result<(), Failure> {
     let Some(stored) = Stored::read(session, slot).await? else { return Ok(()) };

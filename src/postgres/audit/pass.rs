@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::search::{ReceiptSearch, WantedKeys};
 use super::{Comparison, Expectation, TableSize};
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::outbox::time_micros;
 use crate::postgres::client::is_lasting;
 use crate::postgres::store::receipts::{
@@ -30,7 +30,7 @@ const RETENTION_MARGIN: Duration = Duration::from_secs(26 * 3600);
 /// Successive audits. Each compares only the rows that were published since the previous one.
 pub struct Audit {
     session: RenewedSession,
-    source: SourceConfig,
+    source: PostgresConfig,
     relay: String,
     /// It omits large tables, continues from the stored cursors, and leaves half of the time to others.
     is_background: bool,
@@ -55,7 +55,7 @@ struct AuditScope {
 }
 
 impl Audit {
-    pub fn new(session: RenewedSession, source: &SourceConfig, is_background: bool) -> Self {
+    pub fn new(session: RenewedSession, source: &PostgresConfig, is_background: bool) -> Self {
         let relay = source.sharding.set.clone().unwrap_or_default();
         let cursors = (!is_background).then(BTreeMap::new);
         Self { session, source: source.clone(), relay, is_background, cursors }

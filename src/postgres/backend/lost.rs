@@ -2,7 +2,7 @@
 
 use tracing::info;
 
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::outbox::Position;
 use crate::postgres::client::Settings;
 use crate::postgres::replication::slot::SlotInfo;
@@ -25,7 +25,7 @@ impl Lost {
     /// earlier state. Otherwise only the slot knows; format 0 cannot tell.
     pub fn resume(
         &self,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         view: Option<&View>,
     ) -> Option<(Identity, Position)> {
         if let Some(slot) = &source.slot {

@@ -6,7 +6,7 @@ use tracing::{error, info};
 
 use super::Postgres;
 use super::source::PostgresSource;
-use crate::config::SourceMode;
+use crate::config::{PostgresConfig, SourceMode};
 use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession};
 use crate::postgres::poll::{Polling, TableSource};
@@ -22,7 +22,7 @@ use crate::relay::backend::{OpenContext, Opened, Stream};
 impl Postgres {
     pub(super) async fn start_polling(
         &mut self,
-        context: OpenContext<'_>,
+        context: OpenContext<'_, PostgresConfig>,
         action: Action,
     ) -> Result<Opened<PostgresSource>, Failure> {
         let (config, mode) = (context.config, context.config.source.mode);

@@ -2,7 +2,7 @@
 
 use tracing::{info, warn};
 
-use crate::config::{Origin, SourceConfig};
+use crate::config::{Origin, PostgresConfig};
 use crate::postgres::client::{self, Settings, SqlSession, functions};
 use crate::postgres::store::receipts::{self, MissingReceipts, ReceiptWriter, schema};
 use crate::postgres::store::state::Source;
@@ -24,7 +24,7 @@ impl SessionReceipts {
     pub(super) async fn store_unrecorded(
         &mut self,
         settings: &Settings,
-        source: &SourceConfig,
+        source: &PostgresConfig,
     ) -> Result<(), Failure> {
         if self.unrecorded.is_empty() {
             return Ok(());
@@ -43,7 +43,7 @@ impl SessionReceipts {
     pub(super) async fn prepare(
         &mut self,
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         view: &mut View,
     ) -> Result<(), Failure> {
         let View { state, catalog, .. } = view;
@@ -69,7 +69,7 @@ impl SessionReceipts {
     }
 
     /// The writer of the session that has stored the prepared state.
-    pub(super) fn writer(&self, source: &SourceConfig, owner: &Owner) -> Option<ReceiptWriter> {
+    pub(super) fn writer(&self, source: &PostgresConfig, owner: &Owner) -> Option<ReceiptWriter> {
         self.missing.set(false);
         let (holder, period) = (owner.holder.clone(), owner.state().registry.receipts);
         self.is_enabled

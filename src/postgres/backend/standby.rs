@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use crate::config::PostgresConfig;
 use crate::postgres::client;
 use crate::postgres::client::{Settings, renew_after};
 use crate::postgres::replication::slot::{self, Holder};
@@ -44,7 +45,7 @@ impl Standby {
     /// Follows who holds the slot, and returns once nobody does, or when everything should be checked again.
     pub async fn wait_for_slot(
         &mut self,
-        context: OpenContext<'_>,
+        context: OpenContext<'_, PostgresConfig>,
         settings: &Settings,
         slot: &str,
     ) -> Result<(), Failure> {
@@ -114,7 +115,7 @@ impl Standby {
 
 /// Returns once no other process holds the lease, or when everything should be checked again.
 pub async fn wait_for_lease(
-    context: OpenContext<'_>,
+    context: OpenContext<'_, PostgresConfig>,
     settings: &Settings,
     slot: &str,
 ) -> Result<(), Failure> {
@@ -132,7 +133,7 @@ pub async fn wait_for_lease(
 
 /// Returns once this shard is no longer pending, or when everything should be checked again.
 pub async fn wait_for_handover(
-    context: OpenContext<'_>,
+    context: OpenContext<'_, PostgresConfig>,
     settings: &Settings,
 ) -> Result<(), Failure> {
     let (name, source) = (&context.config.name, &context.config.source);

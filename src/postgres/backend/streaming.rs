@@ -9,7 +9,7 @@ use tracing::{debug, info, warn};
 use super::Postgres;
 use super::source::PostgresSource;
 use super::standby::SLOT_ACTIVE;
-use crate::config::{Config, SourceConfig};
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::Position;
 use crate::postgres::client::{self, SqlSession};
 use crate::postgres::poll::RowMarker;
@@ -30,7 +30,7 @@ use crate::relay::report::journal::{Journal, Tone};
 impl Postgres {
     pub(super) async fn start_streaming(
         &mut self,
-        context: OpenContext<'_>,
+        context: OpenContext<'_, PostgresConfig>,
         report: &Preflight,
         action: Action,
     ) -> Result<Opened<PostgresSource>, Failure> {
@@ -136,7 +136,7 @@ impl Postgres {
     /// Also returns the events that a backfill has settled and the slot may repeat.
     async fn take_streaming(
         &mut self,
-        context: OpenContext<'_>,
+        context: OpenContext<'_, PostgresConfig>,
         session: &SqlSession,
         action: Action,
         wal: &Wal,
@@ -186,7 +186,7 @@ impl Postgres {
 /// Creates the row of a slot that has none, and records a new timeline.
 async fn note_slot(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     slot: &str,
     report: &Preflight,
     position: Lsn,
@@ -209,7 +209,7 @@ async fn note_slot(
 /// The snapshot at which polling takes over. Fails if the slot has logical messages, which `mode: table` cannot configure.
 async fn drain_until(
     session: &SqlSession,
-    config: &Config,
+    config: &Config<PostgresConfig>,
     view: &View,
 ) -> Result<WalSnapshot, Failure> {
     let (slot, prefixes) = (&view.stored.row.slot, &view.state.registry.prefixes);

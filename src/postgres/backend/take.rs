@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tracing::{error, info, warn};
 
 use super::Postgres;
-use crate::config::{SourceConfig, SourceMode};
+use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::{LOCKED, SqlSession, functions, is_lasting};
 use crate::postgres::progress::next_session;
 use crate::postgres::replication::Identity;
@@ -32,7 +32,7 @@ pub(super) struct Overlap {
 }
 
 /// The next session's action.
-pub(super) fn plan(source: &SourceConfig, view: &mut View) -> Action {
+pub(super) fn plan(source: &PostgresConfig, view: &mut View) -> Action {
     let has_usable_slot = view.has_usable_slot();
     next_session(source, &mut view.state, &view.catalog, has_usable_slot)
 }
@@ -42,7 +42,7 @@ impl Postgres {
     /// slot: until then, the slot could be replaced.
     pub(super) async fn take(
         &mut self,
-        context: OpenContext<'_>,
+        context: OpenContext<'_, PostgresConfig>,
         session: &SqlSession,
         action: Action,
         walsender: Option<&Identity>,
@@ -108,7 +108,7 @@ async fn has_slot(
     })
 }
 
-fn report(context: OpenContext<'_>, View { stored, state, .. }: &View) {
+fn report(context: OpenContext<'_, PostgresConfig>, View { stored, state, .. }: &View) {
     let slot = &stored.row.slot;
     if stored.has_moved() {
         info!(slot, "the server was upgraded");
@@ -134,7 +134,7 @@ fn report(context: OpenContext<'_>, View { stored, state, .. }: &View) {
 /// Removes the parked copies of rows that are about to be read from their tables, before the core loads its queues.
 async fn release_copies(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     owner: &Owner,
     catalog: &Catalog,
 ) -> Result<(), Failure> {

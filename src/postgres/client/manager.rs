@@ -130,7 +130,7 @@ mod tests {
             let rest =
                 "    tables: [public.outbox]\nsinks: {out: {stdout: {}}}\nroutes: [{sink: out}]";
             let config = Config::parse(&format!("name: shop\n{example}{rest}"), None, &|_| None);
-            let settings = Settings::of(&config.unwrap()).unwrap();
+            let settings = Settings::of(&config.unwrap().postgres().unwrap()).unwrap();
             assert!(["verify-full", "verify-ca"].contains(&settings.encryption.mode.name()));
             count += 1;
         }

@@ -3,18 +3,14 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::{Managed, Manager};
+use crate::report::finding::{Finding, Remedy};
 
-/// A fix as data. [`Remedy::render`] turns it into instructions for one server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Remedy {
-    /// Instructions that are the same for every server.
-    Text(&'static str),
-    /// Change a setting that takes effect on reload. `intro` precedes the command and `note` follows it.
-    Reload { intro: &'static str, name: &'static str, value: String, note: &'static str },
-    /// Change settings, given as name and value, that take effect on restart.
-    Restart(Vec<(&'static str, &'static str)>),
-    /// Allow this role to open replication connections.
-    GrantReplication(String),
+impl Finding {
+    /// Sets a fix that depends on who manages the server.
+    #[must_use]
+    pub fn remedy(self, remedy: Remedy) -> Self {
+        Self { fix: Some(remedy.render(None)), remedy: Some(remedy), ..self }
+    }
 }
 
 impl Remedy {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use super::target::SessionTarget;
 use super::{conninfo, defaults};
-use crate::config::{Config, PasswordSource, Secret, SourceMode};
+use crate::config::{Config, PasswordSource, PostgresConfig, Secret, SourceMode};
 use crate::primitives::failure::Failure;
 pub use auth::{AuthMethod, AuthMethods};
 pub use keepalive::Keepalive;
@@ -69,7 +69,7 @@ pub enum Host {
 
 impl Settings {
     /// The relay's own.
-    pub fn of(config: &Config) -> Result<Self, Failure> {
+    pub fn of(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let settings = Self::parse(config.source.url.expose(), None)?;
         let password_source = config.source.password.clone();
         // Replication needs a session of its own.

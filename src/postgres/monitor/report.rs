@@ -14,15 +14,14 @@ use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
+use crate::report::lag::LagReport;
 
 /// The relay's slot, and the server it is on.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SlotReport {
-    /// When a look last succeeded; `None` before the first one.
-    pub looked_at: Option<Timestamp>,
-    /// Why the last look failed; everything else is then as of `looked_at`.
-    pub failure: Option<String>,
+    #[serde(flatten)]
+    pub lag: LagReport,
     /// The server's WAL position (`pg_current_wal_lsn()`).
     pub wal_position: Lsn,
     /// How fast the WAL grows, in bytes a second, smoothed; `None` before the second look.
@@ -46,9 +45,6 @@ pub struct SlotReport {
     pub sees_others: bool,
     /// WAL bytes past the confirmed position that the relay has not read yet.
     pub unread_wal_bytes: Option<u64>,
-    /// Age in seconds of the oldest WAL that is not confirmed, events not read yet included; 0 if
-    /// everything is confirmed. Where tables are polled, that of the oldest row that is not sent.
-    pub lag_seconds: Option<f64>,
     /// Rows that are not sent yet, where tables are polled; there is no slot then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsent_events: Option<u64>,

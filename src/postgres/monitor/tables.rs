@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use crate::config::{Config, SourceMode};
+use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::gap::TableGap;
 use crate::postgres::poll::{Backlog, BacklogCounter};
@@ -31,7 +31,7 @@ impl TableMonitor {
     pub(super) async fn look(
         &mut self,
         session: &SqlSession,
-        config: &Config,
+        config: &Config<PostgresConfig>,
         role: &str,
     ) -> Result<(Vec<TableGap>, Option<Backlog>), Failure> {
         let (source, polls) = (&config.source, config.source.mode == SourceMode::Table);

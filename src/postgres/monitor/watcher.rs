@@ -91,7 +91,7 @@ impl Watcher {
         let missing = self.missing(&look, disk, relay);
         let room_left = self.room_left(&look, disk);
         let mut report = look.report;
-        report.looked_at = Some(Timestamp::now());
+        report.lag.looked_at = Some(Timestamp::now());
         report.wal_bytes_per_second = self.server_growth.bytes_per_second();
         report.free_bytes = room_left.and_then(|left| left.try_into().ok());
         report.seconds_to_full_disk =
@@ -101,7 +101,7 @@ impl Watcher {
             // WAL that is not read yet: all that is not confirmed, if the relay has read nothing.
             let unheard = report.wal_position.bytes_since(relay.received.lsn());
             report.unread_wal_bytes = slot.confirmed_lag_bytes.map(|lag| lag.min(unheard));
-            report.lag_seconds = self.lag(now, slot, disk, relay);
+            report.lag.lag_seconds = self.lag(now, slot, disk, relay);
             report.seconds_to_exhaustion = match slot.safe_wal_size {
                 _ if slot.is_lost() => Some(0.0),
                 Some(left) => self.slot_growth.seconds_until_full(left),

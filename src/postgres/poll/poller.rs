@@ -180,7 +180,7 @@ impl Poller {
         table: &Table,
     ) -> Result<PageLimits, Failure> {
         let (source, window) = (&self.polling.source, self.feed.window.clone());
-        let bytes = BYTES.min(source.window_bytes / 4);
+        let bytes = BYTES.min(source.limits.window_bytes / 4);
         self.feed.until(session, window.has_room(bytes)).await?;
         let (state, holder) = (&self.feed.ledger.state, &self.feed.ledger.owner.holder);
         if self.with_stored.is_none() {
@@ -193,7 +193,11 @@ impl Poller {
             let copies = holder.copies(session, source, table, &state.pending(table)).await?;
             self.stored.insert(table.oid, copies.into_iter().collect());
         }
-        Ok(PageLimits { rows: ROWS.min(source.window_events), bytes, event: source.max_event_size })
+        Ok(PageLimits {
+            rows: ROWS.min(source.limits.window_events),
+            bytes,
+            event: source.limits.max_event_size,
+        })
     }
 
     /// Pauses, for longer each time that nothing is found, or until new rows are announced.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::marks::mark_where;
-use crate::config::{Config, SourceConfig};
+use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
 use crate::postgres::store::parked::{ParkingHolder, parked_ids};
 use crate::postgres::store::state::State;
@@ -39,7 +39,7 @@ const DENIED: &str = "42501";
 pub struct RowMarker {
     settings: Settings,
     application_name: String,
-    source: SourceConfig,
+    source: PostgresConfig,
     holder: ParkingHolder,
     /// Tables that could not be marked the last time.
     failed: BTreeSet<String>,
@@ -47,7 +47,11 @@ pub struct RowMarker {
 
 impl RowMarker {
     /// `None` if no table has a mark.
-    pub fn new(settings: &Settings, config: &Config, holder: ParkingHolder) -> Option<Self> {
+    pub fn new(
+        settings: &Settings,
+        config: &Config<PostgresConfig>,
+        holder: ParkingHolder,
+    ) -> Option<Self> {
         let source = &config.source;
         source.kinds().any(|table| table.mark.is_some()).then(|| Self {
             settings: settings.clone(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Context, Finding, Level, Preflight, slot, table};
+use super::{Context, Preflight, slot, table};
 use crate::postgres::client::{SqlSession, listen};
 use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::publication;
@@ -10,6 +10,7 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::{self, Decision, StateFormat, Stored, View, relays};
 use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::{Failure, with_file};
+use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
 const MAY_MARK: &str = "SELECT has_column_privilege($1, $2, 'UPDATE') IS NOT FALSE";

@@ -1,11 +1,13 @@
 //! The server: version, role, and the settings that matter to every relay.
 
-use super::{Context, Finding};
+use super::Context;
 use crate::config::{Origin, SourceMode};
-use crate::postgres::client::{Remedy, Settings, SqlSession};
+use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::danger::{Danger, name_standbys, release_standby};
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::primitives::failure::{Class, Failure};
+use crate::report::finding::Finding;
+use crate::report::finding::Remedy;
 
 /// The oldest server that pgoutput and our catalogue queries work on.
 const OLDEST: i32 = 140_000;
@@ -201,7 +203,7 @@ fn standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Fi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::preflight::Level;
+    use crate::report::finding::Level;
 
     #[track_caller]
     fn check(number: i32, in_recovery: bool, wal_level: &str, severity: Level, part: &str) {

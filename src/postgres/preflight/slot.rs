@@ -2,13 +2,14 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::{Context, Finding, Level, Preflight};
+use super::{Context, Preflight};
 use crate::postgres::gap::TableGap;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
 use crate::postgres::store::{self, Decision, StateFormat, TableState, Unsent, View};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
+use crate::report::finding::{Finding, Level};
 
 const MAY_PARK: &str = "\
 SELECT bool_and(has_table_privilege('pgoutbox.parked', privilege))

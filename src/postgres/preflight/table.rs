@@ -3,8 +3,8 @@
 use postgres_protocol::escape::escape_identifier;
 use tracing::warn;
 
-use super::{Context, Finding, Level, Preflight};
-use crate::config::{Config, SourceConfig, TableConfig};
+use super::{Context, Preflight};
+use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::outbox::{Column, Shape, fixed_shape};
 use crate::postgres::client::{LOCKED, SqlSession};
 use crate::postgres::replication::publication::{self, Coverage};
@@ -12,6 +12,7 @@ use crate::postgres::replication::quote::{TableName, qualified};
 use crate::postgres::store::relays;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
+use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
 const COLUMNS: &str = "\
@@ -82,7 +83,10 @@ pub async fn ask(
 
 /// What the configured publication gives of what the configured tables need. Fails where a table lacks
 /// columns that the configuration refers to.
-pub async fn coverage(session: &SqlSession, config: &Config) -> Result<Coverage, Failure> {
+pub async fn coverage(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+) -> Result<Coverage, Failure> {
     let (router, mut published) = (Router::new(config), Vec::new());
     let tables = publication::tables(session, &config.source).await?;
     for table in &tables {
@@ -123,7 +127,7 @@ fn needed(
     Ok(router.columns_needed(&shape))
 }
 
-fn lines(source: &SourceConfig, tables: &[TableConfig], coverage: &Coverage) -> Vec<Finding> {
+fn lines(source: &PostgresConfig, tables: &[TableConfig], coverage: &Coverage) -> Vec<Finding> {
     let publication = &source.publication;
     let mut lines: Vec<_> = coverage.gaps.iter().map(Finding::of).collect();
     if lines.is_empty() {
@@ -158,7 +162,7 @@ fn restricted((table, what): &(TableName, String)) -> Finding {
 /// A table whose application fails, not the relay, since the publication publishes more than inserts; with what
 /// of it lacks an identity.
 pub fn endangered(
-    source: &SourceConfig,
+    source: &PostgresConfig,
     (table, keyless): &(TableName, Vec<TableName>),
 ) -> Finding {
     let publication = &source.publication;

@@ -18,7 +18,7 @@ use tracing::warn;
 
 use super::permit::MAX_WITNESSED;
 use super::{Goal, Outcome, Permit, ReopenReason, TrackerConfig};
-use crate::config::{SourceConfig, SourceMode};
+use crate::config::{PostgresConfig, SourceMode};
 use crate::outbox::{Place, Position};
 use crate::postgres::replication::publication::no_table;
 use crate::postgres::store::state::{Action, Source, State, Target};
@@ -206,7 +206,7 @@ impl PinChange {
 
 /// The action of the session that starts with `state`. Polling can start without a drain only if there is nothing to drain.
 pub fn next_session(
-    source: &SourceConfig,
+    source: &PostgresConfig,
     state: &mut State,
     catalog: &Catalog,
     has_usable_slot: bool,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Goal, Outcome, Permit, StateChange, StreamReport, Urgency, WalSnapshot};
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::postgres::store::OwnTransactions;
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, Digests, Table};
@@ -16,7 +16,7 @@ use crate::primitives::lsn::Lsn;
 
 #[derive(Clone, Debug)]
 pub struct TrackerConfig {
-    pub source: SourceConfig,
+    pub source: PostgresConfig,
     /// The relay's database role and configuration file, for the fixes that it logs.
     pub role: String,
     pub file: Option<PathBuf>,

@@ -17,7 +17,7 @@ use std::collections::HashMap;
 use postgres_protocol::escape::escape_identifier;
 
 use super::quote::{TableName, fill, literal};
-use crate::config::{OnOperation, Operation, SourceConfig, TableConfig};
+use crate::config::{OnOperation, Operation, PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
@@ -64,7 +64,7 @@ pub fn set_tables_sql(publication: &str, filters: &RowFilters) -> String {
 }
 
 /// The statement that makes the publication, for `tables`.
-pub fn create_sql(source: &SourceConfig, tables: &[TableConfig], filters: &RowFilters) -> String {
+pub fn create_sql(source: &PostgresConfig, tables: &[TableConfig], filters: &RowFilters) -> String {
     let publication = &source.publication;
     let names = tables.iter().map(TableName::from);
     let names: Vec<String> = names.map(|name| listed(&name, filters.get(&name))).collect();
@@ -84,7 +84,7 @@ pub fn create_sql(source: &SourceConfig, tables: &[TableConfig], filters: &RowFi
 }
 
 /// The tables whose policy waits for a change that is no insert, each with that.
-fn waiting(source: &SourceConfig) -> impl Iterator<Item = (&TableConfig, Operation)> {
+fn waiting(source: &PostgresConfig) -> impl Iterator<Item = (&TableConfig, Operation)> {
     let of = |table| Operation::ALL.into_iter().map(move |operation| (table, operation));
     let waits =
         |(table, operation): &(&TableConfig, _)| table.on(*operation) != OnOperation::Ignore;
@@ -92,7 +92,7 @@ fn waiting(source: &SourceConfig) -> impl Iterator<Item = (&TableConfig, Operati
 }
 
 /// What the publication has to publish of its tables.
-pub fn operations(source: &SourceConfig) -> Vec<&'static str> {
+pub fn operations(source: &PostgresConfig) -> Vec<&'static str> {
     let waits = |operation: &Operation| waiting(source).any(|(_, other)| other == *operation);
     let others = Operation::ALL.into_iter().filter(waits).map(Operation::name);
     std::iter::once("insert").chain(others).collect()

@@ -14,7 +14,7 @@ use tokio::time::{Instant, interval_at};
 use self::waited_for::{WaitedFor, gave_up, look_for_waited};
 use super::Connection;
 use super::quote::literal;
-use crate::config::{Origin, SourceConfig};
+use crate::config::{Origin, PostgresConfig};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -226,7 +226,7 @@ pub fn untagged(position: Lsn) -> Lsn {
 /// Counts the events that the slot would stream, or the first of them. `prefixes` selects logical messages.
 pub async fn count_events(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     prefixes: &[String],
     with_rows: bool,
 ) -> Result<u64, Failure> {

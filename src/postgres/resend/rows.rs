@@ -9,8 +9,8 @@ use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::{ResendCursor, ResendFilter};
-use crate::config::Config;
+use super::ResendFilter;
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
@@ -19,6 +19,7 @@ use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::report::resend::ResendCursor;
 use crate::routing::{KeyColumns, KeyPart, Router, ordering_hash};
 
 /// Keys that are found at once, and about the most rows.
@@ -82,7 +83,7 @@ impl ResendTable {
     /// All outbox tables, by name.
     pub async fn all(
         session: &SqlSession,
-        config: &Config,
+        config: &Config<PostgresConfig>,
         router: &mut Router,
         filter: &ResendFilter,
         only: bool,

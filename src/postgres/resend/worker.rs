@@ -23,10 +23,10 @@ use tracing::{info, warn};
 
 use self::progress::Progressing;
 use super::delivered::until_delivered;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::Transaction;
 use crate::postgres::client::{self, Settings, SqlSession, renew_after};
-use crate::postgres::resend::{self, ResendCursor, ResendJob, ResendKey, ResendRow, ResendTable};
+use crate::postgres::resend::{self, ResendJob, ResendKey, ResendRow, ResendTable};
 use crate::postgres::store::parked::{OTHER_HOLDER, ParkingHolder};
 use crate::postgres::table::{ChosenRow, read_chosen, until_seen};
 use crate::primitives::backoff::Pauses;
@@ -34,6 +34,7 @@ use crate::primitives::failure::Failure;
 use crate::relay::resend::{
     NotedEvent, NotedKey, ResendOrder, ResendPage, Resender, ResentEvent, WatchedKeys,
 };
+use crate::report::resend::ResendCursor;
 use crate::routing::Router;
 
 /// After a failure, and while parked events are waited for.
@@ -49,7 +50,7 @@ const PAGES: usize = 2;
 /// Starts the resender. It resumes the stored job if that `is_open`.
 pub fn start(
     settings: Settings,
-    config: &Config,
+    config: &Config<PostgresConfig>,
     holder: ParkingHolder,
     is_open: bool,
 ) -> Resender {
@@ -65,7 +66,7 @@ pub fn start(
 
 struct ResendWork {
     settings: Settings,
-    config: Config,
+    config: Config<PostgresConfig>,
     router: Router,
     holder: ParkingHolder,
     orders: mpsc::Sender<ResendOrder>,
@@ -201,7 +202,7 @@ impl ResendWork {
             }
             let session = self.session().await?;
             run.settle(&session, &self.holder, PAGES - 1).await?;
-            let wanted = chunk.ids(next, run.rows(self.config.source.window_events));
+            let wanted = chunk.ids(next, run.rows(self.config.source.limits.window_events));
             let (page, done) = self.read(&session, table, &wanted).await?;
             run.has_read(done, wanted.len());
             let ended = match run.job.only {
@@ -262,7 +263,7 @@ impl ResendWork {
         ids: &[String],
     ) -> Result<(Vec<ChosenRow>, usize), Failure> {
         let source = &self.config.source;
-        read_chosen(session, &table.table, ids, BYTES, source.max_event_size).await
+        read_chosen(session, &table.table, ids, BYTES, source.limits.max_event_size).await
     }
 
     /// Has the session send a page. `ended` are keys of which nothing else is to come; gives those that have got live events

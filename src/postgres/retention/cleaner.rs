@@ -9,10 +9,9 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 use super::partitions::Days;
-use super::readers::HoldReason;
 use super::table::{CleanedTable, CleaningWay};
-use super::work::{Cleaning, CleaningReport, CleaningStep};
-use crate::config::{Config, TableConfig};
+use super::work::{Cleaning, CleaningStep};
+use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::{LOCKED, Settings, SqlSession, connect};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
@@ -20,6 +19,8 @@ use crate::postgres::store::StateFormat;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure, with_file};
 use crate::primitives::metrics::Metrics;
+use crate::report::cleaning::CleaningReport;
+use crate::report::cleaning::HoldReason;
 
 /// Between two rounds; a table's rows stay longer than `keep` by a small part of it.
 const ROUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
@@ -46,7 +47,7 @@ pub struct Cleaner {
 impl Cleaner {
     /// Begins in the current runtime. While the relay stands by, the other one cleans.
     pub fn start(
-        config: &Config,
+        config: &Config<PostgresConfig>,
         settings: &Settings,
         metrics: Arc<Metrics>,
         stands_by: impl Fn() -> bool + Send + 'static,
@@ -78,7 +79,7 @@ enum Subject {
 }
 
 struct CleaningWork {
-    config: Config,
+    config: Config<PostgresConfig>,
     settings: Settings,
     slot: String,
     metrics: Arc<Metrics>,

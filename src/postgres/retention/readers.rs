@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
-
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::postgres::audit::Expectation;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
@@ -14,6 +12,7 @@ use crate::postgres::store::{Stored, no_relay};
 use crate::postgres::table::{Catalog, Mark, OtherStatus, PgSnapshot, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
+use crate::report::cleaning::{HeldBack, HoldReason};
 
 // A relay may read a parent or a partition of the table instead.
 const RELATIVES: &str = "\
@@ -46,36 +45,11 @@ pub(super) struct TableReader {
     expected: Expectation,
 }
 
-/// Rows that are old enough and have to stay.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HeldBack {
-    /// "relay `orders`, which has not published them".
-    pub by: String,
-    pub rows: u64,
-    /// What to type.
-    pub fix: String,
-    #[serde(skip)]
-    pub reason: HoldReason,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HoldReason {
-    /// A relay has not published the rows.
-    Unpublished,
-    /// Parked events need their values.
-    Parked,
-    OtherStatus,
-    /// They count as published, but have no receipt.
-    Unaccounted,
-    /// The database refuses to delete them.
-    Rejected,
-}
-
 impl TableReader {
     /// Every relay that reads rows of `table`, and the configured one in any case.
     pub(super) async fn all(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         table: &Arc<Table>,
     ) -> Result<Vec<Self>, Failure> {
         let (slot, relays) =
@@ -238,7 +212,7 @@ fn published(state: &State, read: &Table, cleaned: &Table) -> String {
 
 async fn relatives(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     table: &Table,
 ) -> Result<Vec<Arc<Table>>, Failure> {
     let members: Vec<i64> = table.members.iter().copied().map(i64::from).collect();
@@ -246,7 +220,7 @@ async fn relatives(
     if found.is_empty() {
         return Ok(Vec::new());
     }
-    let none = SourceConfig { tables: Vec::new(), patterns: Vec::new(), ..source.clone() };
+    let none = PostgresConfig { tables: Vec::new(), patterns: Vec::new(), ..source.clone() };
     Ok(Catalog::read(session, &none, found.iter().map(|row| row.get(0)).collect())
         .await?
         .others

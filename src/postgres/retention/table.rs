@@ -6,7 +6,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
-use crate::config::{RetentionConfig, SourceConfig, TableConfig};
+use crate::config::{PostgresConfig, RetentionConfig, TableConfig};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, Table};
@@ -80,7 +80,7 @@ impl CleanedTable {
     /// Fixable: nothing says how old a row is.
     pub async fn describe(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         config: &TableConfig,
         retention: &RetentionConfig,
     ) -> Result<Option<Self>, Failure> {

@@ -2,15 +2,14 @@
 
 use std::collections::VecDeque;
 
-use serde::Serialize;
 use tracing::debug;
 
 use super::partitions::Leaf;
 use super::proof::ReceiptProof;
-use super::readers::{HeldBack, HoldReason, TableReader};
+use super::readers::TableReader;
 use super::sweep::{OldRows, Sweep};
 use super::table::{CleanedTable, CleaningWay};
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::postgres::client::{LOCKED, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::block_count;
@@ -18,6 +17,7 @@ use crate::postgres::store::parked::needed_rows;
 use crate::postgres::store::relays;
 use crate::postgres::table::Incarnation;
 use crate::primitives::failure::Failure;
+use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
 
 /// The SQLSTATE of a DROP that other objects depend on.
 const HAS_DEPENDENTS: &str = "2BP01";
@@ -25,7 +25,7 @@ const HAS_DEPENDENTS: &str = "2BP01";
 #[derive(Debug)]
 pub struct Cleaning {
     table: CleanedTable,
-    source: SourceConfig,
+    source: PostgresConfig,
     readers: Vec<TableReader>,
     /// An SQL condition that `readers` still applies: there was no failover, recovery or new relay since.
     is_current: String,
@@ -55,21 +55,6 @@ struct CleaningPart {
     found: OldRows,
 }
 
-/// What has come of it.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct CleaningReport {
-    pub table: String,
-    /// Rows that were deleted, without those of partitions.
-    pub rows: u64,
-    /// Those that were dropped, as SQL.
-    pub partitions: Vec<String>,
-    /// Old rows that are not known to be published, or cannot be deleted.
-    pub overdue: u64,
-    pub held_back: Vec<HeldBack>,
-    /// Partitions that could be dropped if nobody used them, as SQL.
-    pub in_use: Vec<String>,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CleaningStep {
     On,
@@ -82,7 +67,7 @@ impl Cleaning {
     /// Looks what there is to do; with `is_dry`, that is all that is ever done.
     pub async fn begin(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         table: CleanedTable,
         is_dry: bool,
     ) -> Result<Self, Failure> {

@@ -3,7 +3,7 @@
 use tokio_postgres::types::ToSql;
 
 use super::statements::{NOTIFY, alone, partitions_sql, table_sql};
-use crate::config::{Config, TableConfig};
+use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::Table;
@@ -68,7 +68,7 @@ pub async fn migrate(session: &SqlSession, sql: &str) -> Result<(), Failure> {
 /// fail already.
 pub async fn publish(
     session: &SqlSession,
-    config: &Config,
+    config: &Config<PostgresConfig>,
     doing: &str,
     sql: &str,
     known: &[(TableName, Vec<TableName>)],

@@ -5,7 +5,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 
 use super::statements::{NOTIFY, grants, partition_grants, partitions_sql, table_sql};
-use crate::config::{Config, SourceConfig, SourceMode, TableConfig};
+use crate::config::{Config, PostgresConfig, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
 use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::publication;
@@ -37,7 +37,11 @@ pub struct ScriptOptions {
 }
 
 /// Everything as one script for psql; running it twice does no harm.
-pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> String {
+pub fn script(
+    config: &Config<PostgresConfig>,
+    settings: &Settings,
+    options: &ScriptOptions,
+) -> String {
     let (source, role) = (&config.source, escape_identifier(&settings.user));
     let mut script = comment(&format!(
         "Setup for relay `{}` in database `{}`. Run it there as a superuser, or as a role with REPLICATION",
@@ -104,7 +108,7 @@ pub fn script(config: &Config, settings: &Settings, options: &ScriptOptions) -> 
 }
 
 /// Creates the publication unless it exists.
-fn create_publication(source: &SourceConfig) -> String {
+fn create_publication(source: &PostgresConfig) -> String {
     let body = format!(
         "BEGIN\nIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = {}) THEN\n{}END IF;\nEND",
         literal(&source.publication),
@@ -115,7 +119,11 @@ fn create_publication(source: &SourceConfig) -> String {
 }
 
 /// What follows the tables for a relay that polls them.
-fn polling(config: &Config, settings: &Settings, options: &ScriptOptions) -> String {
+fn polling(
+    config: &Config<PostgresConfig>,
+    settings: &Settings,
+    options: &ScriptOptions,
+) -> String {
     let source = &config.source;
     let mut script = format!("{}\n-- Privileges for the relay's role.\n", format::CREATE);
     let grants = grants(config, &source.tables, settings);
@@ -203,7 +211,7 @@ mod tests {
     #[test]
     fn the_polling_index_is_created_only_once() {
         let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders, mode: table}}";
-        let config = Config::parse(text, None, &|_| None).unwrap();
+        let config = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap();
         let settings = Settings::parse(config.source.url.expose(), None).unwrap();
         let script = script(&config, &settings, &ScriptOptions::default());
         assert!(
@@ -222,7 +230,7 @@ mod tests {
     #[test]
     fn a_short_timeout_is_not_an_endless_one() {
         let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders}}";
-        let config = Config::parse(text, None, &|_| None).unwrap();
+        let config = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap();
         let settings = Settings::parse(config.source.url.expose(), None).unwrap();
         let options =
             ScriptOptions { timeout: Duration::from_millis(500), ..ScriptOptions::default() };

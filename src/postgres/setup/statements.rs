@@ -2,7 +2,7 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use crate::config::{Config, TableConfig};
+use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::Settings;
 use crate::postgres::replication::quote::{TableName, fill, literal, qualified};
 use crate::postgres::retention::drop_function;
@@ -65,7 +65,7 @@ pub fn partition_grants(table: &TableConfig, settings: &Settings) -> Vec<(String
 /// Everything that `run` needs as the configured role for these tables, apart from REPLICATION: statements, each with the query
 /// that says whether its privileges are there already.
 pub fn grants(
-    config: &Config,
+    config: &Config<PostgresConfig>,
     tables: &[TableConfig],
     settings: &Settings,
 ) -> Vec<(String, String)> {

@@ -5,7 +5,7 @@
 //! so each key is still complete and in order.
 
 use super::transition::{DOING, changed, end_reader, is_prepared, lock};
-use crate::config::{SourceConfig, SourceMode};
+use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::slot;
 use crate::postgres::store::state::{ReplacedSet, Source, State};
@@ -16,16 +16,16 @@ use crate::primitives::unit::counted;
 
 /// Both sets as they are stored now.
 pub struct Handover<'a> {
-    old: Vec<(&'a SourceConfig, View)>,
-    new: Vec<(&'a SourceConfig, View)>,
+    old: Vec<(&'a PostgresConfig, View)>,
+    new: Vec<(&'a PostgresConfig, View)>,
 }
 
 impl<'a> Handover<'a> {
     /// `new` is empty before those shards exist.
     pub async fn read(
         session: &SqlSession,
-        old: &'a [SourceConfig],
-        new: &'a [SourceConfig],
+        old: &'a [PostgresConfig],
+        new: &'a [PostgresConfig],
     ) -> Result<Self, Failure> {
         let mut views = Vec::new();
         for source in old.iter().chain(new) {
@@ -133,8 +133,8 @@ impl<'a> Handover<'a> {
     /// Hands over in one transaction, or returns the obstacle. After a failure, drop the session.
     pub async fn commit(
         session: &SqlSession,
-        old: &'a [SourceConfig],
-        new: &'a [SourceConfig],
+        old: &'a [PostgresConfig],
+        new: &'a [PostgresConfig],
     ) -> Result<Option<String>, Failure> {
         let all: Vec<_> = old.iter().chain(new).collect();
         let mut edits = lock(session, &all).await?;

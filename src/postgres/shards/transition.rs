@@ -1,6 +1,6 @@
 //! The steps of `reshard` around the handover: preparing or cancelling the pending set, and removing the replaced one.
 
-use crate::config::{Shard, SourceConfig, SourceMode};
+use crate::config::{PostgresConfig, Shard, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot;
@@ -15,7 +15,7 @@ pub(super) const DOING: &str = "changing the set of shards";
 /// Starts a pending shard over from its new slot at `position`, or from its tables. `catalog` is older than the slot.
 pub async fn restart_pending(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     catalog: &Catalog,
     position: Option<Lsn>,
 ) -> Result<(), Failure> {
@@ -34,7 +34,7 @@ pub async fn restart_pending(
 }
 
 /// Whether a pending shard can take over: nothing has happened to its tables or its slot since it was prepared.
-pub fn is_prepared(source: &SourceConfig, view: &View) -> bool {
+pub fn is_prepared(source: &PostgresConfig, view: &View) -> bool {
     let state = &view.state;
     let has_source = match state.checkpoint.source {
         Source::Slot => source.mode == SourceMode::Wal && view.has_usable_slot(),
@@ -49,7 +49,7 @@ pub fn is_prepared(source: &SourceConfig, view: &View) -> bool {
 }
 
 /// Removes pending shards. Their slots go first, so that an interruption leaves none without state.
-pub async fn cancel(session: &SqlSession, pending: &[SourceConfig]) -> Result<(), Failure> {
+pub async fn cancel(session: &SqlSession, pending: &[PostgresConfig]) -> Result<(), Failure> {
     let edits = lock(session, &Vec::from_iter(pending)).await?;
     for (edit, source) in edits.iter().zip(pending) {
         let name = source.slot.as_deref().unwrap_or_default();
@@ -79,7 +79,7 @@ pub async fn drop_replaced_slots(
 }
 
 /// Records that nothing of the previous set remains. A running relay merges this change.
-pub async fn forget_replaced(session: &SqlSession, source: &SourceConfig) -> Result<(), Failure> {
+pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> Result<(), Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
     let edit = Edit::begin(session, name).await?;
     let stored = Stored::read(session, name).await?.filter(|it| it.is_trusted);
@@ -125,7 +125,7 @@ pub(super) async fn end_reader(session: &SqlSession, slot: &str) -> Result<(), F
 /// Begins a transaction that keeps these relays from writing.
 pub(super) async fn lock<'a>(
     session: &'a SqlSession,
-    sources: &[&'a SourceConfig],
+    sources: &[&'a PostgresConfig],
 ) -> Result<Vec<Edit<'a>>, Failure> {
     let mut edits: Vec<Edit<'a>> = Vec::new();
     for name in sources.iter().filter_map(|it| it.slot.as_deref()) {

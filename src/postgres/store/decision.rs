@@ -2,7 +2,7 @@
 
 use super::state::Source;
 use super::{Stored, Unsent, View};
-use crate::config::{SourceConfig, SourceMode};
+use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::{SqlSession, functions};
 use crate::primitives::failure::Failure;
 
@@ -20,7 +20,7 @@ pub enum Decision {
 
 pub async fn judge(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     view: Option<&View>,
     has_slot: bool,
 ) -> Result<Decision, Failure> {

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::state::{Pin, Source, State};
 use super::unsent::count_rows;
-use crate::config::{Origin, SourceConfig, SourceMode};
+use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::gap::TableGap;
 use crate::postgres::table::{Catalog, Table};
@@ -30,7 +30,7 @@ impl State {
     pub async fn gaps(
         &self,
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         catalog: &Catalog,
         role: &str,
     ) -> Vec<TableGap> {
@@ -78,7 +78,7 @@ impl State {
     /// Why the table is pinned, and the fix unless the relay repairs it automatically.
     pub fn explain(
         &self,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         table: &Table,
         pin: &Pin,
         role: &str,

@@ -6,7 +6,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
 use super::state::{Checkpoint, Entry, Pin, Repair, Selection, Source, State};
-use crate::config::{SourceConfig, SourceMode};
+use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
 use crate::primitives::lsn::Lsn;
@@ -70,7 +70,7 @@ struct Once {
 
 impl RelayRow {
     /// The state for the tables of `catalog`. `own` is the relay's configuration, if it is known.
-    pub(super) fn import(&self, catalog: &Catalog, own: Option<&SourceConfig>) -> State {
+    pub(super) fn import(&self, catalog: &Catalog, own: Option<&PostgresConfig>) -> State {
         let mut state = State { checkpoint: self.checkpoint(), ..State::default() };
         let registry = state.registry_mut();
         own.inspect(|source| registry.add_patterns(source));
@@ -183,7 +183,7 @@ impl RelayRow {
         &self,
         polled: &Polled,
         table: &Table,
-        own: Option<&SourceConfig>,
+        own: Option<&PostgresConfig>,
     ) -> Option<Entry> {
         let name = table.name.sql();
         if polled.tables.as_ref().is_some_and(|tables| !tables.contains(&name)) {

@@ -19,9 +19,7 @@ mod operator;
 pub use holder::{OTHER_HOLDER, ParkingHolder};
 pub use inquiry::{ahead_of, undelivered_before};
 pub use keys::{last_skipped_keys, stored_keys};
-pub use operator::{
-    ParkedColumn, ParkedLine, ParkedRow, check_unambiguous, find, revive, show, skip,
-};
+pub use operator::{check_unambiguous, find, revive, show, skip};
 pub use own_row::{needed_rows, parked_ids};
 pub use read::{kept, kept_since, load, totals, units};
 pub use rerouting::{rename_tables, reroute};

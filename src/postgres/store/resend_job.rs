@@ -7,6 +7,7 @@ use crate::postgres::store::parked::ParkingHolder;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
+use crate::report::resend::ResendProgress;
 use crate::routing::ResendTarget;
 
 const DOING: &str = "writing to `pgoutbox.relay`";
@@ -43,32 +44,6 @@ pub struct ResendJob {
     pub is_canceled: bool,
     #[serde(flatten)]
     pub progress: ResendProgress,
-}
-
-/// The part of it that the relay writes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ResendProgress {
-    pub sent: u64,
-    /// By today's routes they go nowhere, or their broker refuses them for good.
-    pub not_sent: u64,
-    /// The first of them, each with the reason.
-    pub refused: Vec<String>,
-    /// Keys that were left out since they have parked events.
-    pub left_out: u64,
-    pub cursor: Option<ResendCursor>,
-    /// Why it does not go on at present.
-    pub waits: Option<String>,
-    pub ended_at: Option<Timestamp>,
-}
-
-/// Everything up to here is sent: tables by name, their keys by hash, and the rows of a key in their order.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ResendCursor {
-    pub table: String,
-    pub key: i64,
-    /// The largest if there is nothing more of the key.
-    pub place: i64,
 }
 
 impl ResendJob {

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use super::format::require_supported;
 use super::import::RelayRow;
 use super::state::{Entry, Repair, Source, State};
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::schema::{TableState, table_state};
 use crate::postgres::table::{Catalog, precedes_rewrite};
@@ -109,13 +109,13 @@ impl Stored {
     }
 
     /// What is known about the tables of `catalog`. `own` is the relay's configuration, if it is known.
-    pub fn state(&self, catalog: &Catalog, own: Option<&SourceConfig>) -> State {
+    pub fn state(&self, catalog: &Catalog, own: Option<&PostgresConfig>) -> State {
         let state = self.unverified(catalog, own);
         if self.is_trusted { state } else { state.in_copy(catalog) }
     }
 
     /// The same without the test for a copy.
-    pub fn unverified(&self, catalog: &Catalog, own: Option<&SourceConfig>) -> State {
+    pub fn unverified(&self, catalog: &Catalog, own: Option<&PostgresConfig>) -> State {
         if let Some(state) = self.current() {
             return state.clone();
         }

@@ -7,7 +7,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::View;
 use super::state::State;
-use crate::config::{SourceConfig, SourceMode};
+use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::page::LONG_READ;
 use crate::postgres::table::{Catalog, Table};
@@ -37,7 +37,7 @@ impl Unsent {
     /// Counts them in all configured tables. Without stored state, that is every row.
     pub async fn count(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         view: Option<&View>,
     ) -> Result<Self, Failure> {
         let (state, tables) = match view {
@@ -50,7 +50,7 @@ impl Unsent {
     /// Counts them in `tables`. Rows that cannot be counted are no error.
     pub async fn count_in(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         state: &State,
         tables: Vec<Arc<Table>>,
     ) -> Self {

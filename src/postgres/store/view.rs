@@ -2,7 +2,7 @@
 
 use super::Stored;
 use super::state::{Repair, State};
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::table::Catalog;
@@ -23,7 +23,7 @@ impl View {
     /// `None` if the relay has no stored state.
     pub async fn read(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
     ) -> Result<Option<Self>, Failure> {
         let Some(name) = &source.slot else { return Ok(None) };
         // First, because a running relay stores a position before it confirms it.
@@ -35,14 +35,14 @@ impl View {
         Ok(Some(view))
     }
 
-    pub async fn require(session: &SqlSession, source: &SourceConfig) -> Result<Self, Failure> {
+    pub async fn require(session: &SqlSession, source: &PostgresConfig) -> Result<Self, Failure> {
         Self::read(session, source)
             .await?
             .ok_or_else(|| no_relay(source.slot.as_deref().unwrap_or_default()))
     }
 
     /// Trusts the state although it appears to come from a dump.
-    pub fn accept(&mut self, source: &SourceConfig) {
+    pub fn accept(&mut self, source: &PostgresConfig) {
         self.stored.is_trusted = true;
         self.state = self.stored.state(&self.catalog, Some(source));
         self.observe(source);
@@ -59,7 +59,7 @@ impl View {
         self.slot.as_ref().is_some_and(|slot| !slot.is_lost())
     }
 
-    fn observe(&mut self, source: &SourceConfig) {
+    fn observe(&mut self, source: &PostgresConfig) {
         if let Some(slot) = &self.slot {
             self.state.observe_slot(slot, self.stored.has_moved(), Timestamp::now());
         }

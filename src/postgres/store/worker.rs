@@ -11,7 +11,7 @@ use tracing::{debug, warn};
 use super::parked::{self, ParkedWrite, ParkingHolder};
 use super::receipts::ReceiptWriter;
 use super::session::RenewedSession;
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::outbox::Place;
 use crate::postgres::client::{Settings, SqlSession, renew_after};
 use crate::primitives::backoff::Pauses;
@@ -54,7 +54,7 @@ pub async fn content(
 pub fn start(
     settings: Settings,
     relay: &str,
-    source: SourceConfig,
+    source: PostgresConfig,
     holder: ParkingHolder,
     position: Lsn,
     receipts: Option<ReceiptWriter>,
@@ -66,7 +66,7 @@ pub fn start(
 }
 
 struct Work {
-    source: SourceConfig,
+    source: PostgresConfig,
     holder: ParkingHolder,
     /// Where the slot was at the session's start.
     position: Lsn,

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::column::TableColumn;
 use super::{ShardKey, Table, UnorderedSequence};
-use crate::config::{ColumnConfig, SourceConfig, TableConfig};
+use crate::config::{ColumnConfig, PostgresConfig, TableConfig};
 use crate::outbox::{Column, Role, Shape};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication;
@@ -67,7 +67,7 @@ impl Catalog {
     /// Describes the configured tables, and those with the `known` OIDs.
     pub async fn read(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         known: Vec<u32>,
     ) -> Result<Self, Failure> {
         // First, so that a concurrent change makes the result stale.
@@ -81,7 +81,7 @@ impl Catalog {
     }
 
     /// Adds the table that a row of `describe.sql` describes in JSON.
-    pub fn add(&mut self, source: &SourceConfig, description: &str) -> Result<(), Failure> {
+    pub fn add(&mut self, source: &PostgresConfig, description: &str) -> Result<(), Failure> {
         let found: Described = serde_json::from_str(description)
             .map_err(|error| Failure::definite(DOING).cause(error))?;
         let list = if found.is_configured { &mut self.tables } else { &mut self.others };
@@ -104,18 +104,18 @@ impl Catalog {
     /// Describes one table, if it exists.
     pub async fn table(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         table: &TableConfig,
     ) -> Result<Option<Arc<Table>>, Failure> {
         let source =
-            SourceConfig { tables: vec![table.clone()], patterns: Vec::new(), ..source.clone() };
+            PostgresConfig { tables: vec![table.clone()], patterns: Vec::new(), ..source.clone() };
         Ok(Self::read(session, &source, Vec::new()).await?.tables.into_values().next())
     }
 
     /// `shape` with the current declarations of its table. A dropped tenant has those of one with the same columns.
     pub async fn declare(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         shape: &Shape,
     ) -> Result<Arc<Shape>, Failure> {
         let (schema, table) = (shape.schema.clone(), shape.table.clone());
@@ -138,7 +138,7 @@ impl Catalog {
     pub async fn is_stale(
         &self,
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
     ) -> Result<bool, Failure> {
         Ok(self.read_at.elapsed() >= MAX_AGE || signature(session, source).await? != self.signature)
     }
@@ -146,7 +146,7 @@ impl Catalog {
     /// The predicate of each table for this shard; empty for an ordinary relay.
     pub async fn shard_filters(
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
     ) -> Result<publication::RowFilters, Failure> {
         if !source.sharding.is_split() {
             return Ok(publication::RowFilters::new());
@@ -160,14 +160,14 @@ impl Catalog {
     }
 
     /// Fails if a table that the configuration lists by name does not exist.
-    pub fn require_named(&self, source: &SourceConfig) -> Result<(), Failure> {
+    pub fn require_named(&self, source: &PostgresConfig) -> Result<(), Failure> {
         let exists = |name: &TableName| self.tables.values().any(|table| table.name == *name);
         let missing = source.tables.iter().map(TableName::from).find(|name| !exists(name));
         missing.map_or(Ok(()), |name| Err(publication::no_table(&name, None)))
     }
 
     /// The configured tables by name, for a command that must read all of them. Fails if one has no event columns.
-    pub fn readable(&self, source: &SourceConfig) -> Result<Vec<Arc<Table>>, Failure> {
+    pub fn readable(&self, source: &PostgresConfig) -> Result<Vec<Arc<Table>>, Failure> {
         self.require_named(source)?;
         let mut tables: Vec<_> = self.tables.values().cloned().collect();
         tables.sort_by_cached_key(|table| table.name.sql());
@@ -186,7 +186,7 @@ impl Catalog {
 }
 
 impl Described {
-    fn table(self, source: &SourceConfig) -> Table {
+    fn table(self, source: &PostgresConfig) -> Table {
         let Self {
             oid,
             name,
@@ -252,12 +252,12 @@ impl Described {
     }
 }
 
-async fn signature(session: &SqlSession, source: &SourceConfig) -> Result<String, Failure> {
+async fn signature(session: &SqlSession, source: &PostgresConfig) -> Result<String, Failure> {
     let names: Vec<&str> = source.tables.iter().map(|table| &*table.table).collect();
     Ok(session.query_one(DOING, SIGNATURE, &[&!source.patterns.is_empty(), &names]).await?.get(0))
 }
 
-fn describe_sql(source: &SourceConfig, known: &[u32]) -> String {
+fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
     let values = [
         text_array(source.tables.iter().map(|it| &*it.schema)),
         text_array(source.tables.iter().map(|it| &*it.table)),

@@ -1,6 +1,6 @@
 //! The relay that goes, as its database shows it.
 
-use crate::config::{Origin, Shard, SourceConfig, TableConfig};
+use crate::config::{Origin, PostgresConfig, Shard, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
@@ -14,7 +14,7 @@ const DATABASE: &str = "SELECT current_database()::text";
 pub struct Leaving {
     /// What the relay reads, with its slot, if it has one of its own. Of another relay than the configured one only
     /// tables and publication are known; `None` if not even those are.
-    pub source: Option<SourceConfig>,
+    pub source: Option<PostgresConfig>,
     /// The name of the slot.
     pub name: Option<String>,
     pub slot: Option<SlotInfo>,
@@ -31,7 +31,7 @@ impl Leaving {
     /// The configured relay, or the one whose slot is `named`.
     pub async fn find(
         session: &SqlSession,
-        configured: &SourceConfig,
+        configured: &PostgresConfig,
         named: Option<&str>,
     ) -> Result<Self, Failure> {
         let relays = Stored::all(session).await?;
@@ -96,15 +96,15 @@ impl Leaving {
 /// What another relay reads, according to its state.
 async fn read_by(
     session: &SqlSession,
-    configured: &SourceConfig,
+    configured: &PostgresConfig,
     stored: Option<&Stored>,
-) -> Result<Option<SourceConfig>, Failure> {
+) -> Result<Option<PostgresConfig>, Failure> {
     let Some(stored) = stored.filter(|it| it.is_trusted) else { return Ok(None) };
     let Some(publication) = stored.publication(session).await? else { return Ok(None) };
     let read = relays::tables_of(session, stored).await?;
     let table =
         |TableName { schema, table }| TableConfig { schema, table, ..TableConfig::default() };
-    Ok(Some(SourceConfig {
+    Ok(Some(PostgresConfig {
         slot: Some(stored.row.slot.clone()),
         publication,
         origin: Origin::Any,

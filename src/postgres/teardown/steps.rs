@@ -12,6 +12,7 @@ use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::store::relays;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
+use crate::report::teardown::DropStep;
 
 /// How long a statement is retried while a table is locked.
 const LOCK_RETRIES: Duration = Duration::from_secs(60);
@@ -41,19 +42,6 @@ const FUNCTIONS: &str = "\
 SELECT string_agg(oid::regprocedure::text, ', ')
 FROM pg_proc
 WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgoutbox')";
-
-/// One line of what is done.
-#[derive(Debug)]
-pub enum DropStep {
-    /// What, and its statement.
-    Drop(String, String),
-    /// The same for an object whose removal locks one of the application's tables.
-    DropTrigger(String, String),
-    /// A connection that holds the slot.
-    End(String, String),
-    /// What, and why.
-    Keep(String, String),
-}
 
 impl DropStep {
     /// Its part of the main transaction, with the semicolon.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::leaving::Leaving;
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::{publication, slot};
 use crate::postgres::store::state::Source;
@@ -101,7 +101,7 @@ impl Leaving {
 /// What the slot has not streamed yet.
 async fn waiting(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     view: Option<&View>,
 ) -> Option<String> {
     let stored = view

@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 use tracing::{info, warn};
 
 use super::Subscription;
-use crate::config::{Origin, SourceConfig};
+use crate::config::{Origin, PostgresConfig};
 use crate::outbox::Position;
 use crate::postgres::replication::quote::{literal, replication_literal};
 use crate::postgres::replication::slot::{PLUGIN, create_on};
@@ -43,7 +43,7 @@ pub(super) fn start(
     };
     let start = resume_at(resume, &server);
     let sql = start_replication(&slot, start, source);
-    let max_message = source.max_event_size;
+    let max_message = source.limits.max_event_size;
     let stream = Stream::start(connection, &sql, START_BOUND, window.clone(), max_message)?;
     info!(%slot, from = %start, timeline = server.timeline, "replication started");
     Ok((server, start, stream))
@@ -63,7 +63,7 @@ fn resume_at(resume: Option<(Identity, Position)>, server: &Identity) -> Positio
         .unwrap_or_default()
 }
 
-fn start_replication(slot: &str, start: Position, source: &SourceConfig) -> String {
+fn start_replication(slot: &str, start: Position, source: &PostgresConfig) -> String {
     // A list of identifiers inside a literal.
     let publications = replication_literal(&escape_identifier(&source.publication));
     // Options that a server of an earlier version would refuse are left out.
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn names_are_quoted_for_the_parser_they_meet() {
         let text = r#"source: {postgres: {url: x, publication: "it's \"mine\"", origin: none}}"#;
-        let source = Config::parse(text, None, &|_| None).unwrap().source;
+        let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
         let sql = start_replication("s", Position::from(Lsn::new(1)), &source);
         assert_eq!(
             sql,

@@ -52,9 +52,9 @@ impl Pipeline {
         skip: Vec<String>,
     ) -> Self {
         let limits = Limits {
-            window_events: config.source.window_events,
-            window_bytes: config.source.window_bytes,
-            max_event_size: config.source.max_event_size,
+            window_events: config.source.limits().window_events,
+            window_bytes: config.source.limits().window_bytes,
+            max_event_size: config.source.limits().max_event_size,
             parked: ParkedTotals {
                 events: config.parking.max_events as u64,
                 bytes: config.parking.max_bytes,

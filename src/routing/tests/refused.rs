@@ -143,7 +143,8 @@ fn the_key_of_a_message_that_cannot_be_read_may_be_any() {
         prefix: bytes::Bytes::from_static(b"shop"),
         content: Ok(bytes::Bytes::from_static(b"no object")),
     };
-    let row = LogicalMessages::new(&config.source.messages).event(&message, &transaction());
+    let row = LogicalMessages::new(&config.source.postgres().unwrap().messages)
+        .event(&message, &transaction());
     let (mut router, row) = (Router::new(&config), row.unwrap());
     assert_eq!(router.key_parts(&row, &transaction()), Some(Vec::new()));
     let poison = poison(&mut router, row);

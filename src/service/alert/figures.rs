@@ -5,11 +5,11 @@
 use super::causes::{self, AlertCause, each};
 use super::readings::Readings;
 use crate::config::{AlertMetric as M, WAL_STATUSES};
-use crate::postgres::client::Remedy;
 use crate::postgres::danger::{limit_wal, retain_more_wal};
 use crate::postgres::monitor::SlotFigures;
 use crate::primitives::unit::show_bytes;
 use crate::relay::report::state::{PublicationGap, SinkStatus, State};
+use crate::report::finding::Remedy;
 use crate::service::status::{RankedGaps, confirmed_lag};
 
 /// It tries the same connections, and finds out more about what is wrong with them.
@@ -40,7 +40,8 @@ impl Readings {
     pub(super) fn value(&self, metric: M) -> Option<f64> {
         let Self { relay, slot: report, .. } = self;
         // The figures of an earlier look do not hold now.
-        let monitor = (report.looked_at.is_some() && report.failure.is_none()).then_some(report);
+        let monitor =
+            (report.lag.looked_at.is_some() && report.lag.failure.is_none()).then_some(report);
         let slot = monitor.and_then(|report| report.slot.as_ref());
         let or_no_limit = |left: Option<f64>| Some(left.unwrap_or(f64::INFINITY));
         match metric {
@@ -79,8 +80,8 @@ impl Readings {
                 None => self.value(M::SlotRetainedWalBytes),
             },
             M::SlotUnreadWalBytes => monitor?.unread_wal_bytes.map(|bytes| bytes as f64),
-            M::SlotLagSeconds => monitor?.lag_seconds,
-            M::LagSeconds => relay.group.as_ref().and(monitor?.lag_seconds),
+            M::SlotLagSeconds => monitor?.lag.lag_seconds,
+            M::LagSeconds => relay.group.as_ref().and(monitor?.lag.lag_seconds),
             M::UnsentEvents => monitor?.unsent_events.map(|events| events as f64),
             M::SlotSafeWalBytes => or_no_limit(slot?.safe_wal_size.map(|bytes| bytes as f64)),
             M::SlotSecondsToExhaustion => or_no_limit(monitor?.seconds_to_exhaustion),
@@ -107,8 +108,8 @@ impl Readings {
             }
             M::SlotUnsynchronizedStandbys => Some(monitor?.unsynchronized().len() as f64),
             M::OtherPrimaries => Some(monitor?.other_primaries().len() as f64),
-            M::MonitorUp if report.failure.is_some() => Some(0.0),
-            M::MonitorUp => report.looked_at.map(|_| 1.0),
+            M::MonitorUp if report.lag.failure.is_some() => Some(0.0),
+            M::MonitorUp => report.lag.looked_at.map(|_| 1.0),
         }
     }
 
@@ -210,7 +211,7 @@ impl Readings {
                 (headline, self.why_not_streaming(), fix)
             }
             M::MonitorUp => {
-                let cause = report.failure.clone().unwrap_or_default();
+                let cause = report.lag.failure.clone().unwrap_or_default();
                 let headline = format!("{} cannot be monitored", relay.lock_name());
                 (headline, vec![(cause, None)], Some(CHECK.to_owned()))
             }

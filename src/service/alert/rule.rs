@@ -56,9 +56,10 @@ pub(super) struct RuleState {
 /// The labels of every alert. The slot is the configuration's, because labels must not change.
 pub(super) fn labels(config: &Config, name: &str, severity: Severity) -> Labels {
     let own = [("alertname", name), ("severity", severity.name()), ("relay", &config.name)];
-    let slot = config.source.slot.as_deref().map(|slot| ("slot", slot));
+    let slot =
+        config.source.postgres().and_then(|it| it.slot.as_deref()).map(|slot| ("slot", slot));
     let own = own.into_iter().chain(slot).map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let shard = config.source.sharding.own.label().map(|index| ("shard".to_owned(), index));
+    let shard = config.source.sharding().own.label().map(|index| ("shard".to_owned(), index));
     // First, so that a configured `instance` replaces it.
     let instance = [("instance".to_owned(), instance(config))];
     instance.into_iter().chain(config.alerts.labels.clone()).chain(own).chain(shard).collect()

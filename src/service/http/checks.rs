@@ -9,9 +9,9 @@ use tokio::time::timeout;
 
 use crate::admin::check::everything;
 use crate::config::Config;
-use crate::postgres::preflight::Finding;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::report::finding::Finding;
 
 /// It takes a few seconds; one that hangs must not keep others out.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -33,9 +33,9 @@ async fn events(request: &Parts, served: &Served) -> Result<Vec<TracedEvent>, Re
     page::authorize(&request.headers, served)?;
     let status = &served.status.borrow().clone();
     let refuse = |failure: Failure| (code_of(&failure), failure);
-    if status.config.source.cassandra.is_some() {
+    let Some(config) = status.config.postgres() else {
         return Err(refuse(Failure::configuration("tracing needs PostgreSQL")));
-    }
+    };
     let parameter = |name| parameter(request.uri.query().unwrap_or_default(), name);
     let target = match (parameter("id"), parameter("key")) {
         (Some(id), None) => TraceTarget::Id(id),
@@ -55,7 +55,7 @@ async fn events(request: &Parts, served: &Served) -> Result<Vec<TracedEvent>, Re
     // One at a time, because each takes a database connection and may scan a table.
     let traced = timeout(TIMEOUT, async {
         let _turn = served.tracing.lock().await;
-        Box::pin(trace(&status.config, &target, parameter("table"), locate)).await
+        Box::pin(trace(&config, &target, parameter("table"), locate)).await
     });
     let late = |_| {
         Err(Failure::transient("the search timed out").fix("`pgoutbox trace` has no time limit"))

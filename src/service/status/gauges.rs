@@ -17,15 +17,15 @@ pub(super) fn gauges(
     monitor: &SlotReport,
     now: Timestamp,
 ) -> Result<Vec<GaugeVec>, Error> {
-    let up = flag(monitor.looked_at.is_some() && monitor.failure.is_none());
+    let up = flag(monitor.lag.looked_at.is_some() && monitor.lag.failure.is_none());
     let up = one("monitor_up", "1 while the monitor can query the server", up);
     let lag = number(confirmed_lag(relay, monitor));
     let lag = one("slot_confirmed_lag_bytes", "Bytes of WAL past the confirmed position", lag);
     // What was seen before the server went away may be long out of date.
     let unknown = SlotReport::default();
-    let monitor = if monitor.failure.is_none() { monitor } else { &unknown };
+    let monitor = if monitor.lag.failure.is_none() { monitor } else { &unknown };
     let has_group = relay.group.is_some();
-    let group_lag = monitor.lag_seconds.filter(|_| has_group);
+    let group_lag = monitor.lag.lag_seconds.filter(|_| has_group);
     let group_lag =
         one("lag_seconds", "How far a Cassandra group is behind, without its delay", group_lag);
     let mut gauges = vec![vec![up, group_lag], of_relay(relay, now)];
@@ -103,11 +103,11 @@ fn of_slot(monitor: &SlotReport) -> Gauges {
     let slot = monitor.slot.as_ref().unwrap_or(&none);
     let inactive = monitor.slot.as_ref().map(|slot| slot.inactive_seconds);
     let wal_status = |name| (name, flag(slot.wal_status.as_deref() == Some(name)));
-    let statuses = monitor.looked_at.iter().flat_map(|_| WAL_STATUSES.map(wal_status));
+    let statuses = monitor.lag.looked_at.iter().flat_map(|_| WAL_STATUSES.map(wal_status));
     let decoding = slot.decoding.iter().flatten();
     let decoding = decoding.map(|(counter, value)| (counter.as_str(), number(Some(*value))));
     let (unread, xmin_age) = (number(monitor.unread_wal_bytes), number(slot.catalog_xmin_age));
-    let seen = |is_set: bool| monitor.looked_at.and(flag(is_set));
+    let seen = |is_set: bool| monitor.lag.looked_at.and(flag(is_set));
     let known = |is_set: Option<bool>| seen(is_set == Some(true));
     let (to_exhaustion, to_full_disk) =
         (monitor.seconds_to_exhaustion, monitor.seconds_to_full_disk);
@@ -118,7 +118,7 @@ fn of_slot(monitor: &SlotReport) -> Gauges {
             number(slot.retained_wal_bytes),
         ),
         one("slot_unread_wal_bytes", "Bytes of WAL that the relay has not read yet", unread),
-        one("slot_lag_seconds", "Age of the oldest unconfirmed WAL", monitor.lag_seconds),
+        one("slot_lag_seconds", "Age of the oldest unconfirmed WAL", monitor.lag.lag_seconds),
         one(
             "slot_safe_wal_bytes",
             "Bytes of WAL that can be written before the slot may be lost",
@@ -152,7 +152,7 @@ fn of_slot(monitor: &SlotReport) -> Gauges {
         one(
             "slot_unsynchronized_standbys",
             "Reachable standbys without a valid copy of the slot",
-            monitor.looked_at.map(|_| monitor.unsynchronized().len() as f64),
+            monitor.lag.looked_at.map(|_| monitor.unsynchronized().len() as f64),
         ),
         each("slot_wal_status", "1 for the slot's wal_status", "status", statuses),
         each("slot_decoding", "Counters of pg_stat_replication_slots", "counter", decoding),
@@ -208,7 +208,7 @@ fn of_server(monitor: &SlotReport) -> Gauges {
 /// Without a label per table, since there may be thousands.
 fn of_gaps(monitor: &SlotReport) -> Gauges {
     let (all, manual) = (RankedGaps::all(&monitor.gaps), RankedGaps::manual(&monitor.gaps));
-    let seen = |figure: Option<u64>| monitor.looked_at.and(number(figure));
+    let seen = |figure: Option<u64>| monitor.lag.looked_at.and(number(figure));
     vec![
         one("table_gaps", "Gaps that wait for a backfill or an operator", seen(Some(all.count()))),
         one("manual_table_gaps", "Gaps that need an operator", seen(Some(manual.count()))),
@@ -238,9 +238,13 @@ fn of_shards(monitor: &SlotReport) -> Gauges {
         one(
             "inactive_shards",
             "Shards of the set without a running relay",
-            monitor.looked_at.map(|_| inactive),
+            monitor.lag.looked_at.map(|_| inactive),
         ),
-        one("resharding", "1 while a reshard is unfinished", monitor.looked_at.map(|_| resharding)),
+        one(
+            "resharding",
+            "1 while a reshard is unfinished",
+            monitor.lag.looked_at.map(|_| resharding),
+        ),
     ]
 }
 
@@ -248,7 +252,7 @@ fn of_cluster(monitor: &SlotReport) -> Gauges {
     vec![one(
         "other_primaries",
         "Other hosts of the URL that are primaries of the same cluster",
-        monitor.looked_at.map(|_| monitor.other_primaries().len() as f64),
+        monitor.lag.looked_at.map(|_| monitor.other_primaries().len() as f64),
     )]
 }
 

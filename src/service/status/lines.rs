@@ -157,7 +157,7 @@ fn drained(status: &StatusAnswer) -> Option<String> {
         None if Lsn::ZERO < end && end <= relay.confirmed.lsn() => end.to_string(),
         _ => return None,
     };
-    Some(format!("drained at {position}, 0 unsent events committed by {}", monitor.looked_at?))
+    Some(format!("drained at {position}, 0 unsent events committed by {}", monitor.lag.looked_at?))
 }
 
 /// The event that holds the confirmed position.

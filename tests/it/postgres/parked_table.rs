@@ -73,7 +73,7 @@ impl Scene {
         rows: usize,
         bytes: usize,
     ) -> Vec<(Vec<ParkedEvent>, Option<Place>)> {
-        let source = &self.config.source;
+        let source = self.config.source.postgres().unwrap();
         let pages = parked::load(&self.session, SLOT, source, firsts, rows, bytes).await.unwrap();
         pages.into_iter().map(|page| (page.events, page.next)).collect()
     }
@@ -99,7 +99,7 @@ impl Scene {
     ) -> OutboxEvent {
         let column = |name: &str| Column { name: name.to_owned(), type_oid: 25 };
         let columns = names.iter().copied().map(column).collect();
-        let table = self.config.source.table(schema, table).unwrap();
+        let table = self.config.source.postgres().unwrap().table(schema, table).unwrap();
         OutboxEvent {
             shape: Arc::new(Shape::of(&table, columns)),
             tuple: Tuple::from_values(values),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pgoutbox::internals::cassandra::{
     Client, Lease, LeaseRow, ParkedStore, StatePartition, schema,
 };
-use pgoutbox::internals::config::Config;
+use pgoutbox::internals::config::{Config, SourceConfig};
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::relay::{Store, StoreAnswer, StoreContent, StoreJob};
 use tokio::sync::{Mutex, OnceCell};
@@ -29,7 +29,10 @@ impl Cassandra {
         let text = format!(
             "source: {{cassandra: {{contact_points: '{node}', keyspace: conformance, group: g, topics: t, partitions: 1}}}}"
         );
-        let config = Config::parse(&text, None, &|_| None).unwrap().source.cassandra.unwrap();
+        let SourceConfig::Cassandra(config) = Config::parse(&text, None, &|_| None).unwrap().source
+        else {
+            unreachable!()
+        };
         let (client, table) = (Client::connect(&config).await.unwrap(), schema::state(&config));
         let create = async || {
             for statement in [KEYSPACE, &table.ddl()] {
@@ -55,7 +58,8 @@ impl Cassandra {
 impl Subject for Cassandra {
     async fn open(&mut self, start: u64) -> StoreContent {
         let lease = Arc::new(Mutex::new(self.take_lease().await));
-        let store = ParkedStore::open(&lease, &fixtures::config(&[]).source).await.unwrap();
+        let store =
+            ParkedStore::open(&lease, fixtures::config(&[]).source.kinds()[0]).await.unwrap();
         let (worker, content) = store.start(Position::new(start, 0));
         self.worker = Some(worker);
         content

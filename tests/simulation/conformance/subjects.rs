@@ -105,7 +105,8 @@ pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
 impl Subject for Postgres {
     async fn open(&mut self, start: u64) -> StoreContent {
         let holder = ParkingHolder::take(&self.session, NAME).await.unwrap();
-        let (source, start) = (fixtures::config(&[]).source.clone(), Lsn::new(start));
+        let (source, start) =
+            (fixtures::config(&[]).source.postgres().unwrap().clone(), Lsn::new(start));
         let content = postgres::store::content(&self.session, &holder, start).await.unwrap();
         self.worker =
             Some(postgres::store::start(self.settings.clone(), NAME, source, holder, start, None));

@@ -56,11 +56,9 @@ impl Backfill {
 
     pub fn read(&mut self, world: &mut World<'_>, limit: usize) -> Vec<Change> {
         let current = self.state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
-        let ready = self
-            .catalog
-            .tables
-            .values()
-            .filter_map(|it| Some((it, self.state.target(&self.config.source, it)?)));
+        let ready = self.catalog.tables.values().filter_map(|it| {
+            Some((it, self.state.target(self.config.source.postgres().unwrap(), it)?))
+        });
         let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
         else {
             return Vec::new();
@@ -122,7 +120,8 @@ impl Backfill {
             self.pages.pop_front_if(|(end, ..)| *end <= self.confirmed && !self.has_failed)
         {
             process.overlap.extend(digests);
-            self.is_complete = state.action(&self.config.source, &self.catalog) != Action::Backfill;
+            self.is_complete = state.action(self.config.source.postgres().unwrap(), &self.catalog)
+                != Action::Backfill;
             world.server.execute(server::Change::State(state, self.fence.epoch));
         }
     }
@@ -143,7 +142,8 @@ pub fn release_copies(
     state: &State,
     table: &Table,
 ) {
-    let source = &world.settings.config().source;
+    let config = world.settings.config();
+    let source = config.source.postgres().unwrap();
     if !state.backfills(source, table) || store.rows.is_empty() {
         return;
     }

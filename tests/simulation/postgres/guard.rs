@@ -58,7 +58,8 @@ impl Guard {
         owned: OwnedState,
         drain: Option<WalSnapshot>,
     ) -> Self {
-        let (source, interval) = (world.settings.config().source.clone(), Duration::from_secs(10));
+        let (source, interval) =
+            (world.settings.config().source.postgres().unwrap().clone(), Duration::from_secs(10));
         let config =
             TrackerConfig { source, role: "relay".to_owned(), file: None, interval, drain };
         let mut guard = Self {

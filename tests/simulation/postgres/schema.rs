@@ -148,7 +148,7 @@ fn parse((id, is_renamed, lacks_column): Variant) -> Arc<Table> {
     });
     let config = Settings { lists_new_name: is_renamed, ..Settings::default() }.config();
     let mut catalog = Catalog::of([]);
-    catalog.add(&config.source, &description.to_string()).unwrap();
+    catalog.add(config.source.postgres().unwrap(), &description.to_string()).unwrap();
     let table = catalog.tables.into_values().next().unwrap();
     assert_eq!(
         (table.check_shape().is_err(), table.order.is_some()),

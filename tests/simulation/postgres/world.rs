@@ -118,7 +118,7 @@ impl<'h> World<'h> {
         self.publish(TableId::Legacy);
         let mut state = State::default();
         state.checkpoint.position = self.server.create_slot();
-        state.observe(&self.settings.config().source, &self.catalog(&state));
+        state.observe(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
         state.oids().into_iter().for_each(|oid| state.rejoin(oid, &self.server.progress()));
         self.prepare_receipts(&mut state);
         self.server.execute(Change::State(state, 0));
@@ -300,7 +300,7 @@ impl<'h> World<'h> {
         }
         let was_lost = self.server.slot.is_empty();
         self.settings.polls = false;
-        state.observe(&self.settings.config().source, &self.catalog(&state));
+        state.observe(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
         state.checkpoint.overlap_until = Lsn::new(u64::MAX);
         self.prepare_receipts(&mut state);
         self.take_over(state.clone());

@@ -2,12 +2,13 @@
 
 use super::default_partition::blocks_tomorrow;
 use crate::config::{RetentionConfig, TableConfig};
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::retention::{AHEAD, CleanedTable, CleaningWay, Days};
 use crate::primitives::failure::{Failure, with_file};
 use crate::primitives::unit::{counted, show_duration};
+use crate::report::finding::Finding;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();

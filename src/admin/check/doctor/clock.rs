@@ -2,8 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
 
 const NOW: &str = "SELECT extract(epoch FROM clock_timestamp())::float8";
 
@@ -49,7 +50,7 @@ fn judge([before, theirs, after]: [f64; 3]) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::preflight::Level;
+    use crate::report::finding::Level;
 
     #[track_caller]
     fn check(before: f64, theirs: f64, after: f64, severity: Level) -> String {

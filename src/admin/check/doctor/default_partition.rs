@@ -2,10 +2,11 @@
 
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::primitives::failure::{Failure, with_file};
 use crate::primitives::unit::counted;
+use crate::report::finding::Finding;
 
 // The session's time zone is UTC, like the bounds of the partitions.
 const DEFAULT_PARTITION: &str = "\

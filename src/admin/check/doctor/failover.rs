@@ -3,12 +3,14 @@
 
 use serde_json::json;
 
-use crate::postgres::client::{Managed, Manager, Remedy, Settings};
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::client::{Managed, Manager, Settings};
+use crate::postgres::preflight::Context;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::standbys::{self, SlotCopy, StandbySlot};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
+use crate::report::finding::Finding;
+use crate::report::finding::Remedy;
 
 // A walsender that serves neither a logical slot nor an archive of WAL. Without `pg_read_all_stats`
 // its state cannot be seen; the standby's slot can. It has a `catalog_xmin` only while the standby has a logical slot too.

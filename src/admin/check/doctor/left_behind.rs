@@ -1,12 +1,13 @@
 //! Slots of relays that nothing reads: each keeps WAL until the disk is full.
 
 use crate::config::SourceMode;
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::postgres::store::members::Members;
 use crate::postgres::store::{self, LeftBehind, TableState};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 use crate::primitives::unit::show_bytes;
+use crate::report::finding::Finding;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;

@@ -5,10 +5,11 @@ use postgres_protocol::escape::escape_identifier;
 use super::partition_key::partitioned_by;
 use crate::config::TableConfig;
 use crate::postgres::client::SqlSession;
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
 
 const CREATED_AT: &str = "created_at";
 

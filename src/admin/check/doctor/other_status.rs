@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::postgres::store::Stored;
 use crate::postgres::table::{Catalog, OtherStatus};
 use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
 
 /// Each table takes a scan, and none is started after this time.
 const BUDGET: Duration = Duration::from_secs(1);

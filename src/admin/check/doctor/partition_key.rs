@@ -1,10 +1,11 @@
 //! A status column in a partition key, which makes the relay's own update look like a new event.
 
 use crate::postgres::client::SqlSession;
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
 
 // A key column has an internal dependency on its table, even if it appears only in an expression. Columns are matched by
 // name, because their numbers differ between partitions. Unlike `pg_partition_tree`, this locks no table.

@@ -2,13 +2,14 @@
 
 use crate::config::Origin;
 use crate::postgres::audit::{TableSize, omission};
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::postgres::store::Stored;
 use crate::postgres::store::receipts::Findings;
 use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
+use crate::report::finding::Finding;
 
 const SUBJECT: &str = "receipts";
 /// Further tables are only counted.

@@ -6,9 +6,10 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 
 use crate::postgres::client::Settings;
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{show_duration, show_seconds};
+use crate::report::finding::Finding;
 
 // The timeouts are in milliseconds.
 const ROLE: &str = "\

@@ -2,12 +2,13 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use crate::postgres::preflight::{Context, Finding, polling};
+use crate::postgres::preflight::{Context, polling};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, dollar_quote, literal};
 use crate::postgres::store::{Stored, relays};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
 
 // - Whether row security applies: the server knows owners, superusers and those who bypass it.
 // - Invalid indexes. That of a partitioned table itself is invalid while a partition lacks its own, which is no

@@ -4,8 +4,9 @@ use serde::Deserialize;
 
 use crate::config::{ColumnConfig, TableConfig};
 use crate::outbox::Role;
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
 
 /// The most tables that the warning names.
 const MAX_NAMED: usize = 5;

@@ -6,12 +6,13 @@ use std::io;
 use std::path::Path;
 
 use crate::config::WalVolume;
-use crate::postgres::client::Remedy;
 use crate::postgres::danger::Danger;
-use crate::postgres::preflight::{Context, Finding};
+use crate::postgres::preflight::Context;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{show_bytes, show_seconds};
+use crate::report::finding::Finding;
+use crate::report::finding::Remedy;
 
 const RETENTION: &str = "\
 SELECT (SELECT setting::float8 * 1048576
@@ -129,7 +130,7 @@ fn not_seen(path: &Path, error: &io::Error) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::preflight::Level;
+    use crate::report::finding::Level;
 
     #[track_caller]
     fn check(limit: f64, bytes: f64, seconds: f64, severity: Level) -> Finding {

@@ -4,8 +4,8 @@
 //! topic decides by it what it refuses or deletes for its age, and after an outage events are old when they
 //! arrive.
 
-use crate::postgres::preflight::Level;
 use crate::primitives::unit::show_seconds;
+use crate::report::finding::Level;
 use crate::sink::kafka::cluster::{FoundTopic, number};
 use crate::sink::kafka::size_settings::{SizeSettings, raised};
 

@@ -2,7 +2,7 @@
 
 use super::faults::{self, Fix, TopicFault};
 use crate::config::CreateTopics;
-use crate::postgres::preflight::Finding;
+use crate::report::finding::Finding;
 use crate::sink::kafka::cluster::{Cluster, FoundTopic};
 
 /// Topics that are named, of those with one fault.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::topology::{Exchange, Reach, Topology};
-use crate::postgres::preflight::Finding;
+use crate::report::finding::Finding;
 
 /// Most findings of one kind, and most queues, that are named.
 const NAMED: usize = 20;

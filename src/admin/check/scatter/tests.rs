@@ -18,8 +18,12 @@ fn found_in(columns: Option<&str>, table: &str, routes: &str) -> Vec<String> {
     let config = Config::parse(&text, None, &|_| None).unwrap();
     let line = |it: Finding| format!("{}: {} | {}", it.subject, it.message, it.fix.unwrap());
     let column = |name: &str| Column { name: name.to_owned(), type_oid: types::TEXT };
-    let shape =
-        |names: &str| Shape::of(&config.source.tables[0], names.split(' ').map(column).collect());
+    let shape = |names: &str| {
+        Shape::of(
+            &config.source.postgres().unwrap().tables[0],
+            names.split(' ').map(column).collect(),
+        )
+    };
     scatters(&config, columns.map(shape).as_slice()).into_iter().map(line).collect()
 }
 

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use super::Init;
 use super::register::Start;
 use crate::admin::init::{InitObserver, InitPlan};
-use crate::config::{Config, SourceMode};
+use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::slot;
@@ -58,7 +58,7 @@ impl Init<'_> {
         Ok(())
     }
 
-    async fn pending_states(&mut self, all: &[Config]) -> Result<(), Failure> {
+    async fn pending_states(&mut self, all: &[Config<PostgresConfig>]) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let transaction = Edit::begin(session, name(config)).await?;
         let mut created = Vec::new();
@@ -130,6 +130,6 @@ pub(in crate::admin) async fn pending(
     Ok(())
 }
 
-fn name(shard: &Config) -> &str {
+fn name(shard: &Config<PostgresConfig>) -> &str {
     shard.source.slot.as_deref().unwrap_or_default()
 }

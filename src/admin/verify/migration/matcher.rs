@@ -10,7 +10,7 @@ use super::tables::{OutboxTables, can_hold};
 use super::topics::{Cluster, can_produce};
 use super::{advice, stand_in};
 use crate::admin::verify::encoding::decoded;
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Shape, Transaction};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
@@ -21,7 +21,7 @@ use crate::sink::kafka::log::WholeRecord;
 const UNIQUE_ID: usize = 16;
 
 pub(super) struct Matcher<'a> {
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
     tables: &'a OutboxTables<'a>,
     router: Router,
     routers: Routers<'a>,
@@ -36,7 +36,7 @@ struct Found<'a> {
 }
 
 impl<'a> Matcher<'a> {
-    pub(super) fn new(config: &'a Config, tables: &'a OutboxTables<'a>) -> Self {
+    pub(super) fn new(config: &'a Config<PostgresConfig>, tables: &'a OutboxTables<'a>) -> Self {
         Self { config, tables, router: Router::new(config), routers: Routers::new(config) }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::changes::{SettingChange, is_valid};
-use crate::config::{Config, TargetConfig, TemplatePart};
+use crate::config::{Config, PostgresConfig, TargetConfig, TemplatePart};
 use crate::outbox::{OutboxEvent, Transaction};
 use crate::routing::{Routed, RoutedEvent, Router};
 
@@ -13,12 +13,12 @@ const MAX_ROUTERS: usize = 256;
 type RouteVariant = (usize, Vec<(&'static str, &'static str)>);
 
 pub(super) struct Routers<'a> {
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
     known: HashMap<RouteVariant, Option<Router>>,
 }
 
 impl<'a> Routers<'a> {
-    pub(super) fn new(config: &'a Config) -> Self {
+    pub(super) fn new(config: &'a Config<PostgresConfig>) -> Self {
         Self { config, known: HashMap::new() }
     }
 
@@ -42,7 +42,11 @@ impl<'a> Routers<'a> {
     }
 }
 
-fn router(config: &Config, index: usize, changes: &[SettingChange]) -> Option<Router> {
+fn router(
+    config: &Config<PostgresConfig>,
+    index: usize,
+    changes: &[SettingChange],
+) -> Option<Router> {
     let mut route = config.routes.get(index)?.clone();
     route.matches.clear();
     if let TargetConfig::Topic { topic, .. } = &mut route.target {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use postgres_protocol::escape::escape_identifier;
 
 use crate::admin::verify::rows::{id_column, is_of};
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, types};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::text_array;
@@ -30,7 +30,10 @@ pub(super) struct OutboxTables<'a> {
 
 impl<'a> OutboxTables<'a> {
     /// Fails if a table cannot be read or lacks a configured column.
-    pub(super) async fn read(session: &'a SqlSession, config: &Config) -> Result<Self, Failure> {
+    pub(super) async fn read(
+        session: &'a SqlSession,
+        config: &Config<PostgresConfig>,
+    ) -> Result<Self, Failure> {
         let source = &config.source;
         let all = Catalog::read(session, source, Vec::new()).await?.readable(source)?;
         if all.is_empty() {
@@ -46,7 +49,7 @@ impl<'a> OutboxTables<'a> {
                 return Err(Failure::fixable(message).fix(fix));
             }
         }
-        Ok(Self { session, all, max_event_size: source.max_event_size })
+        Ok(Self { session, all, max_event_size: source.limits.max_event_size })
     }
 
     /// Some rows of `table`, in no order.

@@ -3,19 +3,21 @@
 use std::collections::BTreeSet;
 
 use crate::admin::verify::sinks::{kafka_sinks, literal_topic, topic_logs};
-use crate::config::{Config, RouteConfig, TargetConfig, TemplatePart, TemplateText};
+use crate::config::{
+    Config, PostgresConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText,
+};
 use crate::primitives::failure::Failure;
 use crate::sink::kafka::log::TopicLogs;
 
 /// The Kafka sinks that have the same brokers.
 pub(super) struct Cluster<'a> {
-    config: &'a Config,
+    config: &'a Config<PostgresConfig>,
     pub(super) sinks: Vec<usize>,
     pub(super) logs: TopicLogs,
 }
 
 impl<'a> Cluster<'a> {
-    pub(super) async fn all(config: &'a Config) -> Result<Vec<Self>, Failure> {
+    pub(super) async fn all(config: &'a Config<PostgresConfig>) -> Result<Vec<Self>, Failure> {
         let mut logs = topic_logs(config).await?;
         let mut clusters = Vec::new();
         for (index, kafka) in kafka_sinks(config) {

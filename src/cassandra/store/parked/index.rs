@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use super::record::{self, Record};
 use crate::cassandra::client::{Consistency, Query};
 use crate::cassandra::store::table::StatePartition;
-use crate::config::SourceConfig;
+use crate::config::TableConfig;
 use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
 use crate::relay::parked::{Fate, ParkedEvent, ParkedFilter, ParkedUnit};
@@ -17,11 +17,11 @@ pub(super) const KIND: &str = "parked";
 pub struct ParkedIndex {
     pub records: BTreeMap<Place, Record>,
     pub(super) rows: StatePartition,
-    source: SourceConfig,
+    table: TableConfig,
 }
 
 impl ParkedIndex {
-    pub async fn read(rows: &StatePartition, source: &SourceConfig) -> Result<Self, Failure> {
+    pub async fn read(rows: &StatePartition, table: &TableConfig) -> Result<Self, Failure> {
         let records = rows.list(KIND).await?.into_iter();
         // Ignoring such a row would let a range delete remove it.
         let invalid = |name: &str| {
@@ -32,16 +32,12 @@ impl ParkedIndex {
         let records = records
             .map(|(name, record)| Ok((record::place(&name).ok_or_else(|| invalid(&name))?, record)))
             .collect::<Result<_, Failure>>()?;
-        Ok(Self { records, rows: rows.clone(), source: source.clone() })
+        Ok(Self { records, rows: rows.clone(), table: table.clone() })
     }
 
     /// Keyspace and table.
     pub fn table(&self) -> (String, String) {
-        self.source
-            .tables
-            .first()
-            .map(|it| (it.schema.clone(), it.table.clone()))
-            .unwrap_or_default()
+        (self.table.schema.clone(), self.table.table.clone())
     }
 
     pub fn selected<'a>(
@@ -55,13 +51,13 @@ impl ParkedIndex {
 
     /// The events at these places, with their values.
     pub async fn load(&self, places: &[Place]) -> Result<Vec<ParkedEvent>, Failure> {
-        let Self { rows, source, records } = self;
+        let Self { rows, table, records } = self;
         let queries: Vec<_> =
             places.iter().map(|it| rows.select("body", KIND, &record::name(*it))).collect();
         let (bodies, mut shape) =
             (rows.client.run_all(&rows.table, &queries, Consistency::Quorum).await?, None);
         let events = places.iter().zip(&bodies).map(|(place, body)| {
-            records.get(place)?.event(source, *place, body.rows.first()?.bytes(0)?, &mut shape)
+            records.get(place)?.event(table, *place, body.rows.first()?.bytes(0)?, &mut shape)
         });
         let changed =
             || Failure::transient(format!("a parked event is missing from `{}`", rows.table));

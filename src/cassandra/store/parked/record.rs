@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cassandra::offset::Offset;
 use crate::cassandra::outbox::{self, RowId};
-use crate::config::SourceConfig;
-use crate::outbox::{Column, OutboxEvent, Place, Role, Transaction, Tuple};
+use crate::config::TableConfig;
+use crate::outbox::{Column, OutboxEvent, Place, Role, Shape, Transaction, Tuple};
 use crate::primitives::failure::{CLASSES, Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -87,10 +87,10 @@ impl Record {
     /// `shape` is that of the previous event, which the router has a plan for.
     pub(super) fn event(
         &self,
-        source: &SourceConfig,
+        table: &TableConfig,
         place: Place,
         body: &[u8],
-        shape: &mut Option<Arc<crate::outbox::Shape>>,
+        shape: &mut Option<Arc<Shape>>,
     ) -> Option<ParkedEvent> {
         let columns: Vec<_> = self
             .columns
@@ -99,8 +99,7 @@ impl Record {
             .collect();
         let tuple = Tuple::parse(Bytes::copy_from_slice(body), columns.len()).ok()?;
         shape.take_if(|shape| shape.columns != columns);
-        let shape =
-            Arc::clone(shape.get_or_insert_with(|| Arc::new(outbox::shape(source, columns))));
+        let shape = Arc::clone(shape.get_or_insert_with(|| Arc::new(Shape::of(table, columns))));
         let commit_time_micros = self.written_at.as_micros();
         Some(ParkedEvent {
             place,

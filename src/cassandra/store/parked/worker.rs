@@ -14,7 +14,7 @@ use super::record::{self, Record, Skip};
 use crate::cassandra::client::batches;
 use crate::cassandra::outbox::RowId;
 use crate::cassandra::store::lease::{Lease, is_retriable};
-use crate::config::{Config, SourceConfig};
+use crate::config::{Config, TableConfig};
 use crate::outbox::{Place, Position};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
@@ -63,9 +63,9 @@ impl Abandoned {
 
 impl ParkedStore {
     /// Reads the index, and removes the copies of events that halted an earlier session.
-    pub async fn open(lease: &Arc<Mutex<Lease>>, source: &SourceConfig) -> Result<Self, Failure> {
+    pub async fn open(lease: &Arc<Mutex<Lease>>, table: &TableConfig) -> Result<Self, Failure> {
         let rows = lease.lock().await.rows.clone();
-        let index = ParkedIndex::read(&rows, source).await?;
+        let index = ParkedIndex::read(&rows, table).await?;
         let mut store = Self { lease: Arc::clone(lease), index, abandoned: Abandoned::default() };
         store.remove_where(|_, record| record.fate == Fate::Halted).await?;
         Ok(store)

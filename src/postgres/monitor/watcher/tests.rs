@@ -87,22 +87,22 @@ fn files_are_asked_for_only_where_something_hangs_on_them() {
 fn wal_from_before_the_first_look_is_as_old_as_its_file_or_its_event() {
     let mut scene = Scene::new(None);
     scene.disk.files = Some(WalFiles { used_bytes: None, segment_age_seconds: Some(600.0) });
-    assert_eq!(scene.report(10, look(MIB)).lag_seconds, Some(600.0));
+    assert_eq!(scene.report(10, look(MIB)).lag.lag_seconds, Some(600.0));
     scene.disk.files = None;
-    assert_eq!(scene.report(20, look(MIB)).lag_seconds, Some(610.0));
+    assert_eq!(scene.report(20, look(MIB)).lag.lag_seconds, Some(610.0));
 
     let hour_ago = Timestamp::now().as_micros() - 3_600_000_000;
     scene.relay.oldest_unacknowledged = Some(Timestamp::from_micros(hour_ago));
-    let lag = scene.report(30, look(MIB)).lag_seconds.unwrap();
+    let lag = scene.report(30, look(MIB)).lag.lag_seconds.unwrap();
     assert!((3600.0..3610.0).contains(&lag), "{lag}");
 }
 
 #[test]
 fn what_is_confirmed_has_no_lag() {
     let mut scene = Scene::new(None);
-    assert_eq!(scene.report(10, look(0)).lag_seconds, Some(0.0));
-    assert_eq!(scene.report(15, look(1)).lag_seconds, Some(0.0));
-    assert_eq!(scene.report(20, look(1)).lag_seconds, Some(5.0));
+    assert_eq!(scene.report(10, look(0)).lag.lag_seconds, Some(0.0));
+    assert_eq!(scene.report(15, look(1)).lag.lag_seconds, Some(0.0));
+    assert_eq!(scene.report(20, look(1)).lag.lag_seconds, Some(5.0));
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_lost_slot_has_no_time_left() {
     lost.report.slot = serde_json::from_value(slot).unwrap();
     let report = Scene::new(None).report(5, lost);
     assert_eq!(report.seconds_to_exhaustion, Some(0.0));
-    assert_eq!((report.lag_seconds, report.unread_wal_bytes), (None, None));
+    assert_eq!((report.lag.lag_seconds, report.unread_wal_bytes), (None, None));
 }
 
 #[test]
@@ -161,6 +161,6 @@ fn a_slot_that_is_not_there_is_said_to_be_missing() {
     let mut gone = look(0);
     gone.report.slot = None;
     let report = Scene::new(None).report(5, gone);
-    assert!(report.slot.is_none() && report.lag_seconds.is_none());
+    assert!(report.slot.is_none() && report.lag.lag_seconds.is_none());
     assert!(report.missing.iter().any(|line| line.contains("`mine`")), "{:?}", report.missing);
 }

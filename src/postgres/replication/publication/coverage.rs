@@ -8,7 +8,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use self::found::Found;
 use super::{RowFilters, children, operations, waiting};
-use crate::config::{SourceConfig, TableConfig};
+use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
@@ -50,7 +50,7 @@ pub struct Coverage {
 /// Compares the publication with what is wanted: of each of the `tables`, the columns in `needed`.
 pub async fn coverage(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     tables: &[TableConfig],
     needed: &[Vec<String>],
     filters: &RowFilters,
@@ -128,7 +128,7 @@ impl Coverage {
         &mut self,
         found: &Found,
         name: &TableName,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         columns: &[String],
         filter: Option<&String>,
     ) -> Option<(String, String)> {
@@ -154,7 +154,7 @@ impl Coverage {
     async fn add_children(
         &mut self,
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         tables: &[TableConfig],
         needed: &[Vec<String>],
         filters: &RowFilters,

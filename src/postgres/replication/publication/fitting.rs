@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::config::{SourceConfig, TableConfig};
+use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
@@ -31,7 +31,7 @@ pub async fn matching(
 /// The configured tables: those that are named, and all that fit a pattern now.
 pub async fn tables(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
 ) -> Result<Vec<TableConfig>, Failure> {
     let mut tables = source.tables.clone();
     for pattern in &source.patterns {
@@ -72,7 +72,7 @@ pub struct InheritanceChild {
 /// The inheritance children of `tables` at any depth, except those that are configured themselves.
 pub async fn children(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     tables: &[TableConfig],
 ) -> Result<Vec<InheritanceChild>, Failure> {
     let schemas: Vec<&str> = tables.iter().map(|table| &*table.schema).collect();

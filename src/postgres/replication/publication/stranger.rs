@@ -6,7 +6,7 @@ use tracing::info;
 
 use super::coverage::is_published;
 use super::{add_table_sql, tables};
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{TableName, literal, qualified};
 use crate::primitives::failure::Failure;
@@ -72,7 +72,7 @@ struct Circumstances {
 
 pub async fn stranger(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     table: &StreamedTable,
 ) -> Result<Stranger, Failure> {
     let (publication, name) = (&source.publication, &table.name);
@@ -117,7 +117,7 @@ pub async fn stranger(
 }
 
 /// `its 3 rows`, counted in a temporary copy of the slot. `None` without a free slot, or if decoding takes too long.
-async fn rows_in_slot(session: &SqlSession, source: &SourceConfig, oid: u32) -> Option<String> {
+async fn rows_in_slot(session: &SqlSession, source: &PostgresConfig, oid: u32) -> Option<String> {
     let (slot, publication) =
         (literal(source.slot.as_ref()?), literal(&escape_identifier(&source.publication)));
     let copy = format!("'pgoutbox_{:08x}'", rand::random::<u32>());

@@ -8,11 +8,12 @@ use tracing::info;
 
 use super::{EVENTS, over};
 use crate::postgres::client::SqlSession;
-use crate::postgres::resend::{self, KEYS, ResendCursor, ResendJob};
+use crate::postgres::resend::{self, KEYS, ResendJob};
 use crate::postgres::store::parked::{OTHER_HOLDER, ParkingHolder};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::resend::{PageDone, PageOutcome};
+use crate::report::resend::{ResendCursor, ResendProgress};
 
 /// How often it is written down.
 const NOTE: Duration = Duration::from_secs(1);
@@ -167,7 +168,7 @@ impl Progressing {
     ) -> Result<(), Failure> {
         self.job.progress.ended_at = Some(Timestamp::now());
         self.note(session, holder).await?;
-        let resend::ResendProgress { sent, not_sent, left_out, .. } = self.job.progress;
+        let ResendProgress { sent, not_sent, left_out, .. } = self.job.progress;
         info!(sent, not_sent, keys_left_out = left_out, "resend finished");
         Ok(())
     }

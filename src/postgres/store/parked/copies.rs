@@ -10,7 +10,7 @@ use super::own_row::{ENCODING, stored_forms};
 use super::read::event;
 use super::rerouting::rename_tables;
 use super::stored::{StoredEvent, text_of};
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{TableName, literal};
@@ -74,7 +74,7 @@ impl ParkingHolder {
     pub async fn copies(
         &self,
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         table: &Table,
         condition: &str,
     ) -> Result<Vec<u64>, Failure> {
@@ -90,7 +90,7 @@ impl ParkingHolder {
     pub async fn backfilled(
         &self,
         session: &SqlSession,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         position: Lsn,
     ) -> Result<Vec<u64>, Failure> {
         let sql = format!(
@@ -220,7 +220,7 @@ impl ParkingHolder {
 
 async fn digests(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     sql: &str,
 ) -> Result<Vec<u64>, Failure> {
     let (mut digests, mut shapes) = (Vec::new(), Vec::new());

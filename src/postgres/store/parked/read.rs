@@ -10,7 +10,7 @@ use tokio_postgres::types::ToSql;
 use super::own_row;
 use super::stored::{COLUMNS, StoredEvent, StoredRefusal, key_of, text_of};
 use super::write::columns;
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::Catalog;
@@ -126,7 +126,7 @@ pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Fa
 pub async fn load(
     session: &SqlSession,
     slot: &str,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     firsts: &[Place],
     rows: usize,
     bytes: usize,
@@ -164,7 +164,7 @@ pub async fn load(
 /// Gives the events their tables' column declarations, so that converters encode them like live events.
 async fn declare(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     pages: &mut [ParkedPage],
 ) -> Result<(), Failure> {
     let mut known: Vec<(Arc<Shape>, Arc<Shape>)> = Vec::new();
@@ -233,14 +233,14 @@ fn with_gone(firsts: &[Place], mut pages: Vec<ParkedPage>) -> Vec<ParkedPage> {
 /// Adds the values that are stored only in the outbox row, if that exists and they fit `max_event_size`.
 pub(super) async fn fetch_omitted(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     stored: &StoredEvent<'_>,
     ParkedEvent { event, id, .. }: &mut ParkedEvent,
 ) -> Result<(), Failure> {
     if let Some(lengths) = &stored.column_lengths {
         let omitted = || lengths.iter().zip(&event.shape.columns).filter(|(it, _)| it.is_some());
         let names: Vec<_> = omitted().map(|(_, column)| &*column.name).collect();
-        let left = source.max_event_size.saturating_sub(event.tuple.size());
+        let left = source.limits.max_event_size.saturating_sub(event.tuple.size());
         let length = omitted().filter_map(|(length, _)| *length).map(u64::from).sum::<u64>();
         if usize::try_from(length).is_ok_and(|length| length <= left)
             && let Some(values) = own_row::values(session, event, id, &names, left).await?
@@ -253,7 +253,7 @@ pub(super) async fn fetch_omitted(
 
 /// Decodes a row, without its oversized values.
 pub(super) fn event(
-    source: &SourceConfig,
+    source: &PostgresConfig,
     stored: &StoredEvent<'_>,
     shapes: &mut Vec<Arc<Shape>>,
 ) -> ParkedEvent {
@@ -290,7 +290,7 @@ fn tuple(stored: &StoredEvent<'_>, large: &[Vec<u8>]) -> Tuple {
 
 /// The form of the event's row with today's roles; rows that are alike share one.
 fn shape(
-    source: &SourceConfig,
+    source: &PostgresConfig,
     stored: &StoredEvent<'_>,
     shapes: &mut Vec<Arc<Shape>>,
 ) -> Arc<Shape> {

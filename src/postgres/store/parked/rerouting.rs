@@ -11,7 +11,7 @@ use super::stored::{COLUMNS, StoredEvent};
 use super::text::TextColumn;
 use super::write::unit_hash;
 use super::{ParkingHolder, read};
-use crate::config::Config;
+use crate::config::{Config, PostgresConfig};
 use crate::outbox::{Role, RoleSource};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
@@ -41,9 +41,9 @@ struct PageRow {
 pub async fn reroute(
     session: &SqlSession,
     holder: &ParkingHolder,
-    config: &Config,
+    config: &Config<PostgresConfig>,
 ) -> Result<(), Failure> {
-    let (mut rerouter, mut catalog) = (Rerouter::new(config), ColumnCache::default());
+    let (mut rerouter, mut catalog) = (Rerouter::new(&config.generic()), ColumnCache::default());
     let (mut cursor, mut events, mut unmapped) = ((Lsn::ZERO, -1, 0), 0, BTreeSet::new());
     loop {
         let rows = page(session, &holder.slot, cursor).await?;

@@ -2,7 +2,7 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use crate::config::{ReceiptMode, SourceConfig};
+use crate::config::{PostgresConfig, ReceiptMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{dollar_quote, literal, text_array};
 use crate::primitives::failure::Failure;
@@ -43,20 +43,20 @@ impl ReceiptAccess {
 /// Whether a relay with this configuration stores receipts when it connects as `role`.
 pub async fn is_enabled(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
     role: Option<&str>,
 ) -> Result<bool, Failure> {
     Ok(is_wanted(source) && ReceiptAccess::read(session, role).await? == ReceiptAccess::Ready)
 }
 
-pub fn is_wanted(source: &SourceConfig) -> bool {
+pub fn is_wanted(source: &PostgresConfig) -> bool {
     source.receipts != ReceiptMode::Off && source.slot.is_some()
 }
 
 /// A publication that would include the new tables and may have a subscriber, which stops at a table that it lacks.
 pub async fn obstructing_publication(
     session: &SqlSession,
-    source: &SourceConfig,
+    source: &PostgresConfig,
 ) -> Result<Option<String>, Failure> {
     let row = session.query_opt("listing publications", &obstruction_sql(source), &[]).await?;
     Ok(row.map(|row| row.get(0)))
@@ -73,7 +73,7 @@ pub fn grant_sql(role: &str) -> String {
 }
 
 /// The part of `init --print` that enables receipts.
-pub fn script(source: &SourceConfig, role: &str) -> String {
+pub fn script(source: &PostgresConfig, role: &str) -> String {
     if !is_wanted(source) {
         return String::new();
     }
@@ -103,7 +103,7 @@ pub fn removal_sql(relay: &str) -> String {
 }
 
 /// The relay's own publication counts only if the database has another logical slot.
-fn obstruction_sql(source: &SourceConfig) -> String {
+fn obstruction_sql(source: &PostgresConfig) -> String {
     if source.receipts == ReceiptMode::On {
         return "SELECT '' WHERE false".to_owned();
     }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, info, warn};
 
 use super::write::{current_horizon, insert};
-use crate::config::SourceConfig;
+use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::parked::ParkingHolder;
 use crate::postgres::store::session::RenewedSession;
@@ -32,7 +32,7 @@ pub struct MissingReceipts(Arc<AtomicBool>);
 
 #[derive(Debug)]
 pub struct ReceiptWriter {
-    source: SourceConfig,
+    source: PostgresConfig,
     holder: ParkingHolder,
     /// The period at the start of the session; `None` if no row needs a receipt.
     period: Option<ReceiptPeriod>,
@@ -53,7 +53,7 @@ impl MissingReceipts {
 
 impl ReceiptWriter {
     pub fn new(
-        source: SourceConfig,
+        source: PostgresConfig,
         holder: ParkingHolder,
         period: Option<ReceiptPeriod>,
         missing: MissingReceipts,

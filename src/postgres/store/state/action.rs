@@ -1,7 +1,7 @@
 //! Derives what a relay does next from its state, its configuration and the catalog.
 
 use super::{Repair, Source, State, Target};
-use crate::config::{Origin, SourceConfig, SourceMode};
+use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::sabotage::{self, Fault};
 
@@ -18,7 +18,7 @@ pub enum Action {
 }
 
 impl State {
-    pub fn action(&self, source: &SourceConfig, catalog: &Catalog) -> Action {
+    pub fn action(&self, source: &PostgresConfig, catalog: &Catalog) -> Action {
         let is_ready = |table: &Table| self.target(source, table).is_some();
         match (self.checkpoint.source, source.mode) {
             (Source::Tables, _) => Action::Poll,
@@ -29,7 +29,7 @@ impl State {
     }
 
     /// Whether the relay backfills the table without an operator, and holds its later rows back until then.
-    pub fn backfills(&self, source: &SourceConfig, table: &Table) -> bool {
+    pub fn backfills(&self, source: &PostgresConfig, table: &Table) -> bool {
         let Some(pin) = self.pin_of(table.oid) else { return false };
         match self.checkpoint.source {
             Source::Tables => pin.repair > Repair::Poll,
@@ -47,13 +47,13 @@ impl State {
     }
 
     /// Whether a pinned table is backfilled once its publication or its columns are repaired. Its later rows wait for that.
-    pub fn awaits_backfill(source: &SourceConfig, table: &Table) -> bool {
+    pub fn awaits_backfill(source: &PostgresConfig, table: &Table) -> bool {
         table.order.is_some()
             && (table.fingerprint.is_none() || source.origin == Origin::Any && table.may_select())
     }
 
     /// The extent of the table's backfill, if that can run now.
-    pub fn target(&self, source: &SourceConfig, table: &Table) -> Option<&Target> {
+    pub fn target(&self, source: &PostgresConfig, table: &Table) -> Option<&Target> {
         self.pin_of(table.oid)?.target.as_ref().filter(|_| self.backfills(source, table))
     }
 

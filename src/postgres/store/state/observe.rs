@@ -1,7 +1,7 @@
 //! Pins every table for which the configuration, the catalog or the slot leaves a doubt.
 
 use super::{Checkpoint, Entry, Inherited, Membership, Pin, Repair, Source, State};
-use crate::config::{SourceConfig, SourceMode};
+use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::table::{Catalog, Leftovers, Progress, Table};
@@ -15,7 +15,7 @@ const MERGED: &str = "another table of the relay has become part of it";
 
 impl State {
     /// A shard that waits for `reshard`, and has published nothing.
-    pub fn of_pending_shard(source: &SourceConfig, catalog: &Catalog) -> Self {
+    pub fn of_pending_shard(source: &PostgresConfig, catalog: &Catalog) -> Self {
         let mut state = Self::default();
         let entry = |table: &Table| (table.oid, Entry::new(table, Progress::default(), None));
         state.checkpoint.source = Source::Tables;
@@ -26,7 +26,7 @@ impl State {
     }
 
     /// Registers new tables, and pins those that a process with this configuration cannot prove anything about.
-    pub fn observe(&mut self, source: &SourceConfig, catalog: &Catalog) {
+    pub fn observe(&mut self, source: &PostgresConfig, catalog: &Catalog) {
         self.remember(source);
         let registry = self.registry_mut();
         if source.mode == SourceMode::Wal {
@@ -80,7 +80,7 @@ impl State {
     }
 
     /// Adds the configured names and patterns, so that other relays do not clean matching tables.
-    pub fn remember(&mut self, source: &SourceConfig) {
+    pub fn remember(&mut self, source: &PostgresConfig) {
         let registry = self.registry_mut();
         registry.names.extend(source.tables.iter().map(TableName::from));
         registry.add_patterns(source);
@@ -147,7 +147,7 @@ impl State {
     /// The configured name of a renamed table that has a gap. The slot's backlog still has that name.
     pub fn renamed_with_gap(
         &self,
-        source: &SourceConfig,
+        source: &PostgresConfig,
         catalog: &Catalog,
         table: &Table,
     ) -> Option<&TableName> {
@@ -187,6 +187,6 @@ impl State {
     }
 }
 
-fn is_listed(source: &SourceConfig, name: &TableName) -> bool {
+fn is_listed(source: &PostgresConfig, name: &TableName) -> bool {
     source.tables.iter().any(|it| TableName::from(it) == *name)
 }

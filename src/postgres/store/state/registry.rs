@@ -6,7 +6,7 @@ use regex::Regex;
 use serde::{Deserialize, Serialize};
 
 use super::{ReceiptPeriod, TableHorizon};
-use crate::config::{Shard, SourceConfig};
+use crate::config::{PostgresConfig, Shard};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Leftovers, Mark, Progress, ShardKey, Table};
 use crate::primitives::sabotage::{self, Fault};
@@ -148,7 +148,7 @@ impl Registry {
                 .any(|(schema, table)| fits(schema, &name.schema) && fits(table, &name.table))
     }
 
-    pub fn add_patterns(&mut self, source: &SourceConfig) {
+    pub fn add_patterns(&mut self, source: &PostgresConfig) {
         let expressions = source.patterns.iter().map(crate::config::TablePattern::expressions);
         self.patterns
             .extend(expressions.map(|(schema, table)| (schema.to_owned(), table.to_owned())));
@@ -157,7 +157,7 @@ impl Registry {
 
 impl Membership {
     /// `None` without a slot.
-    pub fn of(source: &SourceConfig, is_pending: bool) -> Option<Self> {
+    pub fn of(source: &PostgresConfig, is_pending: bool) -> Option<Self> {
         let (set, Shard { index, of }) = (source.sharding.set.clone()?, source.sharding.own);
         Some(Self { set, index, of, is_pending, replaces: None })
     }

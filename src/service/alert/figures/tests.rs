@@ -13,6 +13,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{
     BlockedDestination, HoldsBack, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus,
 };
+use crate::report::lag::LagReport;
 
 fn sink(delivered: u64) -> SinkStatus {
     SinkStatus { name: "events".to_owned(), connected: true, delivered, ..SinkStatus::default() }
@@ -39,8 +40,11 @@ fn report() -> SlotReport {
         ..SlotFigures::default()
     };
     SlotReport {
-        looked_at: Some(Timestamp::from_micros(1)),
-        lag_seconds: Some(0.0),
+        lag: LagReport {
+            looked_at: Some(Timestamp::from_micros(1)),
+            lag_seconds: Some(0.0),
+            ..LagReport::default()
+        },
         slot: Some(slot),
         ..SlotReport::default()
     }
@@ -373,7 +377,10 @@ fn an_open_transaction_is_not_to_be_ended_for_what_it_does_not_hold() {
 
 #[test]
 fn a_monitor_that_fails_makes_its_figures_unknown() {
-    let failing = SlotReport { failure: Some("connection refused".to_owned()), ..report() };
+    let failing = SlotReport {
+        lag: LagReport { failure: Some("connection refused".to_owned()), ..report().lag },
+        ..report()
+    };
     let readings = read(relay(), failing);
     check(&readings, M::MonitorUp, 0.0);
     assert_eq!(known(&readings, M::MonitorUp).1.cause, "connection refused");
@@ -430,7 +437,7 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
     assert_eq!(cause.matches("no order column").count(), DESCRIBED_GAPS);
     assert_eq!(fix.as_deref(), Some("`pgoutbox recover`"));
 
-    slot.failure = Some("timed out".to_owned());
+    slot.lag.failure = Some("timed out".to_owned());
     assert_eq!(read(relay(), slot).value(M::ManualTableGaps), None);
 }
 

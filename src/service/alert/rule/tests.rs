@@ -9,6 +9,7 @@ use super::*;
 use crate::config::{AlertMetric, Bound};
 use crate::postgres::monitor::SlotReport;
 use crate::relay::report::state::{RelayStatus, State};
+use crate::report::lag::LagReport;
 
 pub(in crate::service::alert) fn config() -> Config {
     let text =
@@ -68,7 +69,13 @@ impl Story {
     /// A look that finds this lag; `None` is one that does not find any.
     fn see(&mut self, second: f64, lag_seconds: Option<f64>) -> Option<Alert> {
         let looked_at = Some(Timestamp::from_micros(1));
-        self.look(second, SlotReport { looked_at, lag_seconds, ..SlotReport::default() })
+        self.look(
+            second,
+            SlotReport {
+                lag: LagReport { looked_at, lag_seconds, ..LagReport::default() },
+                ..SlotReport::default()
+            },
+        )
     }
 
     fn look(&mut self, second: f64, slot: SlotReport) -> Option<Alert> {
@@ -189,7 +196,7 @@ fn a_limit_that_is_not_drawn_nearer_to_is_over() {
     };
     let mut story = Story::of(rule);
     let left = |seconds_to_exhaustion| SlotReport {
-        looked_at: Some(Timestamp::from_micros(1)),
+        lag: LagReport { looked_at: Some(Timestamp::from_micros(1)), ..LagReport::default() },
         seconds_to_exhaustion,
         ..SlotReport::default()
     };

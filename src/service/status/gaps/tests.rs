@@ -7,6 +7,7 @@ use crate::postgres::monitor::SlotReport;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{PublicationGap, RelayStatus, State};
+use crate::report::lag::LagReport;
 use crate::service::status::{Headline, Status, StatusAnswer, lines};
 
 const RECOVER: &str = "`pgoutbox recover`";
@@ -19,7 +20,11 @@ fn gap(table: &str, rows: Option<u64>, fix: Option<&str>) -> TableGap {
 fn streaming(gaps: Vec<TableGap>) -> StatusAnswer {
     StatusAnswer {
         relay: RelayStatus { state: State::Streaming, ..RelayStatus::default() },
-        monitor: SlotReport { looked_at: Some(Timestamp::now()), gaps, ..SlotReport::default() },
+        monitor: SlotReport {
+            lag: LagReport { looked_at: Some(Timestamp::now()), ..LagReport::default() },
+            gaps,
+            ..SlotReport::default()
+        },
         ..StatusAnswer::default()
     }
 }

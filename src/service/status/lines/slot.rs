@@ -20,7 +20,7 @@ const NAMED: usize = 3;
 pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     let monitor = &status.monitor;
     if let Some(group) = &status.relay.group {
-        let lag = figure(monitor.lag_seconds, |lag| {
+        let lag = figure(monitor.lag.lag_seconds, |lag| {
             format!("{}, not counting the delay", show_seconds(lag))
         });
         let late = counted(status.late_events.unwrap_or_default(), "late row");
@@ -29,7 +29,7 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
         return lines.into_iter().chain(monitor_itself(monitor)).collect();
     }
     if let Some(unsent) = monitor.unsent_events {
-        let oldest = figure(monitor.lag_seconds, show_seconds);
+        let oldest = figure(monitor.lag.lag_seconds, show_seconds);
         let text =
             format!("{} unpublished, the oldest written {oldest} ago", counted(unsent, "row"));
         let text = match unsent {
@@ -56,8 +56,8 @@ fn lag(status: &StatusAnswer) -> StatusLine {
     let monitor = &status.monitor;
     let seen = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
     let bytes = size(seen.or(status.confirmed_lag_bytes));
-    let seconds = figure(monitor.lag_seconds, show_seconds);
-    let is_seen = seen.is_some() || monitor.lag_seconds.is_some();
+    let seconds = figure(monitor.lag.lag_seconds, show_seconds);
+    let is_seen = seen.is_some() || monitor.lag.lag_seconds.is_some();
     let age = status.monitor_age_seconds.filter(|age| is_seen && *age > FRESH);
     let age = age.map_or_else(String::new, |age| format!(" ({} ago)", show_seconds(age)));
     StatusLine::new("lag", format!("{bytes}, {seconds}{age}"))
@@ -184,8 +184,8 @@ fn in_words(transaction: &HoldingTransaction) -> String {
 
 /// What the monitor warns of, and what it could not see.
 fn monitor_itself(monitor: &SlotReport) -> impl Iterator<Item = StatusLine> {
-    let failure = monitor.failure.as_ref().map(|failure| {
-        let of = monitor.looked_at.map_or_else(|| "never".to_owned(), |at| at.to_string());
+    let failure = monitor.lag.failure.as_ref().map(|failure| {
+        let of = monitor.lag.looked_at.map_or_else(|| "never".to_owned(), |at| at.to_string());
         format!("the last check failed: {failure}; last successful check: {of}")
     });
     let warnings = failure.into_iter().chain(monitor.warnings.iter().cloned());

@@ -13,6 +13,7 @@ use crate::relay::report::state::{
     BlockedDestination, HoldsBack, LastError, ObstacleStatus, ParkedStatus, RelayStatus,
     SinkStatus, State,
 };
+use crate::report::lag::LagReport;
 use crate::service::status::AlertStatus;
 
 const MIB: f64 = 1_048_576.0;
@@ -30,7 +31,7 @@ fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
         confirmed_lag_bytes: Some(relay.confirmed_lag_bytes()),
         oldest_unacknowledged_seconds: relay.oldest_unacknowledged.map(|_| 12.5),
         monitor: monitor.clone(),
-        monitor_age_seconds: monitor.looked_at.map(|_| 0.5),
+        monitor_age_seconds: monitor.lag.looked_at.map(|_| 0.5),
         alerts: Vec::new(),
     }
 }
@@ -56,7 +57,11 @@ fn healthy() -> (RelayStatus, SlotReport) {
         ..RelayStatus::default()
     };
     let monitor = SlotReport {
-        looked_at: Some(Timestamp::from_micros(1_767_323_045_000_000)),
+        lag: LagReport {
+            looked_at: Some(Timestamp::from_micros(1_767_323_045_000_000)),
+            lag_seconds: Some(0.25),
+            ..LagReport::default()
+        },
         wal_bytes_per_second: Some(1.25 * MIB),
         max_slot_wal_keep_size: Some(4 << 30),
         slot: Some(SlotFigures {
@@ -78,7 +83,6 @@ fn healthy() -> (RelayStatus, SlotReport) {
             sync_state: Some("async".to_owned()),
             wait_event: Some("WalSenderWaitForWal".to_owned()),
         }),
-        lag_seconds: Some(0.25),
         ..SlotReport::default()
     };
     (relay, monitor)
@@ -149,10 +153,10 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
     let slot = monitor.slot.as_mut().unwrap();
     slot.wal_status = Some("unreserved".to_owned());
     slot.safe_wal_size = Some(-1024);
-    monitor.lag_seconds = Some(7500.0);
+    monitor.lag.lag_seconds = Some(7500.0);
     monitor.seconds_to_exhaustion = Some(200.0);
     monitor.seconds_to_full_disk = Some(100_000.0);
-    monitor.failure = Some("cannot connect".to_owned());
+    monitor.lag.failure = Some("cannot connect".to_owned());
     monitor.missing = vec!["`safe_wal_size`: cannot be read".to_owned()];
     monitor.warnings = vec!["the slot is about to be lost: raise it".to_owned()];
     let mut status = answer(&relay, &monitor);

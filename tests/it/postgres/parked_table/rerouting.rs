@@ -29,7 +29,9 @@ async fn rerouting_covers_every_page_and_writes_only_changed_rows(server: Server
     let events: Vec<_> = (0..2100).map(|n| scene.event(at(1, n), Some("a\\b"))).collect();
     scene.park(&events).await;
     let reroute = async || {
-        parked::reroute(&scene.session, &scene.holder, &scene.config).await.unwrap();
+        parked::reroute(&scene.session, &scene.holder, &scene.config.postgres().unwrap())
+            .await
+            .unwrap();
         scene.sql().rows("SELECT DISTINCT xmin::text FROM pgoutbox.parked ORDER BY 1").await
     };
     assert_eq!(reroute().await, reroute().await);
@@ -70,7 +72,7 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
     scene.park(&[ParkedEvent { fate: Fate::Dead, ..parked_event(at(1, 0), row, "a", None) }]).await;
     let text =
         "source: {postgres: {url: x, tables: [{table: public.renamed, columns: {id: event_id}}]}}";
-    let source = Config::parse(text, None, &|_| None).unwrap().source;
+    let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
     let rows = Catalog::table(&scene.session, &source, &source.tables[0]).await.unwrap().unwrap();
     let sql = format!("SELECT * FROM renamed WHERE event_id IN ({})", parked::needed_rows(&rows));
     assert_eq!(scene.sql().rows(&sql).await, [[Some("a  ".to_owned())]]);

@@ -52,8 +52,8 @@ impl<'a, 'h> Session<'a, 'h> {
             false,
             world.now.wall,
         );
-        state.observe(&config.source, &catalog);
-        let action = next_session(&config.source, &mut state, &catalog, true);
+        state.observe(config.source.postgres().unwrap(), &catalog);
+        let action = next_session(config.source.postgres().unwrap(), &mut state, &catalog, true);
         world.prepare_receipts(&mut state);
         if state.checkpoint.source == StateSource::Tables {
             world.take_over(state);

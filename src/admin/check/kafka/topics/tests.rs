@@ -1,5 +1,5 @@
 use super::*;
-use crate::postgres::preflight::Level;
+use crate::report::finding::Level;
 use crate::sink::kafka::cluster::Site;
 
 const MIB: usize = 1024 * 1024;

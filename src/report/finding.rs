@@ -4,8 +4,6 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::postgres::client::Remedy;
-use crate::postgres::danger::Danger;
 use crate::primitives::failure::{Class, Failure, ends_in_quotes, next_code_span};
 use crate::primitives::terminal::{escape, escape_lines};
 
@@ -26,12 +24,25 @@ pub struct Finding {
     pub subject: String,
     pub message: String,
     pub fix: Option<String>,
-    /// The source of `fix`, until [`super::reword`] has rendered it for a managed server.
+    /// The source of `fix`, until the backend has rendered it for a managed server.
     #[serde(skip)]
     pub remedy: Option<Remedy>,
     /// What an error means for `run`.
     #[serde(skip)]
     pub class: Class,
+}
+
+/// A fix as data. The backend turns it into instructions for one server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// Instructions that are the same for every server.
+    Text(&'static str),
+    /// Change a setting that takes effect on reload. `intro` precedes the command and `note` follows it.
+    Reload { intro: &'static str, name: &'static str, value: String, note: &'static str },
+    /// Change settings, given as name and value, that take effect on restart.
+    Restart(Vec<(&'static str, &'static str)>),
+    /// Allow this role to open replication connections.
+    GrantReplication(String),
 }
 
 impl Finding {
@@ -79,12 +90,6 @@ impl Finding {
     pub fn fix(mut self, fix: impl Into<String>) -> Self {
         self.fix = Some(fix.into());
         self
-    }
-
-    /// Sets a fix that depends on who manages the server.
-    #[must_use]
-    pub fn remedy(self, remedy: Remedy) -> Self {
-        Self { fix: Some(remedy.render(None)), remedy: Some(remedy), ..self }
     }
 
     /// What the error means for `run`, where that is not [`Class::Fixable`].
@@ -139,12 +144,6 @@ impl fmt::Display for Level {
             Self::Warning => "warning",
             Self::Error => "error",
         })
-    }
-}
-
-impl From<Danger> for Finding {
-    fn from(Danger { subject, message, remedy }: Danger) -> Self {
-        Self::warning(subject, message).remedy(remedy)
     }
 }
 

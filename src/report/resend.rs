@@ -1,0 +1,40 @@
+//! The progress of a resend.
+
+use serde::{Deserialize, Serialize};
+
+use crate::primitives::timestamp::Timestamp;
+
+/// The latest resend, summed over all shards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResendStatus {
+    /// As counted when it was requested.
+    pub events: u64,
+    pub is_canceled: bool,
+    pub progress: ResendProgress,
+}
+
+/// PostgreSQL stores it in this form.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResendProgress {
+    pub sent: u64,
+    /// By today's routes they go nowhere, or their broker refuses them for good.
+    pub not_sent: u64,
+    /// The first of them, each with the reason.
+    pub refused: Vec<String>,
+    /// Keys that were left out since they have parked events.
+    pub left_out: u64,
+    pub cursor: Option<ResendCursor>,
+    /// Why it does not go on at present.
+    pub waits: Option<String>,
+    pub ended_at: Option<Timestamp>,
+}
+
+/// Everything up to here is sent: tables by name, their keys by hash, and the rows of a key in their order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResendCursor {
+    pub table: String,
+    pub key: i64,
+    /// The largest if there is nothing more of the key.
+    pub place: i64,
+}
