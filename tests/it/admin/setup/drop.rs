@@ -58,7 +58,7 @@ async fn drop_removes_what_init_made_and_a_second_one_finds_nothing(server: Serv
         said,
         format!(
             "dropped  publication {name}\ndropped  relay state for slot {name}\n\
-             dropped  schema pgoutbox: no relays remain\ndropped  slot {name}\n"
+             dropped  receipts of {name}\ndropped  schema pgoutbox: no relays remain\ndropped  slot {name}\n"
         )
     );
     assert_eq!(planned, said.replace("dropped ", "drop    "));
