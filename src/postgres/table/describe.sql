@@ -103,7 +103,7 @@ CROSS JOIN LATERAL (
                            WHERE prpubid = publication.oid AND prrelid = part.oid OFFSET 0) AS entry ON true
         LEFT JOIN LATERAL (
             SELECT oid, xmin::text::bigint AS schema_listed_by,
-                   -- ALTER TABLE … SET SCHEMA rewrites this row.
+                   -- ALTER TABLE ... SET SCHEMA rewrites this row.
                    (SELECT xmin::text::bigint FROM pg_depend
                     WHERE classid = 'pg_class'::regclass AND objid = part.oid AND refclassid = 'pg_namespace'::regclass) AS moved_by
             FROM pg_publication_namespace WHERE pnpubid = publication.oid AND pnnspid = own.relnamespace OFFSET 0) AS by_schema ON true

@@ -17,7 +17,10 @@ struct Outbox {
 impl Outbox {
     /// `columns` and `rest` complete the table's definition.
     async fn create(server: Server, columns: &str, rest: &str) -> Self {
-        let database = Database::create(server, "receipts").await;
+        Self::create_in(Database::create(server, "receipts").await, columns, rest).await
+    }
+
+    async fn create_in(database: Database, columns: &str, rest: &str) -> Self {
         let routes = json!([{"sink": "out", "match": {"event_type": "order"}}, {"drop": true, "match": {"event_type": "audit"}}]);
         let settings =
             Settings::stdout(&database).with("routes", routes).with("monitor.interval", "200ms");

@@ -1,12 +1,13 @@
 //! Receipts from `init` to `drop`: turned off, unwritable, expired, and beside a subscriber.
 
 use super::Outbox;
-use crate::support::{Relay, Server, wait_until};
+use crate::support::{Database, Relay, Server, wait_until};
 
 on_postgres!(
     a_period_without_receipts_raises_no_alarm,
     delivery_continues_while_receipts_cannot_be_stored,
     receipts_expire_after_their_audit,
+    a_latin1_database_is_relayed_traced_and_cleaned,
     init_spares_a_subscriber_of_all_tables,
 );
 
@@ -95,4 +96,16 @@ async fn init_spares_a_subscriber_of_all_tables(server: Server) {
     outbox.says("wait", 0, &[]);
     assert_eq!(outbox.state(1), "delivered");
     outbox.run("DELETE FROM pgoutbox.receipts; DELETE FROM pgoutbox.unaccounted; DELETE FROM pgoutbox.audit").await;
+}
+
+async fn a_latin1_database_is_relayed_traced_and_cleaned(server: Server) {
+    let database = Database::create_with(server, "latin", "ENCODING 'LATIN1' LOCALE 'C'").await;
+    let outbox = Outbox::create_in(database, "", "").await;
+    outbox.init().await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert(1, "order", "é").await;
+    outbox.says("wait", 0, &[]);
+    outbox.says("trace --key é", 0, &["delivered"]);
+    outbox.says("check", 0, &[]);
+    outbox.wait_cleaned("").await;
 }
