@@ -26,6 +26,7 @@ CREATE TABLE IF NOT EXISTS pgoutbox.unaccounted (
     table_name text COLLATE "C" NOT NULL,
     key        bytea            NOT NULL,
     id         text             NOT NULL,
+    id_column  text             NOT NULL,
     created_at timestamptz,
     found_at   timestamptz      NOT NULL DEFAULT now(),
     PRIMARY KEY (relay, table_oid, key)

@@ -69,7 +69,7 @@ where
         views.push(View::require(&session, &shard.source).await?);
     }
     let mut audit = None;
-    if ReceiptAccess::read(&session, None).await? == ReceiptAccess::Ready {
+    if ReceiptAccess::read(&session, None).await?.may_read() {
         let findings = Findings { session: &session, relay };
         audit = Some(AuditResults {
             unaccounted: findings.list().await?,

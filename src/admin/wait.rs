@@ -117,9 +117,7 @@ impl Committed {
             {
                 return Err(undeliverable(count, &first, reason.as_deref()));
             }
-            if obstacle.is_none()
-                && ReceiptAccess::read(session, None).await? == ReceiptAccess::Ready
-            {
+            if obstacle.is_none() && ReceiptAccess::read(session, None).await?.may_read() {
                 let status =
                     Findings { session, relay: view.stored.set() }.status(&view.state).await?;
                 status

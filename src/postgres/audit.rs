@@ -17,5 +17,5 @@ mod auditor;
 pub use auditor::Auditor;
 pub use comparison::{Comparison, TableSize};
 pub use expectation::Expectation;
-pub use pass::{Audit, omission};
+pub use pass::{Audit, omission, postponement};
 pub use search::CLOCK_SKEW;

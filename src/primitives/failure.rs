@@ -147,7 +147,7 @@ impl fmt::Display for Failure {
 impl Error for Failure {}
 
 /// Those that a fix may name.
-const COMMANDS: [&str; 13] = [
+const COMMANDS: [&str; 16] = [
     "init",
     "recover",
     "drop",
@@ -161,6 +161,9 @@ const COMMANDS: [&str; 13] = [
     "resend",
     "clean",
     "reshard",
+    "audit",
+    "trace",
+    "wait",
 ];
 
 /// `fix` with the configuration's `file` in each of its `pgoutbox` commands, so that they work as

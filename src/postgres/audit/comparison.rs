@@ -155,6 +155,7 @@ impl Comparison {
             table_oid: table.oid,
             table: table.name.to_string(),
             id: self.ids.get(id).unwrap_or_default().to_owned(),
+            id_column: table.id_signature(),
             created_at,
             found_at,
             key,

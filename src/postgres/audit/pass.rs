@@ -84,6 +84,7 @@ impl Audit {
                 omitted.extend(scope.states.first().and_then(|state| omission(state, table, None)));
                 continue;
             };
+            omitted.extend(postponement(&expected.state, table));
             expected.exempt_before(stored.expired_before);
             let cursor = AuditCursor::of(&scope.states, table);
             let previous = cursors.get(&table.oid).filter(|it| it.precedes(&cursor));
@@ -271,4 +272,14 @@ pub fn omission(state: &State, table: &Table, size: Option<&TableSize>) -> Optio
         return None;
     };
     Some(format!("table `{}` is not audited: {reason}", table.name))
+}
+
+/// Why the audit exempts even the newest rows of a table for now.
+pub fn postponement(state: &State, table: &Table) -> Option<String> {
+    let column = table.creation_time().filter(|it| it.lead > 0)?;
+    let from = column.surely_after(state.horizon(table.oid, table)?.time);
+    // Local time can be behind UTC too.
+    (Timestamp::now() < column.surely_after(from)).then(|| {
+        format!("table `{}` is audited only where {} is {from} or later, because that column has no time zone", table.name, column.sql)
+    })
 }

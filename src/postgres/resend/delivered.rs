@@ -23,7 +23,12 @@ pub async fn has_pending_rows(
     table: &Table,
     then: &Progress,
 ) -> Result<bool, Failure> {
-    if state.mark(table).is_none() && state.progress(table.oid).snapshot.covers(&then.snapshot) {
+    // Only the horizon covers rows with a NULL `xid`.
+    let progress = state.progress(table.oid);
+    if state.mark(table).is_none()
+        && progress.snapshot.covers(&then.snapshot)
+        && progress.horizon >= then.horizon
+    {
         return Ok(false);
     }
     // Errs towards waiting: it includes the transactions that were still running.

@@ -1,6 +1,6 @@
 //! Compares a table's expired rows with the receipts before any of them is deleted.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -9,7 +9,7 @@ use super::table::CleanedTable;
 use crate::postgres::audit::{Comparison, Expectation, TableSize};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{literal, text_array};
-use crate::postgres::store::receipts::schema::ReceiptAccess;
+use crate::postgres::store::receipts::schema::{ReceiptAccess, require_unused};
 use crate::postgres::store::receipts::{self, Findings, MAX_UNACCOUNTED};
 use crate::postgres::table::Progress;
 use crate::postgres::table::page::LONG_READ;
@@ -21,7 +21,11 @@ pub(super) struct ReceiptProof {
     comparisons: VecDeque<Comparison>,
     /// The IDs of the rows without a receipt.
     unaccounted: Vec<String>,
-    /// More rows may lack one.
+    /// The relays that lack them.
+    pub(super) relays: BTreeSet<String>,
+    /// The role can write the list of unaccounted rows.
+    may_list: bool,
+    /// More rows may lack one, or those IDs no longer identify their rows.
     is_incomplete: bool,
     /// SQL conditions for rows that need a receipt, but that the comparisons do not cover.
     uncompared: Vec<String>,
@@ -43,8 +47,13 @@ impl ReceiptProof {
         readers: &[TableReader],
         parts: &str,
     ) -> Result<Self, Failure> {
-        let mut proof = Self::default();
-        if ReceiptAccess::read(session, None).await? != ReceiptAccess::Ready {
+        let (access, expectations) =
+            (ReceiptAccess::read(session, None).await?, TableReader::expectations(readers));
+        let mut proof = Self { may_list: access == ReceiptAccess::Ready, ..Self::default() };
+        if access == ReceiptAccess::Denied {
+            require_unused(session, expectations.iter().any(|it| it.since.is_some())).await?;
+        }
+        if !access.may_read() {
             return Ok(proof);
         }
         let keep = i64::try_from(table.keep.as_micros()).unwrap_or(i64::MAX);
@@ -55,12 +64,16 @@ impl ReceiptProof {
         // The rows that every later query sees, as they are now.
         let is_settled = format!("NOT {}", Progress::now(session).await?.is_recent());
         let is_member = format!("tableoid = ANY (ARRAY{:?}::oid[])", table.table.members);
-        for mut expected in TableReader::expectations(readers) {
+        for mut expected in expectations {
             let findings = Findings { session, relay: &expected.relay.clone() };
             let listed = findings.list().await?;
             proof.is_incomplete |= listed.len() >= MAX_UNACCOUNTED;
             let own = listed.iter().filter(|row| row.may_be_in(&table.table, &expected.state));
-            proof.unaccounted.extend(own.map(|row| row.id.clone()));
+            for row in own {
+                proof.is_incomplete |= row.has_other_id_column(&table.table);
+                proof.unaccounted.push(row.id.clone());
+                proof.relays.insert(expected.relay.clone());
+            }
             if expected.since.is_none() {
                 continue;
             }
@@ -88,8 +101,11 @@ impl ReceiptProof {
         if comparison.step(session).await? {
             return Ok(true);
         }
-        if !is_dry {
+        if self.may_list && !is_dry {
             Findings { session, relay: comparison.relay() }.add(&comparison.found).await?;
+        }
+        if !comparison.found.is_empty() {
+            self.relays.insert(comparison.relay().to_owned());
         }
         self.is_incomplete |= comparison.found.len() >= MAX_UNACCOUNTED;
         self.unaccounted.extend(comparison.found.drain(..).map(|row| row.id));

@@ -244,10 +244,14 @@ impl Cleaning {
             fix: other.fix(self.source.mode),
             reason: HoldReason::OtherStatus,
         }));
+        let other =
+            self.proof.relays.iter().find(|it| Some(*it) != self.source.sharding.set.as_ref());
         self.report.held_back.extend((*unaccounted > 0).then(|| HeldBack {
             by: "the audit, which has found published rows without a receipt".to_owned(),
             rows: *unaccounted,
-            fix: "`pgoutbox audit`".to_owned(),
+            fix: other.map_or("`pgoutbox audit`".to_owned(), |relay| {
+                format!("run `audit` with the configuration of relay `{relay}`")
+            }),
             reason: HoldReason::Unaccounted,
         }));
         self.report.held_back.extend(rejection.as_ref().filter(|_| *rejected > 0).map(|error| {

@@ -36,7 +36,7 @@ pub(super) struct TableColumn {
     default: Option<String>,
     /// `pg_type.typcategory`.
     pub(super) category: char,
-    modifier: Option<i32>,
+    pub(super) modifier: Option<i32>,
     /// It is an identity or generated column.
     is_computed: bool,
     labels: Option<Vec<String>>,

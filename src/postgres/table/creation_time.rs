@@ -34,9 +34,21 @@ impl Table {
     /// Changes whenever a row may no longer match its receipt. `None` if rows cannot be compared with receipts: nothing
     /// tells an updated old row from a new one, or the ID is a timestamp, which `pgoutbox.parked` formats differently.
     pub fn receipt_columns(&self) -> Option<String> {
-        let id = self.column(&self.id).filter(|it| !TIMES.contains(&it.type_oid))?;
+        self.column(&self.id).filter(|it| !TIMES.contains(&it.type_oid))?;
         let time = self.creation_column()?;
-        Some(format!("{}:{}/{}:{}", id.name, id.type_oid, time.name, time.type_oid))
+        // A lower precision rounds the stored times.
+        let precision = time.modifier.filter(|it| *it >= 0).unwrap_or(6);
+        Some(format!("{}/{}:{}:{precision}", self.id_signature(), time.name, time.type_oid))
+    }
+
+    /// Changes whenever the text of a row's ID may have changed.
+    pub fn id_signature(&self) -> String {
+        let widest = match self.column(&self.id).map_or(0, |it| it.type_oid) {
+            types::INT2 | types::INT4 => types::INT8,
+            types::VARCHAR => types::TEXT,
+            other => other,
+        };
+        format!("{}:{widest}", self.id)
     }
 
     /// `created_at`, or else the column of `retention`, unless the relay itself sets that.

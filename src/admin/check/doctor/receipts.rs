@@ -1,7 +1,7 @@
 //! Whether receipts are stored, which tables they do not protect, and what the audit has found.
 
 use crate::config::Origin;
-use crate::postgres::audit::{TableSize, omission};
+use crate::postgres::audit::{TableSize, omission, postponement};
 use crate::postgres::preflight::Context;
 use crate::postgres::store::Stored;
 use crate::postgres::store::receipts::Findings;
@@ -56,7 +56,8 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         // The table may be locked.
         let size =
             if index < MAX_MEASURED { TableSize::read(session, table).await.ok() } else { None };
-        omitted.extend(omission(state, table, size.as_ref()));
+        omitted
+            .extend(omission(state, table, size.as_ref()).or_else(|| postponement(state, table)));
     }
     if omitted.len() > MAX_NAMED {
         let more = omitted.split_off(MAX_NAMED).len() as u64;

@@ -23,10 +23,12 @@ impl Init<'_> {
     async fn enable_receipts(&mut self) -> Result<(), Failure> {
         let (source, session, role) =
             (&self.context.config.source, self.context.session, &self.context.settings.user);
-        if !schema::is_wanted(source) {
+        let access = ReceiptAccess::read(session, Some(role)).await?;
+        // Even a relay without receipts must read those of the others for its retention.
+        if !schema::is_wanted(source) && (access != ReceiptAccess::Denied || source.slot.is_none())
+        {
             return Ok(());
         }
-        let access = ReceiptAccess::read(session, Some(role)).await?;
         if access == ReceiptAccess::Ready {
             return self.say("exists", "table pgoutbox.receipts");
         }
@@ -40,7 +42,7 @@ impl Init<'_> {
             live::migrate(session, &schema::create_sql()).await?;
             self.say("created", "table pgoutbox.receipts; a running relay uses it after a reload")?;
         }
-        if ReceiptAccess::read(session, Some(role)).await? == ReceiptAccess::Denied {
+        if ReceiptAccess::read(session, Some(role)).await? != ReceiptAccess::Ready {
             session.batch("granting privileges", &schema::grant_sql(role)).await?;
             self.say("granted", &schema::grant_sql(role))?;
         }

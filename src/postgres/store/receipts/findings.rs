@@ -25,7 +25,7 @@ SELECT accounted_until, expired_before, (SELECT count(*) FROM pgoutbox.unaccount
 FROM (SELECT) AS always LEFT JOIN pgoutbox.audit ON relay = $1";
 
 const LIST: &str = "\
-SELECT table_oid, table_name AS table, id, created_at::text, found_at, encode(key, 'hex') AS key
+SELECT table_oid, table_name AS table, id, id_column, created_at::text, found_at, encode(key, 'hex') AS key
 FROM pgoutbox.unaccounted WHERE relay = $1 ORDER BY table_name, unaccounted.created_at, id";
 
 /// What `status` shows.
@@ -56,6 +56,9 @@ pub struct UnaccountedRow {
     pub table_oid: u32,
     pub table: String,
     pub id: String,
+    /// See [`Table::id_signature`].
+    #[serde(skip)]
+    pub id_column: String,
     pub created_at: Option<Timestamp>,
     pub found_at: Timestamp,
     #[serde(skip)]
@@ -67,6 +70,7 @@ struct ListedRow {
     table_oid: u32,
     table: String,
     id: String,
+    id_column: String,
     created_at: Option<String>,
     found_at: Timestamp,
     key: String,
@@ -111,6 +115,12 @@ impl ReceiptStatus {
 }
 
 impl UnaccountedRow {
+    /// Whether it was found in `table` before the ID column was converted or replaced.
+    pub fn has_other_id_column(&self, table: &Table) -> bool {
+        (table.members.contains(&self.table_oid) || self.table == table.name.to_string())
+            && self.id_column != table.id_signature()
+    }
+
     pub fn may_be_in(&self, table: &Table, state: &State) -> bool {
         may_be_table(self.table_oid, &self.table, table, state)
     }
@@ -154,7 +164,7 @@ impl Findings<'_> {
     }
 
     pub async fn list(self) -> Result<Vec<UnaccountedRow>, Failure> {
-        let row = |ListedRow { table_oid, table, id, created_at, found_at, key }| {
+        let row = |ListedRow { table_oid, table, id, id_column, created_at, found_at, key }| {
             let bytes = u128::from_str_radix(&key, 16).ok()?.to_be_bytes();
             let key = ReceiptKey::unpack(bytes.last_chunk::<{ ReceiptKey::BYTES }>()?).next()?;
             let created_at = created_at.and_then(|it| crate::outbox::time_micros(it.as_bytes()));
@@ -162,6 +172,7 @@ impl Findings<'_> {
                 table_oid,
                 table,
                 id,
+                id_column,
                 created_at: created_at.map(Timestamp::from_micros),
                 found_at,
                 key,
@@ -181,19 +192,20 @@ impl Findings<'_> {
         }
         let values = |row: &UnaccountedRow| {
             format!(
-                "({}, {}, {}, {}, {}::timestamptz)",
+                "({}, {}, {}, {}, {}, {}::timestamptz)",
                 row.table_oid,
                 literal(&row.table),
                 key_literal(row.key),
                 literal(&row.id),
+                literal(&row.id_column),
                 time_literal(row.created_at)
             )
         };
         let (relay, values): (_, Vec<_>) = (literal(self.relay), rows.iter().map(values).collect());
         let sql = format!(
             "{SHORT_WRITE}
-             INSERT INTO pgoutbox.unaccounted (relay, table_oid, table_name, key, id, created_at)
-             SELECT {relay}, * FROM (VALUES {}) AS found (table_oid, table_name, key, id, created_at)
+             INSERT INTO pgoutbox.unaccounted (relay, table_oid, table_name, key, id, id_column, created_at)
+             SELECT {relay}, * FROM (VALUES {}) AS found (table_oid, table_name, key, id, id_column, created_at)
              WHERE (created_at < (SELECT expired_before FROM pgoutbox.audit WHERE relay = {relay})) IS NOT TRUE
              LIMIT (SELECT greatest({MAX_UNACCOUNTED} - count(*), 0) FROM pgoutbox.unaccounted WHERE relay = {relay})
              ON CONFLICT DO NOTHING",

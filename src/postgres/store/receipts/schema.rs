@@ -14,15 +14,28 @@ const CREATE: &str = include_str!("../../../../migrations/0011_receipts.sql");
 // Digests do not compress.
 const STORAGE: &str = "ALTER TABLE pgoutbox.receipts ALTER keys SET STORAGE EXTERNAL, ALTER details SET STORAGE EXTERNAL;\n";
 
+// Every relay's retention must see the receipts of the others.
+const SHARE: &str = "\
+DO $share$
+DECLARE reader text;
+BEGIN
+    FOR reader IN SELECT DISTINCT grantee::regrole::text FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+                  WHERE oid = to_regclass('pgoutbox.relay') AND privilege_type = 'UPDATE' AND grantee <> 0 LOOP
+        EXECUTE 'GRANT SELECT ON pgoutbox.receipts, pgoutbox.unaccounted, pgoutbox.audit TO ' || reader;
+    END LOOP;
+END $share$;\n";
+
 const ACCESS: &str = "\
-SELECT count(DISTINCT class.oid), coalesce(bool_and(has_table_privilege(coalesce($1::text::name, current_user), class.oid, privilege)), false)
-FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = relnamespace, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege
+SELECT count(DISTINCT class.oid), bool_and(is_granted) FILTER (WHERE privilege = 'SELECT') IS TRUE, bool_and(is_granted) IS TRUE
+FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = relnamespace, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege,
+     has_table_privilege(coalesce($1::text::name, current_user), class.oid, privilege) AS is_granted
 WHERE nspname = 'pgoutbox' AND relname = ANY ($2::text[]::name[])";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiptAccess {
     Missing,
     Denied,
+    ReadOnly,
     Ready,
 }
 
@@ -32,11 +45,22 @@ impl ReceiptAccess {
         let row = session
             .query_one("checking for `pgoutbox.receipts`", ACCESS, &[&role, &&TABLES[..]])
             .await?;
-        Ok(match (row.get::<_, i64>(0).unsigned_abs() == TABLES.len() as u64, row.get(1)) {
-            (false, _) => Self::Missing,
-            (true, false) => Self::Denied,
-            (true, true) => Self::Ready,
-        })
+        Ok(
+            match (
+                row.get::<_, i64>(0).unsigned_abs() == TABLES.len() as u64,
+                row.get(1),
+                row.get(2),
+            ) {
+                (false, ..) => Self::Missing,
+                (true, false, _) => Self::Denied,
+                (true, true, false) => Self::ReadOnly,
+                (true, true, true) => Self::Ready,
+            },
+        )
+    }
+
+    pub fn may_read(self) -> bool {
+        matches!(self, Self::ReadOnly | Self::Ready)
     }
 }
 
@@ -64,12 +88,25 @@ pub async fn obstructing_publication(
 
 /// Creates the tables unless they exist.
 pub fn create_sql() -> String {
-    format!("{CREATE}{STORAGE}")
+    format!("{CREATE}{STORAGE}{SHARE}")
 }
 
 pub fn grant_sql(role: &str) -> String {
     let tables = TABLES.map(|table| format!("pgoutbox.{table}")).join(", ");
     format!("GRANT SELECT, INSERT, UPDATE, DELETE ON TABLE {tables} TO {}", escape_identifier(role))
+}
+
+/// For a role that cannot read the tables: fails if rows need a receipt, or some may be listed as unaccounted for.
+pub async fn require_unused(session: &SqlSession, are_expected: bool) -> Result<(), Failure> {
+    let sql = "SELECT pg_relation_size('pgoutbox.unaccounted') > 0, current_user::text";
+    let row = session.query_one("checking for unaccounted rows", sql, &[]).await?;
+    if !are_expected && !row.get::<_, bool>(0) {
+        return Ok(());
+    }
+    let role = row.get(1);
+    let message =
+        format!("role `{role}` cannot read the receipts, which protect unsent rows from retention");
+    Err(Failure::fixable(message).fix(format!("`{}`", grant_sql(role))))
 }
 
 /// The part of `init --print` that enables receipts.
@@ -80,7 +117,7 @@ pub fn script(source: &PostgresConfig, role: &str) -> String {
     let body = format!(
         "BEGIN\nIF to_regclass('pgoutbox.receipts') IS NULL THEN\n\
          -- A subscriber of a publication that includes these tables would stop. `receipts: on` omits this test.\n\
-         IF EXISTS ({}) THEN RETURN; END IF;\n{CREATE}{STORAGE}END IF;\n{};\nEND",
+         IF EXISTS ({}) THEN RETURN; END IF;\n{CREATE}{STORAGE}{SHARE}END IF;\n{};\nEND",
         obstruction_sql(source),
         grant_sql(role)
     );

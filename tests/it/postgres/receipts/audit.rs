@@ -10,6 +10,8 @@ on_postgres!(
     a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted,
     a_receipt_of_another_tenant_proves_nothing,
     a_daily_partition_is_dropped_only_with_its_receipts,
+    a_listed_row_survives_revoked_grants_and_a_new_id_type,
+    column_conversions_keep_the_audit_or_move_its_horizon,
     a_full_list_stops_retention,
     renames_updates_and_excluded_rows_raise_no_alarm,
 );
@@ -178,4 +180,44 @@ async fn renames_updates_and_excluded_rows_raise_no_alarm(server: Server) {
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.says("wait", 0, &[]);
     outbox.says("audit", 0, &[]);
+}
+
+/// Row 1 is delivered, and row 2 only counts as published.
+async fn with_missed_row(server: Server) -> Outbox {
+    let mut outbox = Outbox::create(server, "", "").await;
+    outbox.set("mode", "table");
+    outbox.init().await;
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.says("wait", 0, &[]);
+    relay.terminate().await;
+    outbox.run("INSERT INTO outbox (id, payload, xid) SELECT 2, '2', xid FROM outbox").await;
+    outbox
+}
+
+async fn a_listed_row_survives_revoked_grants_and_a_new_id_type(server: Server) {
+    let outbox = with_missed_row(server).await;
+    outbox.says("audit", 1, &["pgoutbox audit -c "]);
+    outbox.run("REVOKE INSERT ON pgoutbox.receipts FROM $name").await;
+    outbox.wait_cleaned("2").await;
+    outbox.says("wait", 1, &["without a receipt"]);
+    outbox.run("REVOKE ALL ON pgoutbox.receipts FROM $name").await;
+    let (code, text) = outbox.command("clean --keep 1ms");
+    assert_eq!(code, 1, "{text}");
+    outbox.run(text.split('`').find(|it| it.starts_with("GRANT")).unwrap()).await;
+    outbox.run("ALTER TABLE outbox ALTER id TYPE numeric(9, 1)").await;
+    outbox.says("clean --keep 1ms", 0, &["without a receipt"]);
+    assert_eq!(outbox.value("SELECT id FROM outbox").await, "2.0");
+}
+
+async fn column_conversions_keep_the_audit_or_move_its_horizon(server: Server) {
+    let outbox = with_missed_row(server).await;
+    outbox.run("ALTER TABLE outbox ALTER id TYPE integer").await;
+    outbox.says("audit", 1, &["1 published row without"]);
+    outbox.says("audit --accept --reason test", 0, &[]);
+    outbox.run("ALTER TABLE outbox ALTER created_at TYPE timestamptz(3)").await;
+    outbox.says("audit", 0, &["is not audited"]);
+    outbox.run("ALTER TABLE outbox ALTER created_at TYPE timestamp").await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.says("audit", 0, &["has no time zone"]);
 }

@@ -8,6 +8,7 @@ use crate::support::{PrivateKafka, Reader, Relay, Server, Settings, Topics, skip
 quick!(an_event_is_traced_from_its_insert_to_its_outcome);
 on_postgres!(
     a_kafka_event_is_traced_in_flight_and_read_back,
+    wait_covers_a_polled_row_without_a_transaction_id,
     shards_are_awaited_and_audited_as_one_relay
 );
 
@@ -99,4 +100,14 @@ async fn shards_are_awaited_and_audited_as_one_relay(server: Server) {
     outbox.wait_published().await;
     assert_eq!(outbox.json("audit"), json!({"compared": 20, "omitted": [], "unaccounted": []}));
     assert_eq!([1, 2, 3, 4].map(|id| outbox.state(id)), ["delivered"; 4]);
+}
+
+async fn wait_covers_a_polled_row_without_a_transaction_id(server: Server) {
+    let mut outbox = Outbox::create(server, "", "").await;
+    outbox.set("mode", "table");
+    outbox.init().await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.run("INSERT INTO outbox (id, aggregate_id, payload, xid) VALUES (1, 'a', '1', NULL), (2, 'b', '2', DEFAULT)").await;
+    outbox.says("wait --timeout 5m", 0, &[]);
+    assert_eq!(outbox.state(1), "delivered");
 }
