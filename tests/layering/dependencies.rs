@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source, is_within};
 
-const FOLDERS: [&str; 12] = [
+const FOLDERS: [&str; 13] = [
     "primitives",
     "config",
     "net",
@@ -13,6 +13,7 @@ const FOLDERS: [&str; 12] = [
     "routing",
     "sink",
     "relay",
+    "report",
     "postgres",
     "cassandra",
     "admin",
