@@ -28,6 +28,15 @@ impl Walk<'_> {
                 )
                 .into());
             }
+            // An upgraded relay stores receipts only after `init` and its next start.
+            if self.options.old_binary.is_some()
+                && self
+                    .cli(relay, &["audit"], UNINTERRUPTED)?
+                    .text
+                    .contains("receipts are not enabled")
+            {
+                continue;
+            }
             let audit = self.json(relay, &["audit", "--json"])?;
             if audit["unaccounted"] != Value::Array(Vec::new()) {
                 return Err(format!(
@@ -52,7 +61,9 @@ impl Walk<'_> {
             let sampled = settled.iter().choose_multiple(&mut rng, SAMPLES - 1);
             // The newest one was written at this settle point.
             for &number in sampled.into_iter().chain(settled.last()) {
-                self.check_trace(relay, number, Some(&number) == settled.last())?;
+                let is_recent =
+                    Some(&number) == settled.last() && self.options.old_binary.is_none();
+                self.check_trace(relay, number, is_recent)?;
             }
         }
         Ok(())
