@@ -5,12 +5,15 @@
 pub mod offset;
 pub mod client;
 pub mod schema;
-pub mod outbox;
-pub mod scan;
 pub mod inventory;
+pub mod outbox;
+pub mod listing;
+pub mod merge;
+pub mod scan;
 pub mod store;
 pub mod preflight;
 pub mod setup;
+pub mod audit;
 pub mod followers;
 pub mod resend;
 mod session;

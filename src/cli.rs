@@ -62,9 +62,9 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Set up the database for a relay: publication, replication slot and relay state
+    /// Set up the database for a relay: its state, and PostgreSQL's publication and slot or Cassandra's consumer group
     Init(init::InitArgs),
-    /// Remove a relay's replication slot, publication, relay state and parked events
+    /// Remove a relay's state and parked events, and PostgreSQL's slot and publication
     Drop(drop::DropArgs),
     /// Change the number of shards while the application writes
     Reshard(reshard::ReshardArgs),
@@ -79,7 +79,7 @@ enum Command {
     Config(config::ConfigCommand),
     /// Run the relay until SIGTERM or SIGINT
     Run(run::RunArgs),
-    /// Show the status of a running relay: state, throughput, lag, WAL headroom and sinks
+    /// Show the status of a running relay: state, throughput, lag, sinks, and PostgreSQL's WAL headroom
     Status(status::StatusArgs),
     /// List, inspect, retry or skip events that could not be delivered
     Parked(parked::ParkedArgs),
@@ -89,7 +89,7 @@ enum Command {
     Trace(trace::TraceArgs),
     /// Wait until every event committed so far is delivered
     Wait(wait::WaitArgs),
-    /// Find published rows that have no delivery receipt, and resend or accept them
+    /// Find rows that the relay has missed, and resend or accept them
     Audit(audit::AuditArgs),
     /// Compare Kafka topics with the outbox tables to find missing, reordered or duplicate events
     Verify(verify::VerifyArgs),

@@ -1,6 +1,7 @@
 //! Clients and credentials that sources and sinks share.
 
 pub mod tls;
+pub mod system_roots;
 pub mod http_client;
 #[cfg(feature = "aws")]
 pub mod aws;

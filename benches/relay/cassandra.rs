@@ -13,7 +13,7 @@ use serde_json::json;
 use time::OffsetDateTime;
 
 use crate::report::{Report, median};
-use crate::run::reached;
+use crate::run::{Runs, reached};
 use crate::support::{Keyspace, OutboxRow, Relay, Settings, Topics, kafka_brokers};
 
 const ROWS: u32 = 500_000;
@@ -22,7 +22,18 @@ const DELIVERED: &str = "pgoutbox_events_delivered_total";
 
 pub(crate) async fn all(report: &mut Report) {
     if report.wants_some("cassandra/backlog") {
-        backlog(report).await;
+        backlog(report, "cassandra/backlog", &[]).await;
+    }
+    if report.wants_some("cassandra/headers") {
+        backlog(
+            report,
+            "cassandra/headers",
+            &[("type", "OrderPlaced"), ("region", "eu"), ("tenant", "17")],
+        )
+        .await;
+    }
+    if report.wants_some("cassandra/history") {
+        history(report).await;
     }
     if report.wants_some("cassandra/transactions") {
         let (few, slow) = paxos_writes(10).await;
@@ -58,37 +69,93 @@ async fn new_group(keyspace: &Keyspace) -> (Settings, Topics) {
     (settings, topics)
 }
 
-async fn backlog(report: &mut Report) {
+async fn backlog(report: &mut Report, name: &str, headers: &[(&'static str, &'static str)]) {
     let (keyspace, start) =
         (Keyspace::create().await, OffsetDateTime::now_utc() - Duration::from_secs(600));
     new_group(&keyspace).await;
     let rows = || (0..ROWS).map(|n| row(n, start + Duration::from_millis(n.into())));
     stream::iter(rows())
-        .for_each_concurrent(256, async |row| drop(keyspace.insert(row).await))
+        .for_each_concurrent(256, async |row| {
+            drop(keyspace.insert(OutboxRow { headers: headers.to_vec(), ..row }).await)
+        })
         .await;
     let buckets: BTreeSet<_> = rows().map(|row| (row.bucket, row.partition)).collect();
-    let (mut bare, mut rates, mut memory) = (Vec::new(), Vec::new(), 0);
-    // The first turn warms up the servers.
-    for _ in 0..=RUNS {
+    let (mut bare, mut runs, build) = (Vec::new(), Runs::none(), new_group(&keyspace).await.0);
+    for turn in 0..=RUNS {
         bare.push(f64::from(ROWS) / bare_seconds(&keyspace, &buckets).await);
-        let (settings, topics) = new_group(&keyspace).await;
-        let mut relay = Relay::start(&settings);
-        let begun = reached(&relay, "pgoutbox_source_connected", 1.0).await;
-        rates.push(
-            f64::from(ROWS) / (reached(&relay, DELIVERED, ROWS.into()).await - begun).as_secs_f64(),
-        );
-        memory = memory.max(relay.peak_memory());
-        relay.terminate().await;
-        topics.delete("orders").await;
+        runs.measure(&build, async |build| drain(&keyspace, build).await).await;
+        // The first turn warms up the servers.
+        if turn == 0 {
+            (bare, runs) = (Vec::new(), Runs::none());
+        }
     }
-    report.note(&format!("rows/s of each run: relay {rates:.0?}, bare {bare:.0?}"));
-    report.figure(
-        "cassandra/backlog",
-        median(rates.split_off(1)),
-        "rows/s",
-        Some(median(bare.split_off(1))),
+    report.note(&format!("rows/s and MiB of each run: {:.0?}, old {:.0?}", runs.new, runs.old));
+    let of = |runs: &[[f64; 2]], index: usize| median(runs.iter().map(|run| run[index]).collect());
+    // The bare reader sends no headers of the row.
+    let bare = headers.is_empty().then(|| median(bare));
+    for (index, (suffix, unit, reference)) in
+        [("", "rows/s", bare), ("/memory", "MiB", None)].into_iter().enumerate()
+    {
+        report.figure(&format!("{name}{suffix}"), of(&runs.new, index), unit, reference);
+        if !runs.old.is_empty() {
+            report.figure(
+                &format!("{name}{suffix}/beside-old"),
+                of(&runs.new, index),
+                unit,
+                Some(of(&runs.old, index)),
+            );
+        }
+    }
+}
+
+/// The rows per second and the peak MiB of a new group, with the program of `build`.
+async fn drain(keyspace: &Keyspace, build: &Settings) -> [f64; 2] {
+    let (mut settings, topics) = new_group(keyspace).await;
+    settings.program.clone_from(&build.program);
+    let mut relay = Relay::start(&settings);
+    let begun = reached(&relay, "pgoutbox_source_connected", 1.0).await;
+    let seconds = (reached(&relay, DELIVERED, ROWS.into()).await - begun).as_secs_f64();
+    let memory = relay.peak_memory();
+    relay.terminate().await;
+    topics.delete("orders").await;
+    [f64::from(ROWS) / seconds, memory as f64 / f64::from(1 << 20)]
+}
+
+/// The seconds that commands and the first delivery take behind expired rows, with offsets from 1970.
+async fn history(report: &mut Report) {
+    let (keyspace, start) =
+        (Keyspace::create().await, OffsetDateTime::now_utc() - Duration::from_secs(3600));
+    let (settings, _topics) = new_group(&keyspace).await;
+    let settings = settings.with("source.cassandra.group", "migrated");
+    let mut rows = Vec::from_iter(
+        (0..ROWS).map(|n| OutboxRow::at(n, n, start + Duration::from_millis(6) * n)),
     );
-    report.figure("cassandra/backlog/memory", memory as f64 / f64::from(1 << 20), "MiB", None);
+    rows.sort_by_key(|row| row.partition);
+    keyspace.insert_expired(&rows).await;
+    keyspace.commit("migrated", ["minTimeuuid(0)"; 4]).await;
+    let time = |report: &mut Report, command: &str, arguments: &[&str]| {
+        let (begun, output) = (Instant::now(), Relay::command(&settings, command, arguments));
+        assert!(output.status.success(), "{output:?}");
+        report.figure(
+            &format!("cassandra/history/{command}"),
+            begun.elapsed().as_secs_f64(),
+            "s",
+            None,
+        );
+    };
+    time(report, "init", &[]);
+    time(report, "check", &[]);
+    keyspace.insert(OutboxRow::new(0, 0)).await;
+    let (begun, relay) = (Instant::now(), Relay::start(&settings));
+    report.figure(
+        "cassandra/history/first-row",
+        (reached(&relay, DELIVERED, 1.0).await - begun).as_secs_f64(),
+        "s",
+        None,
+    );
+    Relay::follow(&settings, "pgoutbox wait");
+    time(report, "resend", &["--all"]);
+    time(report, "clean", &["--keep", "1m"]);
 }
 
 /// Reads each bucket in prefetched pages and produces the same records. It neither merges nor stores anything.

@@ -426,6 +426,27 @@ tests:
       - eval_time: 2m
         alertname: PgoutboxUnaccountedRows
         exp_alerts: []
+  - name: PgoutboxUnreadBuckets
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_unread_buckets{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 2x4 0x4"
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: PgoutboxUnreadBuckets
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: Cassandra buckets with unread rows: 2"
+              description: "The partition or bucket of these rows does not follow the configuration. `pgoutbox audit` lists them, and resends or accepts them."
+              runbook_url: docs/runbooks/unread-buckets.md
+      - eval_time: 2m
+        alertname: PgoutboxUnreadBuckets
+        exp_alerts: []
   - name: PgoutboxSlotLagBytes
     interval: 15s
     input_series:

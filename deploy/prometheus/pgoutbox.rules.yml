@@ -151,6 +151,15 @@ groups:
           summary: "{{ $labels.relay }}: published rows without a receipt: {{ $value }}"
           description: "These rows count as published but may never have been sent. `pgoutbox audit` lists them, and resends or accepts them."
           runbook_url: docs/runbooks/unaccounted-rows.md
+      - alert: PgoutboxUnreadBuckets
+        expr: pgoutbox_unread_buckets > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: Cassandra buckets with unread rows: {{ $value }}"
+          description: "The partition or bucket of these rows does not follow the configuration. `pgoutbox audit` lists them, and resends or accepts them."
+          runbook_url: docs/runbooks/unread-buckets.md
   - name: pgoutbox-slot
     rules:
       - alert: PgoutboxSlotLagBytes

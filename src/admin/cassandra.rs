@@ -2,21 +2,24 @@
 
 mod parked;
 mod resend;
+mod audit;
 mod wait;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::audit::GroupAudit;
 pub use self::parked::ParkedEvents;
 pub use self::resend::GroupResends;
 pub(super) use self::wait::WrittenRows;
 use super::check::RowSample;
 use super::drop::DropOptions;
 use super::init::{InitObserver, InitOptions};
-use crate::cassandra::inventory;
+use crate::cassandra::listing::Head;
 use crate::cassandra::offset::Offset;
 use crate::cassandra::outbox::{Bucket, Outbox, Projection, Row, RowId};
-use crate::cassandra::preflight::{Check, Connected, Outcome, SAMPLE};
+use crate::cassandra::preflight::{Check, Connected, Outcome};
 use crate::cassandra::retention::{self, Cleaned};
 use crate::cassandra::setup::{self, SetupOptions};
 use crate::cassandra::teardown::Teardown;
@@ -83,31 +86,36 @@ pub(super) async fn check(
         }
         Outcome::Error(failure) => Finding::from_failure(subject, &failure),
     };
-    let findings = connected.checks(config).await.into_iter().map(finding).collect();
+    let (checks, heads) = connected.all_checks(config).await;
+    let findings = checks.into_iter().map(finding).collect();
     // A failure to read has its own finding.
-    let destinations = destinations(config, &connected.outbox).await.unwrap_or_default();
+    let destinations = destinations(config, &connected.outbox, &heads).await.unwrap_or_default();
     (findings, RowSample { destinations, ..RowSample::default() })
 }
 
 async fn destinations(
     config: &Config,
     outbox: &Outbox,
+    heads: &[Head],
 ) -> Result<Vec<(RouteIndex, Destination)>, Failure> {
     let (mut router, mut found) = (Router::new(config), HashSet::new());
-    let heads = inventory::sample(outbox, SAMPLE).await?;
     for head in heads.iter().filter(|head| outbox.config.topics.contains(&head.topic)).take(50) {
-        let bucket = Bucket {
-            partition: head.partition.try_into().unwrap_or_default(),
-            name: (*head.bucket).into(),
-        };
-        let query =
-            outbox.select(Projection::Rows, &head.topic, &bucket, (Offset::MIN, Offset::MAX), 1);
+        let Some(offset) = head.offset else { continue };
+        let bucket = Arc::new(Bucket {
+            partition: head.partition,
+            name: head.bucket.clone(),
+            is_stray: false,
+        });
+        let query = outbox.select(
+            Projection::Rows,
+            &head.topic,
+            &bucket,
+            (Offset::before(offset.time()), offset),
+            1,
+        );
         for cells in outbox.client.run(&outbox.name, &query, outbox.consistency).await?.rows {
-            let row = Row {
-                id: RowId { offset: head.offset, partition: bucket.partition },
-                bucket: std::sync::Arc::clone(&bucket.name),
-                cells,
-            };
+            let row =
+                Row { id: RowId::new(offset, head.partition), bucket: Arc::clone(&bucket), cells };
             if let Routed::Deliver(event) =
                 router.route(outbox.event(&head.topic, &row, None), &Transaction::default())
             {

@@ -1,7 +1,5 @@
 //! `pgoutbox resend`: validates a request and stores it as a job for the relay.
 
-use std::sync::Arc;
-
 use super::connection;
 use crate::admin::check::{compacted, destinations_of};
 use crate::config::{Config, PostgresConfig, SinkConfig, TargetConfig, is_topic};
@@ -48,14 +46,15 @@ pub trait ResendStore {
     /// The latest job, with its progress.
     async fn latest(&self) -> Result<ResendStatus, Failure>;
 
-    async fn cancel(&self) -> Result<(), Failure>;
+    /// Returns a note on what is still to be sent. `force` abandons the keys that were started.
+    async fn cancel(&self, force: bool) -> Result<Option<String>, Failure>;
 }
 
 pub struct ResendPlan<R> {
     pub request: R,
     pub events: u64,
     pub keys: u64,
-    /// What the selection misses.
+    /// What the selection misses or adds.
     pub notes: Vec<String>,
 }
 
@@ -124,12 +123,18 @@ impl ResendStore for ResendJobs {
         Ok(ResendStatus { events, is_canceled, progress })
     }
 
-    async fn cancel(&self) -> Result<(), Failure> {
+    async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
+        if force {
+            return Err(Failure::configuration(
+                "`--force` needs Cassandra: this resend stops within one key",
+            )
+            .fix("`pgoutbox resend --cancel`"));
+        }
         let mut was_open = false;
         for (slot, _) in &self.shards {
             was_open |= resend::cancel(&self.session, slot).await?;
         }
-        was_open.then_some(()).ok_or_else(nothing)
+        was_open.then_some(None).ok_or_else(nothing)
     }
 }
 
@@ -166,7 +171,14 @@ async fn plan(
         return Ok(Some(Err(none(&filter, &tables))));
     }
     if options.only {
-        refuse_compacted(config, session, &mut router, &tables, to.as_ref()).await?;
+        let mut destinations = Vec::new();
+        for it in &tables {
+            destinations.extend(
+                destinations_of(session, &mut router, &it.table.shape, &it.table.name, &it.rest())
+                    .await?,
+            );
+        }
+        refuse_compacted(config, &destinations, to.as_ref()).await?;
     }
     Ok(Some(Ok(ResendJob {
         filter,
@@ -183,7 +195,7 @@ async fn plan(
 }
 
 impl ResendOptions {
-    fn target(&self, config: &Config<PostgresConfig>) -> Result<Option<ResendTarget>, Failure> {
+    pub(super) fn target<S>(&self, config: &Config<S>) -> Result<Option<ResendTarget>, Failure> {
         let leads =
             |is_it: fn(&TargetConfig) -> bool| config.routes.iter().any(|it| is_it(&it.target));
         match (&self.topic, &self.exchange) {
@@ -248,20 +260,12 @@ async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
     })
 }
 
-/// A compacted topic would keep the old event in place of the newest of its key.
-async fn refuse_compacted(
-    config: &Config<PostgresConfig>,
-    session: &SqlSession,
-    router: &mut Router,
-    tables: &[ResendTable],
+/// A compacted topic would keep the old event in place of the newest of its key. Each destination has the index of its sink.
+pub(super) async fn refuse_compacted<S>(
+    config: &Config<S>,
+    destinations: &[(usize, Destination)],
     to: Option<&ResendTarget>,
 ) -> Result<(), Failure> {
-    let mut destinations = Vec::new();
-    for table in tables {
-        let (shape, rest) = (Arc::clone(&table.table.shape), table.rest());
-        destinations
-            .extend(destinations_of(session, router, &shape, &table.table.name, &rest).await?);
-    }
     for (index, (name, sink)) in config.sinks.iter().enumerate() {
         let SinkConfig::Kafka(kafka) = sink else { continue };
         let topic = |(sink, destination): &(usize, Destination)| match (destination, to) {

@@ -8,7 +8,6 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::inventory::Inventory;
 use super::offset::{Cursor, in_future};
 use super::preflight::{Connected, Outcome, first_error};
 pub use super::session::CassandraSource;
@@ -26,6 +25,7 @@ use crate::relay::backend::{
     Backend, Notice, OpenContext, Opened, Setback, Settled, Storage, Stream,
 };
 use crate::relay::report::state::State;
+use crate::relay::resend::Resender;
 use crate::relay::source::Source as _;
 
 /// Between two reads of a lease or lock that another process holds.
@@ -48,7 +48,7 @@ impl Backend for Cassandra {
     }
 
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
-        let checks = Connected::open(&self.config).await?.checks(config).await;
+        let checks = Connected::open(&self.config).await?.all_checks(config).await.0;
         first_error(&checks)?;
         let warnings = checks.into_iter().filter_map(|check| match check.outcome {
             Outcome::Warning(failure) => Some(Notice::Warning {
@@ -71,9 +71,8 @@ impl Backend for Cassandra {
         lease.lock().await.save(&progress).await?;
         info!(group = self.config.group, shard = self.config.shard().index, "acquired the lease");
         let (start, abandoned) = (Position::new(progress.position, 0), store.abandoned());
-        let (rows, locks) = (connected.relay(), self.locks.clone());
-        let holder =
-            Holder { outbox: connected.outbox, rows, lease, locks, starts, progress, abandoned };
+        let ((resender, orders), locks) = (Resender::channel(), self.locks.clone());
+        let holder = Holder { connected, orders, lease, locks, starts, progress, abandoned };
         let ((source, batches), (store, content)) =
             (CassandraSource::start(holder, context), store.start(start));
         let (store, storage) = (Some(store), Storage::Ready(content));
@@ -83,7 +82,7 @@ impl Backend for Cassandra {
             start,
             store,
             storage,
-            resender: None,
+            resender: Some(resender),
         })))
     }
 
@@ -151,27 +150,21 @@ impl Cassandra {
         }
         let mut starts = registry.require(&self.config).await?.topics;
         starts.retain(|topic, _| self.config.topics.contains(topic));
-        let locks = LockTable::new(&outbox.client, &self.config);
+        let locks = LockTable::new(outbox);
         while let Some(lock) = locks.renew(&self.locks, &progress).await? {
             stand_by(context, lock.holder());
             sleep(STANDBY).await;
         }
-        self.configure(connected, &starts, &mut progress).await?;
+        self.configure(&starts, &mut progress);
         let mut store = ParkedStore::open(lease, &self.config.events).await?;
         progress.position = store.forget_from(progress.position, &self.config.topics).await?;
         store.reroute(context.config).await?;
         Ok((store, progress, starts))
     }
 
-    async fn configure(
-        &self,
-        connected: &Connected,
-        starts: &BTreeMap<String, Start>,
-        progress: &mut Progress,
-    ) -> Result<(), Failure> {
+    fn configure(&self, starts: &BTreeMap<String, Start>, progress: &mut Progress) {
         let layout = setup::layout(&self.config);
         let latest: Vec<_> = self.config.sweeps.iter().copied().map(in_future).collect();
-        let mut inventory = None;
         for (name, start) in starts {
             let topic = progress
                 .topics
@@ -183,17 +176,10 @@ impl Cassandra {
                     topic = name,
                     "the partitions or buckets have changed; sweeping for rows that were missed"
                 );
-                let inventory = match &mut inventory {
-                    Some(known) => known,
-                    none => none.insert(Inventory::read(&connected.outbox).await?),
-                };
-                if let Some(first) = inventory.first(name, 0).await? {
-                    topic.sweep_again(Cursor::start(first), topic.cursor);
-                }
+                topic.sweep_again(Cursor::start(0), topic.cursor);
                 topic.layout.clone_from(&layout);
             }
         }
-        Ok(())
     }
 }
 

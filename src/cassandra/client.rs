@@ -3,17 +3,19 @@
 mod value;
 mod error;
 mod connect;
+mod renewal;
 
 use std::fmt;
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
-use scylla::client::caching_session::CachingSession;
+use futures_util::future::{join_all, try_join_all};
 use scylla::response::{PagingState, PagingStateResponse};
 pub use scylla::statement::Consistency;
 use scylla::statement::Statement;
 use scylla::statement::batch::{Batch, BatchType};
 
+pub use self::error::{ReadSplitter, is_invalid};
+use self::renewal::RenewingSession;
 pub use self::value::{Cells, Param, Rows};
 use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
@@ -24,7 +26,7 @@ const PAGE_ROWS: i32 = 500;
 
 #[derive(Clone, Debug)]
 pub struct Client {
-    session: Arc<CachingSession>,
+    session: Arc<RenewingSession>,
     user: Option<String>,
 }
 
@@ -53,13 +55,13 @@ pub struct Pager<'a> {
 
 impl Client {
     pub async fn connect(config: &CassandraConfig) -> Result<Self, Failure> {
-        let session = Arc::new(CachingSession::from(Box::pin(connect::session(config)).await?, 64));
+        let session = Arc::new(RenewingSession::open(config).await?);
         Ok(Self { session, user: config.login.as_ref().map(|(user, _)| user.clone()) })
     }
 
     /// The data center of each node.
     pub fn datacenters(&self) -> Vec<String> {
-        connect::datacenters(self.session.get_session())
+        connect::datacenters(self.session.current().get_session())
     }
 
     /// Runs a statement whose result is small. `table` is for error messages.
@@ -69,8 +71,13 @@ impl Client {
         query: &Query,
         consistency: Consistency,
     ) -> Result<Rows, Failure> {
-        let result = self.session.execute_unpaged(query.statement(consistency), &query.values);
-        Rows::of(Box::pin(result).await.map_err(|error| self.failure(table, &query.text, &error))?)
+        let session = self.session.current();
+        let result = session.execute_unpaged(query.statement(consistency), &query.values);
+        Rows::of(
+            Box::pin(result)
+                .await
+                .map_err(|error| self.failure(table, &query.text, Some(consistency), &error))?,
+        )
     }
 
     /// Runs statements concurrently, and returns their results in order.
@@ -88,14 +95,32 @@ impl Client {
         Ok(results)
     }
 
+    /// The same with a result for each statement. After a failure, later statements may be omitted.
+    pub async fn run_each(
+        &self,
+        table: &TableName,
+        queries: &[Query],
+        consistency: Consistency,
+    ) -> Vec<Result<Rows, Failure>> {
+        let mut results = Vec::with_capacity(queries.len());
+        for chunk in queries.chunks(CONCURRENCY) {
+            let running: Vec<_> = chunk.iter().map(|it| self.run(table, it, consistency)).collect();
+            results.extend(join_all(running).await);
+            if results.iter().any(Result::is_err) {
+                break;
+            }
+        }
+        results
+    }
+
     /// Writes to one partition atomically, at `QUORUM`. A condition is evaluated at `SERIAL`.
     pub async fn batch(&self, table: &TableName, queries: &[Query]) -> Result<Rows, Failure> {
         let mut batch = Batch::new(BatchType::Unlogged);
         batch.set_consistency(Consistency::Quorum);
         queries.iter().for_each(|query| batch.append_statement(&*query.text));
         let values: Vec<&[Param]> = queries.iter().map(|query| &*query.values).collect();
-        let result = Box::pin(self.session.batch(&batch, values)).await;
-        Rows::of(result.map_err(|error| self.failure(table, "BATCH", &error))?)
+        let result = Box::pin(self.session.current().batch(&batch, values)).await;
+        Rows::of(result.map_err(|error| self.failure(table, "BATCH", None, &error))?)
     }
 
     pub fn pages<'a>(
@@ -109,17 +134,19 @@ impl Client {
 
     /// Runs DDL, and waits until the nodes agree on the schema.
     pub async fn create(&self, table: &TableName, statement: &str) -> Result<(), Failure> {
-        let result = Box::pin(self.session.get_session().query_unpaged(statement, ())).await;
-        result.map(drop).map_err(|error| self.failure(table, statement, &error))
+        let result =
+            Box::pin(self.session.current().get_session().query_unpaged(statement, ())).await;
+        result.map(drop).map_err(|error| self.failure(table, statement, None, &error))
     }
 
     fn failure(
         &self,
         table: &TableName,
         statement: &str,
+        consistency: Option<Consistency>,
         error: &scylla::errors::ExecutionError,
     ) -> Failure {
-        error::of_statement(error, statement, table, self.user.as_deref())
+        error::of_statement(error, statement, consistency, table, self.user.as_deref())
     }
 }
 
@@ -129,8 +156,10 @@ impl Pager<'_> {
         let Some(from) = state.clone() else { return Ok(None) };
         let statement = query.statement(*consistency).with_page_size(PAGE_ROWS);
         let page =
-            Box::pin(client.session.execute_single_page(statement, &query.values, from)).await;
-        let (result, next) = page.map_err(|error| client.failure(table, &query.text, &error))?;
+            Box::pin(client.session.current().execute_single_page(statement, &query.values, from))
+                .await;
+        let (result, next) =
+            page.map_err(|error| client.failure(table, &query.text, Some(*consistency), &error))?;
         *state = match next {
             PagingStateResponse::HasMorePages { state } => Some(state),
             PagingStateResponse::NoMorePages => None,

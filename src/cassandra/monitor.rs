@@ -40,7 +40,9 @@ async fn watch(
         };
         let oldest = cassandra.topics.iter().filter_map(cursor).min();
         let lag_seconds = oldest.map(|cursor| ago(cassandra.delay).seconds_since(cursor.time()));
-        *latest = LagReport { looked_at: Some(Timestamp::now()), failure: None, lag_seconds };
+        let unread = connected.unread().await?.map(|it| it.status());
+        *latest =
+            LagReport { unread, looked_at: Some(Timestamp::now()), failure: None, lag_seconds };
         publish(latest.clone());
         sleep(interval).await;
     }

@@ -34,6 +34,24 @@ pub struct Cursor {
     pub after: Offset,
 }
 
+/// How the offset column orders UUIDs with the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OffsetOrder {
+    TimeUuid,
+    /// Compares the last eight bytes as unsigned numbers.
+    Uuid,
+}
+
+impl OffsetOrder {
+    /// Converts between a column's value and the offset that sorts as it does, in either direction.
+    pub fn convert(self, offset: Offset) -> Offset {
+        match self {
+            Self::TimeUuid => offset,
+            Self::Uuid => Offset { rest: offset.rest ^ SIGNS, ..offset },
+        }
+    }
+}
+
 impl Offset {
     pub const MIN: Self = Self { ticks: 0, rest: 0 };
     pub const MAX: Self = Self { ticks: LAST_TICK, rest: u64::MAX };
@@ -44,9 +62,10 @@ impl Offset {
         Self { ticks: ticks.clamp(0, LAST_TICK), rest: u64::MAX }
     }
 
+    /// `None` unless it is a time-based UUID.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (time, rest) = bytes.split_first_chunk::<8>()?;
-        let time = u64::from_be_bytes(*time);
+        let time = Some(u64::from_be_bytes(*time)).filter(|time| time & 0xF000 == 0x1000)?;
         let ticks = (time & 0x0FFF) << 48 | (time >> 16 & 0xFFFF) << 32 | time >> 32;
         Some(Self {
             ticks: ticks.cast_signed(),
@@ -98,6 +117,30 @@ pub fn minute_of(time: Timestamp) -> i64 {
 /// The highest offset before `minute`.
 pub fn minute_start(minute: i64) -> Offset {
     Offset::before(Timestamp::from_micros(minute.saturating_mul(MINUTE)))
+}
+
+/// Ascending offsets that divide a range which is too expensive to read. Its rows are probably in `minute`, or else recent.
+pub fn split_points((after, until): (Offset, Offset), minute: Option<i64>) -> Vec<Offset> {
+    let eighths = |from: Offset, to: Offset| {
+        let step = (to.ticks - from.ticks) / 8;
+        (1..8).map(move |part| Offset { ticks: from.ticks + part * step, rest: u64::MAX })
+    };
+    let mut points: Vec<_> = match minute {
+        Some(minute) => {
+            let (start, end) = (minute_start(minute), minute_start(minute + 1));
+            [start].into_iter().chain(eighths(start, end)).chain([end]).collect()
+        }
+        None => [1 << 22, 1 << 18, 1 << 14, 1 << 10, 1 << 6, -1]
+            .map(|age| minute_start(minute_of(Timestamp::now()) - age))
+            .into(),
+    };
+    let is_inside = |point: &Offset| after < *point && *point < until;
+    points.retain(is_inside);
+    if points.is_empty() {
+        points.extend(eighths(after, until).filter(is_inside));
+    }
+    points.dedup();
+    points
 }
 
 pub fn ago(duration: Duration) -> Timestamp {
@@ -178,6 +221,18 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn splitting_a_range_ends(minute in proptest::option::of(0..40_000_000_i64), ticks in 1..LAST_TICK) {
+            let (row, mut range, mut depth) = (Offset { ticks, rest: 0 }, (Offset::MIN, Offset::MAX), 0);
+            while let points = split_points(range, minute) && !points.is_empty() {
+                prop_assert!(points.is_sorted() && depth < 30);
+                let (before, rest) = points.split_at(points.partition_point(|point| *point < row));
+                range = (*before.last().unwrap_or(&range.0), *rest.first().unwrap_or(&range.1));
+                depth += 1;
+            }
+            prop_assert!(range.1.ticks - range.0.ticks < 8);
+        }
 
         #[test]
         fn offsets_are_ordered_as_by_the_driver(ticks in 0..LAST_TICK, step in 0..2_i64, rests: [u64; 2]) {

@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use serde_json::value::RawValue;
+use tokio::sync::Mutex;
 
 use super::client::{Cells, Client, Consistency, Query, TableName, identifier};
-use super::offset::{Offset, uuid_text};
+use super::inventory::Inventory;
+use super::offset::{Offset, OffsetOrder, uuid_text};
 use super::schema::{self, Kind};
 use crate::config::{CassandraConfig, ReadConsistency};
 use crate::outbox::{Column, OutboxEvent, Shape, Tuple, Value, pairs, types};
@@ -28,7 +30,12 @@ pub struct Outbox {
     pub consistency: Consistency,
     /// The CQL condition for one bucket: topic, partition and bucket.
     pub in_bucket: String,
+    /// The CQL expression for a bucket's token.
+    pub token: String,
     pub bucket_kind: Kind,
+    pub order: OffsetOrder,
+    /// The latest listing, which all scans share.
+    pub inventory: Mutex<Option<Arc<Inventory>>>,
     select_offsets: Arc<str>,
     select_rows: Arc<str>,
     key: Kind,
@@ -40,14 +47,16 @@ pub struct Outbox {
 /// One partition of the table, within a topic.
 #[derive(Clone, Debug)]
 pub struct Bucket {
-    pub partition: u32,
-    pub name: Arc<str>,
+    pub partition: i64,
+    pub name: String,
+    /// The configuration does not lead to it.
+    pub is_stray: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct Row {
     pub id: RowId,
-    pub bucket: Arc<str>,
+    pub bucket: Arc<Bucket>,
     pub cells: Cells,
 }
 
@@ -62,6 +71,16 @@ pub struct RowId {
 pub enum Projection {
     Offsets,
     Rows,
+}
+
+impl RowId {
+    /// Keeps the low 32 bits of a stray partition.
+    pub fn new(offset: Offset, partition: i64) -> Self {
+        Self {
+            offset,
+            partition: u32::try_from(partition & i64::from(u32::MAX)).unwrap_or_default(),
+        }
+    }
 }
 
 impl Outbox {
@@ -99,7 +118,14 @@ impl Outbox {
                 ReadConsistency::LocalQuorum => Consistency::LocalQuorum,
                 ReadConsistency::All => Consistency::All,
             },
+            token: format!("token({})", table.partition_key.join(", ")),
             bucket_kind: table.kind(&names.bucket),
+            order: if table.kind(&names.offset) == Kind::Uuid {
+                OffsetOrder::Uuid
+            } else {
+                OffsetOrder::TimeUuid
+            },
+            inventory: Mutex::default(),
             select_offsets: select(&offset),
             select_rows: select(&format!("{offset}, {key}, {value}, {version}, {headers}")),
             key: table.kind(&names.key),
@@ -141,11 +167,16 @@ impl Outbox {
                 topic.into(),
                 bucket.partition.into(),
                 (*bucket.name).into(),
-                after.into(),
-                until.into(),
+                self.order.convert(after).into(),
+                self.order.convert(until).into(),
                 limit.into(),
             ],
         )
+    }
+
+    /// `None` unless the cell has a time-based UUID.
+    pub fn offset(&self, cells: &Cells, index: usize) -> Option<Offset> {
+        cells.offset(index).map(|offset| self.order.convert(offset))
     }
 
     /// The message key of a fully read row.
@@ -168,12 +199,13 @@ impl Outbox {
             }
             Ok(headers) => (headers, None),
         };
-        let (partition, offset) = (id.partition.to_string(), uuid_text(id.offset.to_bytes()));
+        let (partition, offset) =
+            (bucket.partition.to_string(), uuid_text(self.order.convert(id.offset).to_bytes()));
         let values = [
             Some(&offset[..]),
             Some(topic.as_bytes()),
             Some(partition.as_bytes()),
-            Some(bucket.as_bytes()),
+            Some(bucket.name.as_bytes()),
             key.as_deref(),
             value,
             version.as_deref(),
@@ -199,16 +231,13 @@ impl Outbox {
     }
 }
 
-/// The topic and ID of the row behind an event.
+/// The topic and ID of the row behind an event, with the offset as the column has it.
 pub fn origin(event: &OutboxEvent) -> Option<(String, RowId)> {
     let text = |name| match event.tuple.value(event.shape.column(name)?)? {
         Value::Text(text) => std::str::from_utf8(text).ok(),
         _ => None,
     };
-    let id = RowId {
-        offset: text("offset")?.parse().ok()?,
-        partition: text("partition_id")?.parse().ok()?,
-    };
+    let id = RowId::new(text("offset")?.parse().ok()?, text("partition_id")?.parse().ok()?);
     Some((text("topic")?.to_owned(), id))
 }
 

@@ -4,9 +4,10 @@ mod layout;
 
 use std::sync::Arc;
 
-pub use self::layout::check_rows;
+use self::layout::check_rows;
+pub use self::layout::is_in_place;
 use super::client::{Client, Consistency, Query, identifier};
-use super::inventory;
+use super::listing::{self, Head};
 use super::offset::Offset;
 use super::outbox::{Bucket, Outbox, Projection};
 use super::schema;
@@ -14,13 +15,11 @@ use super::store::lease::LeaseRow;
 use super::store::locks::LockTable;
 use super::store::registry::{Group, Registry, no_state};
 use super::store::table::StatePartition;
+use super::store::unread::UnreadBuckets;
 use crate::config::{CassandraConfig, Config};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::routing::Router;
-
-/// The number of buckets that are compared with the configuration.
-pub const SAMPLE: usize = 500;
 
 #[derive(Clone, Debug)]
 pub struct Check {
@@ -63,6 +62,24 @@ impl Connected {
         LeaseRow::read(relay).await?.ok_or_else(|| no_state(&self.group.name))
     }
 
+    /// What the last audit has found.
+    pub async fn unread(&self) -> Result<Option<UnreadBuckets>, Failure> {
+        UnreadBuckets::read(&self.registry.relay(&self.group, 0)).await
+    }
+
+    /// Also judges a sample of the rows, and returns it. A relay does so only at startup: later, stray rows raise an alert.
+    pub async fn all_checks(&self, config: &Config) -> (Vec<Check>, Vec<Head>) {
+        let mut checks = self.checks(config).await;
+        if first_error(&checks).is_err() {
+            return (checks, Vec::new());
+        }
+        let (of_rows, heads) = sampled(&self.outbox, &self.registry).await;
+        checks.extend(of_rows);
+        let unread = self.unread().await.map_or_else(Some, |it| it?.failure());
+        checks.extend(unread.map(|failure| Check::warning("audit", failure)));
+        (checks, heads)
+    }
+
     pub async fn checks(&self, config: &Config) -> Vec<Check> {
         let (outbox, group) = (&self.outbox, &self.group);
         let mut datacenters = outbox.client.datacenters();
@@ -84,9 +101,6 @@ impl Connected {
             Check::of("tables", access),
             Check::of(format!("group `{}`", group.name), lease),
         ];
-        if first_error(&checks).is_ok() {
-            checks.extend(sampled(outbox).await);
-        }
         for topic in group.topics.keys().filter(|topic| !outbox.config.topics.contains(topic)) {
             let failure =
                 Failure::fixable("is no longer configured, but still holds back retention");
@@ -106,14 +120,14 @@ impl Connected {
             name: config
                 .buckets
                 .names(super::offset::minute_of(super::offset::ago(config.delay)))
-                .swap_remove(0)
-                .into(),
+                .swap_remove(0),
+            is_stray: false,
         };
         let read =
             self.outbox.select(Projection::Offsets, "/", &bucket, (Offset::MIN, Offset::MAX), 1);
         client.run(name, &read, *consistency).await?;
         self.relay().remove("check", "").await?;
-        LockTable::new(client, config).check_writable().await?;
+        LockTable::new(&self.outbox).check_writable().await?;
         let sent = schema::sent(config).name;
         let text = format!(
             "DELETE FROM {} WHERE relay = '/' AND topic = '/' AND minute = 0 AND second = 0 AND page = 0 IF EXISTS",
@@ -142,11 +156,19 @@ impl Check {
 }
 
 /// Compares a sample of the rows with the configuration.
-pub async fn sampled(outbox: &Outbox) -> Vec<Check> {
-    match inventory::sample(outbox, SAMPLE).await {
-        Ok(heads) => check_rows(&outbox.config, &heads),
-        Err(failure) => vec![Check::warning("rows", failure.while_doing("cannot be sampled"))],
-    }
+pub async fn sampled(outbox: &Outbox, registry: &Registry) -> (Vec<Check>, Vec<Head>) {
+    let read = async {
+        let mut cleaned = None;
+        for topic in &outbox.config.topics {
+            cleaned = cleaned.max(registry.cleaned(topic).await?);
+        }
+        listing::sample(outbox)
+            .await
+            .map(|heads| (check_rows(&outbox.config, &heads, cleaned), heads))
+    };
+    read.await.unwrap_or_else(|failure| {
+        (vec![Check::warning("rows", failure.while_doing("cannot be sampled"))], Vec::new())
+    })
 }
 
 pub fn first_error(checks: &[Check]) -> Result<(), Failure> {

@@ -14,11 +14,10 @@ use tracing::{info, warn};
 use self::consumers::Consumers;
 pub use self::consumers::Held;
 use super::client::{Consistency, Param, Query, identifier};
-use super::inventory::Inventory;
-use super::offset::{Cursor, ago, minute_of, minute_start};
+use super::offset::{Cursor, Offset, OffsetOrder, ago, minute_of, minute_start};
 use super::outbox::{Outbox, Projection};
 use super::preflight::Connected;
-use super::scan::{Scan, whole};
+use super::scan::{Scan, first_minute, whole};
 use crate::config::{Buckets, CassandraConfig};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
@@ -40,11 +39,10 @@ pub async fn clean(
     is_dry: bool,
 ) -> Result<Vec<Cleaned>, Failure> {
     let (outbox, began, end) = (&connected.outbox, Timestamp::now(), minute_of(ago(keep)));
-    let (inventory, mut reports) = (Inventory::read(outbox).await?, Vec::new());
+    let (partitions, mut reports) = (whole(0..outbox.config.partitions), Vec::new());
     for topic in &outbox.config.topics {
         let (mut report, mut from) = (Cleaned { topic: topic.clone(), ..Cleaned::default() }, 0);
-        while let Some(minute) = inventory.first(topic, from).await?.filter(|minute| *minute < end)
-        {
+        while let Some(minute) = first_minute(outbox, topic, partitions.clone(), from..end).await? {
             let mut consumers = Consumers::read(connected, topic).await?;
             let rows = verify(outbox, topic, minute, &mut consumers).await?;
             report.held = consumers.held();
@@ -81,7 +79,7 @@ async fn verify(
         Projection::Offsets,
         Cursor::start(minute),
     );
-    scan.consistency = Consistency::All;
+    scan.reader.consistency = Consistency::All;
     let mut rows = 0;
     while scan.cursor().minute == minute {
         let chunk = scan.next(Cursor::start(minute + 1)).await?;
@@ -91,8 +89,8 @@ async fn verify(
     Ok(rows)
 }
 
-/// The timestamp spares rows that were written after the cleaning began. A pool's range has no lower bound, so that its
-/// tombstone replaces the earlier ones.
+/// The timestamp spares rows that were written after the cleaning began. A pool's range starts at the lowest offset, so
+/// that its tombstone replaces the earlier ones. A `uuid` column can have values outside every range, which were never read.
 async fn delete(
     outbox: &Outbox,
     topic: &str,
@@ -100,11 +98,18 @@ async fn delete(
     began: Timestamp,
 ) -> Result<(), Failure> {
     let Outbox { client, config, name, in_bucket, .. } = outbox;
-    let until =
-        matches!(config.buckets, Buckets::Pool(_)).then(|| Param::from(minute_start(minute + 1)));
-    let range = until
-        .as_ref()
-        .map_or(String::new(), |_| format!(" AND {} <= ?", identifier(&config.columns.offset)));
+    let until = match config.buckets {
+        Buckets::Pool(_) => Some(minute_start(minute + 1)),
+        Buckets::Minutes(_) => (outbox.order == OffsetOrder::Uuid).then_some(Offset::MAX),
+    };
+    let bounds: Vec<_> = until
+        .into_iter()
+        .flat_map(|it| [Offset::MIN, it])
+        .map(|it| Param::from(outbox.order.convert(it)))
+        .collect();
+    let range = until.map_or(String::new(), |_| {
+        format!(" AND {0} > ? AND {0} <= ?", identifier(&config.columns.offset))
+    });
     let text: Arc<str> =
         format!("DELETE FROM {} USING TIMESTAMP ? WHERE {in_bucket}{range}", name.cql()).into();
     let mut queries = Vec::new();
@@ -114,7 +119,7 @@ async fn delete(
                 [began.as_micros().into(), topic.into(), partition.into(), (*bucket).into()];
             queries.push(Query::new(
                 Arc::clone(&text),
-                values.into_iter().chain(until.clone()).collect::<Vec<_>>(),
+                values.into_iter().chain(bounds.iter().cloned()).collect::<Vec<_>>(),
             ));
         }
     }

@@ -49,7 +49,11 @@ pub struct TableSpec {
 
 /// An existing table that fits its [`TableSpec`].
 #[derive(Clone, Debug)]
-pub struct Described(BTreeMap<String, Kind>);
+pub struct Described {
+    kinds: BTreeMap<String, Kind>,
+    /// Quoted, in the table's order.
+    pub partition_key: Vec<String>,
+}
 
 /// The outbox, lock, state and sent tables.
 pub fn tables(config: &CassandraConfig) -> [TableSpec; 4] {
@@ -69,7 +73,7 @@ pub fn outbox(config: &CassandraConfig) -> TableSpec {
         column(&names.topic, "topic", "text", &[Text], Part::Partition),
         column(&names.partition, "partition_id", "int", &[Integer], Part::Partition),
         column(&names.bucket, "bucket", "text", bucket, Part::Partition),
-        column(&names.offset, "offset", "timeuuid", &[TimeUuid], Part::Clustering),
+        column(&names.offset, "offset", "timeuuid", &[TimeUuid, Uuid], Part::Clustering),
         column(&names.key, "key", "blob", &[Blob, Text, Integer, Uuid, TimeUuid], Part::Regular),
         column(&names.value, "value", "blob", &[Blob, Text], Part::Regular),
     ];
@@ -90,7 +94,7 @@ pub fn locks(config: &CassandraConfig) -> TableSpec {
         column(group, "group_id", "text", &[Kind::Text], Part::Key),
         column(topic, "topic", "text", &[Kind::Text], Part::Key),
         column(partition, "partition_id", "int", &[Kind::Integer], Part::Key),
-        column(offset, "offset", "timeuuid", &[Kind::TimeUuid], Part::Regular),
+        column(offset, "offset", "timeuuid", &[Kind::TimeUuid, Kind::Uuid], Part::Regular),
         column(until, "locked_till", "timestamp", &[Kind::Timestamp], Part::Regular),
     ];
     let name = TableName::new(&config.keyspace, &config.lock_table);
@@ -148,7 +152,7 @@ impl TableSpec {
 
     /// `None` if the table does not exist.
     pub async fn describe(&self, client: &Client) -> Result<Option<Described>, Failure> {
-        let text = "SELECT column_name, kind, type FROM system_schema.columns WHERE keyspace_name = ? AND table_name = ?";
+        let text = "SELECT column_name, kind, type, position FROM system_schema.columns WHERE keyspace_name = ? AND table_name = ?";
         let query = Query::new(text, [(*self.name.keyspace).into(), (*self.name.table).into()]);
         let rows = client.run(&self.name, &query, Consistency::LocalOne).await?.rows;
         let found: BTreeMap<_, _> = rows
@@ -165,7 +169,10 @@ impl TableSpec {
         if keys.count() != self.columns.iter().filter(|it| it.part != Part::Regular).count() {
             return Err(self.wrong_key());
         }
-        Ok(Some(Described(kinds)))
+        let key = rows.iter().filter(|row| row.text(1) == Some("partition_key"));
+        let key: BTreeMap<_, _> =
+            key.filter_map(|row| Some((row.int(3)?, identifier(row.text(0)?)))).collect();
+        Ok(Some(Described { kinds, partition_key: key.into_values().collect() }))
     }
 
     pub async fn require(&self, client: &Client) -> Result<Described, Failure> {
@@ -269,7 +276,7 @@ pub async fn require_keyspace(client: &Client, table: &TableName) -> Result<(), 
 
 impl Described {
     pub fn kind(&self, column: &str) -> Kind {
-        self.0.get(column).copied().unwrap_or(Kind::Text)
+        self.kinds.get(column).copied().unwrap_or(Kind::Text)
     }
 }
 

@@ -13,6 +13,7 @@
 mod ledger;
 mod feed;
 mod sweeper;
+mod redirect;
 mod resender;
 mod reader;
 mod keeper;
@@ -30,18 +31,20 @@ use self::feed::Feed;
 use self::keeper::Keeper;
 use self::ledger::{Ledger, SharedLedger};
 use self::reader::Reader;
-use super::outbox::Outbox;
-use super::preflight::{first_error, sampled};
+use self::redirect::Redirect;
+use self::resender::Resender;
+use super::audit;
+use super::preflight::Connected;
 use super::store::lease::{Lease, is_retriable};
 use super::store::locks::{LockTable, OwnLocks};
 use super::store::parked::Abandoned;
 use super::store::progress::Progress;
 use super::store::registry::Start;
 use super::store::sent::SentLog;
-use super::store::table::StatePartition;
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
 use crate::relay::backend::OpenContext;
+use crate::relay::resend::ResendOrder;
 use crate::relay::source::{Batch, Health, Source};
 
 /// Batches on their way to the relay.
@@ -49,14 +52,12 @@ const BATCHES: usize = 4;
 /// For the last writes.
 const CLOSING: Duration = Duration::from_secs(5);
 const HEARTBEAT: Duration = Duration::from_millis(200);
-/// Between two comparisons of the rows with the configuration: the table may have been empty at the start.
-const SAMPLING: Duration = Duration::from_secs(60);
 
 /// What the backend has acquired and read.
 #[derive(Debug)]
 pub struct Holder {
-    pub outbox: Arc<Outbox>,
-    pub rows: StatePartition,
+    pub connected: Connected,
+    pub orders: mpsc::Sender<ResendOrder>,
     pub lease: Arc<Mutex<Lease>>,
     pub locks: OwnLocks,
     /// The configured topics.
@@ -77,7 +78,8 @@ pub struct CassandraSource {
 
 impl CassandraSource {
     pub fn start(holder: Holder, context: OpenContext<'_>) -> (Self, mpsc::Receiver<Batch>) {
-        let Holder { outbox, rows, lease, locks, starts, progress, abandoned } = holder;
+        let Holder { connected, orders, lease, locks, starts, progress, abandoned } = holder;
+        let (outbox, rows) = (&connected.outbox, connected.relay());
         let (sender, batches) = mpsc::channel(BATCHES);
         let (confirmed, confirmations) = watch::channel(Position::new(progress.position, 0));
         let (failed, failure) = oneshot::channel();
@@ -90,15 +92,16 @@ impl CassandraSource {
             outbox.config.lease,
         );
         let feed = Feed {
-            outbox: Arc::clone(&outbox),
+            outbox: Arc::clone(outbox),
             window: context.window.clone(),
             batches: sender,
             ledger: Arc::clone(&ledger),
             progress,
             abandoned,
         };
-        let reader = Reader::new(feed, context, rows, sent, starts);
-        let session = Session { outbox, locks, ledger: Arc::clone(&ledger), confirmations };
+        let resender = Resender::new(Redirect::new(context.config, orders));
+        let reader = Reader::new(feed, context, rows, sent, starts, resender);
+        let session = Session { connected, locks, ledger: Arc::clone(&ledger), confirmations };
         let task = tokio::spawn(session.run(reader, keeper, failed));
         (Self { ledger, confirmed, failure: Some(failure), task }, batches)
     }
@@ -147,7 +150,7 @@ impl Source for CassandraSource {
 }
 
 struct Session {
-    outbox: Arc<Outbox>,
+    connected: Connected,
     locks: OwnLocks,
     ledger: SharedLedger,
     confirmations: watch::Receiver<Position>,
@@ -160,13 +163,13 @@ impl Session {
         mut keeper: Keeper,
         failed: oneshot::Sender<Failure>,
     ) -> Result<(), Failure> {
-        let table = LockTable::new(&self.outbox.client, &self.outbox.config);
+        let table = LockTable::new(&self.connected.outbox);
         let failure = tokio::select! {
             () = self.stopped() => None,
             failure = reader.run() => Some(failure),
             failure = keeper.run() => Some(failure),
             failure = self.keep_locks(&table) => Some(failure),
-            failure = self.watch_rows() => Some(failure),
+            never = Box::pin(audit::watch(&self.connected)) => match never {},
             never = self.beat() => match never {},
         };
         if let Some(failure) = failure {
@@ -193,7 +196,7 @@ impl Session {
     async fn keep_locks(&self, table: &LockTable) -> Failure {
         let mut was_taken = false;
         loop {
-            sleep(self.outbox.config.lease / 3).await;
+            sleep(self.connected.outbox.config.lease / 3).await;
             let progress = self.ledger.lock().stored.clone();
             match table.renew(&self.locks, &progress).await {
                 // Once, it may be a delayed write of this relay.
@@ -208,15 +211,6 @@ impl Session {
                     debug!(%failure, "cannot renew the group's locks");
                 }
                 Err(failure) => return failure,
-            }
-        }
-    }
-
-    async fn watch_rows(&self) -> Failure {
-        loop {
-            sleep(SAMPLING).await;
-            if let Err(failure) = first_error(&sampled(&self.outbox).await) {
-                return failure;
             }
         }
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::client::{Client, identifier};
-use super::inventory::Inventory;
 use super::offset::{Cursor, Offset, ago, minute_of};
 use super::outbox::Outbox;
 use super::preflight::{first_error, sampled};
+use super::scan::first_minute;
 use super::schema::{self, TableSpec};
 use super::store::handover::Handover;
 use super::store::lease::LeaseRow;
@@ -70,7 +70,7 @@ pub async fn init(
     }
     let (outbox, registry) =
         (Outbox::describe(client.clone(), config).await?, Registry::new(&client, config));
-    first_error(&sampled(&outbox).await)?;
+    first_error(&sampled(&outbox, &registry).await.0)?;
     // Before the group exists, so that a refusal leaves nothing that holds back retention.
     let starts =
         starts(&outbox, registry.group(&config.group).await?.as_ref(), options.skip_existing)
@@ -111,9 +111,7 @@ pub async fn starts(
     if topics.is_empty() {
         return Ok(starts);
     }
-    let (locks, now) =
-        (LockTable::new(&outbox.client, config).all().await?, Offset::before(Timestamp::now()));
-    let mut inventory = None;
+    let (locks, now) = (LockTable::new(outbox).all().await?, Offset::before(Timestamp::now()));
     for topic in topics {
         let locks =
             || locks.iter().filter(|lock| lock.group == config.group && lock.topic == *topic);
@@ -131,18 +129,21 @@ pub async fn starts(
         let adopted: BTreeMap<_, _> = locks().filter_map(adopt).collect();
         let skipped = (0..config.partitions).filter(|_| skips).map(|partition| (partition, now));
         let floors: BTreeMap<_, _> = skipped.chain(adopted.clone()).collect();
+        let mut start = Start { cursor: Cursor::default(), layout: layout(config), floors };
+        let partitions = start.of(0..config.partitions);
         // A bucket can have a row of the next minute.
-        let mut first = floors.values().min().map(|floor| minute_of(floor.time()) - 1);
-        if (0..config.partitions).any(|partition| !floors.contains_key(&partition)) {
-            let inventory = match &mut inventory {
-                Some(known) => known,
-                none => none.insert(Inventory::read(outbox).await?),
-            };
-            let latest =
-                minute_of(ago(config.delay + config.sweeps.last().copied().unwrap_or_default()));
-            first =
-                [first, inventory.first(topic, 0).await?, Some(latest)].into_iter().flatten().min();
-        }
+        let oldest = partitions
+            .iter()
+            .map(|(_, floor)| minute_of(floor.time()) - 1)
+            .min()
+            .unwrap_or_default();
+        // From here on, sweeps must find the rows that are inserted later.
+        let recent =
+            minute_of(ago(config.delay + config.sweeps.last().copied().unwrap_or_default()));
+        let first = first_minute(outbox, topic, partitions, oldest.max(0)..recent)
+            .await?
+            .unwrap_or(oldest.max(recent));
+        start.cursor = Cursor::start(first.min(minute_of(ago(config.delay))));
         let from = match (adopted.len(), skips) {
             (0, true) => "without its existing rows".to_owned(),
             (0, false) => "from its first row".to_owned(),
@@ -151,8 +152,7 @@ pub async fn starts(
                 config.lock_table, config.partitions
             ),
         };
-        let cursor = Cursor::start(first.unwrap_or_default().min(minute_of(ago(config.delay))));
-        starts.insert(topic.clone(), (Start { cursor, layout: layout(config), floors }, from));
+        starts.insert(topic.clone(), (start, from));
     }
     Ok(starts)
 }

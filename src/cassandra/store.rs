@@ -4,6 +4,7 @@ pub mod table;
 pub mod progress;
 pub mod registry;
 pub mod lease;
+pub mod unread;
 pub mod requests;
 pub mod sent;
 pub mod locks;

@@ -1,5 +1,8 @@
 //! `pgoutbox audit`: finds published rows without a receipt, and resends or accepts them.
 
+#[cfg(feature = "cassandra")]
+mod buckets;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -7,11 +10,11 @@ use clap::{ArgGroup, Args};
 use tokio::time::sleep;
 
 use super::parked::user;
-use super::resend::resend_ids;
+use super::resend::ResendArgs;
 use super::screen::{Screen, StatusLine, Tone, note, print_json};
 use super::{ConfigArgs, runtime, unwritable, with_file};
 use crate::admin::audit;
-use crate::config::{Config, PostgresConfig};
+use crate::config::{Config, PostgresConfig, SourceConfig};
 use crate::postgres::audit::Audit;
 use crate::postgres::store::receipts::{MAX_UNACCOUNTED, UnaccountedRow};
 use crate::primitives::failure::Failure;
@@ -26,7 +29,10 @@ const EXAMPLES: &str = "\
 A row that counts as published but has no receipt may never have been sent. Retention keeps it until it is resent or
 accepted. A running relay audits new rows by itself; this command scans every table in full.
 
-Exit codes: 0 if no unaccounted row remains, 1 otherwise.
+With Cassandra, it finds the rows in partitions and buckets that the relay does not read. --resend and --accept then apply
+to all rows that it finds.
+
+Exit codes: 0 if no such row remains, 1 otherwise.
 
 Examples:
   pgoutbox audit -c orders.yaml                # list unaccounted rows
@@ -47,7 +53,7 @@ pub(super) struct AuditArgs {
     /// Accept that the rows that earlier audits have listed are not sent, so that retention may delete them
     #[arg(long, requires = "reason")]
     accept: bool,
-    /// Why the rows are accepted; stored in their receipts
+    /// Why the rows are accepted; PostgreSQL stores it in their receipts
     #[arg(long, value_name = "TEXT", requires = "accept")]
     reason: Option<String>,
     /// Resend or accept only the row with this ID; can be repeated
@@ -63,18 +69,28 @@ pub(super) struct AuditArgs {
 
 pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
     arguments.config.refuse_shard("audit")?;
-    let config = arguments.config.load_postgres("audit")?;
+    let config = arguments.config.load()?;
     let done = runtime()?.block_on(arguments.audit(&config));
     done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
 }
 
 impl AuditArgs {
-    async fn audit(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
+    async fn audit(&self, config: &Config) -> Result<(), Failure> {
         // The printed fix has `WHY` where the reason belongs.
         if self.reason.as_deref().is_some_and(|it| matches!(it.trim(), "" | "WHY")) {
             return Err(Failure::configuration("a reason is required to accept rows")
                 .fix("give a reason, such as `--reason 'imported history'`"));
         }
+        match &config.source {
+            SourceConfig::Postgres(source) => {
+                self.audit_receipts(&config.for_postgres(source)).await
+            }
+            #[cfg(feature = "cassandra")]
+            SourceConfig::Cassandra(source) => self.audit_buckets(config, source).await,
+        }
+    }
+
+    async fn audit_receipts(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let mut audit = audit::open(config).await?;
         let remaining = match &self.reason {
             Some(reason) => self.accept(&mut audit, reason).await?,
@@ -138,8 +154,7 @@ impl AuditArgs {
         let ids = selected.iter().flat_map(|row| [&*row.id, row.id.trim_end_matches(' ')]);
         let mut ids: Vec<_> = ids.map(str::to_owned).collect();
         ids.dedup();
-        resend_ids(self.config.clone(), &config.generic(), ids, self.only, self.url.clone())
-            .await?;
+        ResendArgs::new(ids, self.only, self.url.clone()).resend(&config.generic()).await?;
         for _ in 0..RECEIPT_CHECKS.0 {
             if audit.resolve().await?.len() <= others {
                 break;

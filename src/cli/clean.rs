@@ -20,6 +20,8 @@ A row is deleted only if every relay that reads its table has published it and n
 For a table with daily partitions, whole partitions are dropped. Rows are deleted in small batches to limit
 the impact on writers. A running relay does this automatically for tables with `retention`.
 
+With Cassandra, whole minutes are deleted once every consumer group has read them.
+
 Examples:
   pgoutbox clean -c orders.yaml --dry-run      # show what would be deleted and what is held back
   pgoutbox clean -c orders.yaml

@@ -15,7 +15,9 @@ const EXAMPLES: &str = "\
 Removes the replication slot, the relay state and the parked events. The publication is removed if `init` created
 it and no other slot may use it; the `pgoutbox` schema is removed with the last relay. The outbox table is kept.
 
-Without --force, fails if the slot is in use or events are undelivered. Safe to run more than once.
+With Cassandra, removes the group's state and parked events, and keeps its offsets in the lock table.
+
+Without --force, fails if the slot or group is in use or events are undelivered. Safe to run more than once.
 
 Examples:
   pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop --dry-run
@@ -33,7 +35,7 @@ pub(super) struct DropArgs {
     /// Remove the relay with this slot from the configured database, instead of the configured relay
     #[arg(long, value_name = "NAME")]
     slot: Option<String>,
-    /// Terminate the connection that uses the slot and discard undelivered events
+    /// Disconnect a running relay and discard undelivered events
     #[arg(long)]
     force: bool,
     /// Show what would be done, without changing anything

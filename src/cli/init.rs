@@ -24,6 +24,10 @@ Examples:
   pgoutbox init -c orders.yaml --existing send      # backfill existing unsent rows
   pgoutbox init -c orders.yaml --print | psql shop  # print the SQL and run it separately
 
+With Cassandra, registers the consumer group and adopts its offsets from the lock table (docs/cassandra.md):
+  pgoutbox init -c orders.yaml --print | cqlsh      # create the tables and grants as an administrator
+  pgoutbox init -c orders.yaml
+
 Create an inbox in a consumer's database to deduplicate events (docs/inbox.md):
   pgoutbox init --inbox --url postgres://billing@db/billing
   pgoutbox init --inbox --print > V7__inbox.sql     # save it as a migration
@@ -36,7 +40,7 @@ Generate a starter configuration from a database:
 pub(super) struct InitArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Print the SQL instead of running it, without connecting
+    /// Print the SQL or CQL instead of running it, without connecting
     #[arg(long, conflicts_with_all = ["url", "share_publication", "existing", "existing_where"])]
     print: bool,
     /// Only print a commented configuration for the database at `--url`

@@ -13,7 +13,7 @@ use self::progress::follow;
 use super::parked::RelayLine;
 use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable, with_file};
-use crate::admin::resend::{ResendJobs, ResendOptions, ResendStore};
+use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore};
 use crate::config::{Config, SourceConfig};
 use crate::primitives::failure::{Failure, with_file as fix_with_file};
 use crate::primitives::unit::counted;
@@ -80,9 +80,12 @@ pub(super) struct ResendArgs {
     /// Return without waiting for the resend to finish
     #[arg(long)]
     no_wait: bool,
-    /// Cancel the resend in progress after it completes the current key
+    /// Cancel the resend in progress. It completes the keys that it has started, which with Cassandra can be all of them
     #[arg(long, conflicts_with = "wanted")]
     cancel: bool,
+    /// With --cancel and Cassandra: stop now, even if the last record of a key is then an old event
+    #[arg(long, requires = "cancel")]
+    force: bool,
     /// URL of the relay's HTTP endpoint; repeat it for several shards [default: from `http.listen`]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     url: Vec<String>,
@@ -94,43 +97,55 @@ pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
     done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
 }
 
-/// `pgoutbox resend --id …`.
-pub(super) async fn resend_ids(
-    file: ConfigArgs,
-    config: &Config,
-    id: Vec<String>,
-    only: bool,
-    url: Vec<String>,
-) -> Result<(), Failure> {
-    ResendArgs { config: file, id, only, url, ..ResendArgs::default() }.resend(config).await
-}
-
 impl ResendArgs {
-    async fn resend(&self, config: &Config) -> Result<(), Failure> {
+    /// The arguments of a resend that another command starts.
+    pub(super) fn new(id: Vec<String>, only: bool, url: Vec<String>) -> Self {
+        Self { id, only, url, ..Self::default() }
+    }
+
+    pub(super) async fn resend(&self, config: &Config) -> Result<(), Failure> {
         match &config.source {
             SourceConfig::Postgres(source) => {
                 self.submit(&ResendJobs::open(&config.for_postgres(source)).await?, config).await
             }
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {
-                self.submit(&crate::admin::cassandra::GroupResends::open(source).await?, config)
-                    .await
+                self.submit(
+                    &crate::admin::cassandra::GroupResends::open(config, source).await?,
+                    config,
+                )
+                .await
             }
         }
     }
 
     async fn submit(&self, jobs: &impl ResendStore, config: &Config) -> Result<(), Failure> {
         if self.cancel {
-            jobs.cancel().await?;
+            let rest = jobs.cancel(self.force).await?;
+            rest.iter().for_each(|text| note(&fix_with_file(text, config.file.as_deref())));
         } else if let Some(plan) = jobs.plan(&self.options()).await? {
-            plan.notes.iter().for_each(|text| note(text));
-            let (events, keys) = (counted(plan.events, "event"), counted(plan.keys, "key"));
-            print(&format!("resend      {events} of {keys}\n")).map_err(unwritable)?;
-            if self.dry_run {
-                return Ok(());
-            }
-            jobs.apply(&plan.request).await?;
+            return self.execute(jobs, config, &plan).await;
         }
+        self.watch(jobs, config).await
+    }
+
+    pub(super) async fn execute<S: ResendStore>(
+        &self,
+        jobs: &S,
+        config: &Config,
+        plan: &ResendPlan<S::Request>,
+    ) -> Result<(), Failure> {
+        plan.notes.iter().for_each(|text| note(text));
+        let (events, keys) = (counted(plan.events, "event"), counted(plan.keys, "key"));
+        print(&format!("resend      {events} of {keys}\n")).map_err(unwritable)?;
+        if self.dry_run {
+            return Ok(());
+        }
+        jobs.apply(&plan.request).await?;
+        self.watch(jobs, config).await
+    }
+
+    async fn watch(&self, jobs: &impl ResendStore, config: &Config) -> Result<(), Failure> {
         let heard = self.wake(config).await;
         if !self.no_wait {
             return follow(jobs, config, || self.wake(config)).await;

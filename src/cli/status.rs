@@ -29,6 +29,7 @@ const EXAMPLES: &str = "\
 Queries the relay's /status endpoint twice, 1 s apart, to calculate rates (once with --json).
 
 For several shards, shows one line per shard, from the database and from the relays that answer on this host.
+With Cassandra, shows the configured shard, its lag without the delay, and any buckets that it does not read.
 
 Exit codes: 0 if the relay is ready (streaming, or on standby for a relay with the same name), 1 if it is
 not ready or not running, 2 if the configuration is invalid. With --watch, Ctrl-C exits with 0.

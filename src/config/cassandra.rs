@@ -103,6 +103,10 @@ pub enum ReadConsistency {
 }
 
 impl CassandraConfig {
+    pub fn has_partition(&self, partition: i64) -> bool {
+        (0..self.partitions.into()).contains(&partition)
+    }
+
     pub fn shard(&self) -> Shard {
         self.sharding.own
     }

@@ -50,7 +50,7 @@ pub struct ResendPage {
     pub done: Reply<Result<PageOutcome, Failure>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ResentEvent {
     pub event: OutboxEvent,
     pub transaction: Transaction,
@@ -83,7 +83,7 @@ pub struct PageOutcome {
 pub struct Resender {
     orders: mpsc::Receiver<ResendOrder>,
     wake: Arc<Notify>,
-    _worker: JoinSet<()>,
+    worker: JoinSet<()>,
 }
 
 impl Resender {
@@ -91,10 +91,15 @@ impl Resender {
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        let (mut this, orders) = Self::channel();
+        this.worker.spawn(worker(orders, Arc::clone(&this.wake)));
+        this
+    }
+
+    /// For a resender that is part of another task.
+    pub fn channel() -> (Self, mpsc::Sender<ResendOrder>) {
         let (sender, orders) = mpsc::channel(ORDERS);
-        let (wake, mut task) = (Arc::default(), JoinSet::new());
-        task.spawn(worker(sender, Arc::clone(&wake)));
-        Self { orders, wake, _worker: task }
+        (Self { orders, wake: Arc::default(), worker: JoinSet::new() }, sender)
     }
 
     /// Makes the task look for an open job.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::counted;
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
@@ -13,4 +14,29 @@ pub struct LagReport {
     pub failure: Option<String>,
     /// The age of the oldest unconfirmed WAL or unsent row, or how far a Cassandra group is behind without its delay.
     pub lag_seconds: Option<f64>,
+    /// Only with Cassandra, after its first audit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unread: Option<UnreadStatus>,
+}
+
+/// Buckets with rows that the relay will not read.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct UnreadStatus {
+    pub buckets: u64,
+    pub example: Option<String>,
+    /// When the last complete audit began.
+    pub checked_at: Option<Timestamp>,
+}
+
+impl UnreadStatus {
+    /// The problem in words, and its fix.
+    pub fn problem(&self) -> Option<(String, String)> {
+        let (buckets, example) = (counted(self.buckets, "bucket"), self.example.as_ref()?);
+        let fix = "correct the writers or the configuration; `pgoutbox audit` lists the rows, and `pgoutbox audit --resend` delivers them";
+        Some((
+            format!("the relay does not read the rows in {buckets}, such as {example}"),
+            fix.to_owned(),
+        ))
+    }
 }

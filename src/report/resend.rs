@@ -30,6 +30,22 @@ pub struct ResendProgress {
     pub ended_at: Option<Timestamp>,
 }
 
+impl ResendProgress {
+    /// The totals of two shards, which end with the later one.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        Self {
+            sent: self.sent + other.sent,
+            not_sent: self.not_sent + other.not_sent,
+            refused: [self.refused, other.refused].concat(),
+            left_out: self.left_out + other.left_out,
+            cursor: None,
+            waits: self.waits.or(other.waits),
+            ended_at: self.ended_at.zip(other.ended_at).map(|(one, other)| one.max(other)),
+        }
+    }
+}
+
 /// Everything up to here is sent: tables by name, their keys by hash, and the rows of a key in their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResendCursor {

@@ -35,7 +35,7 @@ pub use lines::{lines, set_lines};
 /// A consumer group's status omits these fields, and its `monitor` has only those.
 const POSTGRES_FIELDS: [&str; 5] =
     ["slot", "confirmed", "received", "confirmed_lag_bytes", "publication_gap"];
-const GROUP_MONITOR_FIELDS: [&str; 3] = ["looked_at", "failure", "lag_seconds"];
+const GROUP_MONITOR_FIELDS: [&str; 4] = ["unread", "looked_at", "failure", "lag_seconds"];
 
 /// Everything that can be asked about one relay.
 #[derive(Clone, Debug)]

@@ -6,6 +6,8 @@ mod groups;
 mod parking;
 mod resend;
 mod retention;
+mod history;
+mod audit;
 mod commands;
 mod clusters;
 mod walk;

@@ -1,40 +1,83 @@
 //! `pgoutbox resend`: one request for all shards of a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::refuse_options;
-use crate::admin::resend::{ResendOptions, ResendPlan, ResendStore, nothing};
-use crate::cassandra::inventory::Inventory;
+use crate::admin::resend::{ResendOptions, ResendPlan, ResendStore, nothing, refuse_compacted};
 use crate::cassandra::offset::{Cursor, Offset, ago, minute_of};
+use crate::cassandra::outbox::Row;
 use crate::cassandra::preflight::Connected;
-use crate::cassandra::resend::count;
+use crate::cassandra::resend::{ResendCount, count};
+use crate::cassandra::scan::{first_minute, whole};
 use crate::cassandra::store::progress::Progress;
-use crate::cassandra::store::requests::ResendRequest;
+use crate::cassandra::store::requests::{ResendExtension, ResendRequest};
 use crate::cassandra::store::table::StatePartition;
-use crate::config::CassandraConfig;
+use crate::config::{CassandraConfig, Config};
+use crate::outbox::Transaction;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::parse_duration;
+use crate::primitives::unit::{counted, parse_duration};
 use crate::report::resend::{ResendProgress, ResendStatus};
+use crate::routing::{Destination, Routed, Router};
 
-pub struct GroupResends(Connected);
+pub struct GroupResends {
+    pub(super) connected: Connected,
+    config: Config,
+}
 
 impl GroupResends {
-    pub async fn open(cassandra: &CassandraConfig) -> Result<Self, Failure> {
-        Connected::open(cassandra).await.map(Self)
+    pub async fn open(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
+        Ok(Self { connected: Connected::open(cassandra).await?, config: config.clone() })
+    }
+
+    /// Counts the request's events, and checks their destinations.
+    pub(super) async fn measure(
+        &self,
+        request: ResendRequest,
+        mut notes: Vec<String>,
+    ) -> Result<ResendPlan<ResendRequest>, Failure> {
+        let (ResendExtension { only, to, .. }, outbox) =
+            (&request.extension, &self.connected.outbox);
+        let (mut router, mut destinations) = (Router::new(&self.config), HashSet::new());
+        let visit = |topic: &str, row: &Row| {
+            if *only
+                && let Routed::Deliver(event) =
+                    router.route(outbox.event(topic, row, None), &Transaction::default())
+                && matches!(event.destination, Destination::Topic(_))
+            {
+                destinations.insert((usize::from(event.sink.0), event.destination));
+            }
+        };
+        let ResendCount { events, followers, keys } =
+            count(&self.connected, &request, visit).await?;
+        if events == 0 {
+            notes.insert(0, "no delivered events match".to_owned());
+            return Err(Failure::definite(notes.join("; ")));
+        }
+        if *only {
+            refuse_compacted(&self.config, &Vec::from_iter(destinations), to.as_ref()).await?;
+        }
+        if followers > 0 {
+            let (selected, later) =
+                (counted(events - followers, "selected event"), counted(followers, "later event"));
+            notes.push(format!(
+                "{selected} will be followed by {later} of the same keys; `--only` omits those"
+            ));
+        }
+        Ok(ResendPlan { request: ResendRequest { events, ..request }, events, keys, notes })
     }
 
     /// Each shard with its last request.
-    async fn shards(
+    pub(super) async fn shards(
         &self,
     ) -> Result<Vec<(StatePartition, Progress, Option<ResendRequest>)>, Failure> {
         let mut shards = Vec::new();
-        for relay in self.0.registry.relays(&self.0.group) {
+        for relay in self.connected.registry.relays(&self.connected.group) {
             let (progress, request) =
-                (self.0.lease(&relay).await?.progress, ResendRequest::read(&relay).await?);
+                (self.connected.lease(&relay).await?.progress, ResendRequest::read(&relay).await?);
             shards.push((relay, progress, request));
         }
         Ok(shards)
@@ -49,12 +92,7 @@ impl ResendStore for GroupResends {
         options: &ResendOptions,
     ) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
         let ResendOptions { ids, key, aggregate_type: topic, since, until, .. } = options;
-        refuse_options([
-            ("--type", options.event_type.is_some()),
-            ("--only", options.only),
-            ("--topic", options.topic.is_some()),
-            ("--exchange", options.exchange.is_some()),
-        ])?;
+        refuse_options([("--type", options.event_type.is_some())])?;
         if !options.all
             && ids.is_empty()
             && [key, topic, since, until].iter().all(|it| it.is_none())
@@ -73,34 +111,35 @@ impl ResendStore for GroupResends {
             since: since.as_deref().map(parse_time).transpose()?,
             until: until.as_deref().map(parse_time).transpose()?,
             rate: options.rate,
+            extension: ResendExtension {
+                only: options.only,
+                to: options.target(&self.config)?,
+                strays: Vec::new(),
+            },
             ..ResendRequest::default()
         };
         let earliest = request.since.max(request.ids.iter().copied().min().map(Offset::time));
-        let (inventory, mut notes) = (Inventory::read(&self.0.outbox).await?, Vec::new());
-        for name in self
-            .0
-            .outbox
-            .config
-            .topics
-            .iter()
-            .filter(|name| topic.as_ref().is_none_or(|it| it == *name))
+        let (outbox, mut notes) = (&self.connected.outbox, Vec::new());
+        for name in
+            outbox.config.topics.iter().filter(|name| topic.as_ref().is_none_or(|it| it == *name))
         {
             // A bucket can have a row of the next minute.
+            let period =
+                earliest.map_or(0, |time| minute_of(time) - 1)..minute_of(Timestamp::now()) + 1;
             let first =
-                inventory.first(name, earliest.map_or(0, |time| minute_of(time) - 1)).await?;
+                first_minute(outbox, name, whole(0..outbox.config.partitions), period).await?;
             request.from.extend(first.map(|minute| (name.clone(), Cursor::start(minute))));
-            let cleaned =
-                self.0.registry.cleaned(name).await?.filter(|cleaned| earliest < Some(*cleaned));
+            let cleaned = self
+                .connected
+                .registry
+                .cleaned(name)
+                .await?
+                .filter(|cleaned| earliest < Some(*cleaned));
             notes.extend(cleaned.map(|time| {
                 format!("retention has deleted the rows of topic `{name}` up to {time}")
             }));
         }
-        let (events, keys) = count(&self.0, &request).await?;
-        if events == 0 {
-            notes.insert(0, "no delivered events match".to_owned());
-            return Err(Failure::definite(notes.join("; ")));
-        }
-        Ok(Some(ResendPlan { request: ResendRequest { events, ..request }, events, keys, notes }))
+        self.measure(request, notes).await.map(Some)
     }
 
     async fn apply(&self, request: &ResendRequest) -> Result<(), Failure> {
@@ -115,7 +154,7 @@ impl ResendStore for GroupResends {
         {
             return Err(busy());
         }
-        let rate = request.rate.map(|rate| rate.div_ceil(self.0.group.shards));
+        let rate = request.rate.map(|rate| rate.div_ceil(self.connected.group.shards));
         for (relay, _, old) in shards {
             ResendRequest { rate, ..request.clone() }
                 .store(&relay, old.as_ref())
@@ -145,26 +184,45 @@ impl ResendStore for GroupResends {
             return Err(Failure::definite("the last resend did not reach every shard")
                 .fix("request it again"));
         }
-        let ends: Option<Vec<_>> = states.iter().map(|it| it.ended_at).collect();
-        let (sent, ended_at) =
-            (states.iter().map(|it| it.sent).sum(), ends.and_then(|it| it.into_iter().max()));
-        Ok(ResendStatus {
-            events: request.events,
-            is_canceled: request.is_canceled,
-            progress: ResendProgress { sent, ended_at, ..ResendProgress::default() },
-        })
+        if request.from.is_empty()
+            && !request.is_canceled
+            && states.iter().any(|it| it.ended_at.is_some() && !it.is_extended)
+        {
+            return Err(Failure::definite(
+                "a relay of an earlier release has ignored the last resend",
+            )
+            .fix("upgrade all relays of the group, and request it again"));
+        }
+        let each = states.into_iter().map(|it| ResendProgress {
+            sent: it.sent,
+            not_sent: it.not_sent,
+            refused: it.refused,
+            left_out: it.left_out,
+            cursor: None,
+            waits: it.waits,
+            ended_at: it.ended_at,
+        });
+        let progress = each.reduce(ResendProgress::merge).unwrap_or_default();
+        Ok(ResendStatus { events: request.events, is_canceled: request.is_canceled, progress })
     }
 
-    async fn cancel(&self) -> Result<(), Failure> {
-        let mut is_canceled = false;
+    async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
+        let (mut is_canceled, mut has_followers) = (false, false);
         for (relay, progress, request) in self.shards().await? {
-            if let Some(old) = request.filter(|it| it.is_open(&progress)) {
-                is_canceled |= ResendRequest { is_canceled: true, ..old.clone() }
-                    .store(&relay, Some(&old))
-                    .await?;
+            if let Some((stored, open)) =
+                request.zip(ResendRequest::read_open(&relay, &progress).await?)
+            {
+                is_canceled |= stored.cancel(&relay, force).await?;
+                has_followers |= !open.extension.only;
             }
         }
-        is_canceled.then_some(()).ok_or_else(nothing)
+        is_canceled.then_some(()).ok_or_else(nothing)?;
+        let ResendStatus { events, progress, .. } = self.latest().await?;
+        let rest = counted(events.saturating_sub(progress.sent), "event");
+        Ok(has_followers.then(|| match force {
+        true => "the last record of a resent key may now be an old event".to_owned(),
+        false => format!("up to {rest} still follow, so that each started key ends with its newest event; to stop now: `pgoutbox resend --cancel --force`"),
+    }))
     }
 }
 

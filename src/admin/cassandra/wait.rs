@@ -52,6 +52,6 @@ impl DeliveryTarget for WrittenRows {
                 return Err(undeliverable(parked.len() as u64, &first.id, first.reason.as_deref()));
             }
         }
-        Ok(obstacle)
+        self.connected.unread().await?.and_then(|it| it.failure()).map_or(Ok(obstacle), Err)
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openssl::error::ErrorStack;
-use openssl::ssl::{SslConnector, SslFiletype, SslMethod, SslVerifyMode};
+use openssl::ssl::{SslConnector, SslConnectorBuilder, SslFiletype, SslMethod, SslVerifyMode};
 use openssl::x509::store::X509StoreBuilder;
 use scylla::client::execution_profile::ExecutionProfile;
 use scylla::client::session::{OpenSsl010Config, Session};
@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::error;
 use crate::config::{CassandraConfig, TlsFiles};
 use crate::net::password;
+use crate::net::system_roots::add_system_roots;
 use crate::primitives::failure::Failure;
 
 /// Longer than the server's own timeouts, whose errors say more.
@@ -36,12 +37,7 @@ pub(super) async fn session(config: &CassandraConfig) -> Result<Session, Failure
         // With the default, `LOCAL_SERIAL`, each data center could grant the same lease.
         .serial_consistency(Some(SerialConsistency::Serial))
         .request_timeout(Some(REQUEST_TIMEOUT));
-    let tls = config.tls.as_ref().map(|files| tls(files, config.verify_address)).transpose();
-    let tls = tls.map_err(|error| {
-        Failure::fixable("cannot load the files of `source.cassandra.tls`")
-            .cause(error)
-            .fix("check that they exist, are readable and are in PEM format")
-    })?;
+    let tls = config.tls.as_ref().map(|files| tls(files, config.verify_address)).transpose()?;
     let mut builder = SessionBuilder::new()
         .known_nodes(&config.contact_points)
         .default_execution_profile_handle(profile.build().into_handle())
@@ -77,7 +73,22 @@ pub(super) fn datacenters(session: &Session) -> Vec<String> {
 }
 
 /// The driver knows nodes only by address, and checks that against their certificates.
-fn tls(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, ErrorStack> {
+fn tls(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, Failure> {
+    let mut builder = load(files).map_err(|error| {
+        Failure::fixable("cannot load the files of `source.cassandra.tls`")
+            .cause(error)
+            .fix("check that they exist, are readable and are in PEM format")
+    })?;
+    if files.ca_file.is_none() {
+        add_system_roots(builder.cert_store_mut(), "source.cassandra.tls.ca_file")?;
+    }
+    builder.set_verify_callback(SslVerifyMode::PEER, move |is_valid, context| {
+        is_valid || !verify_address && context.error().as_raw() == ADDRESS_MISMATCH
+    });
+    Ok(OpenSsl010Config::new(builder))
+}
+
+fn load(files: &TlsFiles) -> Result<SslConnectorBuilder, ErrorStack> {
     let mut builder = SslConnector::builder(SslMethod::tls_client())?;
     if let Some(ca_file) = &files.ca_file {
         builder.set_cert_store(X509StoreBuilder::new()?.build());
@@ -87,8 +98,5 @@ fn tls(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, Error
         builder.set_certificate_chain_file(certificate)?;
         builder.set_private_key_file(key, SslFiletype::PEM)?;
     }
-    builder.set_verify_callback(SslVerifyMode::PEER, move |is_valid, context| {
-        is_valid || !verify_address && context.error().as_raw() == ADDRESS_MISMATCH
-    });
-    Ok(OpenSsl010Config::new(builder))
+    Ok(builder)
 }

@@ -5,11 +5,38 @@ use scylla::errors::{
     MetadataError, NewSessionError, PrepareError, RequestAttemptError,
 };
 
-use super::{TableName, identifier};
+use super::{Consistency, TableName, identifier};
 use crate::primitives::failure::Failure;
 
 const REACH: &str = "check that the nodes are up (`nodetool status`), and `contact_points`, `datacenter` \
                      and `tls` of `source.cassandra`";
+
+const INSPECT: &str = "check the nodes' logs and `nodetool status`";
+
+const INVALID: &str = "invalid";
+/// A replica has aborted the read, usually at too many tombstones or bytes.
+const READ_FAILURE: &str = "read_failure";
+const READ_TIMEOUT: &str = "read_timeout";
+
+/// Decides whether to retry a failed read in smaller parts. Reset it after a success.
+#[derive(Debug, Default)]
+pub struct ReadSplitter {
+    timeouts: u32,
+}
+
+impl ReadSplitter {
+    /// Repeated timeouts indicate an outage instead.
+    pub fn may_split(&mut self, failure: &Failure) -> bool {
+        let is_timeout = failure.peer_code() == Some(READ_TIMEOUT);
+        self.timeouts = (self.timeouts + u32::from(is_timeout)) % 3;
+        failure.peer_code() == Some(READ_FAILURE) || is_timeout && self.timeouts > 0
+    }
+}
+
+/// The server has refused the statement itself.
+pub fn is_invalid(failure: &Failure) -> bool {
+    failure.peer_code() == Some(INVALID)
+}
 
 pub(super) fn of_session(error: &NewSessionError, contact_points: &[String]) -> Failure {
     let failure = match error {
@@ -22,6 +49,7 @@ pub(super) fn of_session(error: &NewSessionError, contact_points: &[String]) -> 
 pub(super) fn of_statement(
     error: &ExecutionError,
     statement: &str,
+    consistency: Option<Consistency>,
     table: &TableName,
     user: Option<&str>,
 ) -> Failure {
@@ -43,6 +71,13 @@ pub(super) fn of_statement(
         ),
     };
     let failure = match error {
+        ExecutionError::LastAttemptError(RequestAttemptError::DbError(
+            DbError::Invalid,
+            message,
+        )) if consistency == Some(Consistency::EachQuorum) => {
+            let fix = "if the server cannot read at EACH_QUORUM, set `source.cassandra.consistency` to `quorum`, or to `all` with several data centers";
+            Failure::fixable(message).code(INVALID).fix(fix)
+        }
         ExecutionError::LastAttemptError(RequestAttemptError::DbError(error, message))
         | ExecutionError::PrepareError(PrepareError::AllAttemptsFailed {
             first_attempt: RequestAttemptError::DbError(error, message),
@@ -59,15 +94,18 @@ pub(super) fn of_statement(
 
 fn of_server(error: &DbError, message: &str, grants: String) -> Failure {
     match error {
-        DbError::Unauthorized => Failure::fixable(message).code("unauthorized").fix(grants),
+        DbError::Unauthorized => auth_outage(message)
+            .unwrap_or_else(|| Failure::fixable(message).code("unauthorized").fix(grants)),
+        DbError::ReadFailure { .. } => Failure::transient(message).code(READ_FAILURE).fix(INSPECT),
+        DbError::ReadTimeout { .. } => Failure::transient(message).code(READ_TIMEOUT).fix(INSPECT),
         DbError::Invalid | DbError::SyntaxError | DbError::ConfigError => {
-            Failure::fixable(message).code("invalid").fix("`pgoutbox check`")
+            Failure::fixable(message).code(INVALID).fix("`pgoutbox check`")
         }
         DbError::Unavailable { .. } => Failure::transient(message).code("unavailable").fix(
             "restore the missing replicas (`nodetool status`); the relay waits, because a lower \
              consistency could miss rows",
         ),
-        _ => Failure::transient(message).fix("check the nodes' logs and `nodetool status`"),
+        _ => Failure::transient(message).fix(INSPECT),
     }
 }
 
@@ -81,7 +119,9 @@ fn of_pool(error: &ConnectionPoolError) -> Failure {
     };
     match setup {
         Some(ConnectionSetupRequestErrorKind::DbError(DbError::AuthenticationError, message)) => {
-            Failure::fixable(message).fix("correct `user` and `password` of `source.cassandra`")
+            auth_outage(message).unwrap_or_else(|| {
+                Failure::fixable(message).fix("correct `user` and `password` of `source.cassandra`")
+            })
         }
         Some(ConnectionSetupRequestErrorKind::MissingAuthentication) => {
             Failure::fixable("the cluster requires a login")
@@ -89,4 +129,10 @@ fn of_pool(error: &ConnectionPoolError) -> Failure {
         }
         _ => Failure::transient(error.to_string()).fix(REACH),
     }
+}
+
+/// Only the text tells an unreadable `system_auth` from a wrong password or a missing grant.
+fn auth_outage(message: &str) -> Option<Failure> {
+    let fix = "restore the missing replicas of `system_auth` (`nodetool status system_auth`)";
+    message.starts_with("Unable to perform auth").then(|| Failure::transient(message).fix(fix))
 }

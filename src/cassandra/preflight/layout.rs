@@ -1,10 +1,11 @@
 //! Compares existing rows with the configuration. A relay that reads the wrong buckets would look healthy. Pure.
 
 use super::Check;
-use crate::cassandra::inventory::Head;
+use crate::cassandra::listing::Head;
 use crate::cassandra::offset::minute_of;
 use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, nearest};
 use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
 /// Time zones differ by multiples of this many minutes.
@@ -15,14 +16,24 @@ const PATTERNS: [&str; 5] =
 const EPOCHS: [(&str, i64); 3] =
     [("epoch_minutes", 1), ("epoch_seconds", 60), ("epoch_millis", 60_000)];
 
-pub fn check_rows(config: &CassandraConfig, heads: &[Head]) -> Vec<Check> {
+/// Rows that are within this many seconds of the newest one show what the writers do today.
+const CURRENT_SECONDS: f64 = 600.0;
+
+/// Retention has deleted the regular rows before `cleaned`, so any that remain are stray.
+pub fn check_rows(
+    config: &CassandraConfig,
+    heads: &[Head],
+    cleaned: Option<Timestamp>,
+) -> Vec<Check> {
     let own: Vec<&Head> = heads.iter().filter(|head| config.topics.contains(&head.topic)).collect();
     let mut checks = Vec::from_iter(topics(config, heads, &own));
-    checks.extend(partitions(config, &own));
-    checks.extend(buckets(config, &own));
+    checks.extend(offsets(&own));
+    let (dated, current) = by_age(&own, cleaned);
+    checks.extend(partitions(config, &dated, &current));
+    checks.extend(buckets(config, &dated, &current));
     if checks.is_empty() {
         let message = match own.len() {
-            0 => "there are none yet to compare with the configuration".to_owned(),
+            0 => "the sample has none to compare with the configuration".to_owned(),
             count => {
                 format!("a sample of {} matches the configuration", counted(count as u64, "bucket"))
             }
@@ -30,6 +41,41 @@ pub fn check_rows(config: &CassandraConfig, heads: &[Head]) -> Vec<Check> {
         checks.push(Check::of("rows", Ok(message)));
     }
     checks
+}
+
+/// Whether the row is in the bucket where the relay looks for it.
+pub fn is_in_place(buckets: &Buckets, head: &Head) -> bool {
+    match buckets {
+        Buckets::Minutes(format) => shift(format, head) == Some(0),
+        Buckets::Pool(names) => names.contains(&head.bucket),
+    }
+}
+
+/// The rows with a time, and the newest of them. Only those can make a mismatch an error.
+fn by_age<'a>(heads: &[&'a Head], cleaned: Option<Timestamp>) -> (Vec<&'a Head>, Vec<&'a Head>) {
+    let mut dated: Vec<_> =
+        heads.iter().filter_map(|head| Some((head.offset?.time(), *head))).collect();
+    dated.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+    let newest = dated.first().map(|(time, _)| *time).unwrap_or_default();
+    let current = dated.iter().enumerate().filter(|(rank, (time, _))| {
+        Some(*time) >= cleaned
+            && (*rank < dated.len() / 4 || newest.seconds_since(*time) < CURRENT_SECONDS)
+    });
+    (dated.iter().map(|(_, head)| *head).collect(), current.map(|(_, (_, head))| *head).collect())
+}
+
+fn offsets(heads: &[&Head]) -> Option<Check> {
+    let head = heads.iter().find(|head| head.offset.is_none())?;
+    let failure = Failure::fixable(format!(
+        "bucket `{}` has a UUID that is not time-based, which the relay never reads",
+        head.bucket
+    ))
+    .fix("make the writers generate version 1 UUIDs");
+    Some(mismatch("offsets", failure, heads.iter().all(|head| head.offset.is_none())))
+}
+
+fn mismatch(subject: &str, failure: Failure, is_error: bool) -> Check {
+    if is_error { Check::of(subject, Err(failure)) } else { Check::warning(subject, failure) }
 }
 
 fn topics(config: &CassandraConfig, heads: &[Head], own: &[&Head]) -> Option<Check> {
@@ -46,7 +92,7 @@ fn topics(config: &CassandraConfig, heads: &[Head], own: &[&Head]) -> Option<Che
     Some(Check::warning("topics", Failure::fixable(message).fix("check `source.cassandra.topics`")))
 }
 
-fn partitions(config: &CassandraConfig, heads: &[&Head]) -> Option<Check> {
+fn partitions(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Option<Check> {
     let numbers = || heads.iter().map(|head| head.partition);
     let (lowest, highest, count) =
         (numbers().min()?, numbers().max()?, i64::from(config.partitions));
@@ -58,7 +104,11 @@ fn partitions(config: &CassandraConfig, heads: &[&Head]) -> Option<Check> {
             "set `source.cassandra.partitions` to the writers' count, at least {}",
             highest + 1
         ));
-        return Some(Check::of("partitions", Err(failure)));
+        return Some(mismatch(
+            "partitions",
+            failure,
+            current.iter().any(|head| head.partition >= count),
+        ));
     }
     let (message, fix) = if lowest < 0 {
         (
@@ -79,14 +129,11 @@ fn partitions(config: &CassandraConfig, heads: &[&Head]) -> Option<Check> {
 }
 
 /// A few stray rows must not stop the relay.
-fn buckets(config: &CassandraConfig, heads: &[&Head]) -> Option<Check> {
-    let fits = |head: &&&Head| match &config.buckets {
-        Buckets::Minutes(format) => shift(format, head).is_some_and(|shift| shift == 0),
-        Buckets::Pool(names) => names.contains(&head.bucket),
-    };
+fn buckets(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Option<Check> {
+    let fits = |head: &Head| is_in_place(&config.buckets, head);
     let wrong: Vec<_> = heads.iter().filter(|head| !fits(head)).collect();
     let newest = wrong.iter().max_by_key(|head| head.offset)?;
-    let (time, is_pool) = (newest.offset.time(), matches!(config.buckets, Buckets::Pool(_)));
+    let (time, is_pool) = (newest.offset?.time(), matches!(config.buckets, Buckets::Pool(_)));
     let failure = Failure::fixable(format!(
         "{} of {} sampled buckets do not match the configuration: a row of {time} is in `{}` instead of `{}`",
         wrong.len(),
@@ -98,17 +145,15 @@ fn buckets(config: &CassandraConfig, heads: &[&Head]) -> Option<Check> {
         || "set `source.cassandra.buckets` to the writers' scheme".to_owned(),
         |buckets| format!("set `source.cassandra.buckets` to `{buckets}`"),
     ));
-    let is_error = is_pool || 2 * wrong.len() > heads.len();
-    Some(if is_error {
-        Check::of("buckets", Err(failure))
-    } else {
-        Check::warning("buckets", failure)
-    })
+    let is_wrong = |heads: &[&Head]| {
+        heads.iter().filter(|head| !fits(head)).count() > if is_pool { 0 } else { heads.len() / 2 }
+    };
+    Some(mismatch("buckets", failure, is_wrong(heads) && is_wrong(current)))
 }
 
 /// How far the bucket is ahead of its row, in minutes, rounded to a time zone.
 fn shift(format: &MinuteFormat, head: &Head) -> Option<i64> {
-    let minutes = format.minute(&head.bucket)?.checked_sub(minute_of(head.offset.time()))?;
+    let minutes = format.minute(&head.bucket)?.checked_sub(minute_of(head.offset?.time()))?;
     Some(minutes.saturating_add(ZONE_STEP / 2).div_euclid(ZONE_STEP) * ZONE_STEP)
 }
 
@@ -141,7 +186,6 @@ mod tests {
     use crate::cassandra::offset::Offset;
     use crate::cassandra::preflight::Outcome;
     use crate::config::{Config, SourceConfig};
-    use crate::primitives::timestamp::Timestamp;
 
     /// The outcome for rows of 2026-01-02T03:04:05Z.
     fn judged(buckets: &str, rows: &[(i64, &str)]) -> String {
@@ -157,9 +201,12 @@ mod tests {
             topic: "t".into(),
             partition: *partition,
             bucket: (*bucket).into(),
-            offset,
+            offset: Some(offset),
         };
-        match check_rows(&config, &rows.iter().map(head).collect::<Vec<_>>()).remove(0).outcome {
+        match check_rows(&config, &rows.iter().map(head).collect::<Vec<_>>(), None)
+            .remove(0)
+            .outcome
+        {
             Outcome::Ok(_) => "ok".to_owned(),
             Outcome::Warning(_) => "warning".to_owned(),
             Outcome::Error(failure) => failure.known_fix().unwrap().to_owned(),

@@ -69,7 +69,7 @@ impl Consumers {
             for (index, state) in (0..).zip(registry.relays(&group)) {
                 let progress =
                     LeaseRow::read(&state).await?.map(|row| row.progress).unwrap_or_default();
-                let resend = ResendRequest::read(&state).await?.filter(|it| it.is_open(&progress));
+                let resend = ResendRequest::read_open(&state, &progress).await?;
                 relays.push(RelayNeeds {
                     group: group.name.clone(),
                     shard: Shard { index, of: group.shards },
@@ -86,8 +86,7 @@ impl Consumers {
                 });
             }
         }
-        let (locks, mut others) =
-            (LockTable::new(&outbox.client, config), BTreeMap::<_, OtherNeeds>::new());
+        let (locks, mut others) = (LockTable::new(outbox), BTreeMap::<_, OtherNeeds>::new());
         for lock in locks.all().await? {
             if lock.topic == topic && relays.iter().all(|relay| relay.group != lock.group) {
                 others.entry(lock.group).or_default().offsets.insert(lock.partition, lock.offset);

@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use super::ledger::{Entry, SharedLedger};
 use crate::cassandra::offset::Cursor;
-use crate::cassandra::outbox::{Outbox, Row};
+use crate::cassandra::outbox::{Outbox, Row, RowId};
 use crate::cassandra::store::parked::Abandoned;
 use crate::cassandra::store::progress::{Progress, TopicProgress};
 use crate::cassandra::store::sent::SentRows;
@@ -26,26 +26,39 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Sends rows as one page, each with its added headers. Omits skipped events and dead letters, and returns the number of
-    /// the others.
-    pub(super) async fn send(&mut self, topic: &str, rows: Vec<(&Row, Option<&[u8]>)>) -> u64 {
+    /// Sends rows, each with its added headers. Omits skipped events and dead letters, and returns the number of the others.
+    pub(super) async fn send(&mut self, topic: &str, mut rows: Vec<(&Row, Option<&[u8]>)>) -> u64 {
+        rows.retain(|(row, _)| !self.is_abandoned(topic, row));
+        let mut rest = &rows[..];
+        while !rest.is_empty() {
+            rest = rest.get(self.send_page(topic, rest).await..).unwrap_or_default();
+        }
+        rows.len() as u64
+    }
+
+    pub(super) fn is_abandoned(&self, topic: &str, row: &Row) -> bool {
+        self.abandoned
+            .has(topic, RowId { offset: self.outbox.order.convert(row.id.offset), ..row.id })
+    }
+
+    /// Sends the first rows, up to a quarter of the window, and returns their number.
+    async fn send_page(&mut self, topic: &str, rows: &[(&Row, Option<&[u8]>)]) -> usize {
         let commit_lsn = Lsn::new(self.progress.position);
-        let (mut changes, mut bytes, mut ordinal) = (Vec::with_capacity(2 * rows.len() + 1), 0, 0);
-        for (row, headers) in rows.into_iter().filter(|(row, _)| !self.abandoned.has(topic, row.id))
-        {
+        let (mut changes, mut bytes) = (Vec::with_capacity(2 * rows.len() + 1), 0);
+        for (ordinal, (row, headers)) in (0..).zip(rows) {
             let (event, commit_time_micros) =
-                (self.outbox.event(topic, row, headers), row.id.offset.time().as_micros());
+                (self.outbox.event(topic, row, *headers), row.id.offset.time().as_micros());
             bytes += event.tuple.size();
             changes.push(Change::Begin(
                 Transaction { xid: 0, commit_lsn, commit_time_micros },
                 ordinal,
             ));
             changes.push(Change::Event(event));
-            ordinal += 1;
+            if bytes >= self.outbox.config.limits.window_bytes / 4 {
+                break;
+            }
         }
-        if changes.is_empty() {
-            return 0;
-        }
+        let count = changes.len() / 2;
         self.progress.position += 1;
         changes.push(Change::Commit(Position::new(self.progress.position, 0)));
         let share = loop {
@@ -58,7 +71,7 @@ impl Feed {
         if self.batches.send(Batch { changes, share }).await.is_err() {
             std::future::pending::<()>().await;
         }
-        ordinal.into()
+        count
     }
 
     /// Stores the current progress, and `sent`, once all pages so far are settled.

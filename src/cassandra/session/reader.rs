@@ -46,14 +46,14 @@ impl Reader {
         rows: StatePartition,
         sent: SentLog,
         starts: BTreeMap<String, Start>,
+        resender: Resender,
     ) -> Self {
-        let (limits, poll_interval) = (feed.outbox.config.limits, feed.outbox.config.poll_interval);
+        let poll_interval = feed.outbox.config.poll_interval;
         let scan = |(topic, start): (&String, &Start)| {
             let partitions = start.of(feed.outbox.own_partitions());
             let mut scan =
                 Scan::new(&feed.outbox, topic, partitions, Projection::Rows, feed.cursor(topic));
-            scan.max_rows = scan.max_rows.min(limits.window_events);
-            scan.max_bytes = scan.max_bytes.min(limits.window_bytes / 4) / starts.len();
+            scan.reader.max_bytes /= starts.len();
             (scan, Instant::now())
         };
         Self {
@@ -61,7 +61,7 @@ impl Reader {
             feed,
             rows,
             sweeper: Sweeper::new(sent, starts, Arc::clone(context.metrics)),
-            resender: Resender::default(),
+            resender,
             poll_interval,
             requests_at: Instant::now(),
         }
@@ -111,10 +111,10 @@ impl Reader {
         for (scan, due) in self.topics.iter_mut().filter(|(_, due)| *due <= Instant::now()) {
             let (began, to) = (Instant::now(), Cursor::at(ago(feed.outbox.config.delay)));
             let chunk = scan.next(to).await?;
-            feed.send(&scan.topic, chunk.rows.iter().map(|row| (row, None)).collect()).await;
+            feed.send(scan.topic(), chunk.rows.iter().map(|row| (row, None)).collect()).await;
             let mut sent = SentRows::default();
-            sent.add(&scan.topic, chunk.minute, chunk.rows.iter().map(|row| row.id));
-            feed.edit(&scan.topic, |topic| topic.cursor = scan.cursor());
+            sent.add(scan.topic(), chunk.minute, chunk.rows.iter().map(|row| row.id));
+            feed.edit(scan.topic(), |topic| topic.cursor = scan.cursor());
             feed.record(sent, false);
             match scan.cursor() < to {
                 true => is_behind = true,
@@ -125,7 +125,7 @@ impl Reader {
     }
 
     async fn read_requests(&mut self) -> Result<(), Failure> {
-        self.resender.follow(ResendRequest::read(&self.rows).await?);
+        self.resender.follow(ResendRequest::read_open(&self.rows, &self.feed.progress).await?);
         for (name, request) in SweepRequest::read(&self.rows).await? {
             let recorded = self
                 .feed

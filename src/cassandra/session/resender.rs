@@ -2,118 +2,167 @@
 //!
 //! After a restart it reads again from the request's start, without sending, to learn which keys it had begun.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::info;
 
 use super::feed::Feed;
+use super::redirect::{Redirect, RedirectedPage};
 use crate::cassandra::offset::Cursor;
-use crate::cassandra::outbox::Projection;
-use crate::cassandra::resend::Selection;
-use crate::cassandra::scan::{Scan, whole};
+use crate::cassandra::outbox::Row;
+use crate::cassandra::resend::{self, Selection};
+use crate::cassandra::scan::{Chunk, Scan};
 use crate::cassandra::store::progress::ResendProgress;
 use crate::cassandra::store::requests::ResendRequest;
 use crate::cassandra::store::sent::SentRows;
-use crate::outbox::pairs;
+use crate::outbox::{Transaction, pairs};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::resend::ResentEvent;
 use crate::routing::RESENT;
 
-#[derive(Default)]
 pub(super) struct Resender {
-    request: Option<ResendRequest>,
+    request: Option<Arc<ResendRequest>>,
     current: Option<(Scan, Selection)>,
     /// The rate limit permits the next page then.
     resume_at: Option<Instant>,
+    redirect: Redirect,
+    in_flight: Option<RedirectedPage>,
 }
 
 impl Resender {
+    pub(super) fn new(redirect: Redirect) -> Self {
+        Self { request: None, current: None, resume_at: None, redirect, in_flight: None }
+    }
+
     pub(super) fn follow(&mut self, request: Option<ResendRequest>) {
-        let id = |request: &Option<ResendRequest>| request.as_ref().map(|it| it.asked_at);
-        self.current.take_if(|_| id(&self.request) != id(&request));
-        self.request = request;
+        let continues = self
+            .request
+            .as_ref()
+            .zip(request.as_ref())
+            .is_some_and(|(old, new)| old.asked_at == new.asked_at && old.from == new.from);
+        if !continues {
+            (self.current, self.resume_at, self.in_flight) = (None, None, None);
+            self.redirect.omitted.clear();
+        }
+        self.request = request.map(Arc::new);
     }
 
     /// Reads one chunk. Returns whether there was anything to do.
     pub(super) async fn step(&mut self, feed: &mut Feed) -> Result<bool, Failure> {
-        let Some(request) = self.request.as_ref().filter(|it| it.is_open(&feed.progress)) else {
+        let Some(request) = self.request.clone().filter(|it| it.is_open(&feed.progress)) else {
             return Ok(false);
         };
-        if self.resume_at.is_some_and(|at| Instant::now() < at) {
-            return Ok(false);
+        let reads =
+            self.in_flight.is_none() && self.resume_at.is_none_or(|at| Instant::now() >= at);
+        if reads {
+            self.send_next(&request, feed).await?;
         }
-        let known = feed.progress.resend.clone().filter(|it| it.asked_at == request.asked_at);
-        let mut state = known
-            .unwrap_or(ResendProgress { asked_at: request.asked_at, ..ResendProgress::default() });
-        let is_next = |topic: &String| match &state.current {
-            Some((current, _)) => topic == current,
+        let Some(mut page) = self.in_flight.take() else { return Ok(reads) };
+        match self.redirect.advance(&request, &mut page).await {
+            Ok(true) => record(feed, page.progress),
+            Ok(false) => self.in_flight = Some(page),
+            Err(failure) => {
+                record(
+                    feed,
+                    ResendProgress { waits: Some(failure.to_string()), ..progress(&request, feed) },
+                );
+                self.in_flight = Some(page);
+            }
+        }
+        Ok(self.in_flight.is_none())
+    }
+
+    async fn send_next(&mut self, request: &ResendRequest, feed: &mut Feed) -> Result<(), Failure> {
+        let mut state = progress(request, feed);
+        let is_next = |topic: &&String| match &state.current {
+            Some((current, _)) => *topic == current,
             None => {
                 !request.is_canceled
                     && !state.done.contains(topic)
                     && feed.outbox.config.topics.contains(topic)
             }
         };
-        if let Some((topic, from)) = request.from.iter().find(|(topic, _)| is_next(topic)) {
-            let (scan, selection) = self.current.get_or_insert_with(|| {
-                let mut scan = Scan::new(
-                    &feed.outbox,
-                    topic,
-                    whole(feed.outbox.own_partitions()),
-                    Projection::Rows,
-                    *from,
-                );
-                scan.max_rows =
-                    request.rate.map_or(scan.max_rows, |rate| scan.max_rows.min(rate as usize));
-                (scan, Selection::default())
-            });
-            let sent = send(request, &mut state, scan, selection, feed).await?;
-            self.resume_at =
-                request.rate.map(|rate| Instant::now() + Duration::from_secs(sent) / rate);
-            let may_start = state.canceled_at.is_none_or(|at| scan.cursor() < at);
-            if scan.cursor() >= feed.cursor(topic)
-                || selection.is_exhausted(request, scan.cursor(), may_start)
-            {
-                state.done.push(topic.clone());
-                (state.current, self.current) = (None, None);
-            }
-        } else {
+        let Some(topic) = request.from.keys().find(is_next) else {
             info!(events = state.sent, "the resend has read all rows");
-            state.ended_at = Some(Timestamp::now());
+            record(feed, ResendProgress { ended_at: Some(Timestamp::now()), ..state });
+            return Ok(());
+        };
+        let rows = self.read(request, topic, &mut state, feed).await?;
+        self.resume_at =
+            request.rate.map(|rate| Instant::now() + Duration::from_secs(rows.len() as u64) / rate);
+        if request.extension.to.is_some() && !rows.is_empty() {
+            let event = |row: &Row| ResentEvent {
+                event: feed.outbox.event(topic, row, None),
+                transaction: Transaction {
+                    commit_time_micros: row.id.offset.time().as_micros(),
+                    ..Transaction::default()
+                },
+            };
+            self.in_flight = Some(RedirectedPage::new(rows.iter().map(event).collect(), state));
+        } else {
+            let header = pairs::encode(&[(RESENT, Some(request.asked_at.to_string().as_bytes()))]);
+            state.sent +=
+                feed.send(topic, rows.iter().map(|row| (row, Some(&*header))).collect()).await;
+            record(feed, state);
         }
-        feed.progress.resend = Some(state);
-        feed.record(SentRows::default(), false);
-        Ok(true)
+        Ok(())
+    }
+
+    /// Returns the next rows to send, and moves `state` past them.
+    async fn read(
+        &mut self,
+        request: &ResendRequest,
+        topic: &str,
+        state: &mut ResendProgress,
+        feed: &Feed,
+    ) -> Result<Vec<Row>, Failure> {
+        let (scan, selection) = self.current.get_or_insert_with(|| {
+            let mut scan = resend::scan(&feed.outbox, request, topic, feed.outbox.config.shard())
+                .with_late_rows();
+            scan.reader.max_rows =
+                scan.reader.max_rows.min(request.rate.unwrap_or(u32::MAX) as usize);
+            (scan, Selection::default())
+        });
+        let sent_to = state.current.as_ref().map(|(_, cursor)| *cursor);
+        state.canceled_at =
+            state.canceled_at.or(request.is_canceled.then_some(sent_to.unwrap_or_default()));
+        let Chunk { minute, mut rows } = scan.next(feed.cursor(topic)).await?;
+        rows.retain(|row| {
+            let at = Cursor { minute, after: row.id.offset };
+            selection.takes(
+                request,
+                &feed.outbox,
+                row,
+                state.canceled_at.is_none_or(|end| at <= end),
+            ) && Some(at) > sent_to
+                && !feed.is_abandoned(topic, row)
+        });
+        state.current = sent_to.max(Some(scan.cursor())).map(|cursor| (topic.to_owned(), cursor));
+        let may_start = state.canceled_at.is_none_or(|at| scan.cursor() < at);
+        if scan.cursor() >= feed.cursor(topic)
+            || selection.is_exhausted(request, scan.cursor(), may_start)
+        {
+            state.done.push(topic.to_owned());
+            (state.current, self.current) = (None, None);
+        }
+        Ok(rows)
     }
 }
 
-/// Sends the next chunk's rows, and returns their number.
-async fn send(
-    request: &ResendRequest,
-    state: &mut ResendProgress,
-    scan: &mut Scan,
-    selection: &mut Selection,
-    feed: &mut Feed,
-) -> Result<u64, Failure> {
-    let sent_to = state.current.as_ref().map(|(_, cursor)| *cursor).unwrap_or_default();
-    state.canceled_at = state.canceled_at.or(request.is_canceled.then_some(sent_to));
-    let chunk = scan.next(feed.cursor(&scan.topic)).await?;
-    let (header, mut rows) =
-        (pairs::encode(&[(RESENT, Some(request.asked_at.to_string().as_bytes()))]), Vec::new());
-    for row in &chunk.rows {
-        let at = Cursor { minute: chunk.minute, after: row.id.offset };
-        if selection.takes(
-            request,
-            &feed.outbox,
-            row,
-            state.canceled_at.is_none_or(|end| at <= end),
-        ) && at > sent_to
-        {
-            rows.push((row, Some(&*header)));
-        }
+fn progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
+    let known = feed.progress.resend.clone().filter(|it| it.asked_at == request.asked_at);
+    ResendProgress {
+        asked_at: request.asked_at,
+        is_extended: request.is_extended(),
+        waits: None,
+        ..known.unwrap_or_default()
     }
-    let sent = feed.send(&scan.topic, rows).await;
-    state.sent += sent;
-    state.current = Some((scan.topic.to_string(), sent_to.max(scan.cursor())));
-    Ok(sent)
+}
+
+fn record(feed: &mut Feed, progress: ResendProgress) {
+    feed.progress.resend = Some(progress);
+    feed.record(SentRows::default(), false);
 }

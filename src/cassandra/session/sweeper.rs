@@ -55,7 +55,7 @@ impl Sweeper {
         self.pass = self.pass.take().or_else(|| self.begin(feed));
         let Some(pass) = &mut self.pass else { return Ok(false) };
         let (topic, from, projection) =
-            (Arc::clone(&pass.scan.topic), pass.scan.cursor(), pass.scan.projection());
+            (Arc::clone(pass.scan.topic()), pass.scan.cursor(), pass.scan.reader.projection);
         let is_searching = from < pass.target;
         let chunk =
             pass.scan.next(if is_searching { pass.target } else { feed.cursor(&topic) }).await?;
@@ -88,7 +88,7 @@ impl Sweeper {
 
     /// Whether a pass over the topic is under way. Its end would overwrite a widened period.
     pub(super) fn is_busy_with(&self, topic: &str) -> bool {
-        self.pass.as_ref().is_some_and(|pass| *pass.scan.topic == *topic)
+        self.pass.as_ref().is_some_and(|pass| **pass.scan.topic() == *topic)
     }
 
     /// Each sweep covers what was recorded by the end of its previous run, one age later. Counting from the read rather than
@@ -125,7 +125,8 @@ impl Sweeper {
         let due = sweeps.filter(|(.., sweep)| sweep.is_open() && sweep.due <= Timestamp::now());
         let (topic, start, level, sweep) = due.min_by_key(|(.., sweep)| sweep.due)?;
         let partitions = start.of(feed.outbox.own_partitions());
-        let scan = Scan::new(&feed.outbox, topic, partitions, Projection::Offsets, sweep.done);
+        let scan = Scan::new(&feed.outbox, topic, partitions, Projection::Offsets, sweep.done)
+            .with_late_rows();
         Some(Pass {
             level,
             target: sweep.target,
@@ -148,8 +149,8 @@ impl Pass {
                 rows.push((row, None));
             }
         }
-        feed.send(&self.scan.topic, rows).await;
-        self.late.add(&self.scan.topic, chunk.minute, late.iter().copied());
+        feed.send(self.scan.topic(), rows).await;
+        self.late.add(self.scan.topic(), chunk.minute, late.iter().copied());
         if self.late.count() >= MOST_LATE {
             self.target = self.target.min(self.scan.cursor());
         }

@@ -9,7 +9,8 @@ use futures_util::future::try_join_all;
 
 use super::progress::Progress;
 use crate::cassandra::client::{Client, Consistency, Param, Query, TableName, identifier};
-use crate::cassandra::offset::{Offset, in_future};
+use crate::cassandra::offset::{Offset, OffsetOrder, in_future};
+use crate::cassandra::outbox::Outbox;
 use crate::cassandra::schema;
 use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
@@ -22,6 +23,7 @@ const CONCURRENCY: usize = 16;
 pub struct LockTable {
     client: Client,
     config: CassandraConfig,
+    order: OffsetOrder,
     pub name: TableName,
     /// The CQL condition for one row: group, topic and partition.
     row: String,
@@ -55,7 +57,7 @@ impl Lock {
 }
 
 impl LockTable {
-    pub fn new(client: &Client, config: &CassandraConfig) -> Self {
+    pub fn new(Outbox { client, config, order, .. }: &Outbox) -> Self {
         let [group, topic, partition, ..] = config.lock_columns.each_ref().map(|it| identifier(it));
         let row = format!("{group} = ? AND {topic} = ? AND {partition} = ?");
         Self {
@@ -63,6 +65,7 @@ impl LockTable {
             config: config.clone(),
             name: schema::locks(config).name,
             row,
+            order: *order,
         }
     }
 
@@ -74,7 +77,13 @@ impl LockTable {
         let locks = rows.iter().filter_map(|row| {
             let (group, topic) = (row.text(0)?.to_owned(), row.text(1)?.to_owned());
             let partition = row.int(2)?.try_into().ok()?;
-            Some(Lock { group, topic, partition, offset: row.offset(3), until: row.int(4) })
+            Some(Lock {
+                group,
+                topic,
+                partition,
+                offset: row.offset(3).map(|it| self.order.convert(it)),
+                until: row.int(4),
+            })
         });
         Ok(locks.collect())
     }
@@ -167,7 +176,8 @@ impl LockTable {
         for (lock, row) in
             locks.iter_mut().zip(&results).filter_map(|(lock, it)| Some((lock, it.rows.first()?)))
         {
-            (lock.offset, lock.until) = (row.offset(0), row.int(1));
+            (lock.offset, lock.until) =
+                (row.offset(0).map(|it| self.order.convert(it)), row.int(1));
         }
         Ok(locks)
     }
@@ -191,7 +201,7 @@ impl LockTable {
                 // An offset never moves backwards: another consumer may have been further.
                 let offset = progress.topics.get(topic).map(|it| it.cursor.offset()).max(*offset);
                 let values = [
-                    offset.into(),
+                    offset.map(|it| self.order.convert(it)).into(),
                     until.into(),
                     (**group).into(),
                     (**topic).into(),

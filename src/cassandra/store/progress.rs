@@ -41,6 +41,7 @@ pub struct Sweep {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
 pub struct ResendProgress {
     /// Identifies the request.
     pub asked_at: Timestamp,
@@ -52,6 +53,13 @@ pub struct ResendProgress {
     /// No key is started after this cursor.
     pub canceled_at: Option<Cursor>,
     pub ended_at: Option<Timestamp>,
+    /// The relay has read the request's extension. An earlier release drops this field.
+    pub is_extended: bool,
+    /// For another destination: rejected events with the first reasons, keys omitted for their parked events, and why it stalls.
+    pub not_sent: u64,
+    pub refused: Vec<String>,
+    pub left_out: u64,
+    pub waits: Option<String>,
 }
 
 impl TopicProgress {

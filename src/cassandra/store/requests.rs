@@ -6,9 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::progress::{Progress, TopicProgress};
 use super::table::StatePartition;
+use super::unread::StrayBucket;
 use crate::cassandra::offset::{Cursor, Offset};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::routing::ResendTarget;
 
 const RESEND: &str = "resend";
 const SWEEP: &str = "sweep";
@@ -28,6 +30,27 @@ pub struct ResendRequest {
     /// The number of events of all shards when the request was made.
     pub events: u64,
     pub is_canceled: bool,
+    #[serde(skip)]
+    pub extension: ResendExtension,
+}
+
+/// Options that earlier releases lack. They are stored with `from` in a row of their own, so that such a release finds a request
+/// without topics and sends nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ResendExtension {
+    /// Omits the later rows of the selected keys.
+    pub only: bool,
+    pub to: Option<ResendTarget>,
+    /// If there are any, only these rows are selected.
+    pub strays: Vec<StrayRange>,
+}
+
+/// Rows of a stray bucket whose offsets are in one minute.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct StrayRange {
+    pub bucket: StrayBucket,
+    pub after: Offset,
+    pub until: Offset,
 }
 
 /// Retention has found rows in this period that the relay has not sent.
@@ -39,13 +62,51 @@ pub struct SweepRequest {
 }
 
 impl ResendRequest {
+    /// The last request as it is stored, without its extension.
     pub async fn read(relay: &StatePartition) -> Result<Option<Self>, Failure> {
         relay.get(RESEND, "").await
     }
 
+    /// The unfinished request, with its extension.
+    pub async fn read_open(
+        relay: &StatePartition,
+        progress: &Progress,
+    ) -> Result<Option<Self>, Failure> {
+        let mut request = Self::read(relay).await?.filter(|it| it.is_open(progress));
+        if let Some(it) = request.as_mut().filter(|it| it.from.is_empty()) {
+            (it.from, it.extension) =
+                relay.get(RESEND, &it.asked_at.to_string()).await?.unwrap_or_default();
+        }
+        Ok(request)
+    }
+
     /// Returns whether `old` was still the stored request.
     pub async fn store(&self, relay: &StatePartition, old: Option<&Self>) -> Result<bool, Failure> {
-        relay.replace(RESEND, "", old, self).await
+        let mut stored = self.clone();
+        if self.is_extended() {
+            let extension = (std::mem::take(&mut stored.from), &self.extension);
+            relay.replace(RESEND, &self.asked_at.to_string(), None, &extension).await?;
+        }
+        if let Some(old) = old {
+            relay.remove(RESEND, &old.asked_at.to_string()).await?;
+        }
+        relay.replace(RESEND, "", old, &stored).await
+    }
+
+    /// Returns whether this was still the stored request. With `force`, it loses its topics, which ends it immediately.
+    pub async fn cancel(&self, relay: &StatePartition, force: bool) -> Result<bool, Failure> {
+        let from = if force { BTreeMap::new() } else { self.from.clone() };
+        let is_canceled = relay
+            .replace(RESEND, "", Some(self), &Self { is_canceled: true, from, ..self.clone() })
+            .await?;
+        if is_canceled && force {
+            relay.remove(RESEND, &self.asked_at.to_string()).await?;
+        }
+        Ok(is_canceled)
+    }
+
+    pub fn is_extended(&self) -> bool {
+        self.extension != ResendExtension::default()
     }
 
     pub fn is_open(&self, progress: &Progress) -> bool {

@@ -102,8 +102,17 @@ impl SentLog {
         chunk: &Chunk,
         wanted: impl Fn(RowId) -> bool,
     ) -> Result<HashSet<RowId>, Failure> {
-        let mut missing: HashSet<_> =
-            chunk.rows.iter().map(|row| row.id).filter(|id| wanted(*id)).collect();
+        let ids = chunk.rows.iter().map(|row| row.id).filter(|id| wanted(*id)).collect();
+        self.unrecorded(topic, chunk.minute, ids).await
+    }
+
+    /// Those of the rows that are not recorded under `minute`.
+    pub async fn unrecorded(
+        &self,
+        topic: &str,
+        minute: i64,
+        mut missing: HashSet<RowId>,
+    ) -> Result<HashSet<RowId>, Failure> {
         let (Some(first), Some(last)) = (missing.iter().min(), missing.iter().max()) else {
             return Ok(missing);
         };
@@ -112,7 +121,7 @@ impl SentLog {
             self.table.cql()
         );
         let [minute, first, last] =
-            [chunk.minute, first.offset.second(), last.offset.second()].map(Param::Int);
+            [minute, first.offset.second(), last.offset.second()].map(Param::Int);
         let query = Query::new(text, [(*self.relay).into(), topic.into(), minute, first, last]);
         let mut pages = self.client.pages(&self.table, query, Consistency::Quorum);
         while let Some(records) = pages.next().await? {

@@ -30,6 +30,8 @@ pub enum AlertMetric {
     SlotLagSeconds,
     /// How far a Cassandra group is behind, without its configured delay.
     LagSeconds,
+    /// Cassandra buckets with rows that the relay does not read.
+    UnreadBuckets,
     /// Rows that are not sent yet, where tables are polled.
     UnsentEvents,
     /// What can still be written before the slot may be lost.
@@ -99,7 +101,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 42] = {
+const METRICS: [(AlertMetric, &str, Unit); 43] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -117,6 +119,7 @@ const METRICS: [(AlertMetric, &str, Unit); 42] = {
         (M::SlotUnreadWalBytes, "slot_unread_wal_bytes", Unit::Bytes),
         (M::SlotLagSeconds, "slot_lag_seconds", Unit::Seconds),
         (M::LagSeconds, "lag_seconds", Unit::Seconds),
+        (M::UnreadBuckets, "unread_buckets", Unit::Count),
         (M::UnsentEvents, "unsent_events", Unit::Count),
         (M::SlotSafeWalBytes, "slot_safe_wal_bytes", Unit::Bytes),
         (M::SlotSecondsToExhaustion, "slot_seconds_to_exhaustion", Unit::Seconds),
@@ -178,7 +181,11 @@ impl AlertMetric {
                     | Self::UnaccountedRows
                     | Self::HoldingTransactionSeconds
             );
-        if is_cassandra { !needs_postgres } else { self != Self::LagSeconds }
+        if is_cassandra {
+            !needs_postgres
+        } else {
+            !matches!(self, Self::LagSeconds | Self::UnreadBuckets)
+        }
     }
 
     pub(super) fn named(wanted: &str) -> Option<Self> {

@@ -32,7 +32,9 @@ fn without_a_section_the_defaults_are_on_and_there_is_no_receiver() {
 
 fn postgres_defaults() -> Vec<AlertRule> {
     let all = AlertRule::defaults("docs/runbooks");
-    all.into_iter().filter(|rule| rule.name != "PgoutboxLag").collect()
+    all.into_iter()
+        .filter(|rule| !["PgoutboxLag", "PgoutboxUnreadBuckets"].contains(&&*rule.name))
+        .collect()
 }
 
 #[test]

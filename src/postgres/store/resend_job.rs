@@ -54,16 +54,7 @@ impl ResendJob {
     /// The totals of two shards' jobs, which end with the later one.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
-        let (ours, theirs) = (self.progress, other.progress);
-        let progress = ResendProgress {
-            sent: ours.sent + theirs.sent,
-            not_sent: ours.not_sent + theirs.not_sent,
-            refused: [ours.refused, theirs.refused].concat(),
-            left_out: ours.left_out + theirs.left_out,
-            cursor: None,
-            waits: ours.waits.or(theirs.waits),
-            ended_at: ours.ended_at.zip(theirs.ended_at).map(|(one, other)| one.max(other)),
-        };
+        let progress = self.progress.merge(other.progress);
         let (events, keys) = (self.events + other.events, self.keys + other.keys);
         Self { events, keys, is_canceled: self.is_canceled || other.is_canceled, progress, ..self }
     }

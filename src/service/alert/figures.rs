@@ -80,6 +80,7 @@ impl Readings {
                 None => self.value(M::SlotRetainedWalBytes),
             },
             M::SlotUnreadWalBytes => monitor?.unread_wal_bytes.map(|bytes| bytes as f64),
+            M::UnreadBuckets => Some(monitor?.lag.unread.as_ref()?.buckets as f64),
             M::SlotLagSeconds => monitor?.lag.lag_seconds,
             M::LagSeconds => relay.group.as_ref().and(monitor?.lag.lag_seconds),
             M::UnsentEvents => monitor?.unsent_events.map(|events| events as f64),
@@ -291,6 +292,10 @@ impl Readings {
             M::ManualTableGaps => words_of_gaps(&RankedGaps::manual(&report.gaps))?,
             M::UnaccountedRows => {
                 let (headline, fix) = report.receipts.as_ref()?.problem()?;
+                (headline, Vec::new(), Some(fix))
+            }
+            M::UnreadBuckets => {
+                let (headline, fix) = report.lag.unread.as_ref()?.problem()?;
                 (headline, Vec::new(), Some(fix))
             }
             M::WalsenderSynchronous => {

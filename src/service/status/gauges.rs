@@ -28,7 +28,10 @@ pub(super) fn gauges(
     let group_lag = monitor.lag.lag_seconds.filter(|_| has_group);
     let group_lag =
         one("lag_seconds", "How far a Cassandra group is behind, without its delay", group_lag);
-    let mut gauges = vec![vec![up, group_lag], of_relay(relay, now)];
+    let unread = number(monitor.lag.unread.as_ref().map(|it| it.buckets));
+    let unread =
+        one("unread_buckets", "Cassandra buckets with rows that the relay does not read", unread);
+    let mut gauges = vec![vec![up, group_lag, unread], of_relay(relay, now)];
     if !has_group {
         gauges.extend([
             vec![lag],

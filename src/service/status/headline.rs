@@ -32,8 +32,12 @@ impl Headline {
             return Self { state, tone: gap.tone, text: gap.text, fix: gap.fix, since };
         }
         if relay.state == State::Streaming
-            && let Some((text, fix)) =
-                status.monitor.receipts.as_ref().and_then(ReceiptStatus::problem)
+            && let Some((text, fix)) = status
+                .monitor
+                .receipts
+                .as_ref()
+                .and_then(ReceiptStatus::problem)
+                .or_else(|| status.monitor.lag.unread.as_ref()?.problem())
         {
             return Self { state, tone: Tone::Bad, text, fix: Some(fix), since };
         }

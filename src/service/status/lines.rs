@@ -9,6 +9,7 @@ use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::{HoldsBack, RelayStatus, SinkStatus, State};
+use crate::report::lag::UnreadStatus;
 
 /// Further gaps are only counted.
 const LISTED_GAPS: usize = 5;
@@ -26,6 +27,12 @@ pub fn lines(status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<Status
     lines.extend(parked::lines(status));
     lines.extend(retention(status));
     lines.extend(status.monitor.receipts.iter().flat_map(receipts));
+    if let Some((text, fix)) = status.monitor.lag.unread.as_ref().and_then(UnreadStatus::problem) {
+        lines.extend([
+            StatusLine::new("unread", text).tone(Tone::Bad),
+            StatusLine::new("unread", format!("  fix: {fix}")),
+        ]);
+    }
     lines.extend(slot::lines(status));
     lines.extend(status.relay.sinks.iter().flat_map(sink));
     lines.extend(alerts(&status.alerts));

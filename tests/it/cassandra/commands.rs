@@ -27,6 +27,7 @@ async fn a_wrong_setting_gets_one_error_with_a_fix() {
         let text = fails(&scene.with(key, value), "check", &words);
         assert_eq!(text.lines().filter(|line| line.starts_with("error")).count(), 1, "{text}");
     }
+    fails(&scene.with("partitions", 2), "run", &["partition 3"]);
     fails(&scene.with("buckets.time_zone", "+03:00"), "run", &["do not match"]);
     assert!(
         !fails(&scene.with("contact_points", "me:secret@a"), "check", &["`user`"])

@@ -93,7 +93,8 @@ async fn rows_of_an_added_partition_are_found_behind_the_cursor() {
     scene.wait_committed("billing", &first).await;
     relay.terminate().await;
     scene.keyspace.insert(OutboxRow { partition: 5, ..OutboxRow::aged(2, 5, 7200) }).await;
-    fails(&scene.settings, "run", &["partition 5", "at least 6"]);
+    has_words(&succeeds(&scene.settings, "check"), &["partition 5", "at least 6"]);
+    fails(&scene.settings, "audit", &["partition 5"]);
     let _relay = Relay::streaming(&scene.with("partitions", 6)).await;
     scene.delivers(&[1, 2]);
 }

@@ -37,3 +37,34 @@ async fn a_period_is_replayed_with_the_later_rows_of_its_keys() {
     fails(&scene.settings, "resend --since 2h --until 40m", &["retention has deleted"]);
     fails(&scene.settings, "resend --type x", &["`--type` needs PostgreSQL"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resend_can_omit_later_rows_use_another_topic_and_stop() {
+    let mut scene = Scene::without_group().await;
+    scene.topics.create("rebuild", 1, 1, &[("cleanup.policy", "compact")]).await;
+    let first = scene.keyspace.insert(OutboxRow::aged(0, 0, 600)).await;
+    for n in 1..300 {
+        scene.keyspace.insert(OutboxRow::aged(n, 0, 300)).await;
+    }
+    succeeds(&scene.settings, "init");
+    let _relay = Relay::streaming(&scene.settings).await;
+    succeeds(&scene.settings, "wait --timeout 5m");
+    let (resend, rebuild) = (format!("resend --id {}", first.id()), scene.topics.name("rebuild"));
+    has_words(&succeeds(&scene.settings, &format!("{resend} --dry-run")), &["299 later events"]);
+    succeeds(&scene.settings, &format!("{resend} --only"));
+    assert_eq!(scene.resent(), [0]);
+
+    fails(&scene.settings, &format!("{resend} --only --topic {rebuild}"), &["is compacted"]);
+    has_words(&succeeds(&scene.settings, &format!("{resend} --topic {rebuild}")), &["300 of 300"]);
+    let records = scene.reader.read_to_end().iter().filter(|it| it.topic == rebuild);
+    assert_eq!(records.map(number).collect::<Vec<_>>(), Vec::from_iter(0..300));
+
+    succeeds(&scene.settings, "resend --all --rate 1 --no-wait");
+    scene.reader.read_count(602);
+    has_words(
+        &succeeds(&scene.settings, "resend --cancel --no-wait"),
+        &["still follow", "--force"],
+    );
+    has_words(&succeeds(&scene.settings, "resend --cancel --force"), &["canceled"]);
+    assert!(scene.resent().len() < 500);
+}

@@ -62,6 +62,26 @@ impl Scene {
         assert_eq!(first_numbers(records), expected);
     }
 
+    /// Cleans until this many rows match the CQL `condition`.
+    pub(super) async fn clean_until(&self, condition: &str, rows: i64) {
+        let query = format!("SELECT count(*) FROM $k.outbox_events {condition}");
+        wait_while_moving("retention", async || {
+            let text = succeeds(&self.settings, "clean --keep 5m");
+            if self.keyspace.rows::<(i64,)>(&query).await == [(rows,)] { Ok(()) } else { Err(text) }
+        })
+        .await;
+    }
+
+    /// The numbers of the resent records.
+    pub(super) fn resent(&mut self) -> Vec<u32> {
+        self.reader
+            .read_to_end()
+            .iter()
+            .filter(|it| it.header("pgoutbox-resent").is_some())
+            .map(number)
+            .collect()
+    }
+
     /// The group's offset in the lock table, by partition.
     pub(super) async fn offsets(&self, group: &str) -> Vec<Option<CqlTimeuuid>> {
         let query = format!(

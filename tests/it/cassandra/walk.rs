@@ -78,6 +78,12 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
                 victim = 1 - victim;
             }
             5 => drop(command(&settings[victim], "resend --no-wait --since 10s --key k1")),
+            6 => drop(command(&settings[victim], "resend --cancel --force --no-wait")),
+            8 => drop(command(&settings[victim], "resend --no-wait --since 10s --only")),
+            9 => {
+                let text = command(&settings[victim], "audit").1;
+                assert!(!text.contains("does not read"), "seed {seed}: {text}");
+            }
             7 => drop(command(&settings[victim], "clean --keep 1m")),
             _ if kill == KILLS / 2 - 1 => node.restart().await,
             _ => {}

@@ -10,13 +10,14 @@ use scylla::deserialize::row::DeserializeRow;
 use scylla::errors::ExecutionError;
 use scylla::policies::load_balancing::DefaultPolicy;
 use scylla::statement::Consistency;
+use scylla::statement::batch::{Batch, BatchType};
 use scylla::value::CqlTimeuuid;
 use serde_json::json;
 use time::OffsetDateTime;
 use uuid::Uuid;
 
 use super::services::cassandra_node;
-use super::{Settings, Topics, wait_while_moving};
+use super::{Settings, Topics, wait_until, wait_while_moving};
 
 /// Is never dropped: nodes are thrown away as a whole.
 #[derive(Clone)]
@@ -152,6 +153,44 @@ impl Keyspace {
     pub(crate) async fn insert(&self, row: OutboxRow) -> OutboxRow {
         self.try_insert(&row).await.unwrap();
         row
+    }
+
+    /// Leaves four tombstones for each row, as a consumer does that gives sent rows a TTL.
+    pub(crate) async fn insert_expired(&self, rows: &[OutboxRow]) {
+        let insert = format!(
+            "INSERT INTO {}.outbox_events (topic, partition_id, bucket, offset, key, value, payload_version, headers)
+             VALUES (?, ?, ?, ?, 0x00, 0x00, 1, {{'a': 'b'}}) USING TTL 1",
+            self.name
+        );
+        let session = self.session.get_session();
+        let insert = session.prepare(insert).await.unwrap();
+        for rows in rows
+            .chunk_by(|a, b| (a.partition, &a.bucket) == (b.partition, &b.bucket))
+            .flat_map(|it| it.chunks(500))
+        {
+            let batch = Batch::new_with_statements(
+                BatchType::Unlogged,
+                vec![insert.clone().into(); rows.len()],
+            );
+            let values: Vec<_> =
+                rows.iter().map(|it| (it.topic, it.partition, &it.bucket, it.offset)).collect();
+            session.batch(&batch, values).await.unwrap();
+        }
+        let OutboxRow { topic, partition, bucket, offset, .. } = rows.last().unwrap();
+        let last = format!(
+            "SELECT count(*) FROM $k.outbox_events WHERE topic = '{topic}' AND partition_id = {partition} AND bucket = '{bucket}' AND offset = {offset}"
+        );
+        wait_until("the rows to expire", async || {
+            (self.rows::<(i64,)>(&last).await == [(0,)]).then_some(())
+        })
+        .await;
+    }
+
+    /// Gives a group these offsets, as CQL, in the lock table.
+    pub(crate) async fn commit(&self, group: &str, offsets: [&str; 4]) {
+        for (partition, offset) in offsets.iter().enumerate() {
+            self.run(&format!("UPDATE $k.consumer_lock SET offset = {offset} WHERE group_id = '{group}' AND topic = 'orders' AND partition_id = {partition}")).await;
+        }
     }
 
     pub(crate) async fn try_insert(&self, row: &OutboxRow) -> Result<(), ExecutionError> {

@@ -12,8 +12,9 @@ const NODE: &str = include_str!("../../../dev/lib/cassandra-node");
 pub(crate) struct PrivateCassandra {
     process: Option<Process>,
     dir: TempDir,
-    /// Its address is `127.0.0.N`, and its data center `dcN`.
+    /// Its address is `127.0.0.N`.
     number: u8,
+    datacenter: &'static str,
     /// For storage and for CQL. A cluster's nodes share them.
     ports: [u16; 2],
 }
@@ -21,16 +22,16 @@ pub(crate) struct PrivateCassandra {
 impl PrivateCassandra {
     /// `yaml` is added to its configuration.
     pub(crate) async fn start(yaml: &str) -> Self {
-        Self::create(1, [free_port(), free_port()], yaml).await
+        Self::create(1, "dc1", [free_port(), free_port()], yaml).await
     }
 
-    /// Starts the node of a second data center.
-    pub(crate) async fn start_peer(&self) -> Self {
-        Self::create(2, self.ports, "").await
+    /// Starts another node of the cluster.
+    pub(crate) async fn start_peer(&self, number: u8, datacenter: &'static str) -> Self {
+        Self::create(number, datacenter, self.ports, "").await
     }
 
-    async fn create(number: u8, ports: [u16; 2], yaml: &str) -> Self {
-        let mut this = Self { process: None, dir: server_directory(), number, ports };
+    async fn create(number: u8, datacenter: &'static str, ports: [u16; 2], yaml: &str) -> Self {
+        let mut this = Self { process: None, dir: server_directory(), number, datacenter, ports };
         let extra = this.dir.path().join("extra.yaml");
         fs::write(&extra, yaml).unwrap();
         give_away(&extra);
@@ -44,8 +45,12 @@ impl PrivateCassandra {
 
     /// In an orderly way: a lone replica that is killed loses acknowledged writes.
     pub(crate) async fn stop(&mut self) {
+        self.end("TERM").await;
+    }
+
+    pub(crate) async fn end(&mut self, signal: &str) {
         if let Some(mut process) = self.process.take() {
-            process.signal("TERM");
+            process.signal(signal);
             process.wait().await;
         }
     }
@@ -55,7 +60,7 @@ impl PrivateCassandra {
         let (mut command, number) = (server_command("bash"), self.number);
         command.args(["-c", NODE, "cassandra-node"]).arg(self.dir.path());
         command
-            .args([format!("127.0.0.{number}"), format!("dc{number}")])
+            .args([format!("127.0.0.{number}"), self.datacenter.to_owned()])
             .args(self.ports.map(|it| it.to_string()));
         let process = self.process.insert(Process::start(command, &self.dir.path().join("log")));
         process.wait_ready(async |log| log.contains("Startup complete")).await;

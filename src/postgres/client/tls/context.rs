@@ -8,13 +8,13 @@ use openssl::pkey::{PKey, Private};
 use openssl::ssl::{
     self, SslContext, SslContextBuilder, SslFiletype, SslMethod, SslOptions, SslVersion,
 };
-use openssl::x509::X509;
 use openssl::x509::store::{X509Lookup, X509StoreBuilderRef};
 use openssl::x509::verify::X509VerifyFlags;
 use tracing::warn;
 
 use super::failures::{internal, reasons};
 use super::{CODE, PROTOCOL};
+use crate::net::system_roots::add_system_roots;
 use crate::postgres::client::settings::{ClientIdentity, Encryption, SslMode, TlsVersion};
 use crate::primitives::failure::Failure;
 
@@ -57,7 +57,7 @@ fn trust(builder: &mut SslContextBuilder, encryption: &Encryption) -> Result<(),
             }
         }
         (None, SslMode::VerifyCa | SslMode::VerifyFull) => {
-            add_system_roots(builder.cert_store_mut())?;
+            add_system_roots(builder.cert_store_mut(), "sslrootcert")?;
         }
         (None, _) if checks_revocation => return Err(revocation_needs_root()),
         (None, _) => return Ok(()),
@@ -70,21 +70,6 @@ fn trust(builder: &mut SslContextBuilder, encryption: &Encryption) -> Result<(),
         false => X509VerifyFlags::PARTIAL_CHAIN,
     };
     store.set_flags(flags).map_err(internal)
-}
-
-/// Not from OpenSSL's default paths: those of the portable build's own OpenSSL exist on no system.
-fn add_system_roots(store: &mut X509StoreBuilderRef) -> Result<(), Failure> {
-    let found = rustls_native_certs::load_native_certs();
-    let roots = found.certs.iter().filter_map(|root| X509::from_der(root).ok());
-    if roots.filter_map(|root| store.add_cert(root).ok()).count() > 0 {
-        return Ok(());
-    }
-    let failure = Failure::fixable("the system has no root certificates")
-        .fix("install the package `ca-certificates`, or specify a CA file with `sslrootcert`");
-    Err(match found.errors.into_iter().next() {
-        Some(error) => failure.cause(error),
-        None => failure,
-    })
 }
 
 fn add_revocation_lists(

@@ -76,10 +76,17 @@ impl SeenEvent {
     }
 }
 
-/// The beginning of `bytes` as text.
+/// The beginning of `bytes` as text, or in hexadecimal if it is binary.
 fn beginning(bytes: &[u8], most: usize) -> String {
     let end = if bytes.len() > most { "…" } else { "" };
-    String::from_utf8_lossy(bytes.get(..most).unwrap_or(bytes)).into_owned() + end
+    let start = bytes.get(..most).unwrap_or(bytes);
+    match std::str::from_utf8(start) {
+        // The cut may have split a character.
+        Err(error) if error.error_len().is_some() || end.is_empty() => {
+            start.iter().fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}")) + end
+        }
+        _ => String::from_utf8_lossy(start).into_owned() + end,
+    }
 }
 
 /// A fixed number of events. It takes only as many as there is room for, so that thousands a second cost nothing.
@@ -112,5 +119,16 @@ impl Shelf {
 
     pub(super) fn after(&self, number: u64) -> Vec<SeenEvent> {
         self.events.lock().iter().filter(|event| event.number > number).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn binary_keys_are_shown_in_hexadecimal() {
+        assert_eq!(beginning(b"\x00\xff", 8), "0x00ff");
+        assert!(beginning("aé".as_bytes(), 2).starts_with('a'));
     }
 }

@@ -13,7 +13,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{
     BlockedDestination, HoldsBack, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus,
 };
-use crate::report::lag::LagReport;
+use crate::report::lag::{LagReport, UnreadStatus};
 
 fn sink(delivered: u64) -> SinkStatus {
     SinkStatus { name: "events".to_owned(), connected: true, delivered, ..SinkStatus::default() }
@@ -450,6 +450,8 @@ fn whatever_is_wrong_has_words() {
         resharding_to: Some(3),
     };
     slot.shards = Some(shards);
+    slot.lag.unread =
+        Some(UnreadStatus { example: Some("a".to_owned()), ..UnreadStatus::default() });
     slot.receipts = Some(ReceiptStatus { unaccounted_rows: 1, ..ReceiptStatus::default() });
     slot.gaps.push(TableGap { fix: Some(CHECK.to_owned()), ..TableGap::default() });
     let figures = slot.slot.as_mut().unwrap();
