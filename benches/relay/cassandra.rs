@@ -76,7 +76,7 @@ async fn backlog(report: &mut Report, name: &str, headers: &[(&'static str, &'st
     let rows = || (0..ROWS).map(|n| row(n, start + Duration::from_millis(n.into())));
     stream::iter(rows())
         .for_each_concurrent(256, async |row| {
-            drop(keyspace.insert(OutboxRow { headers: headers.to_vec(), ..row }).await)
+            drop(keyspace.insert(OutboxRow { headers: headers.to_vec(), ..row }).await);
         })
         .await;
     let buckets: BTreeSet<_> = rows().map(|row| (row.bucket, row.partition)).collect();

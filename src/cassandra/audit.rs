@@ -2,7 +2,7 @@
 
 mod rows;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -14,7 +14,6 @@ pub use self::rows::{UnreadRows, settle};
 use super::listing::{Head, Listing};
 use super::offset::{Offset, OffsetOrder, ago};
 use super::preflight::{Connected, is_in_place};
-use super::setup;
 use super::store::unread::StrayBucket;
 use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
@@ -75,18 +74,13 @@ pub async fn run(
     let (config, began, old) =
         (&connected.outbox.config, Timestamp::now(), connected.unread().await?);
     let (scope, mut new) = (
-        format!("{}, topics {}", setup::layout(config), config.topics.join(" ")),
+        format!("{}, topics {}", config.layout(), config.topics.join(" ")),
         old.clone().unwrap_or_default(),
     );
     if new.scope != scope {
         (new.scope, new.listed_at) = (scope, None);
     }
-    let mut audit = Audit {
-        connected,
-        mode,
-        records: GroupRecords::read(connected).await?,
-        found: BTreeMap::new(),
-    };
+    let mut audit = Audit::new(connected, mode).await?;
     for bucket in new.buckets.iter().filter(|it| config.topics.contains(&it.topic)) {
         audit.examine(bucket.clone()).await?;
     }
@@ -110,7 +104,33 @@ pub async fn run(
     Ok(audit.found)
 }
 
-impl Audit<'_> {
+/// Counts the unread rows of buckets that retention is about to delete. It lists those buckets, because a listing sees only
+/// their first rows.
+pub async fn count_unread(
+    connected: &Connected,
+    buckets: BTreeSet<StrayBucket>,
+) -> Result<u64, Failure> {
+    let mut audit = Audit::new(connected, AuditMode::Complete).await?;
+    for bucket in buckets {
+        audit.examine(bucket).await?;
+    }
+    let old = connected.unread().await?;
+    let mut new = old.clone().unwrap_or_default();
+    new.buckets.extend(audit.found.keys().cloned());
+    new.store(&connected.registry.relay(&connected.group, 0), old.as_ref()).await?;
+    Ok(audit.found.values().map(|rows| rows.offsets.len() as u64).sum())
+}
+
+impl<'a> Audit<'a> {
+    async fn new(connected: &'a Connected, mode: AuditMode) -> Result<Self, Failure> {
+        Ok(Self {
+            connected,
+            mode,
+            records: GroupRecords::read(connected).await?,
+            found: BTreeMap::new(),
+        })
+    }
+
     async fn list_after(&mut self, after: Offset) -> Result<(), Failure> {
         let (outbox, is_background) = (&self.connected.outbox, self.mode == AuditMode::Background);
         let mut listing = Listing::new(outbox, (after, Offset::MAX), outbox.consistency);
@@ -146,7 +166,6 @@ impl Audit<'_> {
 
 fn is_stray(config: &CassandraConfig, head: &Head) -> bool {
     config.topics.contains(&head.topic)
-        && !(head.offset.is_some()
-            && config.has_partition(head.partition)
-            && is_in_place(&config.buckets, head))
+        && !(config.has_partition(head.partition)
+            && head.offset.is_some_and(|it| is_in_place(&config.buckets, &head.bucket, it)))
 }

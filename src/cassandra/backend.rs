@@ -163,7 +163,7 @@ impl Cassandra {
     }
 
     fn configure(&self, starts: &BTreeMap<String, Start>, progress: &mut Progress) {
-        let layout = setup::layout(&self.config);
+        let layout = self.config.layout();
         let latest: Vec<_> = self.config.sweeps.iter().copied().map(in_future).collect();
         for (name, start) in starts {
             let topic = progress

@@ -122,8 +122,14 @@ pub fn minute_start(minute: i64) -> Offset {
 /// Ascending offsets that divide a range which is too expensive to read. Its rows are probably in `minute`, or else recent.
 pub fn split_points((after, until): (Offset, Offset), minute: Option<i64>) -> Vec<Offset> {
     let eighths = |from: Offset, to: Offset| {
-        let step = (to.ticks - from.ticks) / 8;
-        (1..8).map(move |part| Offset { ticks: from.ticks + part * step, rest: u64::MAX })
+        let [from, to] = [from, to].map(|it| i128::from(it.ticks) << 64 | i128::from(it.rest));
+        (1..8).filter_map(move |part| {
+            let point = from + (to - from) / 8 * part;
+            Some(Offset {
+                ticks: (point >> 64).try_into().ok()?,
+                rest: (point & i128::from(u64::MAX)).try_into().ok()?,
+            })
+        })
     };
     let mut points: Vec<_> = match minute {
         Some(minute) => {
@@ -224,14 +230,14 @@ mod tests {
 
         #[test]
         fn splitting_a_range_ends(minute in proptest::option::of(0..40_000_000_i64), ticks in 1..LAST_TICK) {
-            let (row, mut range, mut depth) = (Offset { ticks, rest: 0 }, (Offset::MIN, Offset::MAX), 0);
+            let (row, mut range, mut depth) = (Offset { ticks, rest: 99 }, (Offset::MIN, Offset::MAX), 0);
             while let points = split_points(range, minute) && !points.is_empty() {
-                prop_assert!(points.is_sorted() && depth < 30);
+                prop_assert!(points.is_sorted() && depth < 50);
                 let (before, rest) = points.split_at(points.partition_point(|point| *point < row));
                 range = (*before.last().unwrap_or(&range.0), *rest.first().unwrap_or(&range.1));
                 depth += 1;
             }
-            prop_assert!(range.1.ticks - range.0.ticks < 8);
+            prop_assert!(range.1.ticks == range.0.ticks && range.1.rest - range.0.rest < 8);
         }
 
         #[test]

@@ -162,13 +162,30 @@ pub async fn sampled(outbox: &Outbox, registry: &Registry) -> (Vec<Check>, Vec<H
         for topic in &outbox.config.topics {
             cleaned = cleaned.max(registry.cleaned(topic).await?);
         }
-        listing::sample(outbox)
-            .await
-            .map(|heads| (check_rows(&outbox.config, &heads, cleaned), heads))
+        let heads = listing::sample(outbox).await?;
+        let mut checks = check_rows(&outbox.config, &heads, cleaned);
+        // The relay was delivering beside these rows, so a restart must not stop it.
+        if first_error(&checks).is_err() && has_run_with_layout(&outbox.config, registry).await? {
+            for check in &mut checks {
+                if let Outcome::Error(failure) = &check.outcome {
+                    check.outcome = Outcome::Warning(failure.clone());
+                }
+            }
+        }
+        Ok::<_, Failure>((checks, heads))
     };
     read.await.unwrap_or_else(|failure| {
         (vec![Check::warning("rows", failure.while_doing("cannot be sampled"))], Vec::new())
     })
+}
+
+async fn has_run_with_layout(
+    config: &CassandraConfig,
+    registry: &Registry,
+) -> Result<bool, Failure> {
+    let Some(group) = registry.group(&config.group).await? else { return Ok(false) };
+    let row = LeaseRow::read(&registry.relay(&group, config.shard().index)).await?;
+    Ok(row.is_some_and(|row| row.progress.topics.values().any(|it| it.layout == config.layout())))
 }
 
 pub fn first_error(checks: &[Check]) -> Result<(), Failure> {

@@ -4,6 +4,7 @@
 
 mod consumers;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +14,13 @@ use tracing::{info, warn};
 
 use self::consumers::Consumers;
 pub use self::consumers::Held;
+use super::audit;
 use super::client::{Consistency, Param, Query, identifier};
 use super::offset::{Cursor, Offset, OffsetOrder, ago, minute_of, minute_start};
-use super::outbox::{Outbox, Projection};
-use super::preflight::Connected;
+use super::outbox::{Outbox, Projection, Row};
+use super::preflight::{Connected, is_in_place};
 use super::scan::{Scan, first_minute, whole};
+use super::store::unread::StrayBucket;
 use crate::config::{Buckets, CassandraConfig};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
@@ -44,8 +47,14 @@ pub async fn clean(
         let (mut report, mut from) = (Cleaned { topic: topic.clone(), ..Cleaned::default() }, 0);
         while let Some(minute) = first_minute(outbox, topic, partitions.clone(), from..end).await? {
             let mut consumers = Consumers::read(connected, topic).await?;
-            let rows = verify(outbox, topic, minute, &mut consumers).await?;
+            let (rows, strays) = verify(outbox, topic, minute, &mut consumers).await?;
             report.held = consumers.held();
+            if report.held.is_none() && !strays.is_empty() {
+                let rows = audit::count_unread(connected, strays).await?;
+                let by = "the audit, because their bucket does not match their offset".to_owned();
+                report.held =
+                    (rows > 0).then(|| Held { by, rows, fix: "`pgoutbox audit`".to_owned() });
+            }
             if report.held.is_some() {
                 if !is_dry {
                     consumers.request_sweeps(Cursor::start(minute), Cursor::start(end)).await?;
@@ -66,12 +75,13 @@ pub async fn clean(
 }
 
 /// Shows every row of the minute to the consumers, and counts them. A row that only one replica has counts too.
+/// Also returns the buckets with rows of another time.
 async fn verify(
     outbox: &Arc<Outbox>,
     topic: &str,
     minute: i64,
     consumers: &mut Consumers,
-) -> Result<u64, Failure> {
+) -> Result<(u64, BTreeSet<StrayBucket>), Failure> {
     let mut scan = Scan::new(
         outbox,
         topic,
@@ -80,13 +90,24 @@ async fn verify(
         Cursor::start(minute),
     );
     scan.reader.consistency = Consistency::All;
-    let mut rows = 0;
+    let (mut rows, mut strays) = (0, BTreeSet::new());
     while scan.cursor().minute == minute {
         let chunk = scan.next(Cursor::start(minute + 1)).await?;
         consumers.see(&chunk).await?;
         rows += chunk.rows.len() as u64;
+        for Row { id, bucket, .. } in &chunk.rows {
+            if minute_of(id.offset.time()) != minute
+                && !is_in_place(&outbox.config.buckets, &bucket.name, id.offset)
+            {
+                strays.insert(StrayBucket {
+                    topic: topic.to_owned(),
+                    bucket: bucket.name.clone(),
+                    partition: bucket.partition,
+                });
+            }
+        }
     }
-    Ok(rows)
+    Ok((rows, strays))
 }
 
 /// The timestamp spares rows that were written after the cleaning began. A pool's range starts at the lowest offset, so

@@ -129,7 +129,7 @@ pub async fn starts(
         let adopted: BTreeMap<_, _> = locks().filter_map(adopt).collect();
         let skipped = (0..config.partitions).filter(|_| skips).map(|partition| (partition, now));
         let floors: BTreeMap<_, _> = skipped.chain(adopted.clone()).collect();
-        let mut start = Start { cursor: Cursor::default(), layout: layout(config), floors };
+        let mut start = Start { cursor: Cursor::default(), layout: config.layout(), floors };
         let partitions = start.of(0..config.partitions);
         // A bucket can have a row of the next minute.
         let oldest = partitions
@@ -155,11 +155,6 @@ pub async fn starts(
         starts.insert(topic.clone(), (start, from));
     }
     Ok(starts)
-}
-
-/// Changes whenever the configuration names other buckets.
-pub fn layout(config: &CassandraConfig) -> String {
-    format!("{} partitions, {}", config.partitions, config.buckets.signature())
 }
 
 fn is_created(table: &TableSpec, create_table: bool) -> bool {

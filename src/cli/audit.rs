@@ -56,7 +56,7 @@ pub(super) struct AuditArgs {
     /// Why the rows are accepted; PostgreSQL stores it in their receipts
     #[arg(long, value_name = "TEXT", requires = "accept")]
     reason: Option<String>,
-    /// Resend or accept only the row with this ID; can be repeated
+    /// Resend or accept only the row with this ID (PostgreSQL); can be repeated
     #[arg(long, value_name = "ID", requires = "action", allow_hyphen_values = true)]
     id: Vec<String>,
     /// Print the result as JSON

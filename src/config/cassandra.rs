@@ -103,6 +103,11 @@ pub enum ReadConsistency {
 }
 
 impl CassandraConfig {
+    /// Changes whenever the configuration names other buckets. It is stored.
+    pub fn layout(&self) -> String {
+        format!("{} partitions, {}", self.partitions, self.buckets.signature())
+    }
+
     pub fn has_partition(&self, partition: i64) -> bool {
         (0..self.partitions.into()).contains(&partition)
     }

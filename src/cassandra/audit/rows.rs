@@ -8,7 +8,7 @@ use crate::cassandra::client::{Query, identifier};
 use crate::cassandra::merge::{BucketRange, MergeReader};
 use crate::cassandra::offset::{Offset, OffsetOrder, minute_of};
 use crate::cassandra::outbox::{Outbox, Projection, RowId};
-use crate::cassandra::preflight::Connected;
+use crate::cassandra::preflight::{Connected, is_in_place};
 use crate::cassandra::store::progress::{Progress, TopicProgress};
 use crate::cassandra::store::registry::Start;
 use crate::cassandra::store::sent::{SentLog, SentRows};
@@ -78,17 +78,13 @@ impl<'a> GroupRecords<'a> {
             (self.has_invalid_offsets(bucket).await?, Vec::new());
         let mut reader = MergeReader::new(self.outbox, &bucket.topic, Projection::Offsets);
         reader.open(
-            [BucketRange {
-                bucket: bucket.to_bucket(),
-                after: self.floor(bucket),
-                until: Offset::MAX,
-            }],
+            [BucketRange { bucket: bucket.to_bucket(), after: Offset::MIN, until: Offset::MAX }],
             None,
         );
         loop {
             let (rows, complete_to) = reader.next().await?;
             let mut minutes = BTreeMap::<_, HashSet<_>>::new();
-            for row in rows {
+            for row in rows.iter().filter(|row| !self.is_covered(bucket, row.id.offset)) {
                 minutes.entry(minute_of(row.id.offset.time())).or_default().insert(row.id);
             }
             for (minute, ids) in minutes {
@@ -102,26 +98,24 @@ impl<'a> GroupRecords<'a> {
         }
     }
 
-    /// The rows up to this offset were consumed before the group began, or are yet to be read. Nothing proves that an earlier
-    /// consumer has read a bucket outside the configuration.
-    fn floor(&self, bucket: &StrayBucket) -> Offset {
+    /// Whether a row was consumed before the group began, or is yet to be read. An earlier consumer's offset proves nothing
+    /// about a row that is out of place.
+    fn is_covered(&self, bucket: &StrayBucket, offset: Offset) -> bool {
         let config = &self.outbox.config;
         let Some(partition) =
             u32::try_from(bucket.partition).ok().filter(|it| *it < config.partitions)
         else {
-            return Offset::MIN;
+            return false;
         };
-        let Some(minute) = self.named_minute(bucket) else {
-            let is_in_pool =
-                matches!(&config.buckets, Buckets::Pool(names) if names.contains(&bucket.bucket));
-            return if is_in_pool { Offset::MAX } else { Offset::MIN };
+        let start = self.starts.get(&bucket.topic).filter(|it| offset > it.floor(partition));
+        let Some((start, minute)) = start.zip(self.named_minute(bucket)) else {
+            return is_in_place(&config.buckets, &bucket.bucket, offset);
         };
-        let start = self.starts.get(&bucket.topic).cloned().unwrap_or_default();
         let progress =
             self.shard(bucket).and_then(|(_, progress)| progress.topics.get(&bucket.topic));
-        let unswept = progress.map_or(start.cursor, TopicProgress::swept).minute
-            ..=minute_of(Timestamp::now()) + 1;
-        if unswept.contains(&minute) { Offset::MAX } else { start.floor(partition) }
+        (progress.map_or(start.cursor, TopicProgress::swept).minute
+            ..=minute_of(Timestamp::now()) + 1)
+            .contains(&minute)
     }
 
     /// `minute` is that of the offsets.

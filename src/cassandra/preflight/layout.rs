@@ -2,7 +2,7 @@
 
 use super::Check;
 use crate::cassandra::listing::Head;
-use crate::cassandra::offset::minute_of;
+use crate::cassandra::offset::{Offset, minute_of};
 use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, nearest};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -44,10 +44,10 @@ pub fn check_rows(
 }
 
 /// Whether the row is in the bucket where the relay looks for it.
-pub fn is_in_place(buckets: &Buckets, head: &Head) -> bool {
+pub fn is_in_place(buckets: &Buckets, bucket: &str, offset: Offset) -> bool {
     match buckets {
-        Buckets::Minutes(format) => shift(format, head) == Some(0),
-        Buckets::Pool(names) => names.contains(&head.bucket),
+        Buckets::Minutes(format) => shift(format, bucket, offset) == Some(0),
+        Buckets::Pool(names) => names.iter().any(|name| name == bucket),
     }
 }
 
@@ -130,7 +130,8 @@ fn partitions(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> O
 
 /// A few stray rows must not stop the relay.
 fn buckets(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Option<Check> {
-    let fits = |head: &Head| is_in_place(&config.buckets, head);
+    let fits =
+        |head: &Head| head.offset.is_some_and(|it| is_in_place(&config.buckets, &head.bucket, it));
     let wrong: Vec<_> = heads.iter().filter(|head| !fits(head)).collect();
     let newest = wrong.iter().max_by_key(|head| head.offset)?;
     let (time, is_pool) = (newest.offset?.time(), matches!(config.buckets, Buckets::Pool(_)));
@@ -152,19 +153,21 @@ fn buckets(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Opti
 }
 
 /// How far the bucket is ahead of its row, in minutes, rounded to a time zone.
-fn shift(format: &MinuteFormat, head: &Head) -> Option<i64> {
-    let minutes = format.minute(&head.bucket)?.checked_sub(minute_of(head.offset?.time()))?;
+fn shift(format: &MinuteFormat, bucket: &str, offset: Offset) -> Option<i64> {
+    let minutes = format.minute(bucket)?.checked_sub(minute_of(offset.time()))?;
     Some(minutes.saturating_add(ZONE_STEP / 2).div_euclid(ZONE_STEP) * ZONE_STEP)
 }
 
 /// The setting that would explain the bucket, as YAML.
 fn suggestion(configured: &Buckets, head: &Head) -> Option<String> {
+    let (bucket, offset) = (&head.bucket, head.offset?);
     let own = match configured {
         Buckets::Minutes(MinuteFormat::Pattern { pattern, .. }) => Some(pattern.as_str()),
         _ => None,
     };
     let by_pattern = own.into_iter().chain(PATTERNS).find_map(|pattern| {
-        let zone = shift(&MinuteFormat::Pattern { pattern: pattern.to_owned(), zone: 0 }, head)?;
+        let zone =
+            shift(&MinuteFormat::Pattern { pattern: pattern.to_owned(), zone: 0 }, bucket, offset)?;
         let (sign, size) =
             (if zone < 0 { '-' } else { '+' }, zone.checked_abs().filter(|it| *it <= 18 * 60)?);
         let pattern = pattern.replace('\'', "''");
@@ -176,14 +179,13 @@ fn suggestion(configured: &Buckets, head: &Head) -> Option<String> {
     });
     let epoch = EPOCHS
         .into_iter()
-        .find(|(_, factor)| shift(&MinuteFormat::Epoch(*factor), head) == Some(0));
+        .find(|(_, factor)| shift(&MinuteFormat::Epoch(*factor), bucket, offset) == Some(0));
     by_pattern.or(epoch.map(|(name, _)| format!("{{minutes: {name}}}")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cassandra::offset::Offset;
     use crate::cassandra::preflight::Outcome;
     use crate::config::{Config, SourceConfig};
 

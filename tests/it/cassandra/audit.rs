@@ -40,6 +40,8 @@ async fn stray_rows_are_reported_and_delivered_on_request() {
     fails(&scene.settings, "wait", &["4 buckets"]);
     fails(&scene.settings, "audit", &["4 rows", "partition -3"]);
 
+    relay.terminate().await;
+    let mut relay = Relay::streaming(&scene.settings).await;
     scene.wait_committed("billing", &last).await;
     has_words(&succeeds(&scene.settings, "audit --resend"), &["1 later event"]);
     assert_eq!(scene.resent(), [2, 3, 4, 5, 6]);
@@ -76,4 +78,23 @@ async fn every_stray_bucket_reaches_its_shard() {
     let mut resent = scene.resent();
     resent.sort_unstable();
     assert_eq!(resent, Vec::from_iter(0..60));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
+    let mut scene = Scene::without_group().await;
+    let consumed = scene.keyspace.insert(OutboxRow::aged(1, 0, 6 * 3600)).await;
+    scene
+        .keyspace
+        .insert(OutboxRow { bucket: consumed.bucket, ..OutboxRow::aged(2, 0, 3 * 3600) })
+        .await;
+    let last = OutboxRow::new(0, 0);
+    scene.keyspace.commit("billing", [&*OutboxRow::aged(0, 0, 900).id(); 4]).await;
+    succeeds(&scene.settings, "init");
+    has_words(&succeeds(&scene.settings, "clean --keep 5m"), &["1 row by the audit"]);
+    let _relay = Relay::streaming(&scene.settings).await;
+    scene.wait_committed("billing", &last).await;
+    succeeds(&scene.settings, "audit --resend");
+    assert_eq!(scene.resent(), [2]);
+    scene.clean_until("", 0).await;
 }
