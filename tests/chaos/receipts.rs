@@ -28,8 +28,9 @@ impl Walk<'_> {
                 )
                 .into());
             }
-            // An upgraded relay stores receipts only after `init` and its next start.
-            if self.options.old_binary.is_some()
+            // An upgraded relay stores receipts only after `init` and its next start. Nor does `init` enable them beside another
+            // publication of all tables.
+            if (self.options.old_binary.is_some() || self.scenario.database.all_tables)
                 && self
                     .cli(relay, &["audit"], UNINTERRUPTED)?
                     .text
