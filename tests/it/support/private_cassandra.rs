@@ -62,6 +62,8 @@ impl PrivateCassandra {
         command
             .args([format!("127.0.0.{number}"), self.datacenter.to_owned()])
             .args(self.ports.map(|it| it.to_string()));
+        // Otherwise a killed peer returns without its keyspaces.
+        command.env("CASSANDRA_FLUSH_SCHEMA", (number > 1).to_string());
         let process = self.process.insert(Process::start(command, &self.dir.path().join("log")));
         process.wait_ready(async |log| log.contains("Startup complete")).await;
     }
