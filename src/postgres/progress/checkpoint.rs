@@ -45,6 +45,8 @@ pub(super) struct Checkpoints {
     /// Rows were written since a snapshot was last considered. Filtered rows and updates produce no event, but stay
     /// unpublished until the snapshot advances.
     has_writes: bool,
+    /// The catalog is read after the snapshot, so only the next snapshot is sure to see a rewrite that it shows.
+    has_later_writes: bool,
 }
 
 impl Checkpoints {
@@ -70,7 +72,7 @@ impl Checkpoints {
     }
 
     pub(super) fn note_writes(&mut self) {
-        self.has_writes = true;
+        (self.has_writes, self.has_later_writes) = (true, true);
     }
 
     /// The latest snapshot whose rows are settled. The check's own becomes the pending one if it would publish more rows,
@@ -114,7 +116,8 @@ impl Checkpoints {
         stored: &Progress,
         own: &OwnTransactions,
     ) -> bool {
-        let has_writes = std::mem::take(&mut self.has_writes);
+        let has_writes =
+            std::mem::replace(&mut self.has_writes, std::mem::take(&mut self.has_later_writes));
         let last = self.pending.as_ref().map_or(stored, |it| &it.progress);
         let Progress { snapshot, horizon, .. } = &check.snapshot.progress;
         if has_events || has_writes && own.sees_activity(&last.snapshot, snapshot) {

@@ -38,3 +38,15 @@ fn a_failure_after_a_stored_target_does_not_prevent_the_backfill() {
     let survey = [query, query, Wait(6000), Survey, Survey];
     replay(&[&pin[..], &survey, &[CheckUntilWrite, query, query, Query(Failed)]].concat());
 }
+
+#[test]
+fn a_rewrite_between_the_snapshot_and_the_catalog_is_published() {
+    replay(&[
+        Write(Legacy, 0, Event),
+        Run,
+        Rewrite(Legacy),
+        Wait(2500),
+        Query(Complete),
+        Rewrite(Legacy),
+    ]);
+}
