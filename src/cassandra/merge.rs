@@ -108,13 +108,13 @@ impl MergeReader {
             }
         }
         let results = outbox.client.run_each(&outbox.name, &queries, self.consistency).await;
-        let (mut failure, mut failed, mut row_size, mut is_full) = (None, Vec::new(), 1, false);
+        let (mut failure, mut failed, mut row_size, mut full) = (None, Vec::new(), 1, 0);
         for (lane, result) in lanes.into_iter().zip(results) {
             match result.map(|it| it.rows) {
                 Ok(rows) => {
                     row_size = row_size
                         .max(rows.iter().map(Cells::size).sum::<usize>() / rows.len().max(1));
-                    is_full |= rows.len() >= limit;
+                    full += usize::from(rows.len() >= limit);
                     lane.append(outbox, rows, limit)?;
                 }
                 Err(error) => {
@@ -130,9 +130,9 @@ impl MergeReader {
             return is_split.then_some(()).ok_or(failure);
         }
         let grown = match self.projection {
-            _ if !is_full => limit,
+            _ if full == 0 => limit,
             Projection::Offsets => 4 * limit,
-            Projection::Rows => limit + limit / GROWTH_DIVISOR + 1,
+            Projection::Rows => limit + (full * limit / GROWTH_DIVISOR).min(limit) + 1,
         };
         (self.limit, self.splitter) =
             (grown.min(self.max_bytes / count / row_size), ReadSplitter::default());
