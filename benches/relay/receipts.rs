@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::drain::{self, Place, Socket, Target};
 use crate::load::{Bench, PAYLOAD, SNAPSHOTS, Workload, create_table_with, insert_with};
 use crate::report::{Report, median};
-use crate::run::{new_slot, reached};
+use crate::run::{Runs, drop_slot, new_slot, old_build, reached};
 use crate::steady;
 use crate::support::{Relay, Settings, wait_until};
 use crate::usage::Usage;
@@ -46,8 +46,15 @@ async fn backlog(bench: &Bench, report: &mut Report) {
     let workload = bench.write("receipts_backlog", 10, "").await;
     let application_wal = number(bench, WAL).await - before;
     let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
-    let mut runs = Pair::default();
+    // Warms up the servers.
+    drain::relay(bench, &workload, &settings, Place::Slot).await;
+    let (mut runs, mut old) = (Pair::default(), Vec::new());
     for _ in 0..bench.runs {
+        if let Some(program) = old_build() {
+            let mut settings = settings.clone();
+            settings.program = program;
+            old.push(drain::relay(bench, &workload, &settings, Place::Slot).await);
+        }
         for (mode, runs) in MODES.into_iter().zip(&mut runs) {
             let settings = settings.clone().with("source.postgres.receipts", mode);
             let before = number(bench, WAL).await;
@@ -58,6 +65,12 @@ async fn backlog(bench: &Bench, report: &mut Report) {
     compare(report, "backlog", "rows/s", &runs, |run| run.0.rows_a_second);
     compare(report, "backlog/cpu", "us/event", &runs, |run| run.0.cpu[0] * 1e6 / rows);
     compare(report, "backlog/wal", "B/event", &runs, |run| run.1 / rows);
+    let [_, without] = runs;
+    let builds = Runs { new: without.into_iter().map(|run| run.0).collect(), old };
+    report.runs("receipts/backlog/off", "rows/s", None, &builds, |run| run.rows_a_second);
+    report
+        .runs("receipts/backlog/off/cpu", "us/event", None, &builds, |run| run.cpu[0] * 1e6 / rows);
+    drop_slot(bench, &workload.slot).await;
 }
 
 /// Per event at 1,000 events/s.
@@ -102,6 +115,7 @@ async fn steady_run(bench: &Bench, table: &str, mode: &str) -> Steady {
     tokio::time::sleep(Duration::from_secs(10)).await;
     let idle_writes = number(bench, NEXT_XID).await - xid;
     relay.terminate().await;
+    drop_slot(bench, table).await;
     Steady { cpu_seconds, wal_bytes, stored_bytes, idle_writes }
 }
 
