@@ -79,7 +79,7 @@ impl ReceiptProof {
             }
             expected.exempt_before(findings.progress().await?.expired_before);
             proof.uncompared.push(format!(
-                "NOT {is_member} OR {} AND ({is_expired} AND {is_settled}) IS NOT TRUE",
+                "NOT {is_member} OR ({is_expired} AND {is_settled}) IS NOT TRUE AND {}",
                 expected.rows()
             ));
             if may_have_expired_rows(table, &expected, expired_at) {
