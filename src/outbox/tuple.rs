@@ -107,6 +107,7 @@ impl Tuple {
 }
 
 /// Takes one value off the front of a row; `column` is its index, for errors.
+#[inline]
 fn take<'a>(rest: &mut &'a [u8], column: usize) -> Result<Value<'a>, TupleError> {
     let truncated = |_| TupleError::Truncated(column);
     match rest.try_get_u8().map_err(truncated)? {

@@ -21,6 +21,14 @@ pub struct ReceiptKey {
     version: u16,
 }
 
+/// The parts of an event that its receipt needs.
+#[derive(Clone, Copy, Debug)]
+pub struct EventIdentity<'a> {
+    pub shape: &'a Arc<Shape>,
+    pub id: &'a [u8],
+    pub created: Option<Timestamp>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FinalOutcome {
@@ -85,6 +93,13 @@ pub struct Receipts {
     /// For each batch, the indexes of its dispositions.
     indexes: Vec<foldhash::HashMap<Disposition, usize>>,
     count: usize,
+}
+
+impl<'a> EventIdentity<'a> {
+    pub fn of(event: &'a OutboxEvent) -> Self {
+        let created = event.created_at_micros().map(Timestamp::from_micros);
+        Self { shape: &event.shape, id: event.text(Role::Id).unwrap_or_default(), created }
+    }
 }
 
 impl ReceiptKey {
@@ -161,12 +176,11 @@ impl Receipts {
 
     pub fn add_event(
         &mut self,
-        event: &OutboxEvent,
+        EventIdentity { shape, id, created }: EventIdentity<'_>,
         disposition: &Disposition,
         at: Timestamp,
         record: Option<RecordOffset>,
     ) {
-        let shape = &event.shape;
         let batch = match &self.latest {
             Some((latest, batch)) if Arc::ptr_eq(latest, shape) && self.has_room(*batch) => *batch,
             _ => {
@@ -174,9 +188,7 @@ impl Receipts {
                 self.latest.insert((Arc::clone(shape), batch)).1
             }
         };
-        let created = event.created_at_micros().map(Timestamp::from_micros);
-        let key = ReceiptKey::new(event.text(Role::Id).unwrap_or_default(), created);
-        self.push(batch, key, created, disposition, at, record);
+        self.push(batch, ReceiptKey::new(id, created), created, disposition, at, record);
     }
 
     /// Adds a receipt for an event of which only the key is known.
@@ -228,7 +240,9 @@ impl Receipts {
         else {
             return;
         };
-        let index = indexes.get(disposition).copied().unwrap_or_else(|| {
+        // Most batches have one disposition, which needs no hash.
+        let first = (batch.dispositions.first() == Some(disposition)).then_some(0);
+        let index = first.or_else(|| indexes.get(disposition).copied()).unwrap_or_else(|| {
             indexes.insert(disposition.clone(), batch.dispositions.len());
             batch.dispositions.push(disposition.clone());
             batch.dispositions.len() - 1

@@ -10,7 +10,9 @@ use super::interface::Now;
 use crate::outbox::{OutboxEvent, Position};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{Disposition, FinalOutcome, ReceiptBatch, ReceiptKey, Receipts};
+use crate::relay::receipt::{
+    Disposition, EventIdentity, FinalOutcome, ReceiptBatch, ReceiptKey, Receipts,
+};
 use crate::relay::store::StoreJob;
 use crate::routing::{Destination, RouteIndex, RoutedEvent};
 use crate::sink::RecordOffset;
@@ -44,6 +46,7 @@ impl Recorder {
     pub(super) fn acknowledged(
         &mut self,
         event: &RoutedEvent,
+        created: Option<Timestamp>,
         sink: &str,
         record: Option<RecordOffset>,
         at: Timestamp,
@@ -61,7 +64,8 @@ impl Recorder {
         };
         sink.clone_into(disposition.sink.get_or_insert_default());
         str::clone_into(name, disposition.destination.get_or_insert_default());
-        self.pending.add_event(&event.event, disposition, at, record);
+        let identity = EventIdentity { shape: &event.event.shape, id: &event.id, created };
+        self.pending.add_event(identity, disposition, at, record);
     }
 
     /// The event will not be delivered.
@@ -72,7 +76,7 @@ impl Recorder {
         disposition: impl FnOnce() -> Disposition,
     ) {
         if self.is_enabled {
-            self.pending.add_event(event, &disposition(), now.wall, None);
+            self.pending.add_event(EventIdentity::of(event), &disposition(), now.wall, None);
         }
     }
 

@@ -128,21 +128,22 @@ impl Outgoing {
         now: Now,
     ) {
         let Some(Unsettled { event, again, .. }) = self.settle(id, outcomes, now) else { return };
-        receipts.acknowledged(&event, &self.name, record, now.wall);
+        let created = event.event.created_at_micros().map(Timestamp::from_micros);
+        receipts.acknowledged(&event, created, &self.name, record, now.wall);
         self.metrics.delivered.inc();
         // How long it took at first says nothing now.
         if again.is_none() {
-            self.observe_latency(&event, now);
+            self.observe_latency(&event, created, now);
         }
     }
 
-    fn observe_latency(&mut self, event: &RoutedEvent, now: Now) {
+    fn observe_latency(&mut self, event: &RoutedEvent, created: Option<Timestamp>, now: Now) {
         let (acknowledged, metrics) = (now.wall, &self.metrics);
-        let since = |micros| acknowledged.seconds_since(Timestamp::from_micros(micros));
-        let delay = since(event.transaction.commit_time_micros);
+        let delay = acknowledged
+            .seconds_since(Timestamp::from_micros(event.transaction.commit_time_micros));
         metrics.delivery_seconds.observe(delay);
-        if let Some(created) = event.event.created_at_micros() {
-            metrics.created_delivery_seconds.observe(since(created));
+        if let Some(created) = created {
+            metrics.created_delivery_seconds.observe(acknowledged.seconds_since(created));
         }
         self.board.acknowledged(event, delay);
         if enabled!(Level::TRACE) {
