@@ -13,7 +13,8 @@ source:
     publication: pgoutbox
     tables:
       - table: public.outbox
-    # Shared by both sinks. If one broker is unreachable, delivery to the other continues until the window is full.
+    # Shared by both sinks. An unreachable broker's events are parked once the window is half full, so delivery to the
+    # other continues until the parking limit is reached and the window fills.
     window: {bytes: 16MiB}
 
 sinks:
