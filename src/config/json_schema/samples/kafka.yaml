@@ -1,0 +1,69 @@
+# yaml-language-server: $schema=../pgoutbox.schema.json
+# Logical replication to Kafka, with every message format.
+source:
+  postgres:
+    url: postgres://relay@localhost/shop
+    mode: wal
+    slot: shop
+    origin: none
+    receipts: on
+    window: {bytes: 32MiB, events: "20000"}
+    tables:
+      - public.outbox
+      - table: public.order_events
+        columns: &constants
+          aggregate_type: {value: order}
+          aggregate_id: {value: 1}
+          event_type: {value: changed}
+        retention: {keep: 3d, column: written_at}
+        on_update: warn
+        on_delete: ignore
+        on_truncate: halt
+    messages:
+      - {prefix: audit, content: payload, columns: *constants}
+sinks:
+  events:
+    kafka:
+      brokers: localhost:9092
+      properties: {linger.ms: 5}
+      create_topics: {partitions: 6, config: {retention.ms: 86400000}}
+  console:
+    stdout:
+  discard:
+    "null": {}
+routes:
+  - match: {event_type: [ping, pong]}
+    drop: yes
+  - match: {aggregate_type: {regex: "order.*"}}
+    sink: events
+    topic: {regex: "(.*)", replace: "shop.$1"}
+    headers: {eventType: null, origin: shop}
+    timestamp: {column: written_at, unit: ms}
+    empty_payload: tombstone
+    refused: dead_letter
+    dead_letter:
+      topic: {regex: "(.*)", replace: "dead.$1"}
+    schema:
+      registry: {url: "https://localhost:8081", tls: {}}
+      subject: orders-value
+      message_index: [2, 0]
+  - match: {aggregate_type: payment}
+    sink: events
+    value: {payload: "${payload}", meta: {id: "${id}"}}
+    converters:
+      key: string
+      value: json_with_schema
+      headers: simple
+      expand_payload: true
+      keep_nulls: true
+      keep_empty_arrays: false
+      time_precision: connect
+      decimals: double
+  - sink: console
+    key: null
+    timestamp: broker
+    cloudevents: {mode: structured, source: /shop, extensions: {tenant: main}}
+on_unmatched: halt
+on_halt: exit
+parking: {max_attempts: 10}
+http: off
