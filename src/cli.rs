@@ -37,7 +37,8 @@ use std::time::Duration;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use crate::config::{Config, PostgresConfig};
-use crate::primitives::failure::{Class, Failure, with_file as fix_with_file};
+use crate::primitives::advice;
+use crate::primitives::failure::{Class, Failure};
 use crate::primitives::terminal::escape_lines;
 use crate::primitives::unit::parse_duration;
 use crate::report::finding::command_by_line;
@@ -136,6 +137,7 @@ impl ConfigArgs {
                  --example --url postgres://… > pgoutbox.yaml`",
             ));
         }
+        advice::set_config_file(&self.config);
         Ok(Config::load(&self.config, self.shard)?)
     }
 
@@ -199,14 +201,6 @@ fn ended(outcome: Result<ExitCode, Failure>) -> ExitCode {
             report(&failure);
             ExitCode::from(if failure.class() == Class::Configuration { 2 } else { 1 })
         }
-    }
-}
-
-/// `failure` with the configuration's file in the commands of its fix.
-fn with_file<S>(failure: Failure, config: &Config<S>) -> Failure {
-    match failure.known_fix().map(|fix| fix_with_file(fix, config.file.as_deref())) {
-        Some(fix) => failure.fix(fix),
-        None => failure,
     }
 }
 

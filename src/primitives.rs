@@ -6,6 +6,7 @@ pub mod unit;
 pub mod host;
 pub mod terminal;
 pub mod shell;
+pub mod advice;
 pub mod failure;
 pub mod sabotage;
 pub mod backoff;

@@ -7,6 +7,7 @@ use crate::postgres::client::{Settings, renew_after};
 use crate::postgres::store::RenewedSession;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{self, UnaccountedRow};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::{Disposition, FinalOutcome, Receipts};
@@ -22,7 +23,7 @@ pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
     let session = connection::to_state(config, &settings, APPLICATION_NAME).await?;
     if ReceiptAccess::read(&session, None).await? != ReceiptAccess::Ready {
         return Err(Failure::fixable("receipts are not enabled for this relay")
-            .fix("as an administrator: `pgoutbox init --url ADMIN`"));
+            .fix(format!("as an administrator: `{INIT} --url ADMIN`")));
     }
     let session = RenewedSession::new(settings, APPLICATION_NAME.to_owned(), renew_after(None));
     Ok(Audit::new(session, &config.source, false))

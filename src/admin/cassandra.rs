@@ -25,6 +25,7 @@ use crate::cassandra::setup::{self, SetupOptions};
 use crate::cassandra::teardown::Teardown;
 use crate::config::{CassandraConfig, Config};
 use crate::outbox::Transaction;
+use crate::primitives::advice::{CLEAN, DROP};
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
 use crate::report::finding::{Finding, Level};
@@ -134,7 +135,7 @@ pub async fn clean(
 ) -> Result<Vec<CleaningReport>, Failure> {
     let keep = keep.or(cassandra.keep).ok_or_else(|| {
         Failure::configuration("`source.cassandra.retention` is not configured")
-            .fix("`pgoutbox clean --keep 3d`")
+            .fix(format!("`{CLEAN} --keep 3d`"))
     })?;
     let connected = Connected::open(cassandra).await?;
     let report = |Cleaned { topic, rows, held }| CleaningReport {
@@ -182,7 +183,7 @@ impl GroupDrop {
     /// Fails if a relay is running or events would be lost, unless the drop is forced.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
-        let fix = format!("{} `pgoutbox drop --force`", failure.known_fix().unwrap_or_default());
+        let fix = format!("{} `{DROP} --force`", failure.known_fix().unwrap_or_default());
         Err(failure.fix(fix))
     }
 

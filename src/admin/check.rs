@@ -28,7 +28,7 @@ use std::time::Duration;
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, SslMode};
 use crate::postgres::preflight::{Context, Preflight, Reading, polling, preflight, reword};
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
 /// Everything there is to check. Fails only where the configuration cannot be used.
@@ -63,17 +63,14 @@ async fn database(
     settings: &Settings,
 ) -> Result<(Vec<Finding>, Option<SqlSession>), Failure> {
     let (preflight, session) = preflight(config, settings, Reading::New).await?;
-    let is_in_force = !preflight.is_pending(&config.source)
-        && preflight.findings.iter().all(|it| it.subject != "shards");
-    let Preflight { mut findings, slot, members, .. } = preflight;
+    let Preflight { mut findings, slot, members, is_outside_set, .. } = preflight;
     findings.extend(unverified(settings));
     let set = members.status().unwrap_or_default();
     for (message, fix) in set.inactivity().into_iter().chain(set.unfinished_reshard()) {
-        findings
-            .push(Finding::warning("shards", message).fix(with_file(&fix, config.file.as_deref())));
+        findings.push(Finding::warning("shards", message).fix(fix));
     }
     // Where the ordinary connection fails, the replication connection only fails again.
-    if let Some(session) = session.as_ref().filter(|_| is_in_force) {
+    if let Some(session) = session.as_ref().filter(|_| !is_outside_set) {
         let context = Context { config, settings, session };
         match config.source.mode {
             SourceMode::Wal => findings.extend(doctor::ask(&context, slot.as_ref()).await),

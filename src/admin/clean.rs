@@ -10,6 +10,7 @@ use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::retention::{CleanedTable, Cleaning, CleaningStep, CleaningWay};
+use crate::primitives::advice::CLEAN;
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::CleaningReport;
 
@@ -54,7 +55,7 @@ pub async fn plan(
         tables.filter_map(|table| retention(&table, keep).map(|it| (table, it))).collect();
     if tables.is_empty() {
         let message = "no outbox table has `retention` configured";
-        return Err(Failure::configuration(message).fix("`pgoutbox clean --keep 3d`"));
+        return Err(Failure::configuration(message).fix(format!("`{CLEAN} --keep 3d`")));
     }
     Ok(CleanPlan { session, config, settings, tables })
 }

@@ -8,8 +8,8 @@ use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::shards;
 use crate::postgres::store::members::Members;
 use crate::postgres::teardown::{self, Leaving};
+use crate::primitives::advice::DROP;
 use crate::primitives::failure::Failure;
-use crate::primitives::shell;
 use crate::report::teardown::DropStep;
 
 pub struct DropOptions {
@@ -82,7 +82,7 @@ async fn leaving(
         let Some(own) = relay.membership().filter(|it| it.of > 1) else { return Ok(vec![relay]) };
         let message =
             format!("this is one of {} shards, which can only be dropped together", own.of);
-        let drop = shell::command(["pgoutbox", "drop", "--slot", &own.set]);
+        let drop = DROP.with(["--slot", &own.set]);
         return Err(Failure::fixable(message).fix(format!("to drop all of them: `{drop}`")));
     };
     let mut all = Vec::new();
@@ -130,12 +130,11 @@ impl DropOptions {
 
     /// This command with `more`.
     fn typed(&self, more: &[&str]) -> String {
-        let mut words = vec!["pgoutbox", "drop"];
-        words.extend(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
+        let mut words = Vec::from_iter(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
         if self.url.is_some() {
             words.extend(["--url", "ADMIN"]);
         }
         words.extend(more);
-        shell::command(words)
+        DROP.with(words)
     }
 }

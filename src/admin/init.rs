@@ -14,8 +14,8 @@ use super::connection::administrator;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::Settings;
 use crate::postgres::setup::script::{ScriptOptions, script};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
-use crate::primitives::shell;
 
 /// The options of `init` and `run --init`.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +68,7 @@ impl InitPlan<'_> {
         if self.config.source.sharding.is_split() {
             let message =
                 "`--print` cannot set up shards: their row filters depend on the column types";
-            return Err(Failure::configuration(message).fix("`pgoutbox init --url ADMIN`"));
+            return Err(Failure::configuration(message).fix(format!("`{INIT} --url ADMIN`")));
         }
         let InitOptions { create_table, partitioned, notify, timeout, .. } = *self.options;
         let options = ScriptOptions { create_table, partitioned, notify, timeout };
@@ -119,8 +119,8 @@ fn explained(failure: Failure, config: &Config<PostgresConfig>, options: &InitOp
     failure.fix(match options.url {
         None => format!(
             "connect as an administrator with `{}` or print the SQL for one to run: `{}`",
-            shell::command(["pgoutbox", "init", "--url", "ADMIN"].iter().chain(more)),
-            shell::command(["pgoutbox", "init", "--print"].iter().chain(more))
+            INIT.with(["--url", "ADMIN"].iter().chain(more)),
+            INIT.with(["--print"].iter().chain(more))
         ),
         Some(_) => {
             "connect as a superuser, or as a role with REPLICATION that owns the database and \

@@ -7,6 +7,7 @@ use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::functions::wal_end;
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::resend::{self, ResendFilter, ResendJob, ResendTable, ResendTotals};
+use crate::primitives::advice::{INIT, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -128,7 +129,7 @@ impl ResendStore for ResendJobs {
             return Err(Failure::configuration(
                 "`--force` needs Cassandra: this resend stops within one key",
             )
-            .fix("`pgoutbox resend --cancel`"));
+            .fix(format!("`{RESEND} --cancel`")));
         }
         let mut was_open = false;
         for (slot, _) in &self.shards {
@@ -252,11 +253,9 @@ async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
             job.progress.sent,
             counted(job.events, "event")
         ))
-        .fix(
-            "show its progress with `pgoutbox resend` or cancel it with `pgoutbox resend --cancel`",
-        ),
+        .fix(format!("show its progress with `{RESEND}` or cancel it with `{RESEND} --cancel`")),
         None => Failure::fixable(format!("`pgoutbox.relay` has no relay with slot `{slot}`"))
-            .fix("`pgoutbox init`"),
+            .fix(format!("`{INIT}`")),
     })
 }
 

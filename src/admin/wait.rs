@@ -14,6 +14,7 @@ use crate::postgres::store::receipts::{Findings, current_horizon};
 use crate::postgres::store::state::Source;
 use crate::postgres::store::{RenewedSession, View, parked};
 use crate::postgres::table::Progress;
+use crate::primitives::advice::{PARKED_LIST, RECOVER, STATUS};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -57,7 +58,7 @@ pub(super) fn undeliverable(count: u64, first: &str, reason: Option<&str>) -> Fa
     let reason = reason.map(|it| format!(": {it}")).unwrap_or_default();
     let events = counted(count, "parked or dead-lettered event");
     Failure::fixable(format!("{events} cannot be delivered, starting with `{first}`{reason}"))
-        .fix("`pgoutbox parked list`")
+        .fix(format!("`{PARKED_LIST}`"))
 }
 
 async fn until_delivered(mut target: impl DeliveryTarget, limit: Duration) -> Result<(), Failure> {
@@ -80,7 +81,7 @@ async fn until_delivered(mut target: impl DeliveryTarget, limit: Duration) -> Re
     }
     let message =
         format!("timed out after {}: {}", show_duration(limit), latest.unwrap_or_default());
-    Err(Failure::transient(message).fix("`pgoutbox status` shows the cause"))
+    Err(Failure::transient(message).fix(format!("`{STATUS}` shows the cause")))
 }
 
 impl Committed {
@@ -148,7 +149,7 @@ async fn unsettled(
         let message = format!(
             "relay `{name}` has lost its slot, or its state comes from a copy of the database"
         );
-        return Err(Failure::fixable(message).fix("`pgoutbox recover`"));
+        return Err(Failure::fixable(message).fix(format!("`{RECOVER}`")));
     }
     // Only the slot has logical messages and deleted rows.
     if let Some((found, end)) = found.as_ref().zip(wal_end).filter(|_| streams) {

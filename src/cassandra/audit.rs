@@ -16,6 +16,7 @@ use super::offset::{Offset, OffsetOrder, ago};
 use super::preflight::{Connected, is_in_place};
 use super::store::unread::StrayBucket;
 use crate::config::CassandraConfig;
+use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
@@ -53,7 +54,7 @@ pub async fn watch(connected: &Connected) -> Infallible {
         match run(connected, AuditMode::Background).await {
             Ok(found) => {
                 if let Some(bucket) = found.keys().next().filter(|_| !had_unread) {
-                    warn!(buckets = found.len(), example = %bucket, fix = "`pgoutbox audit`", "the table has rows that the relay does not read");
+                    warn!(buckets = found.len(), example = %bucket, fix = format!("`{AUDIT}`"), "the table has rows that the relay does not read");
                 }
                 had_unread = !found.is_empty();
             }

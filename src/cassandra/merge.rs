@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::client::{Cells, Consistency, ReadSplitter};
 use super::offset::{Offset, split_points};
 use super::outbox::{Bucket, Outbox, Projection, Row, RowId};
+use crate::primitives::advice::CHECK;
 use crate::primitives::failure::Failure;
 
 /// The first read of a bucket, before the size of its rows is known.
@@ -167,5 +168,5 @@ impl Lane {
 
 fn invalid_offset(outbox: &Outbox) -> Failure {
     Failure::fixable(format!("table `{}` returned a row without a valid offset", outbox.name))
-        .fix("`pgoutbox check`")
+        .fix(format!("`{CHECK}`"))
 }

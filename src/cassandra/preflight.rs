@@ -17,6 +17,7 @@ use super::store::registry::{Group, Registry, no_state};
 use super::store::table::StatePartition;
 use super::store::unread::UnreadBuckets;
 use crate::config::{CassandraConfig, Config};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::routing::Router;
@@ -106,7 +107,7 @@ impl Connected {
                 Failure::fixable("is no longer configured, but still holds back retention");
             checks.push(Check::warning(
                 format!("topic `{topic}`"),
-                failure.fix("`pgoutbox init --prune`"),
+                failure.fix(format!("`{INIT} --prune`")),
             ));
         }
         checks

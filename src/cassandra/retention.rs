@@ -22,6 +22,7 @@ use super::preflight::{Connected, is_in_place};
 use super::scan::{Scan, first_minute, whole};
 use super::store::unread::StrayBucket;
 use crate::config::{Buckets, CassandraConfig};
+use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
@@ -52,8 +53,7 @@ pub async fn clean(
             if report.held.is_none() && !strays.is_empty() {
                 let rows = audit::count_unread(connected, strays).await?;
                 let by = "the audit, because their bucket does not match their offset".to_owned();
-                report.held =
-                    (rows > 0).then(|| Held { by, rows, fix: "`pgoutbox audit`".to_owned() });
+                report.held = (rows > 0).then(|| Held { by, rows, fix: format!("`{AUDIT}`") });
             }
             if report.held.is_some() {
                 if !is_dry {

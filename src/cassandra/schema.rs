@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::client::{Client, Consistency, Query, TableName, identifier};
 use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, nearest};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 /// The CQL types that the relay treats alike.
@@ -180,12 +181,16 @@ impl TableSpec {
             return Ok(described);
         }
         require_keyspace(client, &self.name).await?;
-        Err(Failure::fixable(format!("table `{}` does not exist", self.name)).fix(match self.settings {
-            Some([table, _]) => {
-                format!("correct `source.cassandra.{table}`, or create it: `pgoutbox init --create-table`")
-            }
-            None => "`pgoutbox init`".to_owned(),
-        }))
+        Err(Failure::fixable(format!("table `{}` does not exist", self.name)).fix(
+            match self.settings {
+                Some([table, _]) => {
+                    format!(
+                        "correct `source.cassandra.{table}`, or create it: `{INIT} --create-table`"
+                    )
+                }
+                None => format!("`{INIT}`"),
+            },
+        ))
     }
 
     fn check(
@@ -199,7 +204,7 @@ impl TableSpec {
                 format!("set `source.cassandra.{columns}.{setting}` to a column of type `{cql}`")
             }
             None => {
-                "rename the table that has taken this name, then run `pgoutbox init`".to_owned()
+                format!("rename the table that has taken this name, then run `{INIT}`")
             }
         };
         let Some((part, cql)) = found.get(name.as_str()) else {
@@ -242,7 +247,7 @@ impl TableSpec {
             self.name,
             self.primary_key()
         ))
-        .fix("`pgoutbox init --print --create-table` prints the expected tables")
+        .fix(format!("`{INIT} --print --create-table` prints the expected tables"))
     }
 
     fn primary_key(&self) -> String {

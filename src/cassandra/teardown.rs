@@ -17,6 +17,7 @@ use super::store::requests::unswept_from;
 use super::store::sent::SentLog;
 use super::store::table::StatePartition;
 use crate::config::{CassandraConfig, Shard};
+use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::parked::Fate;
@@ -70,9 +71,10 @@ impl Teardown {
                 counted(late, "undelivered late row"),
                 "run the relay until its next sweep has sent them",
             ),
-            (parked, _) => {
-                (counted(parked, "parked event"), "deliver or skip them (`pgoutbox parked list`)")
-            }
+            (parked, _) => (
+                counted(parked, "parked event"),
+                &*format!("deliver or skip them (`{PARKED_LIST}`)"),
+            ),
         };
         Ok(Some(
             Failure::fixable(format!("group `{name}` has {what}"))

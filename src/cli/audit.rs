@@ -12,11 +12,12 @@ use tokio::time::sleep;
 use super::parked::user;
 use super::resend::ResendArgs;
 use super::screen::{Screen, StatusLine, Tone, note, print_json};
-use super::{ConfigArgs, runtime, unwritable, with_file};
+use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::audit;
 use crate::config::{Config, PostgresConfig, SourceConfig};
 use crate::postgres::audit::Audit;
 use crate::postgres::store::receipts::{MAX_UNACCOUNTED, UnaccountedRow};
+use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -71,7 +72,7 @@ pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
     arguments.config.refuse_shard("audit")?;
     let config = arguments.config.load()?;
     let done = runtime()?.block_on(arguments.audit(&config));
-    done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 impl AuditArgs {
@@ -106,7 +107,7 @@ impl AuditArgs {
             counted(remaining as u64, "published row")
         );
         Err(Failure::fixable(message)
-            .fix("`pgoutbox audit --resend`, or `pgoutbox audit --accept --reason WHY`"))
+            .fix(format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`")))
     }
 
     async fn list(&self, audit: &mut Audit) -> Result<usize, Failure> {
@@ -168,11 +169,11 @@ impl AuditArgs {
     async fn select(&self, audit: &mut Audit) -> Result<(Vec<UnaccountedRow>, usize), Failure> {
         let listed = audit.resolve().await?;
         if listed.len() >= MAX_UNACCOUNTED {
-            note("the list is full; run `pgoutbox audit` afterwards to find the remaining rows");
+            note(&format!("the list is full; run `{AUDIT}` afterwards to find the remaining rows"));
         }
         if let Some(id) = self.id.iter().find(|id| listed.iter().all(|row| row.id != **id)) {
             return Err(Failure::definite(format!("no unaccounted row has the ID `{id}`"))
-                .fix("`pgoutbox audit`"));
+                .fix(format!("`{AUDIT}`")));
         }
         let (selected, others): (Vec<_>, Vec<_>) =
             listed.into_iter().partition(|row| self.id.is_empty() || self.id.contains(&row.id));

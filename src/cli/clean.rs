@@ -8,10 +8,10 @@ use clap::Args;
 use tokio::time::Instant;
 
 use super::screen::{Screen, StatusLine, Tone, note, print_json};
-use super::{ConfigArgs, duration, runtime, unwritable, with_file};
+use super::{ConfigArgs, duration, runtime, unwritable};
 use crate::admin::clean::{self, CleanEvent};
 use crate::config::{Config, PostgresConfig, SourceConfig};
-use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::report::cleaning::CleaningReport;
 
@@ -49,7 +49,7 @@ const LOOK: Duration = Duration::from_secs(1);
 pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
     let done = runtime()?.block_on(arguments.clean(&config));
-    done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 impl CleanArgs {
@@ -64,7 +64,7 @@ impl CleanArgs {
                 crate::admin::cassandra::clean(source, self.keep, self.dry_run).await?
             }
         };
-        self.show(config, reports, &mut screen)
+        self.show(reports, &mut screen)
     }
 
     async fn clean_tables(
@@ -99,15 +99,7 @@ impl CleanArgs {
         }
     }
 
-    fn show(
-        &self,
-        config: &Config,
-        mut reports: Vec<CleaningReport>,
-        screen: &mut Screen,
-    ) -> Result<(), Failure> {
-        for held in reports.iter_mut().flat_map(|report| &mut report.held_back) {
-            held.fix = fix_with_file(&held.fix, config.file.as_deref());
-        }
+    fn show(&self, reports: Vec<CleaningReport>, screen: &mut Screen) -> Result<(), Failure> {
         if self.json {
             return print_json(&serde_json::json!({"tables": reports}));
         }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::screen::print;
-use super::{ConfigArgs, runtime, unwritable, with_file};
+use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::drop::{self, DropOptions};
 use crate::config::{Config, Secret, SourceConfig};
 use crate::primitives::failure::Failure;
@@ -46,7 +46,7 @@ pub(super) struct DropArgs {
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
     let done = runtime()?.block_on(arguments.drop(&config));
-    done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 impl DropArgs {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::direct::{Direct, DirectArgs};
-use super::{ConfigArgs, duration, runtime, unwritable, with_file};
+use super::{ConfigArgs, duration, runtime, unwritable};
 use crate::admin::init::{self, InitObserver, InitOptions, inbox};
 use crate::config::{Config, Secret, SourceConfig};
 use crate::postgres::client::Settings;
@@ -167,7 +167,7 @@ pub(super) async fn init(
     options: &InitOptions,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let done = match &config.source {
+    match &config.source {
         SourceConfig::Postgres(source) => {
             init::apply(&init::plan(&config.for_postgres(source), options)?, &mut Console(out))
                 .await
@@ -176,8 +176,7 @@ pub(super) async fn init(
         SourceConfig::Cassandra(source) => {
             crate::admin::cassandra::init(source, options, &mut Console(out)).await
         }
-    };
-    done.map_err(|failure| with_file(failure, config))
+    }
 }
 
 pub(super) struct Console<'a>(pub(super) &'a mut dyn Write);

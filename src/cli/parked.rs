@@ -19,11 +19,12 @@ pub(super) use self::request::RelayLine;
 use self::summary::BlockedKeys;
 use self::wanted::{Chosen, ParkedWanted};
 use super::screen::{Screen, StatusLine, note, print};
-use super::{ConfigArgs, runtime, unwritable, with_file};
+use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::parked::{ParkedTable, end_page};
 use crate::config::Config;
 use crate::outbox::Place;
-use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::primitives::advice::PARKED_LIST;
+use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 use crate::relay::control::{ParkedAnswer, ParkedRequest};
@@ -192,7 +193,7 @@ pub(super) fn run(ParkedArgs { what }: ParkedArgs) -> Result<ExitCode, Failure> 
             ParkedCommand::Skip(arguments) => skip(&config, line, arguments).await,
         }
     });
-    outcome.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+    outcome.map(|()| ExitCode::SUCCESS)
 }
 
 async fn list(
@@ -209,7 +210,7 @@ async fn list(
     let selects_events = !filter.ids.is_empty() || filter.key.is_some() || after.is_some();
     if stdout().is_terminal() && !(events || json || skipped || selects_events) {
         let keys = blocked_keys(&table, filter).await?;
-        let shown = match keys.lines(count, Timestamp::now(), config.file.as_deref()) {
+        let shown = match keys.lines(count, Timestamp::now()) {
             Some(lines) => Screen::new(false).show(&lines),
             None => print(nothing),
         };
@@ -237,11 +238,11 @@ async fn show(
     let rows = open_table(config, line).await?.show(&id, table).await?;
     if rows.is_empty() {
         return Err(Failure::definite(format!("event `{id}` is not parked"))
-            .fix("list parked events: `pgoutbox parked list`"));
+            .fix(format!("list parked events: `{PARKED_LIST}`")));
     }
-    let (mut screen, file) = (Screen::new(false), config.file.as_deref());
+    let mut screen = Screen::new(false);
     for row in &rows {
-        let shown = if json { print(&json_line(row)) } else { screen.show(&details(row, file)) };
+        let shown = if json { print(&json_line(row)) } else { screen.show(&details(row)) };
         shown.map_err(unwritable)?;
     }
     Ok(())
@@ -264,8 +265,8 @@ async fn retry(
     }
     let answer = line?.ask(&ParkedRequest::Retry(filter)).await?;
     done(answer, "retrying")?;
-    let look = "to check the result: `pgoutbox parked list`";
-    note(&fix_with_file(look, config.file.as_deref()));
+    let look = format!("to check the result: `{PARKED_LIST}`");
+    note(&look);
     Ok(())
 }
 
@@ -369,7 +370,7 @@ fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
 fn done(ParkedAnswer { events, keys, .. }: ParkedAnswer, what: &str) -> Result<(), Failure> {
     if events == 0 {
         return Err(Failure::definite("no matching events")
-            .fix("list parked events: `pgoutbox parked list`"));
+            .fix(format!("list parked events: `{PARKED_LIST}`")));
     }
     let events = counted(events, "event");
     // The relay does not always know.

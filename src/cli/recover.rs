@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::screen::print;
-use super::{ConfigArgs, runtime, unwritable, with_file};
+use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::recover::{self, RecoverOptions, RecoveryStart, SlotFate};
 use crate::config::{Config, PostgresConfig, Secret};
-use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::primitives::advice::RUN;
+use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Use this when the slot was invalidated, dropped or lost in a failover, after restoring a dump, or when `status` reports
@@ -62,7 +63,7 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
     let runtime = runtime()?;
     let done =
         shards.iter().try_for_each(|shard| runtime.block_on(arguments.clone().recover(shard)));
-    done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 impl RecoverArgs {
@@ -96,7 +97,7 @@ impl RecoverArgs {
         lines.push(match recover::apply(plan).await? {
             RecoveryStart::Now => ("next", "the running relay starts the recovery now".to_owned()),
             RecoveryStart::NextConnection => {
-                let run = fix_with_file("`pgoutbox run`", config.file.as_deref());
+                let run = format!("`{RUN}`");
                 (
                     "next",
                     format!(

@@ -12,10 +12,10 @@ use clap::{ArgGroup, Args};
 use self::progress::follow;
 use super::parked::RelayLine;
 use super::screen::{note, print};
-use super::{ConfigArgs, runtime, unwritable, with_file};
+use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore};
 use crate::config::{Config, SourceConfig};
-use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::control::ParkedRequest;
 
@@ -94,7 +94,7 @@ pub(super) struct ResendArgs {
 pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
     let done = runtime()?.block_on(arguments.resend(&config));
-    done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 impl ResendArgs {
@@ -122,7 +122,7 @@ impl ResendArgs {
     async fn submit(&self, jobs: &impl ResendStore, config: &Config) -> Result<(), Failure> {
         if self.cancel {
             let rest = jobs.cancel(self.force).await?;
-            rest.iter().for_each(|text| note(&fix_with_file(text, config.file.as_deref())));
+            rest.iter().for_each(|text| note(text));
         } else if let Some(plan) = jobs.plan(&self.options()).await? {
             return self.execute(jobs, config, &plan).await;
         }
@@ -148,11 +148,11 @@ impl ResendArgs {
     async fn watch(&self, jobs: &impl ResendStore, config: &Config) -> Result<(), Failure> {
         let heard = self.wake(config).await;
         if !self.no_wait {
-            return follow(jobs, config, || self.wake(config)).await;
+            return follow(jobs, || self.wake(config)).await;
         }
         if let Err(failure) = heard {
             let fix = failure.known_fix().map_or_else(String::new, |fix| format!("; {fix}"));
-            let fix = fix_with_file(&fix, config.file.as_deref());
+
             note(&format!("{failure}{fix}"));
         }
         Ok(())

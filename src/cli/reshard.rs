@@ -7,11 +7,11 @@ use std::time::Duration;
 use clap::Args;
 
 use super::init::Console;
-use super::{ConfigArgs, duration, runtime, with_file};
+use super::{ConfigArgs, duration, runtime};
 use crate::admin::init::InitObserver;
 use crate::admin::reshard::{self, ReshardOptions};
 use crate::config::{Config, MAX_SHARDS, PostgresConfig, Secret};
-use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
 const EXAMPLES: &str = "\
@@ -52,7 +52,7 @@ pub(super) fn run(arguments: ReshardArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("reshard")?;
     arguments.config.refuse_shard("reshard")?;
     let done = runtime()?.block_on(Box::pin(arguments.reshard(&config)));
-    done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 impl ReshardArgs {
@@ -60,7 +60,7 @@ impl ReshardArgs {
         let Self { to, url, timeout, share_publication, dry_run, .. } = self;
         let (options, mut out) =
             (ReshardOptions { url, to, share_publication, timeout }, io::stdout());
-        let mut console = Progress { console: Console(&mut out), config };
+        let mut console = Progress { console: Console(&mut out) };
         let plan = reshard::plan(config, &options).await?;
         let steps = plan.steps();
         if steps.is_empty() {
@@ -85,12 +85,11 @@ impl ReshardArgs {
 /// Adds the configuration file to the commands that a line names.
 struct Progress<'a> {
     console: Console<'a>,
-    config: &'a Config<PostgresConfig>,
 }
 
 impl InitObserver for Progress<'_> {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
-        self.console.report(verb, &fix_with_file(what, self.config.file.as_deref()))
+        self.console.report(verb, what)
     }
 
     fn confirm_backfill(&mut self, _: &str) -> Result<bool, Failure> {

@@ -10,9 +10,10 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::direct::{self, Direct, DirectArgs};
-use super::{ConfigArgs, init, runtime, with_file};
+use super::{ConfigArgs, init, runtime};
 use crate::admin::init::InitOptions;
 use crate::config::{Config, Secret};
+use crate::primitives::advice;
 use crate::primitives::failure::{Class, Failure};
 use crate::relay::{Options, Relay};
 use crate::service::backend::AnyBackend;
@@ -71,6 +72,10 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
     let RunArgs { config, url, direct, init, create_table, skip } = arguments;
     let options = Options { skip, ..Options::default() };
     let Some(url) = url else {
+        // Operators read a relay's fixes in other working directories.
+        advice::set_config_file(
+            std::path::absolute(&config.config).as_ref().unwrap_or(&config.config),
+        );
         let config = config.load()?;
         config.require_shard_index()?;
         let setup = InitOptions { create_table, timeout: INIT_TIMEOUT, ..InitOptions::default() };
@@ -102,7 +107,7 @@ fn start(
     let outcome = runtime.block_on(run_relay(&mut config, options, init, direct));
     // Nothing that is still running holds the exit up.
     runtime.shutdown_background();
-    outcome.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+    outcome.map(|()| ExitCode::SUCCESS)
 }
 
 async fn run_relay(

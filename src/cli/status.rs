@@ -3,7 +3,6 @@
 mod set;
 
 use std::io;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use super::screen::{Screen, StatusLine, print};
 use super::{ConfigArgs, reached, report, runtime, unwritable};
 use crate::config::Config;
 use crate::net::http_client::{HttpError, RelayPeer};
+use crate::primitives::advice::RUN;
 use crate::primitives::failure::Failure;
 use crate::service::status::{StatusAnswer, lines};
 
@@ -59,19 +59,19 @@ pub(super) struct StatusArgs {
 
 /// Asks the relay and prints the answer.
 pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
-    let (url, file) = match &arguments.url {
-        Some(url) => (checked(url)?, None),
+    let url = match &arguments.url {
+        Some(url) => checked(url)?,
         // `run --url` needs none either.
-        None if arguments.config.is_absent() => (USUAL.to_owned(), None),
+        None if arguments.config.is_absent() => USUAL.to_owned(),
         None => {
             let config = arguments.config.load()?;
             if let Some(config) = config.postgres().filter(|it| it.selected_shards().len() > 1) {
                 return runtime()?.block_on(set::run(&config, arguments.watch, arguments.json));
             }
-            (configured(&config)?, config.file)
+            configured(&config)?
         }
     };
-    let asked = AskedRelay { url, file, json: arguments.json };
+    let asked = AskedRelay { url, json: arguments.json };
     runtime()?.block_on(async {
         if !arguments.watch {
             return asked.once().await;
@@ -108,8 +108,7 @@ pub(super) fn configured(config: &Config) -> Result<String, Failure> {
 /// Which relay is asked, and how it is shown.
 struct AskedRelay {
     url: String,
-    /// The configuration that names it, for the commands that are shown.
-    file: Option<PathBuf>,
+
     json: bool,
 }
 
@@ -121,7 +120,7 @@ impl AskedRelay {
         } else {
             sleep(INTERVAL).await;
             let before = std::mem::replace(&mut status, ask(&self.url).await?.1);
-            Screen::new(false).show(&self.page(&status, Some(&before)))
+            Screen::new(false).show(&lines(&status, Some(&before)))
         };
         shown.map_err(unwritable)?;
         Ok(if status.relay.state.is_ready() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -135,7 +134,7 @@ impl AskedRelay {
             let answer = ask(&self.url).await;
             let shown = match &answer {
                 Ok((document, _)) if self.json => print(&format!("{document}\n")),
-                Ok((_, status)) => screen.show(&self.page(status, before.as_ref())),
+                Ok((_, status)) => screen.show(&lines(status, before.as_ref())),
                 Err(failure) if self.json => {
                     report(failure);
                     Ok(())
@@ -154,11 +153,6 @@ impl AskedRelay {
             before = answer.ok().map(|(_, status)| status);
             sleep(INTERVAL).await;
         }
-    }
-
-    fn page(&self, status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<StatusLine> {
-        let file = self.file.as_deref();
-        lines(status, before).into_iter().map(|line| line.with_file(file)).collect()
     }
 }
 
@@ -190,7 +184,7 @@ pub(super) fn unanswered(url: &str, error: HttpError) -> Failure {
     };
     Failure::transient(message)
         .cause(error)
-        .fix("start it (`pgoutbox run`), or specify its address: `--url http://HOST:PORT`")
+        .fix(format!("start it (`{RUN}`), or specify its address: `--url http://HOST:PORT`"))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use tracing::info;
 
 use self::event::{Seen, Wanted};
 use super::screen::{Screen, print};
-use super::{ConfigArgs, duration, runtime, unwritable, with_file};
+use super::{ConfigArgs, duration, runtime, unwritable};
 use crate::admin::tail::start;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::Transaction;
@@ -57,7 +57,7 @@ pub(super) struct TailArgs {
 pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("tail")?;
     config.generic().require_shard_index()?;
-    let (runtime, time, file) = (runtime()?, arguments.time, config.clone());
+    let (runtime, time) = (runtime()?, arguments.time);
     let ended = runtime.block_on(async {
         // On another thread, so that a reader of standard output who sleeps does not keep the slot.
         let tail = tokio::spawn(tail(config, arguments));
@@ -65,7 +65,7 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     });
     runtime.shutdown_background();
     match ended {
-        Ok(Ok(outcome)) => outcome.map_err(|failure| with_file(failure, &file))?,
+        Ok(Ok(outcome)) => outcome?,
         Ok(Err(error)) => {
             return Err(Failure::transient("`tail` stopped unexpectedly").cause(error));
         }

@@ -8,10 +8,10 @@ use tokio::time::timeout;
 
 use super::parked::RelayLine;
 use super::screen::{Screen, StatusLine, Tone, note, print_json};
-use super::{ConfigArgs, runtime, unwritable, with_file};
+use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::trace::{EventState, StoredRecord, TraceTarget, TracedEvent, read_record, trace};
 use crate::config::{Config, PostgresConfig};
-use crate::primitives::failure::{Failure, with_file as fix_with_file};
+use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
 
 /// A relay that is not streaming does not answer.
@@ -55,7 +55,7 @@ pub(super) fn run(arguments: TraceArgs) -> Result<ExitCode, Failure> {
     arguments.config.refuse_shard("trace")?;
     let config = arguments.config.load_postgres("trace")?;
     let done = runtime()?.block_on(arguments.trace(&config));
-    done.map(|()| ExitCode::SUCCESS).map_err(|failure| with_file(failure, &config))
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 impl TraceArgs {
@@ -76,8 +76,6 @@ impl TraceArgs {
         };
         let mut events = trace(config, &target, self.table.clone(), &locate).await?;
         for event in &mut events {
-            event.next_step =
-                event.next_step.as_ref().map(|it| fix_with_file(it, config.file.as_deref()));
             if self.record {
                 event.record = read_record(config, event).await.unwrap_or_else(|failure| {
                     note(&format!("cannot read the record of `{}`: {failure}", event.id));

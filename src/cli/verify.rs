@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::screen::{Screen, StatusLine, print};
-use super::{ConfigArgs, runtime, unwritable, with_file};
+use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::verify::migration::{MigrationReport, MigrationRequest, compare};
 use crate::admin::verify::{self, VerifyReport, verify};
 use crate::config::{Config, PostgresConfig};
@@ -68,26 +68,23 @@ pub(super) struct VerifyArgs {
 pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("verify")?;
     let is_good = if arguments.migration {
-        let report = finish(arguments.compare(&config), &config)?;
-        arguments.show(&report, migration::of, &config)?;
+        let report = finish(arguments.compare(&config))?;
+        arguments.show(&report, migration::of)?;
         report.is_good()
     } else {
-        let report = finish(arguments.verify(&config), &config)?;
-        arguments.show(&report, lines::of, &config)?;
+        let report = finish(arguments.verify(&config))?;
+        arguments.show(&report, lines::of)?;
         report.is_good()
     };
     Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn finish<R>(
-    work: impl Future<Output = Result<R, Failure>>,
-    config: &Config<PostgresConfig>,
-) -> Result<R, Failure> {
+fn finish<R>(work: impl Future<Output = Result<R, Failure>>) -> Result<R, Failure> {
     let runtime = runtime()?;
     let report = runtime.block_on(work);
     // A topic may still be waited for, whose answer nobody needs.
     runtime.shutdown_background();
-    report.map_err(|failure| with_file(failure, config))
+    report
 }
 
 impl VerifyArgs {
@@ -95,15 +92,13 @@ impl VerifyArgs {
         &self,
         report: &R,
         lines: fn(&R) -> Vec<StatusLine>,
-        config: &Config<PostgresConfig>,
     ) -> Result<(), Failure> {
         if self.json {
             let json = serde_json::to_string_pretty(report);
             let json = json.map_err(|error| Failure::definite("writing JSON").cause(error))?;
             return print(&format!("{json}\n")).map_err(unwritable);
         }
-        let lines = lines(report).into_iter();
-        let lines: Vec<_> = lines.map(|line| line.with_file(config.file.as_deref())).collect();
+        let lines = lines(report);
         Screen::new(false).show(&lines).map_err(unwritable)
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::screen::print;
-use super::{ConfigArgs, duration, runtime, unwritable, with_file};
+use super::{ConfigArgs, duration, runtime, unwritable};
 use crate::admin::wait::wait;
 use crate::primitives::failure::Failure;
 
@@ -37,7 +37,7 @@ pub(super) struct WaitArgs {
 pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
     let waited = runtime()?.block_on(wait(&config, arguments.timeout.min(LONGEST)));
-    waited.map_err(|failure| with_file(failure, &config))?;
+    waited?;
     print("delivered   everything committed before the call\n").map_err(unwritable)?;
     Ok(ExitCode::SUCCESS)
 }

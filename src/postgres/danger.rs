@@ -47,8 +47,6 @@ pub fn release_standby(remaining: &str) -> Remedy {
     }
 }
 
-const RECOVER: &str = "`pgoutbox recover` backfills unpublished rows and creates a new slot";
-
 impl From<Danger> for Finding {
     fn from(Danger { subject, message, remedy }: Danger) -> Self {
         Self::warning(subject, message).remedy(remedy)
@@ -85,7 +83,7 @@ impl Danger {
             "unreserved" => {
                 ("is about to be lost: the next checkpoint may remove its WAL", retain_more_wal())
             }
-            "lost" => ("is lost, and the relay cannot resume from it", Remedy::Text(RECOVER)),
+            "lost" => ("is lost, and the relay cannot resume from it", Remedy::Recover),
             _ => return None,
         };
         let reason = reason.map_or_else(String::new, |reason| format!(", {reason}"));

@@ -19,7 +19,7 @@ use crate::postgres::client::{self, Managed, Settings, SqlSession};
 use crate::postgres::replication::publication::Coverage;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::SlotInfo;
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
@@ -46,6 +46,8 @@ pub struct Preflight {
     pub slot: Option<SlotInfo>,
     pub view: Option<View>,
     pub members: Members,
+    /// The configuration names a shard that does not relay the outbox, or not yet.
+    pub is_outside_set: bool,
     /// The other process that reads the tables.
     pub lease_holder: Option<String>,
     /// What slot and marker mean together; `None` without a configured slot, or where they could
@@ -87,12 +89,14 @@ impl Preflight {
         match shards::verify_member(context.session, source).await {
             Ok(members) => self.members = members,
             Err(failure) => {
+                self.is_outside_set = true;
                 self.findings.push(Finding::from_failure("shards", &failure));
                 return Ok(());
             }
         }
         if self.is_pending(source) {
             let message = "waits for `reshard` to hand the outbox over";
+            self.is_outside_set = true;
             self.findings.push(Finding::ok("shards", message));
             return Ok(());
         }
@@ -153,9 +157,7 @@ pub async fn preflight(
     if let Some(session) = &session {
         reword(&mut preflight.findings, session).await;
     }
-    for finding in &mut preflight.findings {
-        finding.fix = finding.fix.take().map(|fix| with_file(&fix, config.file.as_deref()));
-    }
+
     Ok((preflight, session))
 }
 

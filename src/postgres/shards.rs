@@ -13,6 +13,7 @@ use crate::postgres::store::Stored;
 use crate::postgres::store::members::Members;
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, ShardKey, Table};
+use crate::primitives::advice::{INIT, RESHARD};
 use crate::primitives::failure::Failure;
 
 /// SQLSTATE insufficient_privilege.
@@ -78,7 +79,7 @@ pub async fn verify_count(
             ))
             .fix(format!(
                 "set `source.postgres.shard: {{of: {stored}}}` and restart or reload the relay; or change the count: \
-                 `pgoutbox reshard --url ADMIN --to {wanted}`"
+                 `{RESHARD} --url ADMIN --to {wanted}`"
             )))
         }
         _ => Ok(members),
@@ -108,7 +109,7 @@ fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
     };
     Err(Failure::fixable(format!("table `{name}` is sharded by column `{column}`, but {change}")).fix(format!(
         "{undo}; the column can change only while there is one shard, and when polling you can also go there now: \
-         `pgoutbox reshard --url ADMIN --to 1`"
+         `{RESHARD} --url ADMIN --to 1`"
     )))
 }
 
@@ -119,7 +120,7 @@ pub fn no_state(source: &PostgresConfig) -> Failure {
         "shard {index} of {of} of `{}` has no relay state",
         set.unwrap_or_default()
     ))
-    .fix("`pgoutbox init`")
+    .fix(format!("`{INIT}`"))
 }
 
 /// A set among `readers` in which some rows of `table` may belong to no stored shard.

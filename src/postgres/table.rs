@@ -42,6 +42,7 @@ pub use self::statements::mark_grant_sql;
 use super::replication::quote::{TableName, literal};
 use crate::config::TableConfig;
 use crate::outbox::{Shape, types};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 #[derive(Clone, Debug)]
@@ -194,7 +195,7 @@ impl Table {
              a status column such as `processed_at`"
         ))
         .fix(format!(
-            "`ALTER TABLE {table} {}`, `pgoutbox init`; or configure a \
+            "`ALTER TABLE {table} {}`, `{INIT}`; or configure a \
              status column with `mark: processed_at` for `{name}`",
             changes.join(", ")
         ))

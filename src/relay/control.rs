@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::parked::ParkedFilter;
+use crate::primitives::advice::{PARKED_LIST, STATUS};
 use crate::primitives::failure::Failure;
 
 /// From a request to its answer. Shorter than a connection to the HTTP endpoint may last.
@@ -151,18 +152,18 @@ impl Desk {
         is_taken.close();
         if !was_taken && is_taken.try_recv().is_err() {
             let message = "the relay is not streaming and cannot accept requests";
-            return Err(Failure::transient(message).fix("check its state: `pgoutbox status`"));
+            return Err(Failure::transient(message).fix(format!("check its state: `{STATUS}`")));
         }
         match timeout_at(deadline, answered).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => {
                 Err(Failure::transient("the relay was interrupted before it completed the request")
-                    .fix("list the remaining events: `pgoutbox parked list`"))
+                    .fix(format!("list the remaining events: `{PARKED_LIST}`")))
             }
             Err(_) => Err(Failure::transient(
                 "timed out waiting for the relay, which is still processing the request",
             )
-            .fix("list the remaining events: `pgoutbox parked list`")),
+            .fix(format!("list the remaining events: `{PARKED_LIST}`"))),
         }
     }
 }

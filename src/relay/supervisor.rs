@@ -23,7 +23,7 @@ use super::stop::Stop;
 use crate::config::{Config, OnHalt};
 use crate::net::registry;
 use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::{Class, Failure, with_file};
+use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::Metrics;
 use crate::sink::{Mailbox, start};
 
@@ -281,11 +281,6 @@ impl<B: Backend> Relay<B> {
             }
             return Ok(RETRY);
         }
-        let failure =
-            match failure.known_fix().map(|fix| with_file(fix, self.config.file.as_deref())) {
-                Some(fix) => failure.fix(fix),
-                None => failure,
-            };
         if !self.has_streamed || self.config.on_halt == OnHalt::Exit {
             return Err(failure);
         }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::primitives::failure::{Class, Failure, ends_in_quotes, next_code_span};
+use crate::primitives::failure::{Class, Failure};
 use crate::primitives::terminal::{escape, escape_lines};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -43,6 +43,8 @@ pub enum Remedy {
     Restart(Vec<(&'static str, &'static str)>),
     /// Allow this role to open replication connections.
     GrantReplication(String),
+    /// Replace a lost slot.
+    Recover,
 }
 
 impl Finding {
@@ -124,6 +126,31 @@ pub fn command_by_line(fix: &str, indent: usize) -> String {
     text + rest
 }
 
+/// Splits `text` around its first backticked span, unless the span's boundaries are ambiguous.
+fn next_code_span(text: &str) -> Option<(&str, &str, &str)> {
+    let (prose, rest) = text.split_once('`')?;
+    let (code, after) = rest.split_once('`')?;
+    // A single word is a name, in which a quote has no meaning.
+    let is_cut = code.contains(' ') && ends_in_quotes(code);
+    let touches_word =
+        prose.ends_with(char::is_alphanumeric) || after.starts_with(char::is_alphanumeric);
+    (!is_cut && !touches_word).then_some((prose, code, after))
+}
+
+/// Whether the start of a shell command or SQL statement ends inside a quoted string.
+fn ends_in_quotes(code: &str) -> bool {
+    let (mut open, mut chars) = (None, code.chars());
+    while let Some(char) = chars.next() {
+        match (open, char) {
+            (None, '\\') => _ = chars.next(),
+            (None, '\'' | '"') => open = Some(char),
+            (Some(quote), _) if quote == char => open = None,
+            _ => {}
+        }
+    }
+    open.is_some()
+}
+
 /// `code` with `line` after each semicolon that is not quoted.
 fn statement_by_line(code: &str, line: &str) -> String {
     let mut text = String::new();
@@ -160,10 +187,8 @@ impl fmt::Display for Finding {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use super::*;
-    use crate::primitives::failure::with_file;
 
     #[test]
     fn a_failure_that_names_the_subject_does_not_name_it_twice() {
@@ -175,11 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_ours_name_the_configuration_and_stand_on_lines_of_their_own() {
-        let file = Some(Path::new("/my x"));
-        let fix = with_file("`pgoutbox init`, or `pgoutbox run --init`", file);
-        assert_eq!(with_file(&fix, file), fix);
-        assert_eq!(fix, "`pgoutbox init -c '/my x'`, or `pgoutbox run -c '/my x' --init`");
+    fn commands_stand_on_lines_of_their_own() {
         let fix = command_by_line("the relay's; `A; B '; '; C`, then `D`", 1);
         assert_eq!(fix, "the relay's; `A;\n B '; ';\n C`,\n then `D`");
     }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::primitives::advice::AUDIT;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
@@ -33,10 +34,9 @@ impl UnreadStatus {
     /// The problem in words, and its fix.
     pub fn problem(&self) -> Option<(String, String)> {
         let (buckets, example) = (counted(self.buckets, "bucket"), self.example.as_ref()?);
-        let fix = "correct the writers or the configuration; `pgoutbox audit` lists the rows, and `pgoutbox audit --resend` delivers them";
-        Some((
-            format!("the relay does not read the rows in {buckets}, such as {example}"),
-            fix.to_owned(),
-        ))
+        let fix = format!(
+            "correct the writers or the configuration; `{AUDIT}` lists the rows, and `{AUDIT} --resend` delivers them"
+        );
+        Some((format!("the relay does not read the rows in {buckets}, such as {example}"), fix))
     }
 }

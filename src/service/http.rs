@@ -24,7 +24,6 @@ mod trace;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +45,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use self::checks::Checks;
 use self::operator::Ends;
 use super::status::{Status, StatusAnswer};
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::failure::Failure;
 use crate::relay::report::state::{RelayStatus, State};
 
 /// From accepting a connection to the last byte of the answer.
@@ -215,7 +214,7 @@ fn show(request: &Request<Incoming>, served: &Served) -> Response<Full<Bytes>> {
         "/livez" => {
             response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the relay's main loop is stalled\n")
         }
-        "/readyz" => readiness(&status.relay(), status.config.file.as_deref()),
+        "/readyz" => readiness(&status.relay()),
         "/status" => document(JSON, status.json().map(|text| text + "\n")),
         "/alerts" => document(JSON, status.alerts().map(|text| text + "\n")),
         path => page::file(path).unwrap_or_else(|| response(StatusCode::NOT_FOUND, TEXT, "")),
@@ -230,13 +229,13 @@ fn document(kind: &'static str, text: Result<String, impl Display>) -> Response<
 }
 
 /// The state's name, its reason after a colon, and what to type on a line of its own.
-fn readiness(relay: &RelayStatus, file: Option<&Path>) -> Response<Full<Bytes>> {
+fn readiness(relay: &RelayStatus) -> Response<Full<Bytes>> {
     let state = &relay.state;
     let code = if state.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let name = state.name();
     let text = match (state, relay.reason()) {
         (State::Halted { fix: Some(fix), .. }, reason) => {
-            format!("{name}: {reason}\nfix: {}\n", with_file(fix, file))
+            format!("{name}: {reason}\nfix: {fix}\n")
         }
         (State::Streaming, _) => format!("{name}\n"),
         (_, reason) => format!("{name}: {reason}\n"),

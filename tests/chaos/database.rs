@@ -51,7 +51,9 @@ impl Database {
                 "pooler" => this.pooler = true,
                 "all_tables" => this.all_tables = true,
                 "sequence_cache" => this.sequence_cache = true,
-                _ => Err(format!("CHAOS_DATABASE: unknown setting `{name}`; see docs/chaos.md"))?,
+                _ => Err(format!(
+                    "CHAOS_DATABASE: unknown setting `{name}`; see docs/fault-testing.md"
+                ))?,
             }
         }
         Ok(this)

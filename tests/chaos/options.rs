@@ -77,7 +77,10 @@ fn select(list: &str) -> Result<Vec<&'static Action>> {
         let name = item.trim_start_matches('-');
         let matches = |action: &&Action| ["all", action.group, action.name].contains(&name);
         if !ACTIONS.iter().any(|action| matches(&action)) {
-            return Err(format!("CHAOS_FAULTS: unknown action `{name}`; see docs/chaos.md").into());
+            return Err(format!(
+                "CHAOS_FAULTS: unknown action `{name}`; see docs/fault-testing.md"
+            )
+            .into());
         }
         selected.retain(|action| !matches(action));
         if name == item {

@@ -11,6 +11,7 @@ use crate::cassandra::offset::{Cursor, Offset, minute_of};
 use crate::cassandra::store::requests::{ResendExtension, ResendRequest, StrayRange};
 use crate::cassandra::store::unread::StrayBucket;
 use crate::config::{CassandraConfig, Config};
+use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -94,7 +95,7 @@ impl GroupAudit {
             });
             if !state.is_some_and(|it| request.from.keys().all(|topic| it.done.contains(topic))) {
                 return Err(Failure::definite("the resend is incomplete, so its rows stay listed")
-                    .fix("`pgoutbox audit --resend`"));
+                    .fix(format!("`{AUDIT} --resend`")));
             }
         }
         for StrayRange { bucket, until, .. } in &request.extension.strays {

@@ -17,6 +17,7 @@ use crate::cassandra::store::requests::{ResendExtension, ResendRequest};
 use crate::cassandra::store::table::StatePartition;
 use crate::config::{CassandraConfig, Config};
 use crate::outbox::Transaction;
+use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, parse_duration};
@@ -144,8 +145,9 @@ impl ResendStore for GroupResends {
 
     async fn apply(&self, request: &ResendRequest) -> Result<(), Failure> {
         let busy = || {
-            Failure::definite("a resend is already in progress")
-                .fix("show its progress with `pgoutbox resend` or cancel it with `pgoutbox resend --cancel`")
+            Failure::definite("a resend is already in progress").fix(format!(
+                "show its progress with `{RESEND}` or cancel it with `{RESEND} --cancel`"
+            ))
         };
         let shards = self.shards().await?;
         if shards
@@ -221,7 +223,7 @@ impl ResendStore for GroupResends {
         let rest = counted(events.saturating_sub(progress.sent), "event");
         Ok(has_followers.then(|| match force {
         true => "the last record of a resent key may now be an old event".to_owned(),
-        false => format!("up to {rest} still follow, so that each started key ends with its newest event; to stop now: `pgoutbox resend --cancel --force`"),
+        false => format!("up to {rest} still follow, so that each started key ends with its newest event; to stop now: `{RESEND} --cancel --force`"),
     }))
     }
 }

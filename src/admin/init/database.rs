@@ -27,6 +27,7 @@ use crate::postgres::shards;
 use crate::postgres::store::members::Member;
 use crate::postgres::store::{StateFormat, relays};
 use crate::postgres::table::Catalog;
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 
@@ -250,8 +251,7 @@ impl Init<'_> {
         {
             let message = format!("publication `{name}` is used by the relay with slot `{other}`");
             return Err(Failure::fixable(message).fix(
-                "set a different `source.postgres.publication`, or share this one: `pgoutbox \
-                 init --share-publication`",
+                format!("set a different `source.postgres.publication`, or share this one: `{INIT} --share-publication`"),
             ));
         }
         Ok(())

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::StoredRecord;
-use crate::primitives::shell;
+use crate::primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, WAIT};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
 use crate::relay::parked::{Fate, qualified_name};
@@ -65,7 +65,7 @@ impl TracedEvent {
     pub(super) fn stored(line: ParkedLine, ahead: Option<(String, Option<String>)>) -> Self {
         let table = qualified_name(&line.schema, &line.table);
         let (behind, cause) = ahead.unzip();
-        let show = |id: &str| format!("`{}`", shell::command(["pgoutbox", "parked", "show", id]));
+        let show = |id: &str| format!("`{}`", PARKED_SHOW.with([id]));
         let event = Self {
             next_step: Some(show(behind.as_deref().unwrap_or(&line.id))),
             at: line.skipped_at.or(Some(line.parked_at)),
@@ -124,9 +124,7 @@ impl TracedEvent {
     /// `in_memory` is `None` if the relay has not answered. `gap` is why the table awaits a backfill.
     pub(super) fn unsettled(self, in_memory: Option<ParkedAnswer>, gap: Option<&str>) -> Self {
         let event = Self {
-            next_step: Some(
-                "`pgoutbox wait`; if that times out, `pgoutbox status` shows the cause".to_owned(),
-            ),
+            next_step: Some(format!("`{WAIT}`; if that times out, `{STATUS}` shows the cause")),
             ..self
         };
         match (in_memory, gap) {
@@ -151,11 +149,11 @@ impl TracedEvent {
     }
 
     pub(super) fn unaccounted(self, found_at: Option<Timestamp>) -> Self {
-        let resend = shell::command(["pgoutbox", "audit", "--resend", "--id", &self.id]);
+        let resend = AUDIT.with(["--resend", "--id", &self.id]);
         let next_step = match found_at {
             Some(_) if self.has_row => format!("`{resend}`"),
-            Some(_) => "its row is gone; `pgoutbox audit --accept --reason WHY`".to_owned(),
-            None => format!("`pgoutbox audit`, then `{resend}`"),
+            Some(_) => format!("its row is gone; `{AUDIT} --accept --reason WHY`"),
+            None => format!("`{AUDIT}`, then `{resend}`"),
         };
         let event = Self { at: found_at, next_step: Some(next_step), ..self };
         event.described(
@@ -184,16 +182,15 @@ impl TracedEvent {
             ),
             (None, true) => "unknown: its row counts as published, and needs no receipt".to_owned(),
         };
-        let next_step = self.resend_step().unwrap_or(
-            "check the ID; if the application deletes rows, run `pgoutbox wait` and trace it again"
-                .to_owned(),
-        );
+        let next_step = self.resend_step().unwrap_or(format!(
+            "check the ID; if the application deletes rows, run `{WAIT}` and trace it again"
+        ));
         Self { expired_before: since, next_step: Some(next_step), ..self }
             .described(EventState::Unknown, &what)
     }
 
     fn resend_step(&self) -> Option<String> {
-        let resend = shell::command(["pgoutbox", "resend", "--id", &self.id]);
+        let resend = RESEND.with(["--id", &self.id]);
         self.has_row.then(|| format!("to send it with the current routes: `{resend}`"))
     }
 

@@ -20,6 +20,7 @@ use crate::postgres::replication::rows::block_count;
 use crate::postgres::store::{View, parked};
 use crate::postgres::table::page::PINNED as READING;
 use crate::postgres::table::{Progress, Table};
+use crate::primitives::advice::RUN;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::Router;
@@ -76,10 +77,10 @@ impl RelayNotes {
                 let message = format!(
                     "`pgoutbox.relay` has no published position for the relay with slot `{slot}`"
                 );
-                Failure::fixable(message).fix(
-                    "start the relay with `pgoutbox run`; it records the position as it delivers \
-                     events",
-                )
+                Failure::fixable(message).fix(format!(
+                    "start the relay with `{RUN}`; it records the position as it delivers \
+                     events"
+                ))
             })?);
             let doing = |is_given_up| if is_given_up { Doing::GivenUp } else { Doing::Parked };
             let kept = parked::kept(session, slot).await?.into_iter();

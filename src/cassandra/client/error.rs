@@ -6,6 +6,7 @@ use scylla::errors::{
 };
 
 use super::{Consistency, TableName, identifier};
+use crate::primitives::advice::{CHECK, INIT};
 use crate::primitives::failure::Failure;
 
 const REACH: &str = "check that the nodes are up (`nodetool status`), and `contact_points`, `datacenter` \
@@ -61,8 +62,7 @@ pub(super) fn of_statement(
         Some("SELECT") => ("reading", format!("`{select}`")),
         Some("CREATE") => (
             "creating",
-            "have an administrator run the output of `pgoutbox init --print --create-table`"
-                .to_owned(),
+            format!("have an administrator run the output of `{INIT} --print --create-table`"),
         ),
         // A condition also reads.
         _ => (
@@ -85,7 +85,7 @@ pub(super) fn of_statement(
         ExecutionError::ConnectionPoolError(error)
         | ExecutionError::PrepareError(PrepareError::ConnectionPoolError(error)) => of_pool(error),
         ExecutionError::BadQuery(error) => {
-            Failure::fixable(error.to_string()).fix("`pgoutbox check`")
+            Failure::fixable(error.to_string()).fix(format!("`{CHECK}`"))
         }
         error => Failure::transient(error.to_string()).fix(REACH),
     };
@@ -99,7 +99,7 @@ fn of_server(error: &DbError, message: &str, grants: String) -> Failure {
         DbError::ReadFailure { .. } => Failure::transient(message).code(READ_FAILURE).fix(INSPECT),
         DbError::ReadTimeout { .. } => Failure::transient(message).code(READ_TIMEOUT).fix(INSPECT),
         DbError::Invalid | DbError::SyntaxError | DbError::ConfigError => {
-            Failure::fixable(message).code(INVALID).fix("`pgoutbox check`")
+            Failure::fixable(message).code(INVALID).fix(format!("`{CHECK}`"))
         }
         DbError::Unavailable { .. } => Failure::transient(message).code("unavailable").fix(
             "restore the missing replicas (`nodetool status`); the relay waits, because a lower \

@@ -8,6 +8,7 @@ use super::table::StatePartition;
 use crate::cassandra::client::Client;
 use crate::cassandra::offset::{Cursor, Offset};
 use crate::config::CassandraConfig;
+use crate::primitives::advice::{DROP, INIT};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -85,7 +86,7 @@ impl Registry {
         Err(Failure::fixable(format!("group `{name}` has {shards} shards, but the configuration has {}", config.shard().of))
             .fix(format!(
                 "set `source.cassandra.shard.of` to {shards}; to change the count, stop all its relays, then run \
-                 `pgoutbox drop` and `pgoutbox init`"
+                 `{DROP}` and `{INIT}`"
             )))
     }
 
@@ -162,5 +163,5 @@ impl Start {
 }
 
 pub fn no_state(group: &str) -> Failure {
-    Failure::fixable(format!("group `{group}` has no relay state")).fix("`pgoutbox init`")
+    Failure::fixable(format!("group `{group}` has no relay state")).fix(format!("`{INIT}`"))
 }

@@ -6,6 +6,7 @@ use crate::cli::resend::ResendArgs;
 use crate::cli::screen::{Screen, StatusLine, Tone, note, print_json};
 use crate::cli::unwritable;
 use crate::config::{CassandraConfig, Config};
+use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -35,10 +36,14 @@ impl AuditArgs {
         let fix = match remaining.iter().any(|it| it.rows > 0) {
             _ if remaining.is_empty() => return Ok(()),
             true if self.resend => {
-                "once all relays of the group have passed their offsets: `pgoutbox audit --resend`"
+                format!(
+                    "once all relays of the group have passed their offsets: `{AUDIT} --resend`"
+                )
             }
-            true => "`pgoutbox audit --resend`, or `pgoutbox audit --accept --reason WHY`",
-            false => "insert the rows again with version 1 UUIDs, and delete the originals",
+            true => format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`"),
+            false => {
+                "insert the rows again with version 1 UUIDs, and delete the originals".to_owned()
+            }
         };
         Err(Failure::fixable(format!(
             "the relay does not read the rows in {}",

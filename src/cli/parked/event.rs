@@ -1,9 +1,7 @@
 //! A parked event as people read it: a block in a list, or all that is known of one.
 
-use std::path::Path;
-
 use crate::cli::screen::{StatusLine, Tone};
-use crate::primitives::shell;
+use crate::primitives::advice::{PARKED_RETRY, PARKED_SKIP};
 use crate::primitives::terminal::cut;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::relay::parked::{Fate, qualified_name};
@@ -27,10 +25,7 @@ pub(super) fn block(event: &ParkedLine, with_table: bool) -> Vec<StatusLine> {
 }
 
 /// Everything about one event, and what to type.
-pub(super) fn details(
-    ParkedRow { line: event, columns }: &ParkedRow,
-    file: Option<&Path>,
-) -> Vec<StatusLine> {
+pub(super) fn details(ParkedRow { line: event, columns }: &ParkedRow) -> Vec<StatusLine> {
     let ParkedLine { schema, table, commit_lsn, committed_at, bytes, .. } = event;
     let mut lines = vec![StatusLine::new("event", name(event))];
     lines.extend(event.key.as_ref().map(|key| StatusLine::new("key", key)));
@@ -45,7 +40,7 @@ pub(super) fn details(
     }
     lines.extend(columns.iter().map(column));
     lines.extend(event.fix.as_ref().map(|fix| StatusLine::new("fix", fix)));
-    for (what, command) in ways_out(event, file) {
+    for (what, command) in ways_out(event) {
         // Long, so on a line of its own.
         lines.push(StatusLine::whole(what));
         // An id's trailing newline stays literal in the command, and within a line it would be shown as a space.
@@ -122,19 +117,11 @@ fn column(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusL
 }
 
 /// Commands that make an end of it, each with what it does.
-fn ways_out(event: &ParkedLine, file: Option<&Path>) -> Vec<(&'static str, String)> {
-    let file = file.map(Path::to_string_lossy);
+fn ways_out(event: &ParkedLine) -> Vec<(&'static str, String)> {
     let table = qualified_name(&event.schema, &event.table);
-    let command = |verb| {
-        let config = file.as_deref().into_iter().flat_map(|file| ["-c", file]);
-        shell::command(
-            ["pgoutbox", "parked", verb]
-                .into_iter()
-                .chain(config)
-                .chain(["--table", &table, "--id", &event.id]),
-        )
-    };
-    let (retry, skip) = (command("retry"), command("skip") + " --reason 'WHY'");
+    let selection = ["--table", &table, "--id", &event.id];
+    let (retry, skip) =
+        (PARKED_RETRY.with(selection), PARKED_SKIP.with(selection) + " --reason 'WHY'");
     match event.fate {
         Fate::Parked | Fate::Halted if !event.may_be_skipped() => vec![("to retry it now:", retry)],
         Fate::Parked | Fate::Halted => vec![("to retry it now:", retry), ("to skip it:", skip)],
@@ -223,8 +210,8 @@ mod tests {
             column("payload", None, Some(3 << 20)),
         ];
         let row = ParkedRow { line: event(), columns };
-        let file = std::path::Path::new("orders.yaml");
-        insta::assert_snapshot!(text(&details(&row, Some(file))), @r"
+
+        insta::assert_snapshot!(text(&details(&row)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
         key         ord-17
         to          events: refund
@@ -239,14 +226,13 @@ mod tests {
                     payload = (3MiB, stored only in the outbox table)
         fix         allow the relay's user to write to the topic `refund`
         to retry it now:
-          pgoutbox parked retry -c orders.yaml --table public.outbox --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
+          pgoutbox parked retry --table public.outbox --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
         ");
     }
 
     #[test]
     fn skipping_is_offered_only_for_an_invalid_event() {
-        let offers =
-            |event| ways_out(&event, None).iter().any(|(_, it)| it.contains("parked skip"));
+        let offers = |event| ways_out(&event).iter().any(|(_, it)| it.contains("parked skip"));
         assert!(!offers(event()));
         assert!(offers(ParkedLine { is_poison: true, ..event() }));
     }

@@ -1,11 +1,10 @@
 //! `parked list` on a terminal: the total, one row per blocked ordering key, then each cause with its fix.
 
 use std::collections::{HashMap, HashSet};
-use std::path::Path;
 
 use super::unit;
 use crate::cli::screen::{StatusLine, Tone};
-use crate::primitives::failure::with_file;
+use crate::primitives::advice::{PARKED_LIST, PARKED_SHOW};
 use crate::primitives::terminal::cut;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_seconds};
@@ -45,12 +44,7 @@ impl BlockedKeys {
     }
 
     /// The summary with at most `limit` rows; `None` if there is no key to show.
-    pub(super) fn lines(
-        &self,
-        limit: usize,
-        now: Timestamp,
-        file: Option<&Path>,
-    ) -> Option<Vec<StatusLine>> {
+    pub(super) fn lines(&self, limit: usize, now: Timestamp) -> Option<Vec<StatusLine>> {
         let is_selected =
             |first| self.cause.as_ref().is_none_or(|cause| cause.eq_ignore_ascii_case(code(first)));
         let mut keys: Vec<_> = self.keys.iter().filter(|(first, _)| is_selected(first)).collect();
@@ -67,11 +61,11 @@ impl BlockedKeys {
         }
         lines.extend(causes(keys.iter().map(|(first, _)| first)));
         let hints = [
-            ("details", "`pgoutbox parked show ID`"),
-            ("all events", "`pgoutbox parked list --events`"),
+            ("details", format!("`{PARKED_SHOW} ID`")),
+            ("all events", format!("`{PARKED_LIST} --events`")),
         ];
         lines.push(StatusLine::whole(""));
-        lines.extend(hints.map(|(label, hint)| StatusLine::new(label, with_file(hint, file))));
+        lines.extend(hints.map(|(label, hint)| StatusLine::new(label, hint)));
         Some(lines)
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use crate::admin::resend::ResendStore;
 use crate::cli::screen::{Screen, StatusLine, Tone};
 use crate::cli::unwritable;
-use crate::config::Config;
+use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_duration};
@@ -24,7 +24,7 @@ const STILL: u32 = 3;
 /// Shows how far the last request is until it is done. `wake` fails if no relay is there to do it.
 pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
     jobs: &impl ResendStore,
-    config: &Config,
+
     wake: impl Fn() -> F,
 ) -> Result<(), Failure> {
     let every = if io::stdout().is_terminal() { 1 } else { LINE };
@@ -41,8 +41,7 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
         if is_over || unheard.is_some() || looks.is_multiple_of(every) {
             let seconds = Timestamp::now().seconds_since(began);
             let lines = lines(&job, job.progress.sent.saturating_sub(before), seconds);
-            let lines: Vec<_> =
-                lines.into_iter().map(|line| line.with_file(config.file.as_deref())).collect();
+
             screen.show(&lines).map_err(unwritable)?;
         }
         if is_over {
@@ -81,8 +80,7 @@ fn lines(job: &ResendStatus, new: u64, seconds: f64) -> Vec<StatusLine> {
         }
     }
     if *left_out > 0 {
-        let text =
-            format!("{} with parked events: `pgoutbox parked list`", counted(*left_out, "key"));
+        let text = format!("{} with parked events: `{PARKED_LIST}`", counted(*left_out, "key"));
         lines.push(StatusLine::new("skipped", text).tone(Tone::Warning));
     }
     match (ended_at, waits) {

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{INTERVAL, ask, configured};
 use crate::admin::shards::overview;
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
-use crate::cli::{report, unwritable, with_file};
+use crate::cli::{report, unwritable};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::store::members::SetStatus;
 use crate::primitives::failure::Failure;
@@ -45,7 +45,7 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let mut screen = Screen::new(watch);
     if !watch {
-        let answer = SetAnswer::read(config).await.map_err(|failure| with_file(failure, config))?;
+        let answer = SetAnswer::read(config).await?;
         answer.show(config, &mut screen, json).map_err(unwritable)?;
         let is_ready = answer.shards.iter().all(ShardAnswer::is_ready);
         return Ok(if is_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE });
@@ -102,7 +102,7 @@ impl SetAnswer {
         let lines = [StatusLine::new("relay", relay)].into_iter();
         let lines =
             lines.chain(self.shards.iter().map(ShardAnswer::line)).chain(set_lines(&self.set));
-        screen.show(&lines.map(|line| line.with_file(config.file.as_deref())).collect::<Vec<_>>())
+        screen.show(&lines.collect::<Vec<_>>())
     }
 }
 

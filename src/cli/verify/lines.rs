@@ -2,7 +2,7 @@
 
 use crate::admin::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 use crate::cli::screen::{StatusLine, Tone};
-use crate::primitives::shell;
+use crate::primitives::advice::{PARKED_LIST, RESEND};
 use crate::primitives::unit::counted;
 
 pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
@@ -41,7 +41,7 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
     );
     add(&mut lines, "duplicates", copies, ("none", Tone::Plain), copied);
     if *resent > 0 {
-        let text = format!("{} from `pgoutbox resend`", counted(*resent, "record"));
+        let text = format!("{} from `{RESEND}`", counted(*resent, "record"));
         lines.push(StatusLine::new("resent", text));
     }
     let strange = format!(
@@ -136,7 +136,7 @@ fn example(example: &VerifyExample) -> String {
 fn resend(found: &Deviation) -> Option<StatusLine> {
     let ids = found.examples.iter().filter_map(|it| it.id.as_deref());
     let ids: Vec<&str> = ids.flat_map(|id| ["--id", id]).collect();
-    let command = shell::command(["pgoutbox", "resend"].iter().chain(&ids));
+    let command = RESEND.with(&ids);
     let rest = if found.count > found.examples.len() as u64 { "; then verify again" } else { "" };
     (!ids.is_empty()).then(|| StatusLine::new("", format!("fix: `{command}`{rest}")))
 }
@@ -145,7 +145,7 @@ fn absent(absent: &AbsentEvents) -> Option<StatusLine> {
     let AbsentEvents { waiting, parked, given_up, earlier, deleted, compacted, dropped } = absent;
     let kinds = [
         (waiting, "pending or in flight"),
-        (parked, "parked (`pgoutbox parked list`)"),
+        (parked, &format!("parked (`{PARKED_LIST}`)")),
         (given_up, "skipped or permanently rejected"),
         (earlier, "written before setup or the last recovery"),
         (deleted, "removed by topic retention"),

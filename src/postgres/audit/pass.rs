@@ -19,6 +19,7 @@ use crate::postgres::store::receipts::{
 use crate::postgres::store::state::{Horizon, State};
 use crate::postgres::store::{RenewedSession, Stored};
 use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
+use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -197,7 +198,7 @@ impl Audit {
         }
         self.findings().await?.add(&comparison.found).await?;
         if let Some(first) = comparison.found.first().filter(|_| self.is_background) {
-            warn!(table = %name, rows = comparison.found.len(), event = first.id, fix = "`pgoutbox audit`", "published rows have no receipt");
+            warn!(table = %name, rows = comparison.found.len(), event = first.id, fix = format!("`{AUDIT}`"), "published rows have no receipt");
         }
         Ok(Some(comparison))
     }

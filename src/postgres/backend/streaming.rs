@@ -22,6 +22,7 @@ use crate::postgres::store::state::Action;
 use crate::postgres::store::{self, Owner, StateFormat, View};
 use crate::postgres::table::{Catalog, Digests};
 use crate::postgres::wal::{Subscription, Wal, read_snapshot};
+use crate::primitives::advice::CHECK;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{OpenContext, Opened, Storage, Stream};
@@ -172,8 +173,10 @@ impl Postgres {
         match spawn_blocking(move || known.overtook(&settings, now)).await {
             Ok(Ok(Some(span))) => {
                 lost.left.eventful = Lsn::ZERO;
-                let fix = "`pgoutbox verify` lists published events that have no row; to prevent this, \
-                 set `synchronized_standby_slots` (see `pgoutbox check`)";
+                let fix = format!(
+                    "`pgoutbox verify` lists published events that have no row; to prevent this, \
+                 set `synchronized_standby_slots` (see `{CHECK}`)"
+                );
                 warn!(fix, "{span}");
                 journal.note(Tone::Warning, span);
             }

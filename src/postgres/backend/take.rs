@@ -16,7 +16,7 @@ use crate::postgres::store::lease::{self, LEASE};
 use crate::postgres::store::state::{Action, Source};
 use crate::postgres::store::{Edit, Owner, View, parked};
 use crate::postgres::table::{Catalog, Incarnation};
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::OpenContext;
 use crate::relay::report::journal::Tone;
@@ -121,12 +121,7 @@ fn report(context: OpenContext<'_, PostgresConfig>, View { stored, state, .. }: 
     }
     let known = stored.current().and_then(|known| known.checkpoint.replaced_at);
     if let Some(gap) = state.replaced_slot().filter(|_| known != state.checkpoint.replaced_at) {
-        error!(
-            slot,
-            fix = gap.fix.map(|fix| with_file(&fix, context.config.file.as_deref())),
-            "{}",
-            gap.reason
-        );
+        error!(slot, fix = gap.fix, "{}", gap.reason);
         context.journal.note(Tone::Warning, gap.reason);
     }
 }

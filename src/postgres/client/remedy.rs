@@ -3,6 +3,7 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::{Managed, Manager};
+use crate::primitives::advice::RECOVER;
 use crate::report::finding::{Finding, Remedy};
 
 impl Finding {
@@ -26,6 +27,9 @@ impl Remedy {
             None => alter_system(name, value),
         };
         match self {
+            Self::Recover => {
+                format!("`{RECOVER}` backfills unpublished rows and creates a new slot")
+            }
             Self::Text(text) => (*text).to_owned(),
             Self::Reload { intro, name, value, note } => {
                 let note = if note.is_empty() { String::new() } else { format!(" ({note})") };

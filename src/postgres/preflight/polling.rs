@@ -9,7 +9,8 @@ use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::{self, Decision, StateFormat, Stored, View, relays};
 use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::advice::INIT;
+use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
@@ -144,7 +145,7 @@ fn row_filter(table: &Table, filter: &str, publication: &str) -> Finding {
         );
     }
     Finding::warning(subject, format!("is read only where {filter}, although publication `{publication}` no longer has this row filter"))
-        .fix("to send all new rows: `pgoutbox init --prune`, then restart the relay")
+        .fix(format!("to send all new rows: `{INIT} --prune`, then restart the relay"))
 }
 
 /// Whether the relay may set the status column, and no other relay depends on it.
@@ -216,7 +217,7 @@ async fn without_index(
     let message = format!("has no index on `{}`: every poll scans the whole table", index.column);
     // A single statement would block the writers of a partitioned table.
     let fix = match table.is_partitioned {
-        true => "`pgoutbox init`".to_owned(),
+        true => format!("`{INIT}`"),
         false => format!("`CREATE INDEX CONCURRENTLY ON {} {}`", table.name.sql(), index.keys),
     };
     Ok(Some(Finding::warning(table::subject(&table.config), message).fix(fix)))
@@ -246,7 +247,7 @@ async fn hears(
         let message = format!(
             "is missing on table `{other}`, so new rows may wait for up to `poll_interval`"
         );
-        let fix = with_file("`pgoutbox init --notify`", config.file.as_deref());
+        let fix = format!("`{INIT} --notify`");
         return Ok(Some(Finding::warning(subject, message).fix(fix)));
     }
     let session = listen(settings, "pgoutbox check", trigger.name(), Arc::default()).await?;

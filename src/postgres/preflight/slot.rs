@@ -7,6 +7,7 @@ use crate::postgres::gap::TableGap;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
 use crate::postgres::store::{self, Decision, StateFormat, TableState, Unsent, View};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::report::finding::{Finding, Level};
@@ -55,7 +56,7 @@ pub async fn ask(
                 let message =
                     "has no relay state, so it was created outside pgoutbox; `run` adopts it";
                 let finding = Finding::warning(format!("slot `{name}`"), message);
-                findings.push(finding.fix("`pgoutbox init`"));
+                findings.push(finding.fix(format!("`{INIT}`")));
             }
         }
         // What `init` has to make first is named already.
@@ -115,7 +116,7 @@ pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failur
                 format!("was created by an earlier release and lacks `{}`", columns.join("`, `"))
             }
         };
-        let fix = "`pgoutbox init`, or `pgoutbox init --url ADMIN` as an administrator";
+        let fix = format!("`{INIT}`, or `{INIT} --url ADMIN` as an administrator");
         return Ok(Some(Finding::error(format!("table `pgoutbox.{name}`"), problem).fix(fix)));
     }
     let written = store::check_writable(session).await;

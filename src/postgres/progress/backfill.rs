@@ -23,7 +23,7 @@ use crate::outbox::{Place, Position};
 use crate::postgres::replication::publication::no_table;
 use crate::postgres::store::state::{Action, Source, State, Target};
 use crate::postgres::table::{Catalog, Digests, Progress, Table};
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
@@ -150,7 +150,7 @@ impl PinnedTables {
                 state.pin_of(table.oid).filter(|it| it.error.is_none() && has_gap(outcome))
             {
                 let (reason, fix) = state.explain(&config.source, table, pin, &config.role);
-                let fix = fix.map(|fix| with_file(&fix, config.file.as_deref()));
+
                 warn!(table = %table.name, reason, fix, "rows may not have been delivered, and cannot be backfilled automatically");
                 reported.push(table.oid);
             }

@@ -9,6 +9,7 @@ use crate::postgres::store::Stored;
 use crate::postgres::store::state::State;
 use crate::postgres::table::page::LONG_READ;
 use crate::postgres::table::{Progress, Table};
+use crate::primitives::advice::STATUS;
 use crate::primitives::failure::Failure;
 
 /// Between two checks, plus the time that the last one took.
@@ -68,5 +69,5 @@ pub(super) async fn until_delivered(
         "table `{}` has undelivered rows, which resent events must not overtake",
         table.name
     );
-    Err(Failure::transient(message).fix("`pgoutbox status` shows the cause"))
+    Err(Failure::transient(message).fix(format!("`{STATUS}` shows the cause")))
 }

@@ -29,6 +29,7 @@ use crate::postgres::client::{self, Settings, SqlSession, renew_after};
 use crate::postgres::resend::{self, ResendJob, ResendKey, ResendRow, ResendTable};
 use crate::postgres::store::parked::{OTHER_HOLDER, ParkingHolder};
 use crate::postgres::table::{ChosenRow, read_chosen, until_seen};
+use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::relay::resend::{
@@ -171,7 +172,7 @@ impl ResendWork {
         if keys.iter().any(|key| is_parked(key) && run.has_begun(key.key) && !is_canceled) {
             let message =
                 "an ordering key being resent has parked events, which must be delivered first";
-            return Err(Failure::transient(message).fix("list them: `pgoutbox parked list`"));
+            return Err(Failure::transient(message).fix(format!("list them: `{PARKED_LIST}`")));
         }
         let before = keys.len();
         keys.retain(|key| !is_parked(key));

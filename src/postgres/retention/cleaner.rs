@@ -17,7 +17,7 @@ use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::StateFormat;
 use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::{Class, Failure, with_file};
+use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::Metrics;
 use crate::report::cleaning::CleaningReport;
 use crate::report::cleaning::HoldReason;
@@ -230,7 +230,7 @@ impl CleaningWork {
 
     fn warn(&mut self, table: &TableName, subject: Subject, failure: &Failure) {
         if self.is_news(table, subject, failure.to_string()) {
-            let fix = with_file(failure.known_fix().unwrap_or(""), self.config.file.as_deref());
+            let fix = failure.known_fix().unwrap_or("");
             match subject {
                 Subject::Rows => warn!(%table, %failure, fix, "cannot delete expired rows"),
                 Subject::Partitions => warn!(%table, %failure, fix, "cannot create partitions"),
@@ -254,7 +254,7 @@ impl CleaningWork {
         if self.is_news(table, Subject::Rows, by.clone())
             && let Some(first) = held.first()
         {
-            let fix = with_file(&first.fix, self.config.file.as_deref());
+            let fix = &first.fix;
             let why = match first.reason {
                 HoldReason::Rejected => "they cannot be deleted",
                 _ => "they are not known to be published",

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use super::table::may_drop;
 use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
+use crate::primitives::advice::CLEAN;
 use crate::primitives::failure::Failure;
 
 /// Partitions are made for so many days after today.
@@ -112,7 +113,7 @@ impl Days {
                     return Err(Failure::fixable(format!(
                         "{doing}: scanning the default partition would block writers for too long"
                     ))
-                    .fix("delete its published rows with `pgoutbox clean`, then VACUUM it"));
+                    .fix(format!("delete its published rows with `{CLEAN}`, then VACUUM it")));
                 }
                 rows => rows?,
             };

@@ -10,8 +10,8 @@ use crate::postgres::shards;
 use crate::postgres::store::state::{Source, State};
 use crate::postgres::store::{Stored, no_relay};
 use crate::postgres::table::{Catalog, Mark, OtherStatus, PgSnapshot, Table};
+use crate::primitives::advice::{DROP, INIT, RECOVER, STATUS};
 use crate::primitives::failure::Failure;
-use crate::primitives::shell;
 use crate::report::cleaning::{HeldBack, HoldReason};
 
 // A relay may read a parent or a partition of the table instead.
@@ -149,28 +149,28 @@ impl TableReader {
             return HeldBack {
                 by,
                 rows,
-                fix: "`pgoutbox init`".to_owned(),
+                fix: format!("`{INIT}`"),
                 reason: HoldReason::Unpublished,
             };
         }
-        let drop = shell::command(["pgoutbox", "drop", "--slot", slot]);
+        let drop = DROP.with(["--slot", slot]);
         let (why, fix) = match self {
             Self { set: Some(set), .. } => (
                 "which has not published them",
                 format!("`pgoutbox status` with the configuration of `{set}` shows the cause"),
             ),
             Self { is_here: false, is_own: true, .. } => {
-                ("whose relay state belongs to another server", "`pgoutbox recover`".to_owned())
+                ("whose relay state belongs to another server", format!("`{RECOVER}`"))
             }
             Self { is_here: false, .. } => {
                 ("whose relay state belongs to another server", format!("`{drop}`"))
             }
             Self { is_there: false, is_own: true, .. } => {
-                ("whose slot no longer exists", "`pgoutbox recover`".to_owned())
+                ("whose slot no longer exists", format!("`{RECOVER}`"))
             }
             Self { is_there: false, .. } => ("whose slot no longer exists", format!("`{drop}`")),
             Self { is_own: true, .. } => {
-                ("which has not published them", "`pgoutbox status` shows the cause".to_owned())
+                ("which has not published them", format!("`{STATUS}` shows the cause"))
             }
             Self { is_pinned: true, .. } => (
                 "which has not published them",

@@ -16,6 +16,7 @@ use crate::postgres::replication::rows::block_count;
 use crate::postgres::store::parked::needed_rows;
 use crate::postgres::store::relays;
 use crate::postgres::table::Incarnation;
+use crate::primitives::advice::{AUDIT, PARKED_LIST};
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
 
@@ -233,7 +234,7 @@ impl Cleaning {
         self.report.held_back.extend((parked > 0).then(|| HeldBack {
             by: "parked events whose values are stored only in those rows".to_owned(),
             rows: parked,
-            fix: "`pgoutbox parked list`".to_owned(),
+            fix: format!("`{PARKED_LIST}`"),
             reason: HoldReason::Parked,
         }));
         let other = TableReader::other_status(&self.readers, &self.table.table)
@@ -249,7 +250,7 @@ impl Cleaning {
         self.report.held_back.extend((*unaccounted > 0).then(|| HeldBack {
             by: "the audit, which has found published rows without a receipt".to_owned(),
             rows: *unaccounted,
-            fix: other.map_or("`pgoutbox audit`".to_owned(), |relay| {
+            fix: other.map_or(format!("`{AUDIT}`"), |relay| {
                 format!("run `audit` with the configuration of relay `{relay}`")
             }),
             reason: HoldReason::Unaccounted,

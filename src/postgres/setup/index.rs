@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use crate::postgres::client::{CANCELED, LOCKED, Settings, SqlSession, connect};
 use crate::postgres::table::{Index, Table};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 const DOING: &str = "creating an index";
@@ -101,7 +102,7 @@ impl IndexBuilder {
                 self.create(&table, index, is_partitioned).await?;
             } else {
                 let message = format!("{DOING}: the incomplete index {parent} has other columns");
-                let fix = format!("complete it, or `DROP INDEX {parent}`; then `pgoutbox init`");
+                let fix = format!("complete it, or `DROP INDEX {parent}`; then `{INIT}`");
                 return Err(Failure::fixable(message).fix(fix));
             }
         }
@@ -128,8 +129,8 @@ impl IndexBuilder {
         self.session.outside_transaction(DOING, &create).await.map_err(|failure| {
             match failure.peer_code() {
                 Some(CANCELED | LOCKED) if self.is_pooled => failure.fix(
-                    "the role's timeouts apply behind a pooler; connect directly with `pgoutbox init --url ADMIN`, \
-                     then drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it",
+                    format!("the role's timeouts apply behind a pooler; connect directly with `{INIT} --url ADMIN`, \
+                     then drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it"),
                 ),
                 _ => failure,
             }

@@ -11,6 +11,7 @@ use crate::postgres::replication::slot;
 use crate::postgres::store::state::{ReplacedSet, Source, State};
 use crate::postgres::store::{Edit, View, relays, resend_job};
 use crate::postgres::table::Progress;
+use crate::primitives::advice::{CHECK, INIT, PARKED_LIST, RECOVER, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -41,7 +42,7 @@ impl<'a> Handover<'a> {
             let slot = &stored.row.slot;
             if !stored.is_trusted {
                 let message = format!("the state of `{slot}` comes from a copy of the database");
-                return Err(Failure::fixable(message).fix("`pgoutbox recover`"));
+                return Err(Failure::fixable(message).fix(format!("`{RECOVER}`")));
             }
             if state.is_pending() {
                 return Err(changed());
@@ -70,9 +71,9 @@ impl<'a> Handover<'a> {
                     let message = format!(
                         "`{slot}` also reads table `{name}`, which this configuration lacks"
                     );
-                    return Err(Failure::fixable(message).fix(
-                        "add it, or stop tracking its unpublished rows: `pgoutbox init --prune`",
-                    ));
+                    return Err(Failure::fixable(message).fix(format!(
+                        "add it, or stop tracking its unpublished rows: `{INIT} --prune`"
+                    )));
                 }
             }
         }
@@ -109,16 +110,13 @@ impl<'a> Handover<'a> {
             let obstacle = if stored.current().is_none() || !state.renames(catalog).is_empty() {
                 "must be started once with this version and configuration".to_owned()
             } else if streams && !view.has_usable_slot() {
-                "has lost its slot: `pgoutbox recover`".to_owned()
+                format!("has lost its slot: `{RECOVER}`")
             } else if parked > 0 {
-                format!(
-                    "has {}: `pgoutbox parked list`",
-                    counted(parked, "parked or dead-lettered event")
-                )
+                format!("has {}: `{PARKED_LIST}`", counted(parked, "parked or dead-lettered event"))
             } else if resend_job::read(session, slot).await?.is_some_and(|job| job.is_open()) {
-                "has an unfinished resend: `pgoutbox resend`".to_owned()
+                format!("has an unfinished resend: `{RESEND}`")
             } else if let Some((table, pin)) = gap {
-                format!("has a gap in table `{table}` ({}): `pgoutbox check`", pin.reason)
+                format!("has a gap in table `{table}` ({}): `{CHECK}`", pin.reason)
             } else if streams && state.checkpoint.position < needed {
                 let advice = if is_running { "" } else { "; start its relay" };
                 format!("has not delivered up to {needed}{advice}")

@@ -4,6 +4,7 @@ use super::state::Source;
 use super::{Stored, Unsent, View};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::{SqlSession, functions};
+use crate::primitives::advice::{INIT, RUN};
 use crate::primitives::failure::Failure;
 
 #[derive(Clone, Debug)]
@@ -30,13 +31,13 @@ pub async fn judge(
             SourceMode::Wal if has_slot => Decision::Adopt,
             SourceMode::Wal => Decision::NeverMade(
                 Failure::fixable(format!("slot `{name}` does not exist and was never created"))
-                    .fix("create it with `pgoutbox init`, or start with `pgoutbox run --init`"),
+                    .fix(format!("create it with `{INIT}`, or start with `{RUN} --init`")),
             ),
             SourceMode::Table => Decision::NeverMade(
                 Failure::fixable(format!(
                     "`pgoutbox.relay` has no stored position for relay `{name}`"
                 ))
-                .fix("`pgoutbox init` (existing rows are treated as published)"),
+                .fix(format!("`{INIT}` (existing rows are treated as published)")),
             ),
         });
     };

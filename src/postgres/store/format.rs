@@ -8,6 +8,7 @@ use tokio_postgres::error::SqlState;
 
 use crate::postgres::client::SqlSession;
 use crate::postgres::schema::{TABLES, TableState, table_state};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 /// The newest format that this binary can read.
@@ -83,7 +84,7 @@ impl StateFormat {
             "table `pgoutbox.relay` has state format 0: parking, dead letters, polling, status columns, retention, \
              resend, verify and recovery are disabled until it is migrated",
         )
-        .fix("as an administrator: `pgoutbox init --url ADMIN`")
+        .fix(format!("as an administrator: `{INIT} --url ADMIN`"))
     }
 }
 

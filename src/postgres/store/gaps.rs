@@ -10,6 +10,7 @@ use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::gap::TableGap;
 use crate::postgres::table::{Catalog, Table};
+use crate::primitives::advice::{CHECK, INIT, RECOVER};
 use crate::primitives::timestamp::Timestamp;
 
 /// Rows are counted up to this number.
@@ -46,7 +47,7 @@ impl State {
                 false => (
                     "it is not in this relay's configuration".to_owned(),
                     Some(format!(
-                        "list `{}` in `source.postgres.tables`, or stop relaying it with `pgoutbox init --prune`",
+                        "list `{}` in `source.postgres.tables`, or stop relaying it with `{INIT} --prune`",
                         table.name
                     )),
                 ),
@@ -70,7 +71,7 @@ impl State {
         );
         Some(TableGap {
             reason,
-            fix: Some("acknowledge this with `pgoutbox recover`".to_owned()),
+            fix: Some(format!("acknowledge this with `{RECOVER}`")),
             ..TableGap::default()
         })
     }
@@ -86,16 +87,16 @@ impl State {
         let is_streamed = self.checkpoint.source == Source::Slot;
         let (obstacle, fix) = if is_streamed && table.fingerprint.is_none() {
             let fix = match source.mode {
-                SourceMode::Wal => "`pgoutbox init`",
+                SourceMode::Wal => format!("`{INIT}`"),
                 SourceMode::Table => {
-                    "if the switch to polling stalls, run the relay with its previous configuration and repair the publication"
+                    "if the switch to polling stalls, run the relay with its previous configuration and repair the publication".to_owned()
                 }
             };
-            ("the publication does not cover it".to_owned(), fix.to_owned())
+            ("the publication does not cover it".to_owned(), fix)
         } else if !table.may_select() {
             (format!("role `{role}` cannot read all its rows"), table.select_fix(role))
         } else if let Err(failure) = table.check_shape() {
-            (failure.to_string(), failure.known_fix().unwrap_or("`pgoutbox check`").to_owned())
+            (failure.to_string(), failure.known_fix().unwrap_or(&format!("`{CHECK}`")).to_owned())
         } else if let Some(error) = &pin.error {
             error.clone()
         } else if !is_streamed || self.backfills(source, table) {
@@ -103,12 +104,12 @@ impl State {
         } else if source.origin == Origin::None {
             (
                 "a backfill cannot apply `origin: none`".to_owned(),
-                "`pgoutbox recover` sends these rows whatever their origin".to_owned(),
+                format!("`{RECOVER}` sends these rows whatever their origin"),
             )
         } else {
             (
                 "it has no identity or serial column".to_owned(),
-                "`pgoutbox recover` sends these rows, but not in order".to_owned(),
+                format!("`{RECOVER}` sends these rows, but not in order"),
             )
         };
         (format!("{}; {obstacle}", pin.reason), Some(fix))

@@ -6,6 +6,7 @@ use super::state::{Membership, ReplacedSet};
 use crate::config::Shard;
 use crate::postgres::client::SqlSession;
 use crate::postgres::schema::{TableState, table_state};
+use crate::primitives::advice::{RESHARD, RUN};
 use crate::primitives::failure::Failure;
 
 // By way of JSON, because the columns depend on the format.
@@ -96,18 +97,18 @@ impl SetStatus {
         let indexes: Vec<_> = self.inactive.iter().map(u32::to_string).collect();
         Some((
             format!("no relay is running for shard {} of {of}", indexes.join(", ")),
-            format!("start each one, as in `pgoutbox run --shard {first}`"),
+            format!("start each one, as in `{RUN} --shard {first}`"),
         ))
     }
 
     /// The same for an unfinished reshard.
     pub fn unfinished_reshard(&self) -> Option<(String, String)> {
         let (to, of) = (self.resharding_to?, self.of);
-        let cancel = format!(", or cancel it with `pgoutbox reshard --url ADMIN --to {of}`");
+        let cancel = format!(", or cancel it with `{RESHARD} --url ADMIN --to {of}`");
         Some((
             format!("the reshard to {to} is unfinished, so unused slots may retain WAL"),
             format!(
-                "unless it is still running: `pgoutbox reshard --url ADMIN --to {to}`{}",
+                "unless it is still running: `{RESHARD} --url ADMIN --to {to}`{}",
                 if to == of { "" } else { &cancel }
             ),
         ))

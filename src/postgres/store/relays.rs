@@ -8,10 +8,10 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::postgres::table::{Mark, Table};
+use crate::primitives::advice::DROP;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::shell;
 
 const NAMES: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table
@@ -61,7 +61,7 @@ pub fn mark_conflict(
         "`ALTER TABLE {} ADD COLUMN {} timestamptz`, and set `mark: {own}` for this table; or remove the other relay: `{}`",
         table.name.sql(),
         escape_identifier(&own),
-        shell::command(["pgoutbox", "drop", "--slot", other])
+        DROP.with(["--slot", other])
     )))
 }
 

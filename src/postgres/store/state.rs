@@ -19,6 +19,7 @@ pub use self::registry::{
     Entry, Inherited, Membership, Pin, Registry, Repair, ReplacedSet, Selection, Target,
 };
 use crate::postgres::table::Progress;
+use crate::primitives::advice::CHECK;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
@@ -109,10 +110,11 @@ impl State {
     /// Records why a pinned table cannot be read.
     pub fn set_error(&mut self, oid: u32, failure: &Failure) {
         let failure = self.with_condition_fix(oid, failure.clone());
-        let fix = failure
-            .known_fix()
-            .unwrap_or("the relay retries; if this persists, run `pgoutbox check`");
-        self.edit_pin(oid, |pin| pin.error = Some((failure.to_string(), fix.to_owned())));
+        let fix = failure.known_fix().map_or_else(
+            || format!("the relay retries; if this persists, run `{CHECK}`"),
+            str::to_owned,
+        );
+        self.edit_pin(oid, |pin| pin.error = Some((failure.to_string(), fix)));
     }
 
     pub fn pin_all(&mut self, repair: Repair, reason: &str) {

@@ -11,9 +11,9 @@ use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::page::LONG_READ;
 use crate::postgres::table::{Catalog, Table};
+use crate::primitives::advice::RECOVER;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
-use crate::primitives::shell;
 use crate::primitives::unit::counted;
 
 /// Events that one command leaves out at most.
@@ -121,7 +121,7 @@ impl Unsent {
     pub fn fix(&self) -> String {
         let source = if self.mode == SourceMode::Wal { "on a new slot" } else { "polling" };
         format!(
-            "`pgoutbox recover` backfills unpublished rows and resumes {source}{}",
+            "`{RECOVER}` backfills unpublished rows and resumes {source}{}",
             self.lost_messages()
         )
     }
@@ -146,10 +146,10 @@ impl Unsent {
         let lost = self.lost_messages();
         let Some((table, id)) = events.first() else {
             return Ok(Failure::definite(format!("{why}; the row is no longer in its table"))
-                .fix(format!("`pgoutbox recover` backfills the remaining rows{lost}")));
+                .fix(format!("`{RECOVER}` backfills the remaining rows{lost}")));
         };
         let without = events.iter().flat_map(|(_, id)| ["--without", id.as_str()]);
-        let recover = shell::command(["pgoutbox", "recover"].into_iter().chain(without));
+        let recover = RECOVER.with(without);
         Ok(Failure::definite(format!("event `{id}` of `{table}`: {why}")).fix(format!(
             "`{recover}` backfills all other rows; correct the excluded events and insert them \
              again{lost}"
@@ -241,5 +241,5 @@ pub fn made_after_slot(publication: &str, slot: &str, position: Lsn, unsent: &Un
          ({position}), so the server cannot decode from there; nothing was confirmed, and \
          {unsent}"
     ))
-    .fix(format!("{}; `pgoutbox recover --skip` skips all existing rows", unsent.fix()))
+    .fix(format!("{}; `{RECOVER} --skip` skips all existing rows", unsent.fix()))
 }

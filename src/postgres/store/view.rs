@@ -6,6 +6,7 @@ use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::table::Catalog;
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -69,5 +70,5 @@ impl View {
 
 pub fn no_relay(slot: &str) -> Failure {
     Failure::fixable(format!("`pgoutbox.relay` has no relay with slot `{slot}`"))
-        .fix("`pgoutbox init`")
+        .fix(format!("`{INIT}`"))
 }

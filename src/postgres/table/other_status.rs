@@ -9,6 +9,7 @@ use crate::config::SourceMode;
 use crate::postgres::client::{CANCELED, LOCKED, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::TRIGGER_PATH;
+use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -87,7 +88,7 @@ impl OtherStatus {
             }
             // An update is not an event.
             SourceMode::Wal => format!(
-                "send those that are undelivered with `pgoutbox resend --id ID`, with --only if the table has no order (setting them to {} does not send them); then treat all as sent: `{accept}`",
+                "send those that are undelivered with `{RESEND} --id ID`, with --only if the table has no order (setting them to {} does not send them); then treat all as sent: `{accept}`",
                 self.unsent
             ),
         }

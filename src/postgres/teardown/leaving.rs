@@ -6,6 +6,7 @@ use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
 use crate::postgres::store::state::Membership;
 use crate::postgres::store::{self, Stored, TableState, relays};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 const DATABASE: &str = "SELECT current_database()::text";
@@ -41,7 +42,7 @@ impl Leaving {
         {
             let message = format!("table `pgoutbox.{table}` was created by an earlier release");
             return Err(
-                Failure::fixable(message).fix("upgrade it first: `pgoutbox init --url ADMIN`")
+                Failure::fixable(message).fix(format!("upgrade it first: `{INIT} --url ADMIN`"))
             );
         }
         let there = states.iter().filter(|(_, state)| *state == TableState::Ready);

@@ -8,6 +8,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::{publication, slot};
 use crate::postgres::store::state::Source;
 use crate::postgres::store::{Unsent, View, lease, relays};
+use crate::primitives::advice::{PARKED_LIST, RECOVER};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -54,19 +55,21 @@ impl Leaving {
         &self,
         session: &SqlSession,
         name: &str,
-    ) -> Result<Option<(String, &'static str)>, Failure> {
+    ) -> Result<Option<(String, String)>, Failure> {
         if self.tables.contains(&"parked")
             && let parked @ 1.. = relays::undelivered_events(session, name).await?
         {
             let fix =
-                "deliver them first (`pgoutbox parked list` shows the causes), or discard them:";
+                format!("deliver them first (`{PARKED_LIST}` shows the causes), or discard them:");
             return Ok(Some((
                 format!("has {} in `pgoutbox.parked`", counted(parked, "event")),
                 fix,
             )));
         }
         let Some(source) = &self.source else {
-            return Ok((self.has_marker || self.drops_slot).then(|| (UNKNOWN.to_owned(), RUN)));
+            return Ok(
+                (self.has_marker || self.drops_slot).then(|| (UNKNOWN.to_owned(), RUN.to_owned()))
+            );
         };
         let view = View::read(session, source).await?;
         let has_slot = self.slot.as_ref().is_some_and(|slot| slot.is_local() && !slot.is_lost())
@@ -76,7 +79,7 @@ impl Leaving {
             && self.drops_slot
             && let Some(waiting) = waiting(session, source, view.as_ref()).await
         {
-            return Ok(Some((waiting, RUN)));
+            return Ok(Some((waiting, RUN.to_owned())));
         }
         let Some(View { stored, state, catalog, .. }) = &view else { return Ok(None) };
         // The slot is more exact than the stored progress, except for pinned tables.
@@ -91,8 +94,8 @@ impl Leaving {
         )
         .await;
         let fix = match stored.is_trusted && state.checkpoint.source == Source::Tables {
-            true => RUN,
-            false => "deliver them with `pgoutbox recover`, or discard them:",
+            true => RUN.to_owned(),
+            false => format!("deliver them with `{RECOVER}`, or discard them:"),
         };
         Ok((!unsent.is_none()).then(|| (format!("may have undelivered rows: {unsent}"), fix)))
     }

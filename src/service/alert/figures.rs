@@ -7,13 +7,11 @@ use super::readings::Readings;
 use crate::config::{AlertMetric as M, WAL_STATUSES};
 use crate::postgres::danger::{limit_wal, retain_more_wal};
 use crate::postgres::monitor::SlotFigures;
+use crate::primitives::advice::CHECK;
 use crate::primitives::unit::show_bytes;
 use crate::relay::report::state::{PublicationGap, SinkStatus, State};
 use crate::report::finding::Remedy;
 use crate::service::status::{RankedGaps, confirmed_lag};
-
-/// It tries the same connections, and finds out more about what is wrong with them.
-const CHECK: &str = "`pgoutbox check`";
 
 /// An alert describes at most this many gaps.
 const DESCRIBED_GAPS: usize = 3;
@@ -207,14 +205,14 @@ impl Readings {
                         (format!("{slot} has been inactive since {since}"), None)
                     }
                     Some(_) => (format!("{slot} is inactive"), None),
-                    None => (format!("{slot} does not exist"), Some(CHECK.to_owned())),
+                    None => (format!("{slot} does not exist"), Some(format!("`{CHECK}`"))),
                 };
                 (headline, self.why_not_streaming(), fix)
             }
             M::MonitorUp => {
                 let cause = report.lag.failure.clone().unwrap_or_default();
                 let headline = format!("{} cannot be monitored", relay.lock_name());
-                (headline, vec![(cause, None)], Some(CHECK.to_owned()))
+                (headline, vec![(cause, None)], Some(format!("`{CHECK}`")))
             }
             M::WindowFull if shown == "0" => return None,
             M::WindowFull => {
@@ -258,7 +256,7 @@ impl Readings {
                 let headline = format!("outbox tables without a partition for tomorrow: {shown}");
                 let effect = "rows without a daily partition go to the default partition and must be \
                      deleted individually";
-                (headline, vec![(effect.to_owned(), None)], Some(CHECK.to_owned()))
+                (headline, vec![(effect.to_owned(), None)], Some(format!("`{CHECK}`")))
             }
             M::PublicationGap => {
                 let PublicationGap { reason, fix, .. } = relay.publication_gap.as_ref()?;

@@ -7,14 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use serde::Serialize;
 
 use super::figures::Explanation;
 use super::readings::{Moment, Readings};
 use crate::config::{AlertRule, Config, Severity};
-use crate::primitives::failure::with_file;
 use crate::primitives::host;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
@@ -43,8 +41,7 @@ pub(super) struct Alert {
 pub(super) struct RuleState {
     /// With all labels of its alert.
     rule: AlertRule,
-    /// The configuration's file, for the commands in a fix.
-    file: Option<PathBuf>,
+
     value: Option<f64>,
     /// Since when the metric has been where the state must change: past the threshold, or while the
     /// alert fires, back at `clear`.
@@ -106,8 +103,8 @@ impl RuleState {
             let mut labels = labels(config, &rule.name, rule.severity);
             labels.extend(rule.labels.clone());
             let rule = AlertRule { labels, ..rule.clone() };
-            let file = config.file.clone();
-            Self { rule, file, value: None, turning_since: None, alert: None }
+
+            Self { rule, value: None, turning_since: None, alert: None }
         };
         config.alerts.rules.iter().map(inactive).collect()
     }
@@ -152,7 +149,7 @@ impl RuleState {
             ("summary", format!("relay `{relay}`: {headline}")),
             ("description", format!("{headline}{colon}{cause} (rule: {rule})")),
         ]);
-        annotations.extend(fix.map(|fix| ("fix", with_file(&fix, self.file.as_deref()))));
+        annotations.extend(fix.map(|fix| ("fix", fix)));
         annotations.extend(runbook_url.clone().map(|url| ("runbook_url", url)));
         Alert {
             name: name.clone(),

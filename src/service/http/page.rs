@@ -113,38 +113,34 @@ fn is_unmistakable(host: &str) -> bool {
 
 fn answer(query: &str, served: &Served) -> PageAnswer {
     let status = served.status.borrow().clone();
-    let (journal, file) = (&status.journal, status.config.file.as_deref());
+    let journal = &status.journal;
     let (now, answer) = (Timestamp::now(), status.answer());
     journal.look();
     let asked = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name));
     let after = asked("after=").and_then(|number| number.parse().ok()).unwrap_or(0);
     // Before the lists are read: what comes meanwhile is in the next answer too, and not in none.
     let last = journal.last();
-    let fixed = |fix: &str| StatusLine::whole(fix).with_file(file).text;
+
     let headline = Headline::of(&answer);
     let parked = &answer.relay.parked;
     let cause = |it: &ObstacleStatus| ParkedCause {
         text: it.sentence(now),
-        fix: fixed(&it.way_out()),
+        fix: it.way_out(),
         event: it.event.clone(),
         events: it.events,
         destination: it.destination.clone(),
         code: it.code.clone(),
     };
     let gaps = RankedGaps::all(&answer.monitor.gaps);
-    let gap = |it: GapSummary| GapSummary { fix: it.fix.as_deref().map(fixed), ..it };
     let before = served.before.lock().0.clone();
     PageAnswer {
-        headline: Headline { fix: headline.fix.as_deref().map(fixed), ..headline },
-        lines: lines(&answer, before.as_ref())
-            .into_iter()
-            .map(|line| line.with_file(file))
-            .collect(),
+        headline,
+        lines: lines(&answer, before.as_ref()),
         unsettled_events: answer.relay.window_events,
         room: WalRoom::of(&answer.monitor),
         traffic: journal.traffic(),
-        gaps: gaps.top(GAPS).map(gap).collect(),
-        more_gaps: gaps.omitted(GAPS).as_deref().map(fixed),
+        gaps: gaps.top(GAPS).collect(),
+        more_gaps: gaps.omitted(GAPS),
         parked: parked.obstacles.iter().take(PARKED).map(cause).collect(),
         more_parked: parked.obstacles.len().saturating_sub(PARKED) as u64 + parked.more_obstacles,
         events: journal.events(after),

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use super::operator::{RefusedRequest, code_of, json, refusal};
 use super::{Served, page};
 use crate::admin::trace::{TraceTarget, TracedEvent, trace};
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::advice::TRACE;
+use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
 use crate::relay::report::state::State;
 
@@ -58,14 +59,9 @@ async fn events(request: &Parts, served: &Served) -> Result<Vec<TracedEvent>, Re
         Box::pin(trace(&config, &target, parameter("table"), locate)).await
     });
     let late = |_| {
-        Err(Failure::transient("the search timed out").fix("`pgoutbox trace` has no time limit"))
+        Err(Failure::transient("the search timed out").fix(format!("`{TRACE}` has no time limit")))
     };
-    let mut events = traced.await.unwrap_or_else(late).map_err(refuse)?;
-    for event in &mut events {
-        event.next_step =
-            event.next_step.as_ref().map(|it| with_file(it, status.config.file.as_deref()));
-    }
-    Ok(events)
+    traced.await.unwrap_or_else(late).map_err(refuse)
 }
 
 fn parameter(query: &str, name: &str) -> Option<String> {

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::Tone;
 use crate::postgres::gap::TableGap;
+use crate::primitives::advice::STATUS;
 use crate::primitives::unit::counted;
 
 /// The monitor stops counting a gap's rows at this number.
@@ -57,7 +58,7 @@ impl<'a> RankedGaps<'a> {
         let rest = self.0.get(limit..).filter(|rest| !rest.is_empty())?;
         let manual = rest.iter().filter(|gap| gap.fix.is_some()).count();
         Some(format!(
-            "and {} ({manual} needing an operator); `pgoutbox status --json` lists all",
+            "and {} ({manual} needing an operator); `{STATUS} --json` lists all",
             counted(rest.len() as u64, "more gap")
         ))
     }

@@ -1,10 +1,7 @@
 //! One thing that is said about a relay or an event, for a terminal as for the page.
 
-use std::path::Path;
-
 use serde::Serialize;
 
-use crate::primitives::failure::with_file;
 use crate::relay::report::journal::Tone;
 
 /// One line with a label.
@@ -24,13 +21,6 @@ impl StatusLine {
     /// A line without a label.
     pub fn whole(text: impl Into<String>) -> Self {
         Self { label: None, text: text.into(), tone: Tone::Plain }
-    }
-
-    /// With the configuration's `file` in its commands.
-    #[must_use]
-    pub fn with_file(mut self, file: Option<&Path>) -> Self {
-        self.text = with_file(&self.text, file);
-        self
     }
 
     #[must_use]

@@ -6,6 +6,7 @@ mod slot;
 use super::{AlertStatus, GapSummary, RankedGaps, StatusAnswer, StatusLine, Tone};
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
+use crate::primitives::advice::CLEAN;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::{HoldsBack, RelayStatus, SinkStatus, State};
@@ -109,7 +110,7 @@ fn gaps(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
 
 fn retention(status: &StatusAnswer) -> Option<StatusLine> {
     let rows = counted(status.overdue_rows, "expired row");
-    let text = format!("{rows} kept; `pgoutbox clean` names the cause and the fix");
+    let text = format!("{rows} kept; `{CLEAN}` names the cause and the fix");
     (status.overdue_rows > 0).then(|| StatusLine::new("retention", text).tone(Tone::Warning))
 }
 

@@ -132,7 +132,7 @@ async fn a_relay_that_does_not_run_is_one_clear_error() {
             error.starts_with(&format!("error: the relay at `{url}` is not running")),
             "{error}"
         );
-        assert!(fix.starts_with("  fix: ") && fix.contains("`pgoutbox run`"), "{fix}");
+        assert!(fix.starts_with("  fix: ") && fix.contains("`pgoutbox run -c "), "{fix}");
     }
     let (code, _, errors) = status(&settings.with("http.listen", "off"), &[]);
     assert_eq!(code, Some(2), "{errors}");

@@ -6,7 +6,8 @@ use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::retention::{AHEAD, CleanedTable, CleaningWay, Days};
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::advice::INIT;
+use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_duration};
 use crate::report::finding::Finding;
 
@@ -75,7 +76,7 @@ async fn next_partitions(
     if let Some(blocked) = blocks_tomorrow(context, table, &subject).await? {
         return Ok(Some(blocked));
     }
-    let fix = with_file("`pgoutbox init`", context.config.file.as_deref());
+    let fix = format!("`{INIT}`");
     let message =
         "tomorrow's partition is missing; a running relay creates partitions automatically";
     Ok(Some(Finding::warning(subject, message).fix(fix)))

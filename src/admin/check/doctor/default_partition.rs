@@ -4,7 +4,8 @@ use tokio_postgres::error::SqlState;
 
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::quote::{TableName, literal};
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::advice::INIT;
+use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::report::finding::Finding;
 
@@ -22,7 +23,7 @@ pub(super) async fn blocks_tomorrow(
     table: &TableName,
     subject: &str,
 ) -> Result<Option<Finding>, Failure> {
-    let Context { config, session, .. } = context;
+    let session = context.session;
     let doing = format!("inspecting the default partition of `{table}`");
     let Some(row) = session.query_opt(&doing, DEFAULT_PARTITION, &[&table.sql()]).await? else {
         return Ok(None);
@@ -45,9 +46,8 @@ pub(super) async fn blocks_tomorrow(
     let message =
         format!("tomorrow's partition is missing, and cannot be created {cause} dated tomorrow");
     let fix = format!(
-        "list the rows with `SELECT * {rows}`, delete them once they are published, and run {}; \
+        "list the rows with `SELECT * {rows}`, delete them once they are published, and run `{INIT}`; \
          otherwise tomorrow's events go to the default partition, where only cleanup is slower",
-        with_file("`pgoutbox init`", config.file.as_deref())
     );
     Ok(Some(Finding::warning(subject, message).fix(fix)))
 }

@@ -4,8 +4,8 @@ use crate::config::SourceMode;
 use crate::postgres::preflight::Context;
 use crate::postgres::store::members::Members;
 use crate::postgres::store::{self, LeftBehind, TableState};
+use crate::primitives::advice::DROP;
 use crate::primitives::failure::Failure;
-use crate::primitives::shell;
 use crate::primitives::unit::show_bytes;
 use crate::report::finding::Finding;
 
@@ -26,13 +26,10 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         config.source.slot.as_ref() == Some(&it.slot)
             || members.0.iter().all(|member| member.slot != it.slot)
     });
-    let file = config.file.as_deref();
+
     let finding = |it: &LeftBehind| {
         let is_own = config.source.slot.as_ref() == Some(&it.slot);
-        let finding =
-            it.finding(if is_own { "this relay (now in polling mode)" } else { "another relay" });
-        let fix = finding.fix.as_ref().map(|fix| crate::primitives::failure::with_file(fix, file));
-        Finding { fix, ..finding }
+        it.finding(if is_own { "this relay (now in polling mode)" } else { "another relay" })
     };
     Ok(found.iter().map(finding).collect())
 }
@@ -45,7 +42,7 @@ impl LeftBehind {
             show_bytes(*kept as f64)
         );
         let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };
-        let drop = shell::command(["pgoutbox", "drop", "--slot", slot].iter().chain(admin));
+        let drop = DROP.with(["--slot", slot].iter().chain(admin));
         Finding::warning(format!("slot `{slot}`"), message)
             .fix(format!("start that relay, or drop the slot if it is no longer needed: `{drop}`"))
     }

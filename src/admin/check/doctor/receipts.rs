@@ -7,6 +7,7 @@ use crate::postgres::store::Stored;
 use crate::postgres::store::receipts::Findings;
 use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::table::Catalog;
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::report::finding::Finding;
@@ -27,7 +28,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
             Some(name) => format!(
                 "a subscriber of publication `{name}` would stop at the new tables; see `receipts: on`"
             ),
-            None => "an administrator enables them with `pgoutbox init --url ADMIN`".to_owned(),
+            None => format!("an administrator enables them with `{INIT} --url ADMIN`"),
         };
         return Ok(vec![Finding::ok(SUBJECT, format!("are not stored: {why}"))]);
     }

@@ -8,14 +8,17 @@ use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::store::state::State;
 use crate::postgres::table::Catalog;
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     /// A deployment that runs `init` as the relay's role continues without receipts.
     pub(super) async fn receipt_tables(&mut self) -> Result<(), Failure> {
         match self.enable_receipts().await {
-            Err(failure) if is_denied(&failure) => self
-                .say("deferred", "receipts: an administrator must run `pgoutbox init --url ADMIN`"),
+            Err(failure) if is_denied(&failure) => self.say(
+                "deferred",
+                &format!("receipts: an administrator must run `{INIT} --url ADMIN`"),
+            ),
             result => result,
         }
     }

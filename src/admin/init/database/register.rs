@@ -12,6 +12,7 @@ use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::state::{Membership, Source, State};
 use crate::postgres::store::{self, Decision, Edit, StateFormat, Stored, View, relays};
 use crate::postgres::table::{Catalog, Progress};
+use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -48,7 +49,7 @@ impl Init<'_> {
         if added.is_empty()
             && (self.options.backfill == Some(true) || self.options.existing_where.is_some())
         {
-            self.say("warning", "`--existing` has no effect, because the relay already reads these tables; `pgoutbox resend` sends earlier rows")?;
+            self.say("warning", &format!("`--existing` has no effect, because the relay already reads these tables; `{RESEND}` sends earlier rows"))?;
         }
         let mut remembered = known.clone();
         remembered.remember(source);

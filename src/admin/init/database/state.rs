@@ -6,7 +6,7 @@ use super::Init;
 use crate::config::SourceMode;
 use crate::postgres::setup::live;
 use crate::postgres::store::{self, StateFormat, TableState, format};
-use crate::primitives::failure::{Failure, with_file};
+use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     pub(super) async fn own_tables(&mut self) -> Result<(), Failure> {
@@ -43,8 +43,7 @@ impl Init<'_> {
             return Ok(());
         }
         let failure = StateFormat::migration_needed();
-        let fix =
-            with_file(failure.known_fix().unwrap_or_default(), self.context.config.file.as_deref());
+        let fix = failure.known_fix().unwrap_or_default();
         self.say("warning", &format!("{failure}; {fix}"))
     }
 }

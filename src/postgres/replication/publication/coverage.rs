@@ -11,9 +11,8 @@ use super::{RowFilters, children, operations, waiting};
 use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
+use crate::primitives::advice::{CHECK, INIT};
 use crate::primitives::failure::Failure;
-
-const INIT: &str = "`pgoutbox init`";
 
 const PUBLICATION: &str = "\
 SELECT array_remove(ARRAY[CASE WHEN pubinsert THEN 'insert' END, CASE WHEN pubupdate THEN 'update' END,
@@ -64,7 +63,7 @@ pub async fn coverage(
     let publishes = |operation: &str| published.iter().any(|published| published == operation);
     if !exists {
         let message = format!("publication `{publication}` does not exist");
-        coverage.gaps.push(Failure::definite(message).fix(INIT));
+        coverage.gaps.push(Failure::definite(message).fix(format!("`{INIT}`")));
     } else if !publishes("insert") {
         let message = format!("publication `{publication}` does not publish inserts");
         let set = format!("SET (publish = '{}')", operations(source).join(", "));
@@ -77,7 +76,7 @@ pub async fn coverage(
             "publication `{publication}` does not publish the operation required by \
              `on_{operation}` of table `{table}`"
         );
-        coverage.gaps.push(Failure::fixable(message).fix(INIT));
+        coverage.gaps.push(Failure::fixable(message).fix(format!("`{INIT}`")));
         let more = operations(source).into_iter().filter(|it| !publishes(it));
         let all: Vec<&str> = published.iter().map(String::as_str).chain(more).collect();
         coverage.publish = Some(all.join(", "));
@@ -86,7 +85,7 @@ pub async fn coverage(
             "publication `{publication}` of a shard publishes updates or deletes, which its row \
              filter makes fail for the application"
         );
-        coverage.gaps.push(Failure::fixable(message).fix(INIT));
+        coverage.gaps.push(Failure::fixable(message).fix(format!("`{INIT}`")));
         coverage.publish = Some(operations(source).join(", "));
     }
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
@@ -137,17 +136,20 @@ impl Coverage {
         let is_shard = source.sharding.is_split();
         if is_shard && filter.is_none() {
             let what = "has no usable shard column".to_owned();
-            return Some((what, "`pgoutbox check` names the cause".to_owned()));
+            return Some((what, format!("`{CHECK}` names the cause")));
         }
         if found.is_unlisted() {
             self.unlisted.push((name.clone(), filter.cloned()));
-            return gap.map(|(what, fix)| (what, if is_shard { INIT.to_owned() } else { fix }));
+            return gap.map(|(what, fix)| (what, if is_shard { format!("`{INIT}`") } else { fix }));
         }
         if gap.is_some() || filter.is_none_or(|filter| found.has_filter(filter)) {
             return gap;
         }
         self.has_wrong_filter = true;
-        Some((format!("lacks this shard's row filter in publication `{publication}`"), INIT.into()))
+        Some((
+            format!("lacks this shard's row filter in publication `{publication}`"),
+            format!("`{INIT}`"),
+        ))
     }
 
     /// An inheritance child is part of its table, so one that the publication leaves out is a gap.
@@ -200,7 +202,7 @@ pub fn no_table(table: &TableName, now: Option<TableName>) -> Failure {
                 .fix(format!("list `{now}` in `source.postgres.tables` and restart the relay"))
         }
         None => Failure::fixable(format!("table `{table}` does not exist"))
-            .fix("`pgoutbox init --create-table`, or correct the name in `tables`"),
+            .fix(format!("`{INIT} --create-table`, or correct the name in `tables`")),
     }
 }
 

@@ -9,6 +9,7 @@ use super::{add_table_sql, tables};
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{TableName, literal, qualified};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -144,7 +145,7 @@ fn renamed(name: &TableName) -> Failure {
     ))
     .fix(format!(
         "to publish its rows, add `{name}` to `source.postgres.tables`; to skip them, run \
-         `pgoutbox init --prune`; then restart the relay"
+         `{INIT} --prune`; then restart the relay"
     ))
 }
 

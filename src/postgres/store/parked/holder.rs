@@ -10,6 +10,7 @@ use crate::outbox::Place;
 use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::table::Incarnation;
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -49,7 +50,7 @@ impl ParkingHolder {
         let doing = "taking over `pgoutbox.parked`";
         let Some(row) = session.query_opt(doing, TAKE, &[&slot]).await? else {
             return Err(Failure::definite(format!("{doing}: slot `{slot}` has no relay state"))
-                .fix("`pgoutbox init`"));
+                .fix(format!("`{INIT}`")));
         };
         let column = TextColumn::of(row.get(1));
         let holder =

@@ -8,6 +8,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::state::State;
 use crate::postgres::table::Table;
+use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
@@ -109,8 +110,10 @@ impl ReceiptStatus {
             examples.join(", "),
             if more { " and others" } else { "" }
         );
-        let fix = "list them with `pgoutbox audit`; then `pgoutbox audit --resend`, or `pgoutbox audit --accept --reason WHY`";
-        (rows > 0).then(|| (text, fix.to_owned()))
+        let fix = format!(
+            "list them with `{AUDIT}`; then `{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`"
+        );
+        (rows > 0).then(|| (text, fix))
     }
 }
 

@@ -16,6 +16,7 @@ use crate::postgres::store::session::RenewedSession;
 use crate::postgres::store::state::{ReceiptPeriod, State};
 use crate::postgres::store::write::amend;
 use crate::postgres::table::Catalog;
+use crate::primitives::advice::CHECK;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::sabotage;
 use crate::relay::receipt::ReceiptBatch;
@@ -77,7 +78,7 @@ impl ReceiptWriter {
         let Err(failure) = written else { return };
         session.close();
         if !was_suspended {
-            warn!(%failure, fix = "`pgoutbox check`", "cannot store receipts; delivery continues, but the audit is suspended");
+            warn!(%failure, fix = format!("`{CHECK}`"), "cannot store receipts; delivery continues, but the audit is suspended");
             self.missing.set(true);
         }
         self.resume_at = Some(Instant::now() + SUSPENSION.min(sabotage::max_wait()));

@@ -2,6 +2,7 @@
 
 use super::{BackfillCursor, Inherited, Phase, RoundCursor, Selection, Source, State, Target};
 use crate::postgres::table::{Mark, OtherStatus, Table};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 /// A row's physical location as a number of 48 bits.
@@ -81,7 +82,7 @@ impl State {
             entry.pin.iter().flat_map(|pin| &pin.selections).filter(|it| it.condition != "true");
         let selections = selections
             .map(|it| format!("restore the columns of `{}` until the backfill ends", it.condition));
-        let filter = entry.filter.iter().map(|it| format!("restore the columns of the stored row filter `{it}`, or remove it with `pgoutbox init --prune`"));
+        let filter = entry.filter.iter().map(|it| format!("restore the columns of the stored row filter `{it}`, or remove it with `{INIT} --prune`"));
         let fix = selections.chain(filter).collect::<Vec<_>>().join("; ");
         if fix.is_empty() { failure } else { failure.fix(fix) }
     }

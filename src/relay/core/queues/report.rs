@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use super::obstacle::code;
 use super::{Cause, HeldEvent, Parking};
+use crate::primitives::advice::{CHECK, PARKED_LIST};
 use crate::primitives::failure::{Class, Failure};
 use crate::relay::parked::{Fate, may_skip};
 use crate::relay::report::state::{
@@ -15,9 +16,6 @@ use crate::routing::SinkIndex;
 const LISTED: usize = 100;
 /// Of more obstacles than these, the state gives only the number.
 const NAMED: usize = 3;
-
-/// The fix for a failing destination whose sink knows no better one.
-const RESTORE: &str = "restore the destination, which `pgoutbox check` tests; the relay then delivers the events automatically";
 
 impl Parking {
     /// `sink` gives the name of a sink.
@@ -55,7 +53,7 @@ impl Parking {
                     destination: it.cause.destination.clone(),
                     code: code(failure),
                     reason: failure.to_string(),
-                    fix: fix(failure).map(str::to_owned),
+                    fix: fix(failure),
                     since: it.cause.since,
                     event: it.cause.event.clone(),
                     // Those that are being tried are in no queue.
@@ -152,14 +150,14 @@ impl Parking {
         };
         let mut reasons: Vec<String> = halting.iter().map(sentence).collect();
         if more > 0 {
-            reasons.push(format!("{more} more (`pgoutbox parked list`)"));
+            reasons.push(format!("{more} more (`{PARKED_LIST}`)"));
         }
         let reason = reasons.join("; ");
         if halting.iter().all(|(.., failure)| failure.class() == Class::Transient) {
             return Some(State::Blocked { reason });
         }
         let mut fixes: Vec<String> = Vec::new();
-        let known = halting.iter().filter_map(|(.., failure)| fix(failure)).map(str::to_owned);
+        let known = halting.iter().filter_map(|(.., failure)| fix(failure));
         let invalid = halting.iter().find(|(.., failure)| may_skip(failure));
         for fix in known.chain(invalid.map(|(_, event, ..)| decide(event))) {
             if !fixes.contains(&fix) {
@@ -191,8 +189,15 @@ impl Parking {
 }
 
 /// `None` only if the event may be skipped, which the status then suggests.
-fn fix(failure: &Failure) -> Option<&str> {
-    failure.known_fix().or_else(|| (!may_skip(failure)).then_some(RESTORE))
+fn fix(failure: &Failure) -> Option<String> {
+    failure.known_fix().map(str::to_owned).or_else(|| (!may_skip(failure)).then(restore))
+}
+
+/// The fix for a failing destination whose sink knows no better one.
+fn restore() -> String {
+    format!(
+        "restore the destination, which `{CHECK}` tests; the relay then delivers the events automatically"
+    )
 }
 
 #[cfg(test)]
@@ -204,8 +209,8 @@ mod tests {
 
     #[test]
     fn only_an_invalid_event_is_left_without_a_fix() {
-        assert_eq!(fix(&Failure::transient("no leader")), Some(RESTORE));
-        assert_eq!(fix(&Failure::fixable("policy violation")), Some(RESTORE));
+        assert_eq!(fix(&Failure::transient("no leader")), Some(restore()));
+        assert_eq!(fix(&Failure::fixable("policy violation")), Some(restore()));
         assert_eq!(fix(&Failure::new(Class::Poison, "invalid record")), None);
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::primitives::shell;
+use crate::primitives::advice::{PARKED_SHOW, PARKED_SKIP};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
@@ -139,8 +139,8 @@ impl ObstacleStatus {
 
 /// How to look at one event, and how to give it up.
 pub fn decide(event: &str) -> String {
-    let show = shell::command(["pgoutbox", "parked", "show", event]);
-    let skip = shell::command(["pgoutbox", "parked", "skip", "--id", event]);
+    let show = PARKED_SHOW.with([event]);
+    let skip = PARKED_SKIP.with(["--id", event]);
     format!("`{show}`; to skip the event: `{skip} --reason 'WHY'`")
 }
 

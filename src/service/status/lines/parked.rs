@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_bytes;
 use crate::relay::report::state::{ParkedStatus, RelayStatus};
@@ -28,7 +29,7 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     }
     let more = obstacles.len().saturating_sub(NAMED) as u64 + more_obstacles;
     if more > 0 {
-        lines.push(line(format!("and {more} more causes: `pgoutbox parked list`")));
+        lines.push(line(format!("and {more} more causes: `{PARKED_LIST}`")));
     }
     lines.extend(limits(&relay.parked));
     let unwritable = |failure| line(format!("cannot park events: {failure}"));
