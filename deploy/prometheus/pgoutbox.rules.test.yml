@@ -724,6 +724,12 @@ tests:
     input_series:
       - series: 'pgoutbox_slot_active{job="pgoutbox", instance="a:7432", relay="orders"}'
         values: "1 0x40 1x20"
+      - series: 'pgoutbox_slot_active{job="pgoutbox", instance="c:7432", relay="users"}'
+        values: "0x60"
+      - series: 'pgoutbox_monitor_up{job="pgoutbox", instance="c:7432", relay="users"}'
+        values: "1x60"
+      - series: 'pgoutbox_backfilling{job="pgoutbox", instance="c:7432", relay="users"}'
+        values: "1x60"
       - series: 'pgoutbox_slot_active{job="pgoutbox", instance="b:7432", relay="payments"}'
         values: "0x60"
       - series: 'pgoutbox_monitor_up{job="pgoutbox", instance="a:7432", relay="orders"}'

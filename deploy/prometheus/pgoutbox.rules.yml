@@ -260,6 +260,8 @@ groups:
           pgoutbox_slot_active == 0
           and on (job, instance, relay, shard)
           pgoutbox_monitor_up == 1
+          unless on (job, instance, relay, shard)
+          pgoutbox_backfilling == 1
         for: 2m
         labels:
           severity: warning

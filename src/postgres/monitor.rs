@@ -11,6 +11,7 @@
 //! It lives as long as the process, whatever the relay does, and needs only the slot's name from it: so it
 //! also reports on a relay that stands by, is halted or cannot start.
 
+mod backfill;
 mod report;
 mod look;
 mod age;
@@ -24,6 +25,7 @@ use tokio::sync::watch::{self, Receiver, Sender};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{debug, error, warn};
 
+pub use backfill::BackfillProgress;
 pub use report::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
 
 use super::client::{Settings, SqlSession, connect, renew_after};
@@ -243,6 +245,7 @@ impl Monitor {
                 standbys,
                 unsent_events: backlog.map(|it| it.rows),
                 gaps,
+                backfill: self.tables.backfill,
                 receipts: self.tables.receipts.clone(),
                 shards: set_status(&session, config).await?,
                 inbox_duplicates: inbox_duplicates(&session).await?,
@@ -255,7 +258,10 @@ impl Monitor {
 
     async fn look(&mut self, job: &Job, looker: &Looker) -> Result<SlotReport, Failure> {
         let relay = job.relay.borrow().clone();
-        let look = looker.look(relay.slot.as_deref(), job.config.monitor.all_slots).await?;
+        // Before the slot, which a backfill creates when it ends.
+        let tables = self.tables.look(&looker.session, &job.config, &job.settings.user).await;
+        let mut look = looker.look(relay.slot.as_deref(), job.config.monitor.all_slots).await?;
+        look.report.backfill = self.tables.backfill;
         let now = self.began.elapsed();
         let mut disk = Disk::default();
         if let Some(position) = self.watcher.remember(now, &look) {
@@ -266,7 +272,7 @@ impl Monitor {
         }
         let mut report = self.watcher.report(now, look, &disk, &relay);
         // The slot's figures matter most when other queries fail.
-        match self.tables.look(&looker.session, &job.config, &job.settings.user).await {
+        match tables {
             Ok((gaps, _)) => report.gaps = gaps,
             Err(failure) => {
                 report.gaps.clone_from(&self.reports.borrow().gaps);
@@ -319,6 +325,12 @@ impl Monitor {
             warn!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
         }
     }
+}
+
+/// Every slot of the server, for a command that cannot ask a relay.
+pub async fn read_slots(settings: &Settings) -> Result<Vec<SlotFigures>, Failure> {
+    let looker = Looker::connect(settings, "pgoutbox status").await?;
+    Ok(looker.look(None, true).await?.report.other_slots)
 }
 
 async fn set_status(

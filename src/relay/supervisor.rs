@@ -3,11 +3,12 @@
 //! Before the first session, a failure that needs an operator ends the process. Afterwards it is a state, and the relay
 //! resumes automatically once it is fixed.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 
 use super::backend::{Backend, Notice, OpenContext, Opened, Stream};
@@ -185,7 +186,7 @@ impl<B: Backend> Relay<B> {
     }
 
     fn publish_failed_sink(&self, sink: &str, failure: &Failure) {
-        let blocked = vec![BlockedDestination { destination: None, reason: failure.to_string() }];
+        let blocked = vec![BlockedDestination::new(None, failure)];
         let sink = SinkStatus { name: sink.to_owned(), blocked, ..SinkStatus::default() };
         self.publisher.update(|status| status.sinks = vec![sink]);
     }
@@ -232,8 +233,10 @@ impl<B: Backend> Relay<B> {
                 }
                 Err(failure) => self.report(failure, pipeline.setback.is_some())?,
             };
-            self.publisher.update(|status| status.sinks = pipeline.dispatch.statuses());
-            self.back_off(backoff, &mut attempts, &mut stop).await;
+            tokio::select! {
+                () = self.back_off(backoff, &mut attempts, &mut stop) => {}
+                never = refresh_idle_status(&self.publisher, pipeline) => match never {},
+            }
         }
     }
 
@@ -254,6 +257,7 @@ impl<B: Backend> Relay<B> {
         tokio::select! {
             opened = backend.open(context) => opened,
             never = readiness.report(config, states, publish) => match never {},
+            never = refresh_idle_status(publisher, pipeline) => match never {},
         }
     }
 
@@ -294,5 +298,16 @@ impl<B: Backend> Relay<B> {
         let pause = timeout(backoff.after(*attempts), stop.requested());
         *attempts += 1;
         drop(self.liveness.while_waiting(pause).await);
+    }
+}
+
+/// Keeps the status current between sessions, until it is cancelled.
+async fn refresh_idle_status(publisher: &Publisher, pipeline: &Pipeline) -> Infallible {
+    loop {
+        publisher.update(|status| {
+            status.sinks = pipeline.dispatch.statuses();
+            status.clear_session();
+        });
+        sleep(Duration::from_secs(1)).await;
     }
 }

@@ -8,6 +8,7 @@
 //! | `/status` | the status as JSON |
 //! | `/alerts` | the alert rules with their states, as JSON |
 //! | `/parked` | takes requests about parked events, by POST: see [`operator`] |
+//! | `/parked/event` | one parked event, as JSON: see [`parked_event`] |
 //! | `/trace` | what happened to an event, as JSON: see [`trace`] |
 //! | `/` | the [`page`], which asks `/page.json` for its data |
 //! | `/check` | begins what `pgoutbox check` does, by POST, for the page |
@@ -19,6 +20,7 @@ mod operator;
 mod checks;
 mod memory;
 mod page;
+mod parked_event;
 mod trace;
 
 use std::convert::Infallible;
@@ -46,7 +48,8 @@ use self::checks::Checks;
 use self::operator::Ends;
 use super::status::{Status, StatusAnswer};
 use crate::primitives::failure::Failure;
-use crate::relay::report::state::{RelayStatus, State};
+use crate::primitives::terminal::escape;
+use crate::relay::report::state::State;
 
 /// From accepting a connection to the last byte of the answer.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -193,6 +196,9 @@ async fn respond(
         false if request.method() == Method::GET && request.uri().path() == trace::PATH => {
             trace::respond(&request.into_parts().0, served).await
         }
+        false if request.method() == Method::GET && request.uri().path() == parked_event::PATH => {
+            parked_event::respond(&request.into_parts().0, served).await
+        }
         false => show(&request, served),
     };
     let guards = GUARDS.map(|(name, value)| (name, HeaderValue::from_static(value)));
@@ -214,7 +220,7 @@ fn show(request: &Request<Incoming>, served: &Served) -> Response<Full<Bytes>> {
         "/livez" => {
             response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the relay's main loop is stalled\n")
         }
-        "/readyz" => readiness(&status.relay()),
+        "/readyz" => readiness(&status.answer(), request.uri().query() == Some("verbose")),
         "/status" => document(JSON, status.json().map(|text| text + "\n")),
         "/alerts" => document(JSON, status.alerts().map(|text| text + "\n")),
         path => page::file(path).unwrap_or_else(|| response(StatusCode::NOT_FOUND, TEXT, "")),
@@ -229,17 +235,27 @@ fn document(kind: &'static str, text: Result<String, impl Display>) -> Response<
 }
 
 /// The state's name, its reason after a colon, and what to type on a line of its own.
-fn readiness(relay: &RelayStatus) -> Response<Full<Bytes>> {
+/// The problems follow; for a ready relay only on request, because probes may compare the whole body.
+fn readiness(status: &StatusAnswer, is_verbose: bool) -> Response<Full<Bytes>> {
+    let relay = &status.relay;
     let state = &relay.state;
     let code = if state.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let name = state.name();
-    let text = match (state, relay.reason()) {
+    let mut text = match (state, relay.reason()) {
         (State::Halted { fix: Some(fix), .. }, reason) => {
             format!("{name}: {reason}\nfix: {fix}\n")
         }
         (State::Streaming, _) => format!("{name}\n"),
         (_, reason) => format!("{name}: {reason}\n"),
     };
+    if is_verbose || !state.is_ready() {
+        text.extend(
+            status
+                .problems
+                .iter()
+                .map(|it| format!("{}: {}\n", it.severity.name(), escape(&it.cause))),
+        );
+    }
     response(code, TEXT, text)
 }
 

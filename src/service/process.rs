@@ -19,7 +19,7 @@ use super::backend::AnyBackend;
 use super::http::{self, HttpServer};
 use super::monitor::Monitor;
 use super::signals::{Asked, SignalAsk};
-use super::status::Status;
+use super::status::{ProblemTracker, Status};
 use crate::config::{Config, InputFile};
 use crate::primitives::failure::Failure;
 use crate::relay::report::journal::Tone;
@@ -111,6 +111,7 @@ fn observe(
         alerts: Arc::default(),
         desk: relay.desk(),
         journal: relay.journal.clone(),
+        problems: ProblemTracker::default(),
     };
     let alerts = Alerts::start(&relay.config, status.clone(), before);
     (status, alerts)

@@ -9,6 +9,7 @@ mod gauges;
 mod headline;
 mod line;
 mod lines;
+mod problem;
 
 use std::sync::Arc;
 
@@ -30,7 +31,8 @@ pub use alert_status::AlertStatus;
 pub use gaps::{GapSummary, RankedGaps};
 pub use headline::{Headline, WalRoom};
 pub use line::StatusLine;
-pub use lines::{lines, set_lines};
+pub use lines::{lines, set_lines, slot_summary};
+pub use problem::{Problem, ProblemTracker};
 
 /// A consumer group's status omits these fields, and its `monitor` has only those.
 const POSTGRES_FIELDS: [&str; 5] =
@@ -50,6 +52,7 @@ pub struct Status {
     /// Takes an operator's requests to the relay.
     pub desk: Desk,
     pub journal: Journal,
+    pub problems: ProblemTracker,
 }
 
 impl Status {
@@ -106,7 +109,8 @@ impl Status {
         let (relay, monitor) = (self.relay(), self.slots());
         let now = Timestamp::now();
         let alerts = self.alerts.borrow();
-        StatusAnswer {
+        let answer = StatusAnswer {
+            problems: Vec::new(),
             name: self.config.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_seconds: now.seconds_since(relay.started_at),
@@ -123,7 +127,8 @@ impl Status {
             },
             relay,
             monitor,
-        }
+        };
+        StatusAnswer { problems: self.problems.update(&answer), ..answer }
     }
 }
 
@@ -153,6 +158,8 @@ pub struct StatusAnswer {
     pub monitor: SlotReport,
     /// Since the monitor's last successful look; `None` before it.
     pub monitor_age_seconds: Option<f64>,
+    /// The worst first.
+    pub problems: Vec<Problem>,
     /// Those that fire.
     pub alerts: Vec<AlertStatus>,
 }
@@ -182,6 +189,7 @@ impl Status {
             alerts: Arc::default(),
             desk: Desk::new().0,
             journal: Journal::default(),
+            problems: ProblemTracker::default(),
         })
     }
 }
@@ -234,6 +242,7 @@ mod tests {
                 name: "events".to_owned(),
                 connected: true,
                 blocked: vec![BlockedDestination {
+                    fix: None,
                     destination: Some("a".to_owned()),
                     reason: "no leader".to_owned(),
                 }],

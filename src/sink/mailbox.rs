@@ -78,6 +78,11 @@ impl Mailbox {
         self.contents.is_connected.load(Ordering::Relaxed)
     }
 
+    /// Shows the waiting reports in order, and leaves them for [`Mailbox::take`].
+    pub fn peek(&self, visit: impl FnMut(&Report)) {
+        self.contents.reports.lock().iter().for_each(visit);
+    }
+
     /// How many reports have been taken so far.
     pub fn taken(&self) -> u64 {
         self.contents.taken.load(Ordering::Acquire)

@@ -188,7 +188,7 @@ impl AlertMetric {
         }
     }
 
-    pub(super) fn named(wanted: &str) -> Option<Self> {
+    pub fn named(wanted: &str) -> Option<Self> {
         METRICS.iter().find(|(_, name, _)| *name == wanted).map(|(metric, ..)| *metric)
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::backfill::BackfillProgress;
 use crate::postgres::client::Managed;
 use crate::postgres::danger::Danger;
 use crate::postgres::gap::TableGap;
@@ -50,6 +51,8 @@ pub struct SlotReport {
     pub unsent_events: Option<u64>,
     /// Tables with rows that the source will not deliver without a backfill.
     pub gaps: Vec<TableGap>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backfill: Option<BackfillProgress>,
     /// `None` while no row needs a receipt and none is unaccounted for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptStatus>,

@@ -1,14 +1,17 @@
 //! Counts the unpublished rows of pinned and polled tables, from the stored state, and reads the results of the audit.
 
+use std::collections::BTreeMap;
+
 use tokio::time::Instant;
 
+use super::backfill::{BackfillMeter, BackfillProgress, TableProgress};
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::gap::TableGap;
 use crate::postgres::poll::{Backlog, BacklogCounter};
 use crate::postgres::store::Stored;
 use crate::postgres::store::receipts::{Findings, ReceiptStatus};
-use crate::postgres::store::state::{Registry, State};
+use crate::postgres::store::state::{Registry, Source, State};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
@@ -24,6 +27,8 @@ pub(super) struct TableMonitor {
     gaps: Option<(Vec<TableGap>, Registry, Instant)>,
     /// As of the last look.
     pub(super) receipts: Option<ReceiptStatus>,
+    meter: BackfillMeter,
+    pub(super) backfill: Option<BackfillProgress>,
 }
 
 impl TableMonitor {
@@ -37,10 +42,16 @@ impl TableMonitor {
         let (source, polls) = (&config.source, config.source.mode == SourceMode::Table);
         let Some(slot) = &source.slot else { return Ok((Vec::new(), None)) };
         let Some(stored) = Stored::read(session, slot).await? else {
+            self.backfill = None;
             return Ok((Vec::new(), None));
         };
         self.read_receipts(session, &stored).await;
         let may_have_gaps = stored.is_trusted && stored.current().is_some_and(State::may_have_gaps);
+        let awaits_slot =
+            !polls && stored.current().is_some_and(|it| it.checkpoint.source == Source::Tables);
+        if !may_have_gaps {
+            self.backfill = self.meter.update(BTreeMap::new(), awaits_slot, Instant::now());
+        }
         if !may_have_gaps && (!polls || self.counter.is_idle(session, &stored).await?) {
             return Ok((Vec::new(), polls.then_some(Backlog::EMPTY)));
         }
@@ -55,6 +66,10 @@ impl TableMonitor {
                 .insert((Catalog::read(session, source, stored.oids()).await?, stored.oids())),
         };
         let state = stored.state(catalog, Some(source));
+        if may_have_gaps {
+            self.backfill =
+                self.meter.update(backfills(&state, source, catalog), awaits_slot, Instant::now());
+        }
         self.gaps.take_if(|(_, registry, until)| {
             !may_have_gaps || *registry != *state.registry || *until <= Instant::now()
         });
@@ -83,4 +98,25 @@ impl TableMonitor {
             self.receipts = Some(status);
         }
     }
+}
+
+/// The tables that the relay backfills without an operator.
+fn backfills(
+    state: &State,
+    source: &PostgresConfig,
+    catalog: &Catalog,
+) -> BTreeMap<u32, TableProgress> {
+    let tables = catalog.tables.values().filter(|table| state.backfills(source, table));
+    let running = tables.filter_map(|table| {
+        let pin = state.pin_of(table.oid).filter(|pin| pin.error.is_none())?;
+        let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid);
+        Some((
+            table.oid,
+            (
+                cursor.and_then(|it| it.rows).unwrap_or(0),
+                pin.target.as_ref().and_then(|it| it.rows),
+            ),
+        ))
+    });
+    running.collect()
 }

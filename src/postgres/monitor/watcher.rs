@@ -102,11 +102,10 @@ impl Watcher {
             let unheard = report.wal_position.bytes_since(relay.received.lsn());
             report.unread_wal_bytes = slot.confirmed_lag_bytes.map(|lag| lag.min(unheard));
             report.lag.lag_seconds = self.lag(now, slot, disk, relay);
-            report.seconds_to_exhaustion = match slot.safe_wal_size {
-                _ if slot.is_lost() => Some(0.0),
-                Some(left) => self.slot_growth.seconds_until_full(left),
-                None => None,
-            };
+            report.seconds_to_exhaustion = slot
+                .safe_wal_size
+                .filter(|_| !slot.is_lost())
+                .and_then(|left| self.slot_growth.seconds_until_full(left));
         }
         report.missing = missing;
         report.warnings =
@@ -183,7 +182,7 @@ impl Watcher {
             lines.push(format!("{newer}: only PostgreSQL 17 and later report them"));
         }
         lines.extend(match &relay.slot {
-            Some(_) if look.report.slot.is_some() => None,
+            Some(_) if look.report.slot.is_some() || look.report.backfill.is_some() => None,
             Some(name) => Some(format!("slot metrics: slot `{name}` does not exist")),
             None => Some(
                 "slot metrics: the temporary slot does not exist until the relay starts \

@@ -98,18 +98,17 @@ impl Poller {
         let (state, incarnation) =
             (&self.feed.ledger.state, &self.feed.ledger.owner.holder.incarnation);
         let scan = Scan { session, incarnation, table, target: &target, limits, state };
-        let (page, next) = match state
-            .checkpoint
-            .backfill
-            .clone()
-            .filter(|cursor| cursor.oid == oid)
-        {
+        let cursor = state.checkpoint.backfill.clone().filter(|cursor| cursor.oid == oid);
+        let sent = cursor.as_ref().and_then(|it| it.rows).unwrap_or(0);
+        let (page, next) = match cursor {
             Some(cursor) => scan.page(cursor, &mut self.locations).await?,
             None => {
                 info!(table = %table.name, reason = state.pin_of(oid).map(|pin| &*pin.reason), "backfill started");
                 scan.first_page(&mut self.locations).await?
             }
         };
+        let next =
+            next.map(|it| BackfillCursor { rows: Some(sent + page.rows.len() as u64), ..it });
         self.feed.dispatch(session, table, page.rows, self.stored.entry(oid).or_default()).await?;
         if next.is_none() {
             info!(table = %table.name, "the backfill has read all rows");
@@ -262,6 +261,6 @@ impl Scan<'_> {
     }
 
     fn start_of(&self, phase: Phase) -> BackfillCursor {
-        BackfillCursor { oid: self.table.oid, phase, after: None, files: String::new() }
+        BackfillCursor { oid: self.table.oid, phase, after: None, files: String::new(), rows: None }
     }
 }

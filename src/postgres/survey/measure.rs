@@ -20,13 +20,13 @@ impl SurveyRequest {
             (&self.table, self.table.order_sql().unwrap_or("NULL::bigint".to_owned()));
         let leftovers = if self.is_by_mark { Leftovers::sql(table) } else { "NULL".to_owned() };
         let sql = format!(
-            "{LONG_READ}SELECT json_build_array({}, {}, {}, {leftovers}, min({order})::bigint, max({order})::bigint, count(*) > count({order}))
+            "{LONG_READ}SELECT json_build_array({}, {}, {}, {leftovers}, min({order})::bigint, max({order})::bigint, count(*) > count({order}), count(*))
              FROM {} WHERE {}",
             incarnation.condition(), table.is_same(), Progress::NOW, table.name.sql(), self.unsent
         );
         let doing = format!("finding the rows to backfill in `{}`", table.name);
         let rows = session.texts(&doing, &sql).await?;
-        let (is_here, is_same, progress, leftovers, first, last, has_unordered): (
+        let (is_here, is_same, progress, leftovers, first, last, has_unordered, count): (
             bool,
             bool,
             Progress,
@@ -34,6 +34,7 @@ impl SurveyRequest {
             Option<i64>,
             Option<i64>,
             bool,
+            u64,
         ) = serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
             .map_err(|error| Failure::definite(&doing).cause(error))?;
         Incarnation::check(is_here)?;
@@ -41,7 +42,7 @@ impl SurveyRequest {
             return Err(Failure::transient(format!("{doing}: the table was renamed")));
         }
         let (range, writers_before) = (first.zip(last), progress.snapshot.xmax);
-        Ok(Target { progress, range, has_unordered, writers_before, leftovers })
+        Ok(Target { progress, range, has_unordered, writers_before, rows: Some(count), leftovers })
     }
 
     pub(super) async fn inventory(

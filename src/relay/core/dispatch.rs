@@ -65,7 +65,7 @@ impl Dispatch {
     }
 
     pub fn statuses(&self) -> Vec<SinkStatus> {
-        self.sinks().map(Outgoing::status).collect()
+        self.sinks().map(Outgoing::idle_status).collect()
     }
 
     /// Applies changed partition counts. Only between a drained session and one that starts at the stored position.

@@ -202,6 +202,25 @@ impl RelayStatus {
         }
     }
 
+    /// [`SinkStatus::outage`] of the sink with this name.
+    pub fn outage_of(&self, sink: &str) -> Option<&BlockedDestination> {
+        self.sinks.iter().find(|it| it.name == sink)?.outage()
+    }
+
+    /// Removes what only a running session keeps current.
+    pub fn clear_session(&mut self) {
+        self.window_full = false;
+        self.blocked_by
+            .iter_mut()
+            .for_each(|it| it.reason = Some("the relay is not reading".to_owned()));
+        // Another relay delivers these events.
+        if matches!(self.state, State::Standby { .. }) {
+            (self.window_events, self.window_bytes, self.oldest_unacknowledged, self.blocked_by) =
+                Default::default();
+            (self.parked, self.halted_events, self.publication_gap) = Default::default();
+        }
+    }
+
     /// What the active relay holds, for messages.
     pub fn lock_name(&self) -> &'static str {
         if self.group.is_some() { "the lease" } else { "the slot" }
@@ -264,6 +283,25 @@ pub struct BlockedDestination {
     /// `None` is the whole sink.
     pub destination: Option<String>,
     pub reason: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fix: Option<String>,
+}
+
+impl BlockedDestination {
+    pub fn new(destination: Option<String>, failure: &Failure) -> Self {
+        Self {
+            destination,
+            reason: failure.to_string(),
+            fix: failure.known_fix().map(str::to_owned),
+        }
+    }
+}
+
+impl SinkStatus {
+    /// Why the sink as a whole accepts nothing.
+    pub fn outage(&self) -> Option<&BlockedDestination> {
+        self.blocked.iter().find(|it| it.destination.is_none())
+    }
 }
 
 /// A publication that does not publish every event.

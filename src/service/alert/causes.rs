@@ -158,6 +158,7 @@ mod tests {
     #[test]
     fn many_destinations_of_a_sink_are_one_bounded_text() {
         let destination = |number: usize| BlockedDestination {
+            fix: None,
             destination: Some(format!("orders.{number}")),
             reason: "no leader".to_owned(),
         };

@@ -42,7 +42,21 @@ impl Readings {
             (report.lag.looked_at.is_some() && report.lag.failure.is_none()).then_some(report);
         let slot = monitor.and_then(|report| report.slot.as_ref());
         let or_no_limit = |left: Option<f64>| Some(left.unwrap_or(f64::INFINITY));
+        // An unknown value would keep these alerts firing for a slot that retains nothing.
+        let has_no_slot =
+            relay.slot.is_some() && monitor.is_some() && slot.is_none_or(SlotFigures::is_lost);
         match metric {
+            M::SlotConfirmedLagBytes
+            | M::SlotRetainedWalBytes
+            | M::SlotUnreadWalBytes
+            | M::SlotLagSeconds
+            | M::SlotCatalogXminAge
+                if has_no_slot =>
+            {
+                Some(0.0)
+            }
+            M::SlotWalStatus if has_no_slot && slot.is_none() => Some(0.0),
+            M::SlotSafeWalBytes if has_no_slot => or_no_limit(None),
             M::WindowEvents => Some(relay.window_events as f64),
             M::WindowBytes => Some(relay.window_bytes as f64),
             M::WindowFull => flag(relay.window_full),
@@ -91,7 +105,9 @@ impl Readings {
                 WAL_STATUSES.iter().position(|word| *word == status).map(|place| place as f64)
             }
             M::SlotActive if monitor.is_none() || relay.slot.is_none() => None,
-            M::SlotActive => flag(slot.is_some_and(|slot| slot.active)),
+            M::SlotActive => {
+                flag(report.backfill.is_some() || slot.is_some_and(|slot| slot.active))
+            }
             M::WalsenderSynchronous => match &monitor?.walsender {
                 Some(walsender) => flag(walsender.sync_state.as_ref()? != "async"),
                 None => Some(0.0),

@@ -71,7 +71,9 @@ impl History {
         let has_position =
             relay.confirmed.lsn() != Lsn::ZERO && !matches!(relay.state, State::Standby { .. });
         let is_behind = relay.received.lsn().max(slot.wal_position) > relay.confirmed.lsn();
-        let confirmed = (has_position && is_behind).then_some(relay.confirmed.lsn());
+        // A backfill holds the position by design.
+        let confirmed =
+            (has_position && is_behind && slot.backfill.is_none()).then_some(relay.confirmed.lsn());
         Readings {
             time: now.time,
             since_delivery: unchanged_for(&mut self.delivered, delivered, now),

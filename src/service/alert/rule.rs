@@ -43,6 +43,8 @@ pub(super) struct RuleState {
     rule: AlertRule,
 
     value: Option<f64>,
+    /// See [`AlertStatus::condition`].
+    condition: Option<String>,
     /// Since when the metric has been where the state must change: past the threshold, or while the
     /// alert fires, back at `clear`.
     turning_since: Option<Moment>,
@@ -104,7 +106,7 @@ impl RuleState {
             labels.extend(rule.labels.clone());
             let rule = AlertRule { labels, ..rule.clone() };
 
-            Self { rule, value: None, turning_since: None, alert: None }
+            Self { rule, value: None, condition: None, turning_since: None, alert: None }
         };
         config.alerts.rules.iter().map(inactive).collect()
     }
@@ -117,7 +119,7 @@ impl RuleState {
             None => (threshold, wait),
             Some(_) => (clear, clear_after),
         };
-        self.value = readings.value(metric);
+        (self.value, self.condition) = (readings.value(metric), None);
         let past = self.value.filter(|value| bound.is_past(*value, limit));
         if let (Some(starts_at), Some(value)) = (fires_since, past) {
             // As long as it is not over, it says how things are now.
@@ -139,7 +141,7 @@ impl RuleState {
         self.alert.clone()
     }
 
-    fn describe(&self, value: f64, readings: &Readings, starts_at: Timestamp) -> Alert {
+    fn describe(&mut self, value: f64, readings: &Readings, starts_at: Timestamp) -> Alert {
         let AlertRule { name, metric, severity, labels, runbook_url, .. } = &self.rule;
         let Explanation { headline, cause, fix } = readings.explain(*metric);
         let relay = labels.get("relay").map_or("", String::as_str);
@@ -149,6 +151,7 @@ impl RuleState {
             ("summary", format!("relay `{relay}`: {headline}")),
             ("description", format!("{headline}{colon}{cause} (rule: {rule})")),
         ]);
+        self.condition = Some(headline);
         annotations.extend(fix.map(|fix| ("fix", fix)));
         annotations.extend(runbook_url.clone().map(|url| ("runbook_url", url)));
         Alert {
@@ -196,6 +199,7 @@ impl RuleState {
             description: annotation("description"),
             fix: annotation("fix"),
             runbook_url: runbook_url.clone(),
+            condition: self.condition.clone(),
         }
     }
 }

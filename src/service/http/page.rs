@@ -16,11 +16,15 @@ use serde::Serialize;
 use super::checks::CheckReport;
 use super::operator::{RefusedRequest, host, json, refusal, show_token};
 use super::{Served, response};
+use crate::postgres::monitor::BackfillProgress;
+use crate::postgres::store::members::SetStatus;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::{Happening, HourPoint, SeenEvent, Traffic};
 use crate::relay::report::state::{ObstacleStatus, SinkStatus};
-use crate::service::status::{GapSummary, Headline, RankedGaps, StatusLine, WalRoom, lines};
+use crate::service::status::{
+    AlertStatus, GapSummary, Headline, Problem, RankedGaps, StatusLine, WalRoom, lines,
+};
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
@@ -36,6 +40,14 @@ struct PageAnswer {
     /// For the next `?after=`: everything that was written down up to here is in this answer.
     last: u64,
     headline: Headline,
+    problems: Vec<Problem>,
+    /// Those that fire.
+    alerts: Vec<AlertStatus>,
+    backfill: Option<BackfillProgress>,
+    /// This relay's index, if there are several shards.
+    shard: Option<u32>,
+    /// `None` also while the monitor fails.
+    shards: Option<SetStatus>,
     /// What `pgoutbox status` says.
     lines: Vec<StatusLine>,
     unsettled_events: u64,
@@ -72,6 +84,7 @@ pub(super) fn file(path: &str) -> Option<Response<Full<Bytes>>> {
         "/page.css" => ("text/css; charset=utf-8", include_str!("page/page.css")),
         "/page.js" => (SCRIPT, include_str!("page/page.js")),
         "/chart.js" => (SCRIPT, include_str!("page/chart.js")),
+        "/problems.js" => (SCRIPT, include_str!("page/problems.js")),
         "/dom.js" => (SCRIPT, include_str!("page/dom.js")),
         _ => return None,
     };
@@ -131,7 +144,8 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
         destination: it.destination.clone(),
         code: it.code.clone(),
     };
-    let gaps = RankedGaps::all(&answer.monitor.gaps);
+    let gaps = RankedGaps::outside_backfill(&answer.monitor);
+    let own = status.config.source.sharding().own;
     let before = served.before.lock().0.clone();
     PageAnswer {
         headline,
@@ -147,6 +161,11 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
         happened: journal.happenings(after),
         check: served.checks.report(),
         hour: asked("hour").map(|_| journal.hour()),
+        backfill: answer.monitor.backfill,
+        shard: (own.of > 1).then_some(own.index),
+        shards: answer.monitor.shards.filter(|_| answer.monitor.lag.failure.is_none()),
+        problems: answer.problems,
+        alerts: answer.alerts,
         sinks: answer.relay.sinks,
         group: answer.relay.group,
         name: answer.name,

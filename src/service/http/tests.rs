@@ -4,6 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::relay::control::{Asks, Desk, ParkedAnswer, ParkedRequest};
+use crate::relay::report::state::RelayStatus;
 
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
@@ -71,12 +72,12 @@ async fn not_ready_says_why_and_the_known_fix() {
     check(
         &get_path(&server, "/readyz").await,
         503,
-        "starting: connecting to the database and the brokers\n",
+        "starting: connecting to the database and the brokers\nwarning: connecting to the database and the brokers\n",
     );
     let reason = "event `1` is too large".to_owned();
     let halted = State::Halted { reason, fix: Some("parked skip --id 1".to_owned()) };
     state.send_modify(|status| status.state = halted);
-    let words = "halted: event `1` is too large\nfix: parked skip --id 1\n";
+    let words = "halted: event `1` is too large\nfix: parked skip --id 1\ncritical: event `1` is too large\n";
     check(&get_path(&server, "/readyz").await, 503, words);
 }
 

@@ -20,7 +20,7 @@ use crate::relay::report::state::State;
 pub(super) const PATH: &str = "/trace";
 
 /// Shorter than a connection may last.
-const TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(8);
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn respond(request: &Parts, served: &Served) -> Response<Full<Bytes>> {
@@ -64,7 +64,7 @@ async fn events(request: &Parts, served: &Served) -> Result<Vec<TracedEvent>, Re
     traced.await.unwrap_or_else(late).map_err(refuse)
 }
 
-fn parameter(query: &str, name: &str) -> Option<String> {
+pub(super) fn parameter(query: &str, name: &str) -> Option<String> {
     let value = query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))?;
     Some(percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned())
 }

@@ -29,4 +29,7 @@ pub struct AlertStatus {
     /// What to type.
     pub fix: Option<String>,
     pub runbook_url: Option<String>,
+    /// The summary without the relay's name. `None` unless the alert fires and its condition is known to hold now.
+    #[serde(skip)]
+    pub condition: Option<String>,
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::Tone;
 use crate::postgres::gap::TableGap;
+use crate::postgres::monitor::SlotReport;
 use crate::primitives::advice::STATUS;
 use crate::primitives::unit::counted;
 
@@ -30,6 +31,15 @@ impl<'a> RankedGaps<'a> {
         let mut ranked = Self::all(gaps);
         ranked.0.retain(|gap| gap.fix.is_some());
         ranked
+    }
+
+    /// Omits the gaps that a running backfill closes.
+    pub fn outside_backfill(monitor: &'a SlotReport) -> Self {
+        if monitor.backfill.is_some() {
+            Self::manual(&monitor.gaps)
+        } else {
+            Self::all(&monitor.gaps)
+        }
     }
 
     pub fn count(&self) -> u64 {

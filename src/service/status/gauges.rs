@@ -213,6 +213,16 @@ fn of_gaps(monitor: &SlotReport) -> Gauges {
     let (all, manual) = (RankedGaps::all(&monitor.gaps), RankedGaps::manual(&monitor.gaps));
     let seen = |figure: Option<u64>| monitor.lag.looked_at.and(number(figure));
     vec![
+        one(
+            "backfilling",
+            "1 while a backfill is running",
+            seen(Some(monitor.backfill.is_some().into())),
+        ),
+        one(
+            "backfill_remaining_rows",
+            "Rows that the running backfill has yet to send",
+            seen(monitor.backfill.and_then(|it| it.rows_left())),
+        ),
         one("table_gaps", "Gaps that wait for a backfill or an operator", seen(Some(all.count()))),
         one("manual_table_gaps", "Gaps that need an operator", seen(Some(manual.count()))),
         one("table_gap_rows", "Lower bound of the unpublished rows in gaps", seen(all.rows())),

@@ -3,14 +3,15 @@
 mod parked;
 mod slot;
 
-use super::{AlertStatus, GapSummary, RankedGaps, StatusAnswer, StatusLine, Tone};
+use super::{AlertStatus, GapSummary, Problem, RankedGaps, StatusAnswer, StatusLine, Tone};
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
-use crate::primitives::advice::CLEAN;
 use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::{HoldsBack, RelayStatus, SinkStatus, State};
-use crate::report::lag::UnreadStatus;
+
+pub use slot::slot_summary;
 
 /// Further gaps are only counted.
 const LISTED_GAPS: usize = 5;
@@ -19,24 +20,22 @@ const LISTED_GAPS: usize = 5;
 /// for rates.
 pub fn lines(status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<StatusLine> {
     let mut lines = vec![relay(status)];
-    let ranked = RankedGaps::all(&status.monitor.gaps);
-    lines.push(state(&status.relay.state, &ranked));
-    lines.extend(reasons(&status.relay));
-    lines.extend(status.monitor.shards.iter().flat_map(set_lines));
-    lines.extend(gaps(&ranked));
+    let ranked = RankedGaps::outside_backfill(&status.monitor);
+    lines.push(state(status, &ranked));
+    if let State::Standby { holder } = &status.relay.state {
+        lines.push(StatusLine::new("holder", holder).tone(Tone::Good));
+    }
+    lines.extend(status.problems.iter().flat_map(problem));
+    // A single gap is fully described as a problem.
+    if ranked.count() > 1 {
+        lines.extend(gaps(&ranked));
+    }
     lines.extend([events(status, before), unsettled(status), held_by(&status.relay)]);
     lines.extend(parked::lines(status));
-    lines.extend(retention(status));
     lines.extend(status.monitor.receipts.iter().flat_map(receipts));
-    if let Some((text, fix)) = status.monitor.lag.unread.as_ref().and_then(UnreadStatus::problem) {
-        lines.extend([
-            StatusLine::new("unread", text).tone(Tone::Bad),
-            StatusLine::new("unread", format!("  fix: {fix}")),
-        ]);
-    }
     lines.extend(slot::lines(status));
     lines.extend(status.relay.sinks.iter().flat_map(sink));
-    lines.extend(alerts(&status.alerts));
+    lines.push(alerts(&status.alerts));
     lines.extend(last_error(&status.relay));
     // Lines about one thing have their label once.
     let mut last = None;
@@ -63,26 +62,29 @@ fn relay(status: &StatusAnswer) -> StatusLine {
     StatusLine::new("relay", format!("{name}, version {version}, up for {uptime}{reconnects}"))
 }
 
-fn state(state: &State, gaps: &RankedGaps<'_>) -> StatusLine {
-    let Some(gap) = gaps.headline() else {
-        return StatusLine::new("state", state.name()).tone(state.tone());
+fn state(status: &StatusAnswer, gaps: &RankedGaps<'_>) -> StatusLine {
+    let state = &status.relay.state;
+    let text = match gaps.count() {
+        0 => state.name().to_owned(),
+        count => format!("{}, with {}", state.name(), counted(count, "gap")),
     };
-    let text = format!("{}, with {}", state.name(), counted(gaps.count(), "gap"));
-    StatusLine::new("state", text).tone(if state.is_ready() { gap.tone } else { state.tone() })
+    StatusLine::new("state", text).tone(status.problems.first().map_or(state.tone(), Problem::tone))
 }
 
-fn reasons(relay: &RelayStatus) -> impl Iterator<Item = StatusLine> {
-    let state = &relay.state;
-    let (label, fix) = match state {
-        State::Halted { fix, .. } => ("reason", fix.as_deref()),
-        State::Standby { .. } => ("holder", None),
-        _ => ("reason", None),
-    };
-    let gap = relay.publication_gap.as_ref().map(|gap| gap.reason.as_str());
-    let lines = [(label, state.reason()), ("fix", fix), ("publication", gap)];
-    lines
+fn problem(problem: &Problem) -> impl Iterator<Item = StatusLine> {
+    let Problem { severity, cause, effect, since, fix, detail, alerts, .. } = problem;
+    let parts = [
+        ("since", since.clock(Timestamp::now())),
+        ("effect", effect.clone()),
+        ("fix", fix.clone()),
+        ("detail", detail.clone().unwrap_or_default()),
+        ("alerts", alerts.join(", ")),
+    ];
+    let parts = parts.into_iter().filter(|(_, text)| !text.is_empty());
+    let first = StatusLine::new(severity.name(), cause).tone(problem.tone());
+    [first]
         .into_iter()
-        .filter_map(move |(label, text)| Some(StatusLine::new(label, text?).tone(state.tone())))
+        .chain(parts.map(|(name, text)| StatusLine::new("", format!("  {name}: {text}"))))
 }
 
 /// What is wrong with a set of shards.
@@ -108,20 +110,11 @@ fn gaps(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
     lines
 }
 
-fn retention(status: &StatusAnswer) -> Option<StatusLine> {
-    let rows = counted(status.overdue_rows, "expired row");
-    let text = format!("{rows} kept; `{CLEAN}` names the cause and the fix");
-    (status.overdue_rows > 0).then(|| StatusLine::new("retention", text).tone(Tone::Warning))
-}
-
-fn receipts(status: &ReceiptStatus) -> Vec<StatusLine> {
-    if let Some((text, fix)) = status.problem() {
-        return vec![
-            StatusLine::new("receipts", text).tone(Tone::Bad),
-            StatusLine::new("receipts", format!("  fix: {fix}")),
-        ];
-    }
-    status.summary().map(|text| StatusLine::new("receipts", text)).into_iter().collect()
+fn receipts(status: &ReceiptStatus) -> Option<StatusLine> {
+    status
+        .summary()
+        .filter(|_| status.problem().is_none())
+        .map(|text| StatusLine::new("receipts", text))
 }
 
 fn events(status: &StatusAnswer, before: Option<&StatusAnswer>) -> StatusLine {
@@ -180,6 +173,10 @@ fn held_by(relay: &RelayStatus) -> StatusLine {
         (sink, destination) => format!(" for sink `{sink}`, `{destination}`"),
     };
     match reason {
+        Some(_) if relay.outage_of(sink).is_some() => {
+            StatusLine::new(label, format!("event `{event}`{place}: the sink is down"))
+                .tone(Tone::Warning)
+        }
         Some(reason) => {
             StatusLine::new(label, format!("event `{event}`{place}: {reason}")).tone(Tone::Warning)
         }
@@ -195,26 +192,23 @@ fn sink(SinkStatus { name, connected, blocked, delivered, .. }: &SinkStatus) -> 
         (false, false) => ("not connected, blocked", Tone::Bad),
     };
     let text = format!("{name}: {connection}, delivered {delivered}");
-    let blocked = blocked.iter().map(|blocked| {
-        let place = blocked.destination.as_deref().unwrap_or("all");
-        StatusLine::new("sinks", format!("  `{place}`: {}", blocked.reason)).tone(Tone::Warning)
+    // The outage of a whole sink is listed as a problem.
+    let blocked = blocked.iter().filter_map(|blocked| {
+        let place = blocked.destination.as_deref()?;
+        Some(
+            StatusLine::new("sinks", format!("  `{place}`: {}", blocked.reason))
+                .tone(Tone::Warning),
+        )
     });
     [StatusLine::new("sinks", text).tone(tone)].into_iter().chain(blocked).collect()
 }
 
-/// The alerts that fire, each with its fix.
-fn alerts(alerts: &[AlertStatus]) -> Vec<StatusLine> {
-    let mut lines = Vec::new();
-    for AlertStatus { name, severity, summary, fix, .. } in alerts {
-        let summary = summary.as_ref().map_or_else(String::new, |it| format!(": {it}"));
-        let tone = if severity == "critical" { Tone::Bad } else { Tone::Warning };
-        lines.push(StatusLine::new("alerts", format!("{severity} {name}{summary}")).tone(tone));
-        lines.extend(fix.iter().map(|fix| StatusLine::new("alerts", format!("  {fix}"))));
-    }
-    if lines.is_empty() {
-        lines.push(StatusLine::new("alerts", "none firing"));
-    }
-    lines
+fn alerts(alerts: &[AlertStatus]) -> StatusLine {
+    let names = Vec::from_iter(alerts.iter().map(|it| format!("{} {}", it.severity, it.name)));
+    StatusLine::new(
+        "alerts",
+        if names.is_empty() { "none firing".to_owned() } else { names.join(", ") },
+    )
 }
 
 /// Left out if the state's reason says it already.

@@ -86,7 +86,7 @@ impl Backfill {
             Some(last) => {
                 let (phase, after) = (Phase::Ordered, Some(*last as i128));
                 self.state.checkpoint.backfill =
-                    Some(BackfillCursor { oid, phase, after, files: String::new() });
+                    Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None });
             }
             None => self.state.backfilled(oid, &target.progress),
         }

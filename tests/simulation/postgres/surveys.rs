@@ -87,6 +87,7 @@ impl Job {
                     has_unordered: !id.is_ordered() && !rows.is_empty(),
                     writers_before: progress.snapshot.xmax,
                     progress,
+                    rows: None,
                     leftovers: None,
                 })
             }

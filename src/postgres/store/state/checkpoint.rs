@@ -58,6 +58,9 @@ pub struct BackfillCursor {
     pub after: Option<i128>,
     /// The table's files. A rewrite moves rows, and so invalidates a physical cursor.
     pub files: String,
+    /// The rows sent so far, only for reporting progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rows: Option<u64>,
 }
 
 /// The parts of a backfill, in sequence.

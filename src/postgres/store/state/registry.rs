@@ -131,6 +131,9 @@ pub struct Target {
     pub has_unordered: bool,
     /// The writers of all rows within `range` precede this transaction.
     pub writers_before: u64,
+    /// The number of rows to send, only for reporting progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rows: Option<u64>,
     /// Moves to the entry when the target is stored.
     #[serde(skip)]
     pub leftovers: Option<Leftovers>,

@@ -103,8 +103,7 @@ impl Blocked {
     /// The destinations for the status.
     pub fn list(&self) -> Vec<BlockedDestination> {
         let listed = self.destinations.iter().take(LISTED).map(|(destination, block)| {
-            let reason = block.failure.to_string();
-            BlockedDestination { destination: destination.clone(), reason }
+            BlockedDestination::new(destination.clone(), &block.failure)
         });
         listed.collect()
     }

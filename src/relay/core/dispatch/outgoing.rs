@@ -23,7 +23,7 @@ use crate::relay::core::order::Order;
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::report::board::Board;
 use crate::relay::report::journal::Traffic;
-use crate::relay::report::state::{HoldsBack, SinkStatus, State};
+use crate::relay::report::state::{BlockedDestination, HoldsBack, SinkStatus, State};
 use crate::routing::{Destination, RoutedEvent, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Pace, Report, Sink};
 
@@ -294,6 +294,21 @@ impl Outgoing {
             delivered: self.metrics.delivered.get(),
             changed_topics: self.sink.changed_topics(),
         }
+    }
+
+    /// The status between sessions, while the sink's reports wait in the mailbox.
+    pub fn idle_status(&self) -> SinkStatus {
+        let mut status = self.status();
+        self.mailbox.peek(|report| {
+            if let Report::Blocked { destination, .. } | Report::Unblocked { destination } = report
+            {
+                status.blocked.retain(|it| it.destination != *destination);
+            }
+            if let Report::Blocked { destination, failure } = report {
+                status.blocked.push(BlockedDestination::new(destination.clone(), failure));
+            }
+        });
+        status
     }
 
     /// What goes to its destinations, for those who look at the page.

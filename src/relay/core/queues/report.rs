@@ -96,9 +96,8 @@ impl Parking {
     pub fn blocked(&self, sink: SinkIndex) -> impl Iterator<Item = BlockedDestination> + '_ {
         let of_sink = self.obstacles.all.values().filter(move |it| it.cause.sink == Some(sink));
         let blocked = of_sink.filter(|it| !it.is_open && !it.is_of_events()).take(LISTED);
-        blocked.map(|it| BlockedDestination {
-            destination: Some(it.cause.destination.clone()),
-            reason: it.cause.failure.to_string(),
+        blocked.map(|it| {
+            BlockedDestination::new(Some(it.cause.destination.clone()), &it.cause.failure)
         })
     }
 

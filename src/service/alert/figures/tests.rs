@@ -163,6 +163,7 @@ fn failures_are_those_of_the_last_minute_by_reason() {
 #[test]
 fn a_sink_without_its_broker_is_not_one_that_is_blocked() {
     let blocked = |destination: Option<&str>, reason: &str| BlockedDestination {
+        fix: None,
         destination: destination.map(str::to_owned),
         reason: reason.to_owned(),
     };

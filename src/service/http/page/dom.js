@@ -90,3 +90,5 @@ export function duration(seconds) {
 export const rate = (count) => `${Number(count.toPrecision(count < 100 ? 2 : 3)).toLocaleString("en")}/s`;
 
 export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
+
+export const toned = (tone, ...children) => make("li", { "data-tone": tone }, make("span", { class: "mark", "aria-hidden": "true" }), ...children);

@@ -1,7 +1,8 @@
 // Asks the relay once a second, while the page can be seen, and shows what it says.
 
 import { chart } from "./chart.js";
-import { bytes, clock, duration, find, fix, make, prose, rate, show, write } from "./dom.js";
+import { bytes, clock, duration, find, fix, make, prose, rate, show, toned, write } from "./dom.js";
+import { displayAlerts, displayProblems, displayShards } from "./problems.js";
 
 const EVERY = 1000;
 const HOUR_EVERY = 10_000;
@@ -55,11 +56,12 @@ async function look() {
 }
 
 // Asks in the page's own words, and does what is asked for once somebody agrees. An answer may be needed for that.
-function question({ title, text = "", answer = null, secret = false, button }, act) {
+function question({ title, text = "", facts = [], answer = null, secret = false, button }, act) {
   const dialog = find("#question");
   const [form, input, error] = [find("form", dialog), find("input", dialog), find(".error", dialog)];
   find("h2", dialog).textContent = title;
   find("p", dialog).replaceChildren(...prose(text));
+  find("dl", dialog).replaceChildren(...facts.flatMap(([name, value]) => [make("dt", {}, name), make("dd", {}, value)]));
   find("label", dialog).hidden = answer === null;
   find("label span", dialog).textContent = answer;
   Object.assign(input, { value: "", type: secret ? "password" : "text", required: answer !== null });
@@ -93,16 +95,17 @@ const askForToken = () =>
 
 // Showing
 
-const toned = (tone, ...children) => make("li", { "data-tone": tone }, make("span", { class: "mark", "aria-hidden": "true" }), ...children);
-
 function display(said) {
   last = said.last;
   document.body.classList.remove("away");
-  document.title = `${said.headline.state} – ${said.name}`;
+  document.title = `${said.headline.state} – ${said.name}${said.shard === null ? "" : `, shard ${said.shard}`}`;
   find("#name").textContent = said.name;
   find("#version").textContent = `pgoutbox ${said.version}`;
   for (const part of [find("#room"), charts[0].figure, find("#trace")]) part.hidden = Boolean(said.group);
   displayHeadline(said.headline, said.now);
+  displayProblems(said);
+  displayAlerts(said);
+  displayShards(said);
   displayGaps(said);
   displayPosition(said);
   displaySinks(said);
@@ -126,6 +129,7 @@ function displayHeadline({ state, tone, text, fix: toType, since }, now) {
 
 function displayAbsence({ message, fix: toType }) {
   document.body.classList.add("away");
+  displayProblems({ problems: [] });
   document.title = "no response – pgoutbox";
   find("#now").dataset.tone = "bad";
   find("#state b").textContent = "no response";
@@ -135,7 +139,8 @@ function displayAbsence({ message, fix: toType }) {
 }
 
 function displayGaps({ gaps, more_gaps: more }) {
-  find("#gaps").hidden = !gaps.length;
+  // A single gap is fully described as a problem.
+  find("#gaps").hidden = gaps.length < 2;
   show(find("#gaps ul"), [gaps, more], () => [
     ...gaps.map((it) => toned(it.tone, make("div", {}, make("p", {}, ...prose(it.text)),
       it.fix ? make("div", { class: "fix" }, ...fix(it.fix)) : null))),
@@ -232,17 +237,28 @@ function displayTrace(traced) {
     it.next_step ? make("div", { class: "fix" }, ...fix(it.next_step)) : null))));
 }
 
+// Names and values that describe the first event of a cause.
+async function parkedFacts({ event, text }) {
+  const { events: found, message } = await ask(`parked/event?id=${encodeURIComponent(event)}`).catch((error) => error);
+  if (!found?.length) return [["Cause", text], ["Event", message ?? "not stored yet"]];
+  return found.flatMap((it) => [
+    ["Type", it.event_type], ["Ordering key", it.key], ["Table", [it.schema, it.table].filter(Boolean).join(".")],
+    ["Destination", it.destination], ["Committed", new Date(it.committed_at).toLocaleString("en-GB")],
+    ["Size", bytes(it.bytes)], ["Cause", it.reason], ...it.columns.map((column) => [column.name, column.value]),
+  ]).filter(([, value]) => value);
+}
+
 function displayParked({ parked, more_parked: more, gaps }) {
   const retry = (it) => question(
     { title: `Retry ${it.events === 1 ? "this event" : `${it.events} events`} now?`, text: it.text, button: "Retry" },
     () => ask("parked", { retry: { cause: it.code, ...(it.destination && { to: it.destination }) } }));
-  const skip = (it) => question(
-    { title: "Skip this event?", text: `\`${it.event}\` will not be sent. Later events with the same ordering key will be delivered without it.`, answer: "Reason", button: "Skip event" },
+  const skip = async (it) => question(
+    { title: "Skip this event?", facts: await parkedFacts(it), text: `\`${it.event}\` will not be sent. Later events with the same ordering key will be delivered without it.`, answer: "Reason", button: "Skip event" },
     (reason) => ask("parked", { skip: { filter: { ids: [it.event] }, reason, by: "" } }));
   const button = (it, what, text, act) =>
     make("button", { type: "button", "data-key": `${what} ${it.event}`, onclick: () => act(it).then(look) }, text);
   // While events are parked, the causes directly follow the headline and any gaps.
-  const above = find(!parked.length ? "#events" : gaps.length ? "#gaps" : "#now");
+  const above = find(!parked.length ? "#events" : gaps.length > 1 ? "#gaps" : "#now");
   if (above.nextElementSibling !== find("#parked")) above.after(find("#parked"));
   show(find("#parked ul"), [parked, more], () => [
     ...(parked.length ? [] : [make("li", { class: "note" }, "Nothing is parked")]),

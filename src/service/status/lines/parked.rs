@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_bytes;
-use crate::relay::report::state::{ParkedStatus, RelayStatus};
+use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus};
 use crate::service::status::{StatusAnswer, StatusLine, Tone};
 
 /// More causes than these are counted.
@@ -20,10 +20,13 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     let ParkedStatus { obstacles, more_obstacles, failure, .. } = &relay.parked;
     let now = now(relay, *uptime_seconds);
     let mut lines: Vec<StatusLine> = full(relay).into_iter().collect();
-    if obstacles.len() > 1 {
-        lines.extend(relay.parked.summary().map(|text| line(text).tone(Tone::Warning)));
-    }
+
     for obstacle in obstacles.iter().take(NAMED) {
+        if relay.outage_of(&obstacle.sink).is_some() {
+            let reason = format!("sink `{}` is down", obstacle.sink);
+            lines.push(line(ObstacleStatus { reason, ..obstacle.clone() }.sentence(now)));
+            continue;
+        }
         lines.push(line(obstacle.sentence(now)).tone(Tone::Warning));
         lines.push(line(format!("  {}", obstacle.way_out())));
     }

@@ -2,6 +2,7 @@
 
 use super::figure;
 use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
+use crate::primitives::advice::RECOVER;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::service::status::{StatusAnswer, StatusLine, Tone};
@@ -41,11 +42,29 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
             .chain(monitor_itself(monitor))
             .collect();
     }
+    if monitor.backfill.is_some() && monitor.slot.is_none() {
+        let slot = StatusLine::new("slot", "created after the backfill, so no WAL is retained");
+        return std::iter::once(slot).chain(monitor_itself(monitor)).collect();
+    }
     let mut lines = vec![lag(status), time_left(monitor), slot(status), wal(status)];
     lines.extend(monitor.walsender.iter().map(|sender| walsender(sender, monitor)));
     lines.extend(holding(&monitor.holding));
     lines.extend(monitor_itself(monitor));
     lines
+}
+
+/// A slot in one line, for when no relay reports on it.
+pub fn slot_summary(slot: &SlotFigures) -> String {
+    let (lag, kept) = (size(slot.confirmed_lag_bytes), size(slot.retained_wal_bytes));
+    let headroom = slot.safe_wal_size.map(|it| format!(", {} headroom", show_bytes(it as f64)));
+    match slot.is_lost() {
+        true => format!("lost; fix: `{RECOVER}`"),
+        false => format!(
+            "{}, lag {lag}, {kept} of WAL retained{}",
+            reader(slot),
+            headroom.unwrap_or_default()
+        ),
+    }
 }
 
 fn size(bytes: Option<u64>) -> String {

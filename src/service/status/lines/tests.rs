@@ -14,7 +14,7 @@ use crate::relay::report::state::{
     SinkStatus, State,
 };
 use crate::report::lag::LagReport;
-use crate::service::status::AlertStatus;
+use crate::service::status::{AlertStatus, ProblemTracker};
 
 const MIB: f64 = 1_048_576.0;
 
@@ -33,10 +33,14 @@ fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
         monitor: monitor.clone(),
         monitor_age_seconds: monitor.lag.looked_at.map(|_| 0.5),
         alerts: Vec::new(),
+        problems: Vec::new(),
     }
 }
 
 fn shown(status: &StatusAnswer, before: Option<&StatusAnswer>) -> String {
+    let mut problems = ProblemTracker::default().update(status);
+    problems.iter_mut().for_each(|it| it.since = Timestamp::default());
+    let status = &StatusAnswer { problems, ..status.clone() };
     let lines: Vec<String> =
         lines(status, before).iter().map(|line| line.show(false, usize::MAX)).collect();
     lines.join("\n")
@@ -173,6 +177,7 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
         description: None,
         fix: Some("skip it".to_owned()),
         runbook_url: None,
+        condition: Some("halted".to_owned()),
     };
     let backlog = AlertStatus {
         name: "PgoutboxBacklog".to_owned(),
@@ -185,8 +190,11 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
     insta::assert_snapshot!(shown(&status, None), @r"
     relay       orders, version 0.1.0, up for 3h12m, 2 reconnects to PostgreSQL
     state       halted
-    reason      event `7` cannot be delivered to `orders`: too large (10)
-    fix         to give it up: `pgoutbox parked skip --id 7`
+    critical    event `7` cannot be delivered to `orders`: too large (10)
+                  since: 1970-01-01 00:00 UTC
+                  effect: nothing past this point is confirmed until an operator acts
+                  fix: to give it up: `pgoutbox parked skip --id 7`
+                  alerts: PgoutboxHalted, PgoutboxBacklog
     events      received unknown, delivered unknown
     unsettled   3 events (12KiB), the oldest committed 12s ago
     held by     event `7` for sink `events`, `orders`: too large (10)
@@ -199,17 +207,16 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
                 the slot is about to be lost: raise it
                 `safe_wal_size`: cannot be read
     sinks       events: connected, delivered 1234567
-    alerts      critical PgoutboxHalted: halted
-                  skip it
-                warning PgoutboxBacklog
+    alerts      critical PgoutboxHalted, warning PgoutboxBacklog
     ");
 }
 
 #[test]
 fn a_relay_whose_broker_and_database_both_trouble_it() {
     let (mut relay, mut monitor) = healthy();
-    relay.state = State::Blocked { reason: "sink `events`, `all`: no broker".to_owned() };
+    relay.state = State::Streaming;
     let blocked = |destination: Option<&str>, reason: &str| BlockedDestination {
+        fix: None,
         destination: destination.map(str::to_owned),
         reason: reason.to_owned(),
     };
@@ -242,8 +249,12 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
     monitor.holding = vec![prepared, open(7), open(8), open(9), open(10)];
     insta::assert_snapshot!(shown(&answer(&relay, &monitor), None), @r"
     relay       orders, version 0.1.0, up for 3h12m
-    state       blocked
-    reason      sink `events`, `all`: no broker
+    state       streaming
+    critical    sink `events` cannot connect to its broker
+                  since: 1970-01-01 00:00 UTC
+                  effect: events for this sink wait or are parked
+                  fix: restore the broker, which `pgoutbox check` tests; delivery then resumes automatically
+                  detail: no broker
     events      received unknown, delivered unknown
     unsettled   none
     held by     nothing
@@ -257,7 +268,6 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
                 by pid 8 in `shop`, for 12m30s
                 and by 2 more
     sinks       events: not connected, blocked, delivered 1234567
-                  `all`: no broker
                 tasks: connected, blocked, delivered 3
                   `payments with paid`: nack
     alerts      none firing
@@ -304,12 +314,11 @@ fn a_relay_with_events_that_wait() {
     };
     let parked = |relay: &RelayStatus| {
         let shown = shown(&answer(relay, &monitor), None);
-        let begin = shown.find("parked ").unwrap();
+        let begin = shown.find("\nparked ").unwrap() + 1;
         shown[begin..shown.find("lag  ").unwrap()].to_owned()
     };
     insta::assert_snapshot!(parked(&relay), @r"
-    parked      44 events are waiting (43 parked): 43 due to `TOPIC_AUTHORIZATION_FAILED`, 1 due to `INVALID_RECORD`
-                1 event has been waiting in memory since 2026-01-01 03:04 UTC (event `7`): topic `order` refuses the event: invalid record (INVALID_RECORD)
+    parked      1 event has been waiting in memory since 2026-01-01 03:04 UTC (event `7`): topic `order` refuses the event: invalid record (INVALID_RECORD)
                   `pgoutbox parked show 7`; to skip the event: `pgoutbox parked skip --id 7 --reason 'WHY'`
                 43 events with 2 keys have been parked since 03:11 UTC: writing to topic `refund` is not allowed (TOPIC_AUTHORIZATION_FAILED)
                   kafka-acls.sh --bootstrap-server b:9092 --add --topic refund

@@ -1,0 +1,127 @@
+//! The progress of a backfill. It comes from the stored state, so standbys see it and restarts keep it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::primitives::unit::{counted, show_seconds};
+
+/// The rate is the average over this many advances of the cursor.
+const SAMPLES: usize = 30;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct BackfillProgress {
+    pub rows_done: u64,
+    /// `None` until every table is counted.
+    pub rows_total: Option<u64>,
+    pub rows_per_second: Option<f64>,
+    pub seconds_left: Option<f64>,
+}
+
+/// The rows that a table has sent, and its total.
+pub(super) type TableProgress = (u64, Option<u64>);
+
+/// Follows one backfill across its tables.
+#[derive(Debug, Default)]
+pub(super) struct BackfillMeter {
+    /// By OID. Finished tables stay, so that the total does not shrink.
+    tables: BTreeMap<u32, TableProgress>,
+    /// When each number of sent rows was first seen.
+    samples: VecDeque<(Instant, u64)>,
+}
+
+impl BackfillMeter {
+    /// `awaits_slot`: the relay is catching up by polling, and creates its slot afterwards.
+    pub(super) fn update(
+        &mut self,
+        running: BTreeMap<u32, TableProgress>,
+        awaits_slot: bool,
+        now: Instant,
+    ) -> Option<BackfillProgress> {
+        if running.is_empty() && (self.tables.is_empty() || !awaits_slot) {
+            *self = Self::default();
+            return None;
+        }
+        for (done, total) in self.tables.values_mut() {
+            *done = *total.get_or_insert(*done);
+        }
+        self.tables.extend(running);
+        let rows_done = self.tables.values().map(|(done, _)| done).sum();
+        let rows_total =
+            self.tables.values().map(|(done, total)| total.map(|it| it.max(*done))).sum();
+        let rows_per_second = self.rate(rows_done, now);
+        let progress =
+            BackfillProgress { rows_done, rows_total, rows_per_second, seconds_left: None };
+        let seconds_left =
+            progress.rows_left().zip(rows_per_second).map(|(rows, rate)| rows as f64 / rate);
+        Some(BackfillProgress { seconds_left, ..progress })
+    }
+
+    fn rate(&mut self, done: u64, now: Instant) -> Option<f64> {
+        // A table that is counted again starts from zero.
+        if self.samples.back().is_some_and(|(_, before)| *before > done) {
+            self.samples.clear();
+        }
+        if self.samples.back().is_none_or(|(_, before)| *before < done) {
+            self.samples.push_back((now, done));
+        }
+        self.samples.drain(..self.samples.len().saturating_sub(SAMPLES));
+        let (since, before) = self.samples.front().filter(|(_, before)| *before < done)?;
+        Some((done - before) as f64 / now.duration_since(*since).as_secs_f64())
+    }
+}
+
+impl BackfillProgress {
+    pub fn rows_left(&self) -> Option<u64> {
+        Some(self.rows_total?.saturating_sub(self.rows_done))
+    }
+}
+
+impl fmt::Display for BackfillProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let done = self.rows_done;
+        match self.rows_total {
+            None => write!(f, "{} done, total not known yet", counted(done, "row"))?,
+            Some(total) if total <= done => {
+                return write!(f, "{} done, catching up with newer rows", counted(done, "row"));
+            }
+            Some(total) => write!(f, "{done} of {} done", counted(total, "row"))?,
+        }
+        self.rows_per_second.iter().try_for_each(|rate| write!(f, ", {rate:.0} rows/s"))?;
+        self.seconds_left
+            .iter()
+            .try_for_each(|left| write!(f, ", about {} left", show_seconds(left.ceil())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn progress_spans_all_tables_and_ends_with_the_slot() {
+        let (mut meter, start) = (BackfillMeter::default(), Instant::now());
+        let mut at = |seconds, tables: &[(u32, TableProgress)], awaits_slot| {
+            let now = start + Duration::from_secs(seconds);
+            meter
+                .update(tables.iter().copied().collect(), awaits_slot, now)
+                .map(|it| it.to_string())
+        };
+        assert_eq!(at(0, &[], true), None);
+        assert_eq!(
+            at(0, &[(1, (0, Some(100))), (2, (0, None))], true).unwrap(),
+            "0 rows done, total not known yet"
+        );
+        assert_eq!(
+            at(15, &[(2, (50, Some(300)))], true).unwrap(),
+            "150 of 400 rows done, 10 rows/s, about 25s left"
+        );
+        assert_eq!(at(40, &[], true).unwrap(), "400 rows done, catching up with newer rows");
+        assert_eq!(at(41, &[], false), None);
+    }
+}

@@ -1,0 +1,40 @@
+// The current problems, the firing alerts and the set of shards.
+
+import { clock, find, fix, make, prose, show, toned } from "./dom.js";
+
+const TONES = { critical: "bad", warning: "warning", info: "plain" };
+
+const note = (label, text) => (text ? make("p", { class: "note" }, `${label}: `, ...prose(text)) : "");
+
+const effect = (it) => make("p", { class: "effect" }, ...prose(`${it.effect} (since ${clock(it.since)})`));
+
+const details = (it) => [note("Detail", it.detail), note("Alerts", it.alerts.join(", "))];
+
+// The headline has the cause and the fix of the worst problem.
+export function displayProblems({ problems: [worst, ...others], backfill }) {
+  show(find("#effect"), [worst?.effect, worst?.since], () => (worst ? [effect(worst)] : []));
+  show(find("#detail"), [worst?.detail, worst?.alerts], () => (worst ? details(worst) : []));
+  const bar = find("#now progress");
+  bar.hidden = worst?.kind !== "backfill" || !backfill.rows_total;
+  if (!bar.hidden) bar.value = backfill.rows_done / backfill.rows_total;
+  show(find("#problems"), others, () => others.map((it) => toned(TONES[it.severity], make("div", {},
+    make("h3", {}, ...prose(it.cause)), effect(it), make("div", { class: "fix" }, ...fix(it.fix)), ...details(it)))));
+}
+
+export function displayAlerts({ alerts }) {
+  find("#alerts").hidden = !alerts.length;
+  const rank = (it) => Object.keys(TONES).indexOf(it.severity);
+  const rows = [...alerts].sort((a, b) => rank(a) - rank(b)).map((it) => [it.severity, it.name, it.since, `${it.metric} ${it.rule}`]);
+  show(find("#alerts ul"), rows, () => rows.map(([severity, name, since, rule]) => toned(TONES[severity],
+    make("div", {}, make("b", {}, name), " ", make("span", { class: "note" }, `${severity} since ${clock(since)}: ${rule}`)))));
+}
+
+export function displayShards({ shard, shards }) {
+  const count = shards?.of > 1 ? shards.of : 0;
+  find("#shard").textContent = shard === null ? "" : `shard ${shard}${count ? ` of ${count}` : ""}`;
+  find("#shards").hidden = !count;
+  show(find("#shards ul"), [shard, shards], () => Array.from({ length: count }, (_, index) => {
+    const [tone, state] = shards.inactive.includes(index) ? ["bad", "stopped"] : ["good", "running"];
+    return toned(tone, `${index}: ${state}${index === shard ? " (this shard)" : ""}`);
+  }));
+}

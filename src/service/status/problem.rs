@@ -1,0 +1,130 @@
+//! The ranked list of current problems, which `status`, the web UI, `/readyz` and `check` all show (docs/status.md).
+
+mod causes;
+mod alerts;
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::{StatusAnswer, Tone};
+use crate::config::Severity;
+use crate::primitives::advice::CHECK;
+use crate::primitives::timestamp::Timestamp;
+use crate::report::finding::Finding;
+
+/// Among problems of one severity, an earlier kind ranks higher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProblemKind {
+    SlotLost,
+    Halted,
+    SourceUnreachable,
+    SinkDown,
+    Blocked,
+    NotStreaming,
+    ShardStopped,
+    Gap,
+    UnaccountedRows,
+    UnreadRows,
+    Parked,
+    Resharding,
+    Retention,
+    /// A firing alert that no other problem explains.
+    Alert,
+    Backfill,
+    /// Reported by a newer relay.
+    #[serde(other)]
+    Unknown,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Problem {
+    pub kind: ProblemKind,
+    /// The sink or the alert metric, for a kind that can occur more than once.
+    pub subject: Option<String>,
+    pub severity: Severity,
+    pub cause: String,
+    /// What it means for delivery.
+    pub effect: String,
+    /// When it began, or else when this relay first saw it.
+    pub since: Timestamp,
+    pub fix: String,
+    /// Usually the text of a client library or a server.
+    pub detail: Option<String>,
+    /// The firing alerts that follow from it.
+    pub alerts: Vec<String>,
+}
+
+type ProblemKey = (ProblemKind, Option<String>);
+
+/// Remembers when each current problem began.
+#[derive(Clone, Debug, Default)]
+pub struct ProblemTracker(Arc<Mutex<HashMap<ProblemKey, Timestamp>>>);
+
+impl ProblemTracker {
+    /// The problems that `status` shows, the worst first.
+    pub fn update(&self, status: &StatusAnswer) -> Vec<Problem> {
+        let mut problems = causes::find(status);
+        problems.sort_by_key(|it| it.kind);
+        alerts::group(&status.alerts, &mut problems);
+        problems.sort_by_key(|it| (Reverse(it.severity), it.kind));
+        let mut onsets = self.0.lock();
+        let earlier = std::mem::take(&mut *onsets);
+        for problem in &mut problems {
+            let key = (problem.kind, problem.subject.clone());
+            problem.since = earlier.get(&key).map_or(problem.since, |it| problem.since.min(*it));
+            onsets.insert(key, problem.since);
+        }
+        problems
+    }
+}
+
+impl Problem {
+    fn new(kind: ProblemKind, severity: Severity, cause: impl Into<String>, effect: &str) -> Self {
+        Self {
+            kind,
+            severity,
+            cause: cause.into(),
+            effect: effect.to_owned(),
+            since: Timestamp::now(),
+            fix: format!("find the cause with `{CHECK}`"),
+            subject: None,
+            detail: None,
+            alerts: Vec::new(),
+        }
+    }
+
+    /// Keeps the general fix for `None`.
+    fn with_fix(self, fix: impl Into<Option<String>>) -> Self {
+        Self { fix: fix.into().unwrap_or(self.fix), ..self }
+    }
+
+    pub fn tone(&self) -> Tone {
+        match self.severity {
+            Severity::Critical => Tone::Bad,
+            Severity::Warning => Tone::Warning,
+            Severity::Info => Tone::Plain,
+        }
+    }
+
+    /// Never an error: the exit code of `check` says whether a relay can start.
+    pub fn finding(&self) -> Finding {
+        let (subject, Self { cause, effect, .. }) = ("running relay", self);
+        let message = format!(
+            "{cause} ({} since {}); {effect}",
+            self.severity.name(),
+            self.since.clock(Timestamp::now())
+        );
+        match self.severity {
+            Severity::Info => Finding::ok(subject, message),
+            _ => Finding::warning(subject, message).fix(&self.fix),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

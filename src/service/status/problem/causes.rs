@@ -1,0 +1,199 @@
+//! The problems that the relay and its monitor observe directly, without a threshold.
+
+use super::{Problem, ProblemKind as Kind};
+use crate::config::Severity::{Critical, Info, Warning};
+use crate::postgres::monitor::{SlotFigures, SlotReport};
+use crate::postgres::store::members::SetStatus;
+use crate::postgres::store::receipts::ReceiptStatus;
+use crate::primitives::advice::{CHECK, CLEAN, PARKED_LIST};
+use crate::primitives::unit::counted;
+use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus, SinkStatus, State};
+use crate::report::lag::UnreadStatus;
+use crate::service::status::{RankedGaps, StatusAnswer};
+
+const STOPPED: &str = "no events are delivered; they wait in the database";
+const NO_ACTION: &str = "no action is needed";
+
+pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
+    let StatusAnswer { relay, monitor, .. } = status;
+    // A failing monitor keeps its last sample.
+    let unknown = SlotReport::default();
+    let current = if monitor.lag.failure.is_none() { monitor } else { &unknown };
+    let state = of_state(relay, monitor).map(|it| Problem { since: relay.state_since, ..it });
+    let sinks = relay.sinks.iter().map(|sink| of_sink(relay, sink));
+    let own = [
+        lost_slot(relay, current).or(state),
+        gap(current),
+        backfill(current),
+        parked(relay),
+        retention(status),
+    ];
+    own.into_iter().chain(sinks).chain(of_database(current)).flatten().collect()
+}
+
+fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
+    let danger = monitor
+        .of_wal_status()
+        .filter(|_| monitor.slot.as_ref().is_some_and(SlotFigures::is_lost))?;
+    let (detail, fix) = match &relay.state {
+        State::Halted { reason, fix: Some(fix) } => (reason.clone(), fix.clone()),
+        // After `recover`, or in a sample that is older than the session.
+        _ if monitor.backfill.is_some() || monitor.lag.looked_at < Some(relay.state_since) => {
+            return None;
+        }
+        _ => (danger.to_string(), danger.remedy.render(monitor.managed.as_ref())),
+    };
+    let cause = format!("{} is lost: the server has invalidated it", relay.stream_name());
+    let effect = "no events are delivered; rows that are still in the tables can be backfilled";
+    Some(Problem {
+        detail: Some(detail),
+        fix,
+        ..Problem::new(Kind::SlotLost, Critical, cause, effect)
+    })
+}
+
+fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
+    Some(match &relay.state {
+        State::Streaming | State::Standby { .. } => return None,
+        State::Halted { reason, fix } => {
+            let effect = "nothing past this point is confirmed until an operator acts";
+            Problem::new(Kind::Halted, Critical, reason, effect).with_fix(fix.clone())
+        }
+        State::Starting { reason } if monitor.lag.failure.is_some() => {
+            let problem = Problem::new(
+                Kind::SourceUnreachable,
+                Critical,
+                "the database is unavailable",
+                STOPPED,
+            );
+            let fix = format!(
+                "restore the connection, which `{CHECK}` tests; the relay then resumes automatically"
+            );
+            Problem { detail: Some(reason.clone()), fix, ..problem }
+        }
+        // The sinks have their own problems.
+        State::Starting { .. } | State::Blocked { .. } if is_total_outage(relay) => return None,
+        State::Blocked { reason } => {
+            let severity = if relay.window_events > 0 { Critical } else { Warning };
+            let fix = relay.parked.obstacles.first().map(ObstacleStatus::way_out);
+            Problem::new(Kind::Blocked, severity, reason, "new events wait in the database")
+                .with_fix(fix)
+        }
+        State::Starting { reason } => Problem::new(Kind::NotStreaming, Warning, reason, STOPPED),
+        State::Stopping { reason } => {
+            Problem::new(Kind::NotStreaming, Warning, reason, "new events wait for the next relay")
+                .with_fix(NO_ACTION.to_owned())
+        }
+    })
+}
+
+fn is_total_outage(relay: &RelayStatus) -> bool {
+    !relay.sinks.is_empty() && relay.sinks.iter().all(|sink| sink.outage().is_some())
+}
+
+fn of_sink(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
+    let (outage, name) = (sink.outage()?, &sink.name);
+    let cause = match sink.connected {
+        true => format!("the broker of sink `{name}` is not accepting events"),
+        false => format!("sink `{name}` cannot connect to its broker"),
+    };
+    let effect = match relay.state {
+        State::Standby { .. } => "this standby could not deliver to that sink",
+        _ if is_total_outage(relay) => STOPPED,
+        _ => "events for this sink wait or are parked",
+    };
+    let restore = || {
+        format!("restore the broker, which `{CHECK}` tests; delivery then resumes automatically")
+    };
+    Some(Problem {
+        subject: Some(name.clone()),
+        detail: Some(outage.reason.clone()),
+        fix: outage.fix.clone().unwrap_or_else(restore),
+        ..Problem::new(Kind::SinkDown, Critical, cause, effect)
+    })
+}
+
+/// Omits the events of a sink that is down, and those that already determine the relay's state.
+fn parked(relay: &RelayStatus) -> Option<Problem> {
+    let mut parked = relay.parked.clone();
+    parked
+        .obstacles
+        .retain(|it| relay.outage_of(&it.sink).is_none() && (!it.halts || relay.state.is_ready()));
+    if parked.obstacles.len() < relay.parked.obstacles.len() {
+        parked = ParkedStatus {
+            events: parked.obstacles.iter().map(|it| it.parked).sum(),
+            waiting: 0,
+            ..parked
+        };
+    }
+    let effect = "later events with the same ordering keys wait behind them";
+    Some(Problem {
+        since: parked.obstacles.first()?.since,
+        fix: format!("`{PARKED_LIST}` shows the fix for each cause"),
+        ..Problem::new(Kind::Parked, Warning, parked.summary()?, effect)
+    })
+}
+
+fn gap(monitor: &SlotReport) -> Option<Problem> {
+    let gaps = RankedGaps::outside_backfill(monitor);
+    let gap = gaps.headline()?;
+    let (severity, effect) = match gap.fix {
+        Some(_) => (Critical, "these rows are not delivered until an operator acts"),
+        None => (Warning, "these rows are delayed; the relay repairs this automatically"),
+    };
+    let (detail, fix) = (gaps.causes(1).next(), gap.fix.unwrap_or(NO_ACTION.to_owned()));
+    Some(Problem { detail, fix, ..Problem::new(Kind::Gap, severity, gap.text, effect) })
+}
+
+fn backfill(monitor: &SlotReport) -> Option<Problem> {
+    let cause = format!("a backfill is running: {}", monitor.backfill?);
+    let problem = Problem::new(Kind::Backfill, Info, cause, "new events may wait until it ends");
+    let detail = monitor.gaps.iter().find(|gap| gap.fix.is_none()).map(|gap| gap.reason.clone());
+    Some(Problem { detail, fix: NO_ACTION.to_owned(), ..problem })
+}
+
+fn retention(status: &StatusAnswer) -> Option<Problem> {
+    let cause = format!("{} kept by retention", counted(status.overdue_rows, "expired row"));
+    let problem = Problem::new(
+        Kind::Retention,
+        Warning,
+        cause,
+        "delivery is unaffected, but the table grows",
+    );
+    (status.overdue_rows > 0)
+        .then(|| problem.with_fix(format!("`{CLEAN}` names the cause and the fix")))
+}
+
+fn of_database(monitor: &SlotReport) -> [Option<Problem>; 4] {
+    let (shards, receipts, unread) =
+        (monitor.shards.as_ref(), monitor.receipts.as_ref(), monitor.lag.unread.as_ref());
+    [
+        (
+            Kind::ShardStopped,
+            Critical,
+            shards.and_then(SetStatus::inactivity),
+            "the events of a stopped shard wait in the database",
+        ),
+        (
+            Kind::Resharding,
+            Warning,
+            shards.and_then(SetStatus::unfinished_reshard),
+            "the current shards keep delivering",
+        ),
+        (
+            Kind::UnaccountedRows,
+            Critical,
+            receipts.and_then(ReceiptStatus::problem),
+            "these rows may not have been delivered; retention keeps them",
+        ),
+        (
+            Kind::UnreadRows,
+            Critical,
+            unread.and_then(UnreadStatus::problem),
+            "these rows are not delivered until an operator acts",
+        ),
+    ]
+    .map(|(kind, severity, found, effect)| {
+        found.map(|(cause, fix)| Problem::new(kind, severity, cause, effect).with_fix(fix))
+    })
+}

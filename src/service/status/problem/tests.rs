@@ -1,0 +1,66 @@
+use serde_json::{Value, json};
+
+use super::*;
+use crate::service::status::AlertStatus;
+
+fn status(document: Value, alerts: &[(&str, &str)]) -> StatusAnswer {
+    let alert = |(metric, severity): &(&str, &str)| {
+        let alert = json!({"name": metric, "metric": metric, "severity": severity, "state": "firing", "rule": "", "labels": {}});
+        AlertStatus {
+            condition: Some("too high".to_owned()),
+            ..serde_json::from_value(alert).unwrap()
+        }
+    };
+    StatusAnswer {
+        alerts: alerts.iter().map(alert).collect(),
+        ..serde_json::from_value(document).unwrap()
+    }
+}
+
+fn ranked(status: &StatusAnswer) -> Vec<String> {
+    let problems = ProblemTracker::default().update(status);
+    problems
+        .iter()
+        .map(|it| format!("{:?} {:?} {}", it.severity, it.kind, it.alerts.join(" ")))
+        .collect()
+}
+
+#[test]
+fn a_backfill_explains_lag_but_not_a_full_disk() {
+    let document =
+        json!({"state": "streaming", "monitor": {"backfill": {}, "gaps": [{"table": "a"}]}});
+    let mut status = status(
+        document,
+        &[("slot_lag_seconds", "warning"), ("slot_seconds_to_full_disk", "critical")],
+    );
+    assert_eq!(
+        ranked(&status),
+        ["Critical Alert slot_seconds_to_full_disk", "Warning Backfill slot_lag_seconds"]
+    );
+    status.alerts.iter_mut().for_each(|it| it.condition = None);
+    assert_eq!(ranked(&status), ["Info Backfill "]);
+}
+
+#[test]
+fn the_sample_of_a_failing_monitor_is_ignored() {
+    let monitor = json!({"failure": "refused", "gaps": [{"fix": "recover"}], "shards": {"of": 2, "inactive": [1]}});
+    let status = status(
+        json!({"state": "starting", "reason": "refused", "monitor": monitor}),
+        &[("monitor_up", "warning")],
+    );
+    assert_eq!(ranked(&status), ["Critical SourceUnreachable monitor_up"]);
+}
+
+#[test]
+fn a_problem_keeps_its_start_until_it_is_resolved() {
+    let tracker = ProblemTracker::default();
+    let since = |state: &str, micros| {
+        let document =
+            json!({"state": state, "reason": "", "state_since": Timestamp::from_micros(micros)});
+        tracker.update(&status(document, &[])).first().map(|it| it.since.as_micros())
+    };
+    assert_eq!(
+        [since("halted", 1), since("halted", 2), since("streaming", 3), since("halted", 4)],
+        [Some(1), Some(1), None, Some(4)]
+    );
+}
