@@ -6,6 +6,7 @@
 
 mod log;
 mod screen;
+mod endpoint;
 mod direct;
 mod init;
 mod drop;

@@ -84,6 +84,7 @@ pub(crate) use error::{did_you_mean, nearest};
 use expand::Expander;
 pub(crate) use expand::{literal, without_newline};
 use field::Field;
+pub use http::HttpTls;
 pub use input::InputFile;
 pub use kafka_token::{KafkaTokens, OidcClient, TokenSource};
 pub use logical::{LogicalConfig, LogicalContent, MAX_PREFIX};
@@ -138,6 +139,7 @@ pub struct Config<S = SourceConfig> {
     pub http_token: Option<Secret>,
     /// The page shows the beginnings of payloads.
     pub http_payloads: bool,
+    pub http_tls: Option<HttpTls>,
     pub monitor: MonitorConfig,
     pub alerts: AlertsConfig,
     /// The file it was read from, for messages; `None` for a configuration made in memory.
@@ -157,6 +159,10 @@ impl<S> Config<S> {
         routes.flat_map(|route| [&route.target].into_iter().chain(route.dead_letter()))
     }
 
+    pub fn http_scheme(&self) -> &'static str {
+        if self.http_tls.is_some() { "https" } else { "http" }
+    }
+
     /// The same configuration with another source, or another type of it.
     pub fn with_source<T>(&self, source: T) -> Config<T> {
         Config {
@@ -173,6 +179,7 @@ impl<S> Config<S> {
             pod_ip: self.pod_ip,
             http_token: self.http_token.clone(),
             http_payloads: self.http_payloads,
+            http_tls: self.http_tls.clone(),
             monitor: self.monitor.clone(),
             alerts: self.alerts.clone(),
             file: self.file.clone(),
@@ -330,7 +337,7 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
     let unmatched =
         [("park", OnUnmatched::Park), ("halt", OnUnmatched::Halt), ("drop", OnUnmatched::Drop)];
     let halt = [("stay", OnHalt::Stay), ("exit", OnHalt::Exit)];
-    let (http_listen, http_token, http_payloads) = fields.read_or("http", "{}", http::http)?;
+    let http = fields.read_or("http", "{}", http::http)?;
     let mut config = Config {
         name: fields.read_or("name", "pgoutbox", name)?,
         routes: route::routes(
@@ -343,10 +350,11 @@ fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         on_halt: fields.read_or("on_halt", "stay", |f| f.choice(&halt))?,
         max_rate: fields.read("max_rate", Field::count)?,
         grace_period: fields.read_or("grace_period", "25s", |f| f.duration(Duration::ZERO))?,
-        http_listen,
+        http_listen: http.listen,
         pod_ip: http::pod_ip(root)?,
-        http_token,
-        http_payloads,
+        http_token: http.token,
+        http_payloads: http.show_payloads,
+        http_tls: http.tls,
         monitor: fields.read_or("monitor", "{}", monitor::monitor)?,
         alerts: fields.read_or("alerts", "{}", alerts::alerts)?,
         file: None,

@@ -1,5 +1,6 @@
 //! What surrounds a running relay: its status, alerts, HTTP endpoint and reloads.
 
+mod certificate;
 pub mod status;
 pub mod alert;
 pub mod http;

@@ -3,6 +3,7 @@
 use super::connection;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::Settings;
+use crate::postgres::monitor::{SlotFigures, read_slots};
 use crate::postgres::shards;
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::relays;
@@ -19,4 +20,14 @@ pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec
         parked.push(relays::undelivered_events(&session, &slot).await?);
     }
     Ok((status, parked))
+}
+
+/// The server's slots, or none if it does not answer promptly.
+pub async fn slots(config: &Config<PostgresConfig>) -> Vec<SlotFigures> {
+    let read = async { read_slots(&Settings::of(config).ok()?).await.ok() };
+    tokio::time::timeout(std::time::Duration::from_secs(5), read)
+        .await
+        .ok()
+        .flatten()
+        .unwrap_or_default()
 }

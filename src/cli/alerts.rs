@@ -6,9 +6,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::screen::print;
-use super::{ConfigArgs, reached, runtime, unwritable};
+use super::{ConfigArgs, endpoint, runtime, unwritable};
 use crate::config::Config;
-use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape;
 use crate::service::alert;
@@ -60,11 +59,10 @@ pub(super) fn run(arguments: AlertsArgs) -> Result<ExitCode, Failure> {
 /// The relay's answer, or the configuration's rules and why there is no such answer.
 async fn rules(config: &Config) -> (AlertsAnswer, Option<String>) {
     let of_config = || AlertsAnswer { relay: config.name.clone(), alerts: alert::rules(config) };
-    let Some(listen) = config.http_listen else {
+    let Ok(peer) = endpoint::configured(config) else {
         return (of_config(), Some("`http.listen` is `off`".to_owned()));
     };
-    let url = format!("http://{}", reached(listen));
-    let peer = RelayPeer { url: &url, credentials: None };
+    let url = &peer.url;
     let answer = peer.get("/alerts").await.ok();
     let answer = answer.and_then(|it| serde_json::from_slice::<AlertsAnswer>(it.body()).ok());
     match answer.filter(|answer| answer.relay == config.name) {

@@ -2,16 +2,23 @@
 
 use std::io;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use super::screen::print;
-use super::{ConfigArgs, runtime, unwritable};
+use super::{ConfigArgs, endpoint, runtime, unwritable};
 use crate::admin::check::everything;
+use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
+use crate::service::status::Problem;
 
 const EXAMPLES: &str = "\
+If the relay runs on this host, its current problems follow as warnings.
+
 Exit code: 0 if no check reports an error, 1 if any does, 2 if the configuration is invalid.
 
 Examples:
@@ -30,10 +37,29 @@ pub(super) struct CheckArgs {
 
 pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
-    let findings = runtime()?.block_on(everything(&config))?;
+    let runtime = runtime()?;
+    let mut findings = runtime.block_on(everything(&config))?;
+    let mut problems =
+        runtime.block_on(join_all(config.selected_shards().iter().map(problems))).concat();
+    problems.sort_by(|a, b| (b.severity, a.kind, &a.cause).cmp(&(a.severity, b.kind, &b.cause)));
+    problems.dedup_by(|a, b| a.cause == b.cause);
+    findings.extend(problems.iter().map(Problem::finding));
     print_findings(&findings, json).map_err(unwritable)?;
     let has_error = findings.iter().any(|finding| finding.severity == Level::Error);
     Ok(if has_error { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// The current problems of this configuration's relay, if it runs on this host.
+async fn problems(config: &Config) -> Vec<Problem> {
+    let asked = async { endpoint::ask(&endpoint::configured(config)?).await };
+    let Ok(Ok((_, status))) = timeout(Duration::from_secs(2), asked).await else {
+        return Vec::new();
+    };
+    let slot = config.source.postgres().and_then(|it| it.slot.as_ref());
+    let is_own = status.name == config.name
+        && status.relay.group.as_deref() == config.source.group()
+        && status.relay.slot.as_ref().is_none_or(|it| Some(it) == slot);
+    if is_own { status.problems } else { Vec::new() }
 }
 
 fn print_findings(findings: &[Finding], json: bool) -> io::Result<()> {

@@ -1,22 +1,56 @@
 //! `http`: the relay's endpoint for metrics, probes, status and an operator's requests.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use super::field::{Field, switch};
-use super::{ConfigError, Location, Secret};
+use super::tls::tls;
+use super::{ConfigError, Location, Secret, TlsFiles};
 
 /// The address at which probes and Prometheus reach a pod. The Helm chart sets it.
 const POD_IP_VARIABLE: &str = "PGOUTBOX_POD_IP";
 
-/// Address, token, and whether the page shows payloads.
-type Http = (Option<SocketAddr>, Option<Secret>, bool);
+#[derive(Default)]
+pub(super) struct HttpSettings {
+    pub(super) listen: Option<SocketAddr>,
+    pub(super) token: Option<Secret>,
+    pub(super) show_payloads: bool,
+    pub(super) tls: Option<HttpTls>,
+}
 
-/// `off`, or a map with `listen: off` or an address, a `token`, and `show_payloads`.
-pub(super) fn http(field: &Field<'_>) -> Result<Http, ConfigError> {
-    if !field.is_map() {
-        return Ok((listen(field)?, None, false));
+/// The endpoint's PEM files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpTls {
+    pub cert_file: PathBuf,
+    pub key_file: PathBuf,
+    /// For commands that reach a relay with another certificate.
+    pub ca_file: Option<PathBuf>,
+}
+
+impl HttpTls {
+    /// Commands connect by IP address, which certificates rarely name, so they also accept exactly this certificate.
+    pub fn client(&self) -> TlsFiles {
+        TlsFiles {
+            ca_file: self.ca_file.clone(),
+            identity: None,
+            pinned: Some(self.cert_file.clone()),
+        }
     }
-    let fields = field.fields(&["listen", "token", "show_payloads"])?;
+
+    fn read(field: &Field<'_>) -> Result<Self, ConfigError> {
+        let TlsFiles { ca_file, identity, .. } = tls(field)?;
+        let (cert_file, key_file) =
+            identity.ok_or_else(|| field.invalid("needs `cert_file` and `key_file`"))?;
+        Ok(Self { cert_file, key_file, ca_file })
+    }
+}
+
+/// `off`, an address, or a map.
+pub(super) fn http(field: &Field<'_>) -> Result<HttpSettings, ConfigError> {
+    if !field.is_map() {
+        return Ok(HttpSettings { listen: listen(field)?, ..HttpSettings::default() });
+    }
+    let fields = field.fields(&["listen", "token", "show_payloads", "tls"])?;
     let token = fields.read("token", Field::bearer_token)?;
     let yes_no = [("true", true), ("false", false)];
     let show_payloads = fields.read_or("show_payloads", "false", |f| f.choice(&yes_no))?;
@@ -26,7 +60,12 @@ pub(super) fn http(field: &Field<'_>) -> Result<Http, ConfigError> {
         Some(IpAddr::V4(_)) => "0.0.0.0:7432",
         Some(IpAddr::V6(_)) => "'[::]:7432'",
     };
-    Ok((fields.read_or("listen", default, listen)?, token, show_payloads))
+    Ok(HttpSettings {
+        listen: fields.read_or("listen", default, listen)?,
+        token,
+        show_payloads,
+        tls: fields.read("tls", HttpTls::read)?,
+    })
 }
 
 pub(super) fn pod_ip(field: &Field<'_>) -> Result<Option<IpAddr>, ConfigError> {

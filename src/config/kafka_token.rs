@@ -95,7 +95,7 @@ pub(super) fn tokens(
                 return Err(field.invalid(&must));
             }
             let secret = Secret::new(need("client.secret")?);
-            let tls = TlsFiles { ca_file: get(CA_FILE).map(PathBuf::from), identity: None };
+            let tls = TlsFiles { ca_file: get(CA_FILE).map(PathBuf::from), ..TlsFiles::default() };
             let (id, scope) = (need("client.id")?, get("scope"));
             TokenSource::Oidc(OidcClient { url, id, secret, scope, tls })
         }

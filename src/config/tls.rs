@@ -12,6 +12,8 @@ pub struct TlsFiles {
     pub ca_file: Option<PathBuf>,
     /// The client's certificate, followed by its chain, and the key.
     pub identity: Option<(PathBuf, PathBuf)>,
+    /// A certificate that the server may present, whatever its issuer and names.
+    pub pinned: Option<PathBuf>,
 }
 
 pub(super) fn tls(field: &Field<'_>) -> Result<TlsFiles, ConfigError> {
@@ -23,5 +25,5 @@ pub(super) fn tls(field: &Field<'_>) -> Result<TlsFiles, ConfigError> {
         (None, None) => None,
         _ => return Err(field.invalid("needs `cert_file` and `key_file`, or neither")),
     };
-    Ok(TlsFiles { ca_file, identity })
+    Ok(TlsFiles { ca_file, identity, pinned: None })
 }

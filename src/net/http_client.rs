@@ -40,10 +40,11 @@ pub struct Peer<'a> {
 }
 
 /// The HTTP endpoint of a running relay. A loopback address is never reached through a proxy.
-#[derive(Clone, Copy, Debug)]
-pub struct RelayPeer<'a> {
-    pub url: &'a str,
-    pub credentials: Option<&'a Credentials>,
+#[derive(Clone, Debug, Default)]
+pub struct RelayPeer {
+    pub url: String,
+    pub credentials: Option<Credentials>,
+    pub tls: TlsFiles,
 }
 
 /// What a request sends.
@@ -112,7 +113,7 @@ impl Peer<'_> {
     }
 }
 
-impl RelayPeer<'_> {
+impl RelayPeer {
     /// As [`Peer::get`], but 503 is the relay's own answer and is not retried.
     pub async fn get(&self, path: &str) -> Answer {
         let is_retried = |status| is_temporary(status) && status != StatusCode::SERVICE_UNAVAILABLE;
@@ -130,8 +131,8 @@ impl RelayPeer<'_> {
         content: Content<'_>,
         is_retried: fn(StatusCode) -> bool,
     ) -> Answer {
-        let Self { url, credentials } = *self;
-        let peer = Peer { url, name: "the relay", credentials, tls: &TlsFiles::default() };
+        let Self { url, credentials, tls } = self;
+        let peer = Peer { url, name: "the relay", credentials: credentials.as_ref(), tls };
         peer.request(path, content, !is_this_host(url), is_retried).await
     }
 }

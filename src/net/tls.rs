@@ -1,5 +1,7 @@
 //! TLS to a broker or an HTTP server. Files with certificates are read at each connection.
 
+mod pinned;
+
 use std::error::Error as StdError;
 use std::io;
 use std::path::Path;
@@ -10,12 +12,13 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, ConfigBuilder, Error, RootCertStore,
+    ServerConfig,
 };
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::config::TlsFiles;
+use crate::config::{HttpTls, TlsFiles};
 use crate::primitives::failure::Failure;
 
 /// Does the handshake over `socket` with `peer`, a name for messages; `host` must be in its certificate.
@@ -91,8 +94,19 @@ pub(crate) fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'
 pub(super) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let roots = match &files.ca_file {
         Some(path) => file_roots("tls.ca_file", path)?,
+        None if files.pinned.is_some() => {
+            system_roots("tls.ca_file").unwrap_or_else(|_| RootCertStore::empty())
+        }
         None => system_roots("tls.ca_file")?,
     };
+    // Only the relay's own host may have that file.
+    if let Some(chain) = files.pinned.as_ref().and_then(|path| certificates("cert_file", path).ok())
+    {
+        let mut config = trusting_nobody()?;
+        let verifier = pinned::PinnedVerifier::new(chain, roots, config.crypto_provider());
+        config.dangerous().set_certificate_verifier(Arc::new(verifier));
+        return Ok(config);
+    }
     let builder = trusting(roots)?;
     let Some((certificate, key)) = &files.identity else {
         return Ok(builder.with_no_client_auth());
@@ -100,6 +114,25 @@ pub(super) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let names = ["tls.cert_file", "tls.key_file"];
     let key = private_key(names[1], key, "the file must contain an unencrypted PEM private key")?;
     with_identity(builder, names, certificate, key)
+}
+
+/// Reads the files of the relay's own endpoint.
+pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failure> {
+    let chain = certificates("http.tls.cert_file", &files.cert_file)?;
+    let key = private_key(
+        "http.tls.key_file",
+        &files.key_file,
+        "the file must contain an unencrypted PEM private key",
+    )?;
+    let builder =
+        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions();
+    let config = builder.and_then(|it| it.with_no_client_auth().with_single_cert(chain, key));
+    config.map(Arc::new).map_err(|error| {
+        unusable("http.tls.cert_file", &files.cert_file)
+            .fix("check that `http.tls.key_file` has the key of the file's first certificate")
+            .cause(error)
+    })
 }
 
 /// For a client that must have a configuration, but is not expected to use TLS.

@@ -43,6 +43,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::either::Either;
 
 use self::checks::Checks;
 use self::operator::Ends;
@@ -174,11 +175,19 @@ async fn accept(listener: TcpListener, served: &Arc<Served>) {
 
 async fn serve(stream: TcpStream, peer: SocketAddr, served: Arc<Served>) {
     let ends = Ends { peer: peer.ip(), here: stream.local_addr().map_or(peer.ip(), |it| it.ip()) };
-    let answer = service_fn(|request| respond(request, ends, &served));
-    let connection = http1::Builder::new()
-        .keep_alive(false)
-        .max_buf_size(MAX_HEAD)
-        .serve_connection(TokioIo::new(stream), answer);
+    let certificate = served.status.borrow().certificate.clone();
+    let connection = async {
+        let stream = match certificate {
+            Some(it) => Either::Left(Box::new(it.acceptor().await.accept(stream).await?)),
+            None => Either::Right(stream),
+        };
+        let answer = service_fn(|request| Box::pin(respond(request, ends, &served)));
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .max_buf_size(MAX_HEAD)
+            .serve_connection(TokioIo::new(stream), answer);
+        connection.await.map_err(std::io::Error::other)
+    };
     match tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "http connection failed"),

@@ -16,6 +16,7 @@ use tracing::{error, info, warn};
 
 use super::alert::Alerts;
 use super::backend::AnyBackend;
+use super::certificate::ServerCertificate;
 use super::http::{self, HttpServer};
 use super::monitor::Monitor;
 use super::signals::{Asked, SignalAsk};
@@ -41,7 +42,7 @@ pub struct Service {
 }
 
 /// A relay that takes over, and its HTTP endpoint's address where that was taken beforehand.
-type Next = (Relay<AnyBackend>, Option<TcpListener>);
+type Next = (Relay<AnyBackend>, Option<TcpListener>, Option<Arc<ServerCertificate>>);
 
 impl Service {
     /// Watches over `relay` from before it runs: a halt at its start is seen too.
@@ -50,8 +51,9 @@ impl Service {
         bound: Option<TcpListener>,
     ) -> Result<Self, Failure> {
         let config = &relay.config;
+        let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
         let monitor = Monitor::start(relay);
-        let (status, alerts) = observe(relay, &monitor, None);
+        let (status, alerts) = observe(relay, &monitor, certificate, None);
         let server = serve(bound, config.http_listen, status).await?;
         Ok(Self { monitor, alerts, server })
     }
@@ -67,7 +69,7 @@ impl Service {
             let (metrics, config) = (Arc::clone(&relay.metrics), relay.config.clone());
             let listen = self.server.as_ref().and(config.http_listen);
             let ended = Box::pin(run_one(relay, &config, listen, &mut asked)).await?;
-            let Some((next, bound)) = ended else { return Ok(()) };
+            let Some((next, bound, certificate)) = ended else { return Ok(()) };
             relay = next;
             for (outcome, more) in [("applied", 1), ("refused", 0)] {
                 let before = metrics.reloads.with_label_values(&[outcome]).get();
@@ -75,7 +77,7 @@ impl Service {
             }
             let config = &relay.config;
             self.monitor.turn_to(&relay);
-            let (status, alerts) = observe(&relay, &self.monitor, Some(&self.alerts));
+            let (status, alerts) = observe(&relay, &self.monitor, certificate, Some(&self.alerts));
             self.alerts = alerts;
             info!("configuration reloaded");
             match &self.server {
@@ -99,6 +101,7 @@ impl Service {
 fn observe(
     relay: &Relay<AnyBackend>,
     monitor: &Monitor,
+    certificate: Option<Arc<ServerCertificate>>,
     before: Option<&Alerts>,
 ) -> (Status, Alerts) {
     relay.journal.allow_payloads(relay.config.http_payloads);
@@ -112,6 +115,7 @@ fn observe(
         desk: relay.desk(),
         journal: relay.journal.clone(),
         problems: ProblemTracker::default(),
+        certificate,
     };
     let alerts = Alerts::start(&relay.config, status.clone(), before);
     (status, alerts)
@@ -203,6 +207,7 @@ async fn prepare(
         let fix = "restart the relay; its name is used in metrics and database connections";
         return Err(Failure::configuration(message).fix(fix));
     }
+    let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
     let backend = AnyBackend::new(&config)?;
     let next = Relay::new(config, backend, options)?;
     next.try_start(&running).await?;
@@ -212,7 +217,7 @@ async fn prepare(
         }
         _ => None,
     };
-    Ok((next, bound))
+    Ok((next, bound, certificate))
 }
 
 /// Whether one address is part of the other, and so is free only once the other's endpoint has gone.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::certificate::ServerCertificate;
 use crate::config::Config;
 use crate::postgres::monitor::SlotReport;
 use crate::primitives::lsn::Lsn;
@@ -32,7 +33,7 @@ pub use gaps::{GapSummary, RankedGaps};
 pub use headline::{Headline, WalRoom};
 pub use line::StatusLine;
 pub use lines::{lines, set_lines, slot_summary};
-pub use problem::{Problem, ProblemTracker};
+pub use problem::{Problem, ProblemKind, ProblemTracker};
 
 /// A consumer group's status omits these fields, and its `monitor` has only those.
 const POSTGRES_FIELDS: [&str; 5] =
@@ -53,6 +54,8 @@ pub struct Status {
     pub desk: Desk,
     pub journal: Journal,
     pub problems: ProblemTracker,
+    /// `None` for plain HTTP.
+    pub certificate: Option<Arc<ServerCertificate>>,
 }
 
 impl Status {
@@ -190,6 +193,7 @@ impl Status {
             desk: Desk::new().0,
             journal: Journal::default(),
             problems: ProblemTracker::default(),
+            certificate: None,
         })
     }
 }

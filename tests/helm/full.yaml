@@ -132,7 +132,6 @@ spec:
     app.kubernetes.io/instance: shop
   ports:
     - {name: http, port: 7432, targetPort: http}
-
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -305,7 +304,6 @@ metadata:
     helm.sh/hook: post-delete
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-weight: "-1"
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -324,7 +322,6 @@ metadata:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-weight: "-1"
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -369,7 +366,6 @@ data:
         slot: shop
         url: postgres://relay@db.example.com/shop?sslmode=verify-full&sslrootcert=/etc/pgoutbox/ca.crt
         wal_sender_timeout: 10s
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -414,7 +410,6 @@ data:
         slot: shop
         url: postgres://relay@db.example.com/shop?sslmode=verify-full&sslrootcert=/etc/pgoutbox/ca.crt
         wal_sender_timeout: 10s
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -502,7 +497,6 @@ spec:
         name: ca
       - emptyDir: {}
         name: scratch
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1

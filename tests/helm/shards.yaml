@@ -20,7 +20,6 @@ spec:
       app.kubernetes.io/name: pgoutbox
       app.kubernetes.io/instance: shop
       pgoutbox/shard: "0"
-
 ---
 # Source: pgoutbox/templates/poddisruptionbudget.yaml
 apiVersion: policy/v1
@@ -43,7 +42,6 @@ spec:
       app.kubernetes.io/name: pgoutbox
       app.kubernetes.io/instance: shop
       pgoutbox/shard: "1"
-
 ---
 # Source: pgoutbox/templates/poddisruptionbudget.yaml
 apiVersion: policy/v1
@@ -103,7 +101,6 @@ spec:
     app.kubernetes.io/instance: shop
   ports:
     - {name: http, port: 7432, targetPort: http}
-
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -221,7 +218,6 @@ spec:
               name: shop-pgoutbox
           - secret:
               name: shop
-
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -339,7 +335,6 @@ spec:
               name: shop-pgoutbox
           - secret:
               name: shop
-
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -489,7 +484,6 @@ metadata:
     helm.sh/hook-weight: "-1"
 data:
   pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -502,7 +496,6 @@ metadata:
     helm.sh/hook-weight: "-1"
 data:
   pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -515,7 +508,6 @@ metadata:
     helm.sh/hook-weight: "-3"
 data:
   pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -577,7 +569,6 @@ spec:
               name: shop-pgoutbox-drop
           - secret:
               name: shop
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -639,7 +630,6 @@ spec:
               name: shop-pgoutbox-init
           - secret:
               name: shop
-
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1

@@ -6,6 +6,9 @@
 # Secret with credentials for `config`. Each key is available as ${env:KEY} and ${file:KEY}.
 existingSecret: ""
 
+# Secret of type kubernetes.io/tls for the HTTP endpoint. Also set `http.tls: {cert_file: tls.crt, key_file: tls.key}` in `config`.
+tlsSecret: ""
+
 image:
   repository: pgoutbox
   # Defaults to the chart's appVersion.
@@ -41,6 +44,8 @@ prometheus:
   serviceMonitor: false
   rules: false
   labels: {}
+  # With `http.tls`: the ServiceMonitor's `tlsConfig`, such as {serverName: …, ca: {secret: {name: …, key: ca.crt}}}.
+  tlsConfig: {}
 
 # `from` lists the NetworkPolicy peers that may reach the HTTP endpoint. `egress` rules, if any, restrict outbound traffic.
 networkPolicy:

@@ -1,6 +1,6 @@
 //! Requests to the running relay, at its HTTP endpoint.
 
-use crate::cli::status::{checked, configured, unanswered};
+use crate::cli::endpoint::{at, configured, unanswered};
 use crate::config::{Config, Credentials};
 use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
@@ -10,18 +10,21 @@ use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 /// Where the relay or its shards answer, and what lets us in.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct RelayLine {
-    urls: Vec<String>,
-    credentials: Option<Credentials>,
+    peers: Vec<RelayPeer>,
 }
 
 impl RelayLine {
     /// `given` is `--url`.
     pub(in crate::cli) fn new(config: &Config, given: &[String]) -> Result<Self, Failure> {
-        let urls: Result<_, _> = match given {
+        let peers: Result<Vec<_>, _> = match given {
             [] => config.selected_shards().iter().map(configured).collect(),
-            given => given.iter().map(|url| checked(url)).collect(),
+            given => given.iter().map(|url| at(url, Some(config))).collect(),
         };
-        Ok(Self { urls: urls?, credentials: config.http_token.clone().map(Credentials::Token) })
+        let with_token = |peer| RelayPeer {
+            credentials: config.http_token.clone().map(Credentials::Token),
+            ..peer
+        };
+        Ok(Self { peers: peers?.into_iter().map(with_token).collect() })
     }
 
     /// Asks every shard, also after one has failed, and sums the answers.
@@ -30,8 +33,8 @@ impl RelayLine {
         request: &ParkedRequest,
     ) -> Result<ParkedAnswer, Failure> {
         let (mut sum, mut failures) = (ParkedAnswer::default(), Vec::new());
-        for url in &self.urls {
-            match self.ask_one(url, request).await {
+        for peer in &self.peers {
+            match Self::ask_one(peer, request).await {
                 Ok(it) => {
                     sum.events += it.events;
                     sum.keys += it.keys;
@@ -41,7 +44,7 @@ impl RelayLine {
                 Err(failure) => failures.push(failure),
             }
         }
-        let (failed, all) = (failures.len(), self.urls.len());
+        let (failed, all) = (failures.len(), self.peers.len());
         match failures.into_iter().next() {
             None => Ok(sum),
             Some(failure) if failed == all => Err(failure),
@@ -52,8 +55,8 @@ impl RelayLine {
         }
     }
 
-    async fn ask_one(&self, url: &str, request: &ParkedRequest) -> Result<ParkedAnswer, Failure> {
-        let peer = RelayPeer { url, credentials: self.credentials.as_ref() };
+    async fn ask_one(peer: &RelayPeer, request: &ParkedRequest) -> Result<ParkedAnswer, Failure> {
+        let url = &peer.url;
         let unreadable = |error| {
             Failure::definite(format!("invalid response from `{url}/parked`"))
                 .cause(error)

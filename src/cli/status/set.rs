@@ -9,14 +9,14 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{INTERVAL, ask, configured};
-use crate::admin::shards::overview;
+use crate::admin::shards::{overview, slots};
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
 use crate::cli::{report, unwritable};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::store::members::SetStatus;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_bytes};
-use crate::service::status::{StatusAnswer, set_lines};
+use crate::service::status::{Problem, ProblemKind, RankedGaps, StatusAnswer, set_lines};
 
 #[derive(Serialize)]
 struct SetAnswer {
@@ -32,6 +32,8 @@ struct ShardAnswer {
     slot: String,
     running: bool,
     parked_events: u64,
+    /// Of the slot, from the database.
+    confirmed_lag_bytes: Option<u64>,
     /// `/status`, if a relay answers at the shard's port.
     status: Option<Value>,
     #[serde(skip)]
@@ -68,6 +70,7 @@ pub(super) async fn run(
 impl SetAnswer {
     async fn read(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let (set, parked) = overview(config).await?;
+        let slots = slots(config).await;
         let is_in_force = set.of == config.source.sharding.own.of;
         let of_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
             let (index, answer) = (shard.source.sharding.own.index, async {
@@ -75,7 +78,9 @@ impl SetAnswer {
             });
             let (status, relay) = answer.await.ok().unzip();
             let running = is_in_force && !set.inactive.contains(&index);
+            let slot = slots.iter().find(|it| shard.source.slot.as_ref() == Some(&it.name));
             ShardAnswer {
+                confirmed_lag_bytes: slot.and_then(|it| it.confirmed_lag_bytes),
                 index,
                 slot: shard.source.slot.unwrap_or_default(),
                 running,
@@ -116,15 +121,21 @@ impl ShardAnswer {
         let name =
             state.map_or(if self.running { "running" } else { "not running" }, |it| it.name());
         let mut parts = vec![format!("{} ({}): {name}", self.index, self.slot)];
-        let lag = self.relay.as_ref().and_then(|it| it.confirmed_lag_bytes);
+        let lag =
+            self.relay.as_ref().and_then(|it| it.confirmed_lag_bytes).or(self.confirmed_lag_bytes);
         parts.extend(lag.map(|bytes| format!("{} behind", show_bytes(bytes as f64))));
-        let gaps = self.relay.as_ref().map_or(0, |it| it.monitor.gaps.len() as u64);
+        let gaps =
+            self.relay.as_ref().map_or(0, |it| RankedGaps::outside_backfill(&it.monitor).count());
         for (count, what) in [(self.parked_events, "parked event"), (gaps, "gap")] {
             parts.extend((count > 0).then(|| counted(count, what)));
         }
-        parts.extend(state.and_then(|it| it.reason()).map(str::to_owned));
+        // The problems of the set follow its shards.
+        let mut problems = self.relay.iter().flat_map(|it| &it.problems);
+        let worst = problems
+            .find(|it| !matches!(it.kind, ProblemKind::ShardStopped | ProblemKind::Resharding));
+        parts.extend(worst.map(|it| it.cause.clone()));
         StatusLine::new("shard", parts.join(", ")).tone(if self.is_ready() {
-            Tone::Good
+            worst.map_or(Tone::Good, Problem::tone)
         } else {
             Tone::Bad
         })

@@ -40,7 +40,7 @@ impl Connector {
         let url = Url::parse(request.uri()).map_err(|_| HttpError::Url)?;
         let method: Method = request.method().parse().map_err(|_| HttpError::Url)?;
         let ca_file = env::var_os("AWS_CA_BUNDLE").filter(|it| !it.is_empty()).map(PathBuf::from);
-        let files = TlsFiles { ca_file, identity: None };
+        let files = TlsFiles { ca_file, ..TlsFiles::default() };
         // Plain HTTP is for the instance's or container's own endpoint. A proxy would see the credentials, or answer with
         // those of its own instance.
         let may_use_proxy = url.scheme() == "https";

@@ -124,7 +124,7 @@ async fn a_relay_gets_a_command_once_and_its_503_is_final() {
         [("503 So", false, 1), ("502 So", false, 3), ("503 So", true, 1), ("502 So", true, 1)]
     {
         let server = Server::start(&[response]).await;
-        let relay = RelayPeer { url: &server.url, credentials: None };
+        let relay = RelayPeer { url: server.url.clone(), ..RelayPeer::default() };
         match is_post {
             true => relay.post_json("/parked", "{}".into()).await.unwrap(),
             false => relay.get("/status").await.unwrap(),

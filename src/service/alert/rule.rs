@@ -80,7 +80,7 @@ pub(super) fn generator_url(config: &Config) -> Option<String> {
         Some(ip) => SocketAddr::new(ip, listen.port()).to_string(),
         None => instance(config),
     };
-    Some(format!("http://{authority}/alerts"))
+    Some(format!("{}://{authority}/alerts", config.http_scheme()))
 }
 
 /// Lets alerts that have been firing under another configuration continue. Those without the same

@@ -75,6 +75,14 @@ pgoutbox/shard: {{ index . 1 | quote }}
 {{- toJson $config -}}
 {{- end }}
 
+{{/* Not empty if the HTTP endpoint uses TLS. */}}
+{{- define "pgoutbox.tls" -}}
+{{- $http := (include "pgoutbox.config.json" . | fromJson).http -}}
+{{- if and (kindIs "map" $http) $http.tls }}true
+{{- else if .Values.tlsSecret }}{{ fail "`tlsSecret` needs `http: {tls: {cert_file: tls.crt, key_file: tls.key}}` in `config`" }}
+{{- end -}}
+{{- end }}
+
 {{/* Takes (root, name). */}}
 {{- define "pgoutbox.serviceAccount" -}}
 {{- $root := index . 0 -}}
@@ -115,6 +123,9 @@ volumes:
         - configMap: {name: {{ index . 1 | quote }}}
         {{- with $root.Values.existingSecret }}
         - secret: {name: {{ quote . }}}
+        {{- end }}
+        {{- with $root.Values.tlsSecret }}
+        - secret: {name: {{ quote . }}, items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]}
         {{- end }}
   {{- with $root.Values.extraVolumes }}
   {{- toYaml . | nindent 2 }}

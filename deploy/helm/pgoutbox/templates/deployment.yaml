@@ -21,17 +21,17 @@ containers:
       - {name: http, containerPort: {{ add 7432 $index }}}
     # Startup normally takes under a second; allow 60 s on a slow node.
     startupProbe:
-      httpGet: {path: /livez, port: http}
+      httpGet: {path: /livez, port: http{{ if include "pgoutbox.tls" $root }}, scheme: HTTPS{{ end }} }
       periodSeconds: 1
       failureThreshold: 60
     # Ready when streaming or on standby. The short period speeds up rollouts.
     readinessProbe:
-      httpGet: {path: /readyz, port: http}
+      httpGet: {path: /readyz, port: http{{ if include "pgoutbox.tls" $root }}, scheme: HTTPS{{ end }} }
       periodSeconds: 1
     # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
     # restart would redeliver all unconfirmed events.
     livenessProbe:
-      httpGet: {path: /livez, port: http}
+      httpGet: {path: /livez, port: http{{ if include "pgoutbox.tls" $root }}, scheme: HTTPS{{ end }} }
       periodSeconds: 10
       timeoutSeconds: 5
     resources: {{- toYaml $root.Values.resources | nindent 6 }}

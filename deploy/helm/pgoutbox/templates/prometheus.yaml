@@ -23,6 +23,10 @@ spec:
     matchLabels: {{- include "pgoutbox.selector" $ | nindent 6 }}
   endpoints:
     - port: http
+      {{- if include "pgoutbox.tls" $ }}
+      scheme: https
+      tlsConfig: {{- required "with `http.tls`, set `prometheus.tlsConfig`" (.tlsConfig | default "") | toYaml | nindent 8 }}
+      {{- end }}
 {{- end }}
 {{- if .rules }}
 ---

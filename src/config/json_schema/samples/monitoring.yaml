@@ -21,4 +21,4 @@ alerts:
 http:
   listen: 127.0.0.1:7432
   show_payloads: true
-  tls: {cert_file: tls.crt, key_file: tls.key, ca_file: ca.crt, server_name: localhost}
+  tls: {cert_file: tls.crt, key_file: tls.key, ca_file: ca.crt}

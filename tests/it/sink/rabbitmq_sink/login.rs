@@ -98,8 +98,11 @@ async fn amqps_takes_a_private_authority_and_a_client_certificate(version: Rabbi
     let (_, _, failure) = refusal(&config).await;
     assert_eq!(failure.class(), Class::Fixable, "{failure}");
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("ca_file")), "{failure:?}");
-    config.tls =
-        TlsFiles { ca_file: Some(certificates.authority()), identity: Some((certificate, key)) };
+    config.tls = TlsFiles {
+        ca_file: Some(certificates.authority()),
+        identity: Some((certificate, key)),
+        pinned: None,
+    };
     let mut relay = Relay::with(&config, &[]).await.expect("the certificate is the login");
     relay.push((0..100).map(|number| numbered("order", number, number)));
     relay.run_to_end().await;

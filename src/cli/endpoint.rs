@@ -1,0 +1,86 @@
+//! How commands reach a running relay.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::reached;
+use crate::config::{Config, HttpTls};
+use crate::net::http_client::{HttpError, RelayPeer};
+use crate::primitives::advice::RUN;
+use crate::primitives::failure::Failure;
+use crate::service::status::{ProblemTracker, StatusAnswer};
+
+/// The relay at `url`, with the TLS settings of `config`.
+pub(super) fn at(url: &str, config: Option<&Config>) -> Result<RelayPeer, Failure> {
+    let tls = config.and_then(|it| it.http_tls.as_ref()).map(HttpTls::client).unwrap_or_default();
+    Ok(RelayPeer { url: checked(url)?, credentials: None, tls })
+}
+
+/// The relay of this configuration, on this host.
+pub(super) fn configured(config: &Config) -> Result<RelayPeer, Failure> {
+    match config.http_listen {
+        Some(listen) => {
+            at(&format!("{}://{}", config.http_scheme(), reached(listen)), Some(config))
+        }
+        None => Err(Failure::configuration("cannot query the relay: `http.listen` is `off`")
+            .fix("set `http.listen` and restart the relay")),
+    }
+}
+
+/// `--url`, if it is one.
+fn checked(url: &str) -> Result<String, Failure> {
+    if ["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
+        return Ok(url.trim_end_matches('/').to_owned());
+    }
+    let message = format!("`--url {url}` does not begin with `http://` or `https://`");
+    Err(Failure::configuration(message)
+        .fix("use a full URL, such as `--url http://127.0.0.1:7432`"))
+}
+
+/// The relay's status as it came, and what of it this version knows.
+pub(super) async fn ask(peer: &RelayPeer) -> Result<(Value, StatusAnswer), Failure> {
+    let url = &peer.url;
+    let answer = peer.get("/status").await.map_err(|error| unanswered(url, error))?;
+    let is_other = "check that the URL is a relay's `http.listen` address";
+    if !answer.status().is_success() {
+        let message = format!("`{url}/status` returned {}", answer.status());
+        return Err(Failure::definite(message).fix(is_other));
+    }
+    let read = serde_json::from_slice::<Value>(answer.body())
+        .and_then(|document| Ok((StatusAnswer::deserialize(&document)?, document)));
+    let (mut status, document) = read.map_err(|error| {
+        Failure::definite(format!(
+            "`{url}/status` did not return a relay status that this version can read"
+        ))
+        .cause(error)
+        .fix(is_other)
+    })?;
+    // Older relays do not list them.
+    if document.get("problems").is_none() {
+        status.problems = ProblemTracker::default().update(&status);
+    }
+    Ok((document, status))
+}
+
+pub(super) fn unanswered(url: &str, error: HttpError) -> Failure {
+    let message = match error {
+HttpError::Tls(failure) => return failure.fix("use the relay's own `http.tls.cert_file`, or set `http.tls.ca_file` and a `--url` that its certificate names"),
+        HttpError::Connect(_) => format!("the relay at `{url}` is not running or is unreachable"),
+        _ => format!("the relay at `{url}` is not responding"),
+    };
+    Failure::transient(message)
+        .cause(error)
+        .fix(format!("start it (`{RUN}`), or specify its address: `--url http://HOST:PORT`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_needs_its_scheme() {
+        assert_eq!(checked("http://one:7432/").unwrap(), "http://one:7432");
+        let failure = checked("one:7432").unwrap_err();
+        assert!(failure.to_string().contains("`--url one:7432`"), "{failure}");
+    }
+}

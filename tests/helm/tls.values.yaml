@@ -1,0 +1,11 @@
+# TLS for the HTTP endpoint.
+config: |
+  source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}
+  http:
+    tls: {cert_file: tls.crt, key_file: tls.key}
+tlsSecret: shop-tls
+prometheus:
+  serviceMonitor: true
+  tlsConfig:
+    serverName: shop.example.com
+    ca: {secret: {name: shop-tls, key: ca.crt}}

@@ -1,0 +1,197 @@
+---
+# Source: pgoutbox/templates/poddisruptionbudget.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: shop-pgoutbox
+  labels:
+    app.kubernetes.io/name: pgoutbox
+    app.kubernetes.io/instance: shop
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: pgoutbox-0.4.0
+spec:
+  maxUnavailable: 1
+  # Pods that are unready during a broker outage must not block eviction.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: pgoutbox
+      app.kubernetes.io/instance: shop
+
+---
+# Source: pgoutbox/templates/configmap.yaml
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: shop-pgoutbox
+  labels:
+    app.kubernetes.io/name: pgoutbox
+    app.kubernetes.io/instance: shop
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: pgoutbox-0.4.0
+data:
+  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nhttp:\n  tls: {cert_file: tls.crt, key_file: tls.key}\n"
+
+---
+# Source: pgoutbox/templates/prometheus.yaml
+# Headless Service: Prometheus scrapes every pod under one job, as the alert rules require.
+apiVersion: v1
+kind: Service
+metadata:
+  name: shop-pgoutbox
+  labels:
+    app.kubernetes.io/name: pgoutbox
+    app.kubernetes.io/instance: shop
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: pgoutbox-0.4.0
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: pgoutbox
+    app.kubernetes.io/instance: shop
+  ports:
+    - {name: http, port: 7432, targetPort: http}
+---
+# Source: pgoutbox/templates/deployment.yaml
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shop-pgoutbox
+  labels:
+    app.kubernetes.io/name: pgoutbox
+    app.kubernetes.io/instance: shop
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: pgoutbox-0.4.0
+spec:
+  replicas: 2
+  # A new pod must be ready, on standby, before an old pod stops.
+  strategy:
+    type: RollingUpdate
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: pgoutbox
+      app.kubernetes.io/instance: shop
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: pgoutbox
+      annotations:
+        checksum/config: 644abeb1bb36a635c6ff3a456ce4703519956646311d30b6e6353b2c7f8e93dd
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - args:
+        - run
+        env:
+        - name: PGOUTBOX_CONFIG
+          value: /etc/pgoutbox/pgoutbox.yaml
+        - name: PGOUTBOX_POD_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
+        image: pgoutbox:0.4.0
+        livenessProbe:
+          httpGet:
+            path: /livez
+            port: http
+            scheme: HTTPS
+          periodSeconds: 10
+          timeoutSeconds: 5
+        name: pgoutbox
+        ports:
+        - containerPort: 7432
+          name: http
+        readinessProbe:
+          httpGet:
+            path: /readyz
+            port: http
+            scheme: HTTPS
+          periodSeconds: 1
+        resources:
+          limits:
+            memory: 128Mi
+          requests:
+            cpu: 50m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        startupProbe:
+          failureThreshold: 60
+          httpGet:
+            path: /livez
+            port: http
+            scheme: HTTPS
+          periodSeconds: 1
+        volumeMounts:
+        - mountPath: /etc/pgoutbox
+          name: config
+          readOnly: true
+      enableServiceLinks: false
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      terminationGracePeriodSeconds: 35
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/instance: shop
+            app.kubernetes.io/name: pgoutbox
+        matchLabelKeys:
+        - pod-template-hash
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
+      volumes:
+      - name: config
+        projected:
+          sources:
+          - configMap:
+              name: shop-pgoutbox
+          - secret:
+              items:
+              - key: tls.crt
+                path: tls.crt
+              - key: tls.key
+                path: tls.key
+              name: shop-tls
+
+---
+# Source: pgoutbox/templates/prometheus.yaml
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: shop-pgoutbox
+  labels:
+    app.kubernetes.io/instance: shop
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: pgoutbox
+    app.kubernetes.io/version: 0.4.0
+    helm.sh/chart: pgoutbox-0.4.0
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: pgoutbox
+      app.kubernetes.io/instance: shop
+  endpoints:
+    - port: http
+      scheme: https
+      tlsConfig:
+        ca:
+          secret:
+            key: ca.crt
+            name: shop-tls
+        serverName: shop.example.com
