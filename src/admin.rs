@@ -4,6 +4,8 @@
 
 mod connection;
 pub mod check;
+pub mod validate;
+pub mod route_test;
 pub mod verify;
 pub mod import;
 pub mod discover;

@@ -76,7 +76,7 @@ enum Command {
     Check(check::CheckArgs),
     /// List the alert rules and their states, or send a test alert
     Alerts(alerts::AlertsArgs),
-    /// Inspect the effective configuration
+    /// Show, validate or test the configuration, or print its JSON Schema
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Run the relay until SIGTERM or SIGINT

@@ -23,6 +23,11 @@ mod field;
 mod http;
 mod show;
 mod input;
+mod inspect;
+mod json_schema;
+mod lint;
+mod root;
+pub mod route_test;
 mod kafka_token;
 mod logical;
 mod message;
@@ -83,10 +88,12 @@ pub use error::ConfigError;
 pub(crate) use error::{did_you_mean, nearest};
 use expand::Expander;
 pub(crate) use expand::{literal, without_newline};
-use field::Field;
 pub use http::HttpTls;
 pub use input::InputFile;
+pub use inspect::Inspection;
+pub use json_schema::JSON_SCHEMA;
 pub use kafka_token::{KafkaTokens, OidcClient, TokenSource};
+pub use lint::{ConfigWarning, is_variable_name};
 pub use logical::{LogicalConfig, LogicalContent, MAX_PREFIX};
 pub use message::{JsonConfig, MessageConfig, TimeUnit, TimestampConfig};
 pub use monitor::{MonitorConfig, WalVolume};
@@ -210,14 +217,7 @@ impl Config {
 
     /// Reads `path`, with the process's environment. Fails at the first thing that is wrong.
     pub fn load(path: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
-        let text = text::read(path).map_err(|error| {
-            let message = format!("cannot be read: {error}");
-            ConfigError::invalid(Location::default(), message).in_file(Some(path))
-        })?;
-        let env = |name: &str| match shard_flag {
-            Some(index) if name == shard::INDEX_VARIABLE => Some(index.to_string()),
-            _ => std::env::var(name).ok(),
-        };
+        let (text, env) = (read_file(path)?, environment(shard_flag));
         Ok(Self { shard_flag, ..Self::parse(&text, Some(path.to_owned()), &env)? })
     }
 
@@ -248,14 +248,14 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let base = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
         let expander = Expander::new(env, read, base);
-        let config = yaml::parse(text, &expander).and_then(|root| config(&root));
+        let config = yaml::parse(text, &expander).and_then(|root| root::config(&root));
         let config = config.map_err(|error| error.in_file(file.as_deref()))?;
         Ok(Self { file, inputs: expander.inputs.take(), ..config })
     }
 }
 
 /// Line and column in the configuration file, from 1; zeros for what is not in a file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub line: u32,
     pub column: u32,
@@ -314,73 +314,19 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// Reads the whole file.
-fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
-    let fields = root.fields(&[
-        "name",
-        "source",
-        "sinks",
-        "routes",
-        "on_unmatched",
-        "parking",
-        "on_halt",
-        "grace_period",
-        "max_rate",
-        "http",
-        "monitor",
-        "alerts",
-    ])?;
-    let source = source::source(&fields)?;
-    let is_cassandra = source.group().is_some();
-    let has_slot = source.postgres().is_none_or(|it| it.slot.is_some());
-    let sinks = fields.read_or("sinks", "{stdout: {stdout: {}}}", |f| sink::sinks(f, has_slot))?;
-    let unmatched =
-        [("park", OnUnmatched::Park), ("halt", OnUnmatched::Halt), ("drop", OnUnmatched::Drop)];
-    let halt = [("stay", OnHalt::Stay), ("exit", OnHalt::Exit)];
-    let http = fields.read_or("http", "{}", http::http)?;
-    let mut config = Config {
-        name: fields.read_or("name", "pgoutbox", name)?,
-        routes: route::routes(
-            &fields,
-            &sinks,
-            if is_cassandra { &route::CASSANDRA } else { &route::POSTGRES },
-        )?,
-        on_unmatched: fields.read_or("on_unmatched", "park", |f| f.choice(&unmatched))?,
-        parking: fields.read_or("parking", "{}", |f| parking::parking(f, is_cassandra))?,
-        on_halt: fields.read_or("on_halt", "stay", |f| f.choice(&halt))?,
-        max_rate: fields.read("max_rate", Field::count)?,
-        grace_period: fields.read_or("grace_period", "25s", |f| f.duration(Duration::ZERO))?,
-        http_listen: http.listen,
-        pod_ip: http::pod_ip(root)?,
-        http_token: http.token,
-        http_payloads: http.show_payloads,
-        http_tls: http.tls,
-        monitor: fields.read_or("monitor", "{}", monitor::monitor)?,
-        alerts: fields.read_or("alerts", "{}", alerts::alerts)?,
-        file: None,
-        shard_flag: None,
-        inputs: Vec::new(),
-        shown: String::new(),
-        source,
-        sinks,
-    };
-    match &mut config.source {
-        SourceConfig::Postgres(source) => {
-            source.needs_declarations =
-                config.routes.iter().any(|route| route.message.converters.is_used());
-        }
-        #[cfg(feature = "cassandra")]
-        SourceConfig::Cassandra(_) => {}
-    }
-    config.move_port(0, config.source.sharding().port_offset);
-    config.alerts.rules.retain(|rule| rule.metric.applies(is_cassandra));
-    Ok(Config { shown: show::show(root), ..config })
+fn read_file(path: &Path) -> Result<String, ConfigError> {
+    text::read(path).map_err(|error| {
+        ConfigError::invalid(Location::default(), format!("cannot be read: {error}"))
+            .in_file(Some(path))
+    })
 }
 
-/// `application_name` is `pgoutbox:<name>`, and PostgreSQL cuts it at 63 bytes.
-fn name(field: &Field<'_>) -> Result<String, ConfigError> {
-    let must = "must be 1 to 54 letters, digits, `_`, `-` and `.`";
-    field.valid_text(must, |name| name.len() <= 54 && is_plain(name))
+/// The process's environment, in which `--shard` takes precedence.
+fn environment(shard_flag: Option<u32>) -> impl Fn(&str) -> Option<String> {
+    move |name| match shard_flag {
+        Some(index) if name == shard::INDEX_VARIABLE => Some(index.to_string()),
+        _ => std::env::var(name).ok(),
+    }
 }
 
 /// Whether a name can stand in metrics and messages as it is.

@@ -26,6 +26,8 @@ pub(super) use sinks::RowSample;
 use std::time::Duration;
 
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
+use crate::net::tls::server_config;
+use crate::outbox::Shape;
 use crate::postgres::client::{Settings, SqlSession, SslMode};
 use crate::postgres::preflight::{Context, Preflight, Reading, polling, preflight, reword};
 use crate::primitives::failure::Failure;
@@ -38,7 +40,19 @@ pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => super::cassandra::check(config, source).await,
     };
-    Ok([findings, sinks::ask(config, sample).await?].concat())
+    let columns = sample.shapes.iter().flat_map(|it| &it.columns).map(|it| it.name.as_str());
+    let mut own = super::validate::warnings(config, &Vec::from_iter(columns));
+    let certificate = config.http_tls.as_ref().and_then(|files| server_config(files).err());
+    own.extend(certificate.map(|failure| Finding::from_failure("HTTP endpoint", &failure)));
+    Ok([findings, own, sinks::ask(config, sample).await?].concat())
+}
+
+/// What the routes alone show. `shapes` are the tables whose columns are known.
+pub(super) fn of_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
+    scatter::scatters(config, shapes)
+        .into_iter()
+        .chain(cloudevents::invalid_sources(config))
+        .collect()
 }
 
 async fn postgres(config: &Config<PostgresConfig>) -> Result<(Vec<Finding>, RowSample), Failure> {

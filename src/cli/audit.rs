@@ -28,7 +28,7 @@ const RECEIPT_CHECKS: (u32, Duration) = (20, Duration::from_millis(250));
 
 const EXAMPLES: &str = "\
 A row that counts as published but has no receipt may never have been sent. Retention keeps it until it is resent or
-accepted. A running relay audits new rows by itself; this command scans every table in full.
+accepted. A running relay audits new rows automatically; this command scans every table in full.
 
 With Cassandra, it finds the rows in partitions and buckets that the relay does not read. --resend and --accept then apply
 to all rows that it finds.

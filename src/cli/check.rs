@@ -62,7 +62,7 @@ async fn problems(config: &Config) -> Vec<Problem> {
     if is_own { status.problems } else { Vec::new() }
 }
 
-fn print_findings(findings: &[Finding], json: bool) -> io::Result<()> {
+pub(super) fn print_findings(findings: &[Finding], json: bool) -> io::Result<()> {
     if json {
         return print(&(serde_json::to_string_pretty(findings)? + "\n"));
     }

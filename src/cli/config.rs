@@ -1,13 +1,20 @@
 //! `pgoutbox config`: what the relay makes of its configuration file.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
+use super::check::print_findings;
+use super::screen::{print, print_json};
 use super::{ConfigArgs, unwritable};
-use crate::postgres::client::Settings;
+use crate::admin::route_test::{self, FieldDifference, TestResult};
+use crate::admin::validate::{client_errors, validate};
+use crate::config::{self, Inspection, JSON_SCHEMA};
 use crate::primitives::failure::Failure;
+use crate::primitives::terminal::escape;
+use crate::report::finding::{Finding, Level};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -28,15 +35,108 @@ pub(super) enum ConfigCommand {
     ///
     /// Opens no connections. Exits with code 2 if the configuration is invalid.
     Show(ShowArgs),
+    /// Report all errors and likely mistakes, without servers or secrets
+    ///
+    /// Values from unset variables and missing files are listed as not checked. Exits with code 2 if the configuration is invalid.
+    #[command(after_help = "Examples:\n  pgoutbox config validate -c orders.yaml --strict")]
+    Validate {
+        #[command(flatten)]
+        config: ConfigArgs,
+        /// Exit with code 1 if there is a warning
+        #[arg(long)]
+        strict: bool,
+        /// Print a JSON array of {severity, subject, message, fix}
+        #[arg(long)]
+        json: bool,
+    },
+    /// Route sample rows and compare the messages with the expected ones, without servers or secrets
+    ///
+    /// Exits with code 1 if a test fails, and 2 if a file is invalid.
+    #[command(after_help = "Examples:\n  pgoutbox config test -c orders.yaml orders.test.yaml")]
+    Test {
+        #[command(flatten)]
+        config: ConfigArgs,
+        /// YAML files with a list `tests` of {name, row, expect}
+        #[arg(value_name = "FILE", required = true)]
+        files: Vec<PathBuf>,
+        /// Print a JSON array of {file, name, line, differences: [{field, expected, actual}]}
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print the JSON Schema of the configuration file, for editors
+    #[command(after_help = "Examples:\n  pgoutbox config schema > pgoutbox.schema.json")]
+    Schema,
 }
 
 pub(super) fn run(command: ConfigCommand) -> Result<ExitCode, Failure> {
-    let ConfigCommand::Show(ShowArgs { config }) = command;
+    match command {
+        ConfigCommand::Show(ShowArgs { config }) => show(&config),
+        ConfigCommand::Validate { config, strict, json } => run_validation(&config, strict, json),
+        ConfigCommand::Test { config, files, json } => run_tests(&config, &files, json),
+        ConfigCommand::Schema => print(JSON_SCHEMA).map(|()| ExitCode::SUCCESS).map_err(unwritable),
+    }
+}
+
+fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
-    // A broken connection string may have its password anywhere.
-    if let Some(config) = config.postgres() {
-        Settings::of(&config)?;
+    // Before any output, because an invalid value may have a password anywhere.
+    if let Some((_, failure)) = client_errors(&config).into_iter().next() {
+        return Err(failure);
     }
     io::stdout().write_all(config.shown.as_bytes()).map_err(unwritable)?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn run_validation(
+    ConfigArgs { config: file, shard }: &ConfigArgs,
+    strict: bool,
+    json: bool,
+) -> Result<ExitCode, Failure> {
+    let mut findings = validate(file, &Inspection::load(file, *shard)?);
+    let has = |level| findings.iter().any(|it| it.severity == level);
+    let code = if has(Level::Error) { 2 } else { u8::from(strict && has(Level::Warning)) };
+    findings.extend((code == 0).then(|| Finding::ok(file.display().to_string(), "valid")));
+    print_findings(&findings, json).map_err(unwritable)?;
+    Ok(code.into())
+}
+
+fn run_tests(
+    ConfigArgs { config: path, shard }: &ConfigArgs,
+    files: &[PathBuf],
+    json: bool,
+) -> Result<ExitCode, Failure> {
+    let config = route_test::routable(Inspection::load(path, *shard)?)
+        .map_err(|it| it.in_file(Some(path)))?;
+    let mut results = Vec::new();
+    for file in files {
+        for test in config::route_test::load(file)? {
+            results
+                .push(route_test::run(&config, file, &test).map_err(|it| it.in_file(Some(file)))?);
+        }
+    }
+    let failed = results.iter().filter(|it| !it.differences.is_empty()).count();
+    if json {
+        print_json(&results)?;
+    } else {
+        let lines = String::from_iter(results.iter().map(describe));
+        print(&format!("{lines}{} passed, {failed} failed\n", results.len() - failed))
+            .map_err(unwritable)?;
+    }
+    Ok(u8::from(failed > 0).into())
+}
+
+fn describe(TestResult { file, name, line, differences }: &TestResult) -> String {
+    if differences.is_empty() {
+        return format!("ok      {}\n", escape(name));
+    }
+    let mut text = format!("FAILED  {} ({file}:{line})\n", escape(name));
+    for FieldDifference { field, expected, actual } in differences {
+        let [expected, actual] =
+            [expected, actual].map(|it| escape(it.as_deref().unwrap_or("(null)")));
+        text += &format!(
+            "        {}\n          expected: {expected}\n          actual:   {actual}\n",
+            escape(field)
+        );
+    }
+    text
 }

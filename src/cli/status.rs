@@ -16,7 +16,7 @@ use crate::admin::shards::slots;
 use crate::config::{Config, PostgresConfig};
 use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
-use crate::service::status::{StatusAnswer, lines, slot_summary};
+use crate::service::status::{lines, slot_summary};
 
 /// Where a relay answers whose configuration says nothing else.
 const USUAL: &str = "http://127.0.0.1:7432";

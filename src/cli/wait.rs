@@ -29,7 +29,7 @@ Examples:
 pub(super) struct WaitArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Give up after this time
+    /// Fail after this timeout
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
     timeout: Duration,
 }

@@ -119,9 +119,9 @@ impl CassandraConfig {
 
 pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigError> {
     let fields = &field.fields(&KEYS)?;
-    let keyspace = identifier(fields.need("keyspace")?)?;
+    let keyspace = fields.require("keyspace", "unset", identifier)?;
     let table = fields.read_or("table", "outbox_events", identifier)?;
-    let partitions = bounded(fields.need("partitions")?, MAX_PARTITIONS)?;
+    let partitions = fields.require("partitions", "64", |it| bounded(it, MAX_PARTITIONS))?;
     let consistencies = [
         ("each_quorum", ReadConsistency::EachQuorum),
         ("quorum", ReadConsistency::Quorum),
@@ -131,7 +131,7 @@ pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigErro
     let is_group = |name: &str| !name.is_empty() && !name.contains('/');
     let second = Duration::from_secs(1);
     Ok(CassandraConfig {
-        contact_points: contact_points(fields.need("contact_points")?)?,
+        contact_points: fields.require("contact_points", "unset", contact_points)?,
         datacenter: fields.read("datacenter", Field::filled_text)?,
         login: login(fields)?,
         tls: fields.read("tls", tls)?,

@@ -10,6 +10,15 @@ use crate::primitives::failure::Failure;
 /// So many names are not too many for one message.
 const FEW: usize = 4;
 
+/// What other tools call our keys, without separators.
+const SYNONYMS: [(&str, &str); 5] = [
+    ("bootstrapservers", "brokers"),
+    ("servers", "brokers"),
+    ("queue", "routing_key"),
+    ("dsn", "url"),
+    ("uri", "url"),
+];
+
 /// One mistake in a configuration: `pgoutbox.yaml:7:5: unknown key `slotname`, did you mean `slot`?`.
 ///
 /// The text never shows a value that may be a secret, and no line of the file.
@@ -17,8 +26,8 @@ const FEW: usize = 4;
 pub struct ConfigError {
     file: Option<PathBuf>,
     /// Zeros if it has no place of its own.
-    location: Location,
-    message: String,
+    pub location: Location,
+    pub message: String,
 }
 
 impl ConfigError {
@@ -35,12 +44,16 @@ impl ConfigError {
         known: impl IntoIterator<Item = &'a str>,
     ) -> Self {
         let known: Vec<&str> = known.into_iter().collect();
-        let meant = match nearest(name, known.iter().copied()) {
-            None if (1..=FEW).contains(&known.len()) => {
-                format!(", expected one of: `{}`", known.join("`, `"))
-            }
-            nearest => did_you_mean(nearest),
-        };
+        let synonym = SYNONYMS
+            .into_iter()
+            .find(|(theirs, ours)| simplified(name) == *theirs && known.contains(ours));
+        let meant =
+            match synonym.map(|(_, ours)| ours).or_else(|| nearest(name, known.iter().copied())) {
+                None if (1..=FEW).contains(&known.len()) => {
+                    format!(", expected one of: `{}`", known.join("`, `"))
+                }
+                nearest => did_you_mean(nearest),
+            };
         Self::invalid(location, format!("unknown {what} `{name}`{meant}"))
     }
 

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::field::Field;
+use super::inspect::Recovery;
 use super::regexes::Regexes;
 use super::show::Notes;
 use super::template::placeholder;
@@ -28,6 +29,8 @@ pub(super) struct Expander<'a> {
     /// What was learnt about the values that were read.
     pub(super) notes: Notes,
     pub(super) regexes: Regexes,
+    /// Set during an inspection.
+    pub(super) recovery: Option<Recovery>,
     /// Bytes that variables and files have added so far.
     expanded: Cell<usize>,
 }
@@ -45,6 +48,7 @@ impl<'a> Expander<'a> {
             inputs: RefCell::default(),
             notes: Notes::default(),
             regexes: Regexes::default(),
+            recovery: None,
             expanded: Cell::new(0),
         }
     }
@@ -55,7 +59,7 @@ impl<'a> Expander<'a> {
         let (mut resolved, mut rest) = (String::new(), text);
         while let Some((before, from)) = rest.split_once("${env:") {
             let Some((variable, tail)) = from.split_once('}') else { break };
-            let value = self.variable(variable).ok();
+            let value = self.variable(variable, Err).ok();
             let value = value.filter(|value| !value.contains('$') && !before.ends_with('$'));
             resolved.push_str(before);
             resolved.push_str(&value.unwrap_or_else(|| format!("${{env:{variable}}}")));
@@ -118,9 +122,11 @@ impl<'a> Expander<'a> {
                 .ok_or_else(|| wrong("`${` has no closing `}`".to_owned()))?;
             rest = tail;
             if let Some(variable) = inner.strip_prefix("env:") {
-                push_literal(&mut parts, &self.counted(self.variable(variable)).map_err(wrong)?);
+                let value = self.variable(variable, |reason| field.unresolved(reason));
+                push_literal(&mut parts, &self.counted(value).map_err(wrong)?);
             } else if let Some(path) = inner.strip_prefix("file:") {
-                push_literal(&mut parts, &self.counted(self.file(path)).map_err(wrong)?);
+                let content = self.file(path).or_else(|reason| field.unresolved(reason));
+                push_literal(&mut parts, &self.counted(content).map_err(wrong)?);
             } else {
                 match placeholder(inner).map_err(wrong)? {
                     TemplatePart::Literal(text) => push_literal(&mut parts, &text),
@@ -146,7 +152,11 @@ impl<'a> Expander<'a> {
     }
 
     /// `NAME` or `NAME:-default`; as in a shell, the default also replaces an empty variable.
-    fn variable(&self, reference: &str) -> Result<String, String> {
+    fn variable(
+        &self,
+        reference: &str,
+        unset: impl FnOnce(String) -> Result<String, String>,
+    ) -> Result<String, String> {
         let (name, default) = reference.split_once(":-").unzip();
         let name = name.unwrap_or(reference);
         let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
@@ -155,7 +165,7 @@ impl<'a> Expander<'a> {
         }
         let value = (self.env)(name).filter(|value| default.is_none() || !value.is_empty());
         let value = value.or(default.map(str::to_owned));
-        value.ok_or_else(|| format!("environment variable `{name}` is not set"))
+        value.map_or_else(|| unset(format!("environment variable `{name}` is not set")), Ok)
     }
 
     /// The file's text without one newline at its end.

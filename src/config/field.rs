@@ -47,16 +47,20 @@ impl<'a> Field<'a> {
     /// The value as a map that has only `known` keys; an empty value is an empty map.
     pub(super) fn fields(&self, known: &[&str]) -> Result<Fields<'_>, ConfigError> {
         let fields = self.open()?;
-        let is_known = |(key, _): &&(String, Field<'_>)| known.contains(&key.as_str());
-        let Some((key, value)) = fields.entries.iter().find(|entry| !is_known(entry)) else {
-            self.expander.notes.keys(self, known);
-            return Ok(fields);
-        };
-        if LATER.contains(&key.as_str()) {
-            let message = format!("`{key}` is not supported yet");
-            return Err(ConfigError::invalid(value.key_location, message));
+        for (key, value) in fields.entries.iter().filter(|(key, _)| !known.contains(&key.as_str()))
+        {
+            self.record(match LATER.contains(&key.as_str()) {
+                true => ConfigError::invalid(
+                    value.key_location,
+                    format!("`{key}` is not supported yet"),
+                ),
+                false => {
+                    ConfigError::unknown(value.key_location, "key", key, known.iter().copied())
+                }
+            })?;
         }
-        Err(ConfigError::unknown(value.key_location, "key", key, known.iter().copied()))
+        self.expander.notes.keys(self, known);
+        Ok(fields)
     }
 
     /// The value as a map that has names of the user's choice beside known keys.
@@ -197,6 +201,8 @@ impl<'a> Field<'a> {
 
     /// The value as one of a few words. Every spelling of a [`switch`] stands for the others.
     pub(super) fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, ConfigError> {
+        #[cfg(test)]
+        self.expander.notes.choices(self, choices.iter().map(|(word, _)| *word));
         let text = self.text()?;
         let is_meant =
             |word: &str| word == text || switch(word).is_some_and(|it| switch(&text) == Some(it));
@@ -304,19 +310,30 @@ impl<'a> Fields<'a> {
         key: &str,
         read: impl FnOnce(&'a Field<'a>) -> Result<T, ConfigError>,
     ) -> Result<Option<T>, ConfigError> {
-        self.get(key).map(read).transpose()
+        self.get(key).map_or(Ok(None), |value| value.recover(read))
     }
 
-    /// The same, or what `read` makes of the default: YAML, as the file would have it. So `config show` can
+    /// A required value. An inspection continues with `substitute` if it is missing or invalid.
+    pub(super) fn require<T>(
+        &self,
+        key: &str,
+        substitute: &'static str,
+        read: impl Fn(&Field<'a>) -> Result<T, ConfigError>,
+    ) -> Result<T, ConfigError> {
+        self.field.recover(|_| self.need(key))?;
+        self.read_or(key, substitute, read)
+    }
+
+    /// The value of `key`, or what `read` makes of the default: YAML, as the file would have it. So `config show` can
     /// show it, and only what follows from other keys needs another way.
     pub(super) fn read_or<T>(
         &self,
         key: &str,
         default: &'static str,
-        read: impl FnOnce(&Field<'a>) -> Result<T, ConfigError>,
+        read: impl Fn(&Field<'a>) -> Result<T, ConfigError>,
     ) -> Result<T, ConfigError> {
-        if let Some(value) = self.get(key) {
-            return read(value);
+        if let Some(value) = self.read(key, &read)? {
+            return Ok(value);
         }
         self.field.expander.notes.lacking(self.field, key, default);
         read(&self.field.default(key, default)?)

@@ -24,7 +24,8 @@ fn read(_: &Path) -> io::Result<String> {
 pub(crate) fn with_routes(config: &Config, text: &str) -> Option<Config> {
     let expander = Expander::new(&|_| None, &read, PathBuf::new());
     let root = yaml::parse(text, &expander).ok()?;
-    let routes = route::routes(&root.open().ok()?, &config.sinks, &route::POSTGRES).ok()?;
+    let sinks = Vec::from_iter(config.sinks.iter().cloned().map(|(name, sink)| (name, Some(sink))));
+    let routes = route::routes(&root.open().ok()?, &sinks, &route::POSTGRES).ok()?;
     Some(Config { routes, ..config.clone() })
 }
 

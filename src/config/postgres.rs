@@ -111,7 +111,7 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
     let limits = SizeLimits::read(&fields)?;
     let modes = [("wal", SourceMode::Wal), ("table", SourceMode::Table)];
     let mode = fields.read_or("mode", "wal", |field| field.choice(&modes))?;
-    let slot = fields.read("slot", slot)?;
+    let slot = fields.get("slot").map(|_| fields.require("slot", "unset", slot)).transpose()?;
     if mode == SourceMode::Table {
         polled(&fields, slot.as_deref(), &messages)?;
     }
@@ -127,7 +127,9 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
     let source = PostgresConfig {
         needs_declarations: false,
         sharding: Sharding { set: slot.clone(), publication: publication.clone(), ..sharding },
-        url: fields.need("url")?.filled_text().map(Secret::new)?,
+        url: fields
+            .require("url", "postgres://unset@unset/unset", Field::filled_text)
+            .map(Secret::new)?,
         password: password_or_iam(&fields)?,
         mode,
         poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,

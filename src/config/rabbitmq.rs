@@ -74,9 +74,10 @@ pub struct ManagementConfig {
 
 pub(super) fn rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, ConfigError> {
     let fields = field.fields(&KEYS)?;
-    let url = fields.need("url")?;
+    let url = fields.get("url").unwrap_or(field);
     let password = password(&fields)?;
-    let servers = servers(url, &fields, password.as_ref())?;
+    let servers =
+        fields.require("url", "amqps://unset", |url| servers(url, &fields, password.as_ref()))?;
     let Some(first) = servers.first() else {
         return Err(url.invalid("must name a server, as in `amqp://localhost`"));
     };

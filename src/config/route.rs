@@ -5,10 +5,11 @@ use super::field::{Field, Fields};
 use super::message::{self, MessageConfig};
 use super::parking::{drops_unroutable, refused};
 use super::schema::schema;
+use super::sink::DeclaredSink;
 use super::target::target;
 use super::{
-    CloudEventsMode, Condition, ConfigError, Location, Refused, SchemaConfig, SinkConfig,
-    TargetConfig, TemplatePart, TemplateText,
+    CloudEventsMode, Condition, ConfigError, Location, Refused, SchemaConfig, TargetConfig,
+    TemplatePart, TemplateText,
 };
 
 /// Headers are numbered by a byte; two are there by default, and a CloudEvent may bring some thirty.
@@ -76,6 +77,20 @@ pub struct RouteConfig {
 }
 
 impl RouteConfig {
+    fn dropping(matches: Vec<Condition>) -> Self {
+        Self {
+            matches,
+            sink: 0,
+            target: TargetConfig::Nowhere,
+            headers: Vec::new(),
+            headers_from: None,
+            message: MessageConfig::default(),
+            schema: None,
+            refused: Refused::default(),
+            drops_unroutable: false,
+        }
+    }
+
     /// Whether it may take events of this table, given as `schema.table`.
     pub fn takes_table(&self, table: &str) -> bool {
         let mut for_table = self.matches.iter().filter(|condition| condition.is_for_table());
@@ -130,7 +145,7 @@ impl RouteConfig {
 /// All routes in the file's order; without any, EventRouter's default to the only sink.
 pub(super) fn routes(
     root: &Fields<'_>,
-    sinks: &[(String, SinkConfig)],
+    sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
     match sinks {
@@ -147,7 +162,7 @@ pub(super) fn routes(
 
 fn list(
     field: &Field<'_>,
-    sinks: &[(String, SinkConfig)],
+    sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
     let mut routes: Vec<RouteConfig> = Vec::new();
@@ -155,13 +170,15 @@ fn list(
     for item in field.list()? {
         if let Some(Location { line, .. }) = catch_all {
             let must = format!("is unreachable: the route on line {line} matches every event");
-            return Err(item.invalid(&must));
+            item.record(item.invalid(&must))?;
         }
-        let route = route(item, sinks, defaults)?;
-        catch_all = route.matches.is_empty().then_some(item.location);
-        routes.push(route);
+        let errors = item.error_count();
+        let route = item.recover(|item| route(item, sinks, defaults))?;
+        let matches_all = route.as_ref().is_some_and(|it| it.matches.is_empty());
+        catch_all = (matches_all && item.error_count() == errors).then_some(item.location);
+        routes.extend(route);
     }
-    match routes.len() {
+    match field.list()?.len() {
         0 => Err(field.invalid("must contain at least one route")),
         1..=MAX_ROUTES => Ok(routes),
         _ => Err(field.invalid(&format!("can have at most {MAX_ROUTES} routes"))),
@@ -170,7 +187,7 @@ fn list(
 
 fn route(
     item: &Field<'_>,
-    sinks: &[(String, SinkConfig)],
+    sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<RouteConfig, ConfigError> {
     let fields = item.fields(&[&KEYS[..], &message::KEYS].concat())?;
@@ -182,7 +199,10 @@ fn route(
         (None, [_]) => 0,
         _ => sink(fields.need("sink")?, sinks)?,
     };
-    let Some((name, kind)) = sinks.get(sink) else { return Err(item.invalid("has no sink")) };
+    // An invalid sink has its own error.
+    let Some((name, Some(kind))) = sinks.get(sink) else {
+        return Ok(RouteConfig::dropping(matches));
+    };
     let message = message::message(&fields, kind)?;
     if let (Some(schema), true) = (fields.get("schema"), message.is_structured()) {
         let must = "cannot be combined with `cloudevents: {mode: structured}`, whose value must be \
@@ -215,20 +235,10 @@ fn dropping(fields: &Fields<'_>, matches: Vec<Condition>) -> Result<RouteConfig,
         let message = format!("`{key}` cannot be combined with `drop: true`");
         return Err(ConfigError::invalid(field.key_location, message));
     }
-    Ok(RouteConfig {
-        matches,
-        sink: 0,
-        target: TargetConfig::Nowhere,
-        headers: Vec::new(),
-        headers_from: None,
-        message: MessageConfig::default(),
-        schema: None,
-        refused: Refused::default(),
-        drops_unroutable: false,
-    })
+    Ok(RouteConfig::dropping(matches))
 }
 
-fn sink(field: &Field<'_>, sinks: &[(String, SinkConfig)]) -> Result<usize, ConfigError> {
+fn sink(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, ConfigError> {
     if field.is_list() {
         let message = "a route can have only one sink: to deliver to another, run a second relay with its \
              own slot";

@@ -17,7 +17,10 @@ const HIDDEN: &str = "***";
 #[derive(Default)]
 pub(super) struct Notes {
     /// The keys that a map may have, in the order in which they are shown.
-    keys: RefCell<HashMap<String, Vec<String>>>,
+    pub(super) keys: RefCell<HashMap<String, Vec<String>>>,
+    /// The words that a value may be, for the test of the JSON Schema.
+    #[cfg(test)]
+    pub(super) choices: RefCell<HashMap<String, Vec<String>>>,
     /// Keys that a map lacks, each with its default as YAML.
     defaults: RefCell<HashMap<String, Vec<(String, &'static str)>>>,
     /// Secrets, each with what may be shown of it.
@@ -30,6 +33,11 @@ impl Notes {
     pub(super) fn keys(&self, map: &Field<'_>, keys: &[&str]) {
         let keys = keys.iter().map(|key| (*key).to_owned()).collect();
         self.keys.borrow_mut().insert(map.path.clone(), keys);
+    }
+
+    #[cfg(test)]
+    pub(super) fn choices<'a>(&self, field: &Field<'_>, words: impl Iterator<Item = &'a str>) {
+        self.choices.borrow_mut().insert(field.path.clone(), words.map(str::to_owned).collect());
     }
 
     pub(super) fn lacking(&self, map: &Field<'_>, key: &str, yaml: &'static str) {

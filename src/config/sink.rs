@@ -69,25 +69,25 @@ impl SinkConfig {
     }
 }
 
+/// A sink's name and settings. Only an inspection continues without the settings.
+pub(super) type DeclaredSink = (String, Option<SinkConfig>);
+
 /// All sinks in the file's order.
-pub(super) fn sinks(
-    field: &Field<'_>,
-    has_slot: bool,
-) -> Result<Vec<(String, SinkConfig)>, ConfigError> {
+pub(super) fn sinks(field: &Field<'_>, has_slot: bool) -> Result<Vec<DeclaredSink>, ConfigError> {
     let mut sinks = Vec::new();
     for (name, settings) in field.named()? {
-        let wrong = |message| Err(ConfigError::invalid(settings.key_location, message));
+        let wrong = |message| field.record(ConfigError::invalid(settings.key_location, message));
         if !is_plain(name) {
-            return wrong(format!(
+            wrong(format!(
                 "invalid sink name `{name}`: use only letters, digits, `_`, `-` and `.`"
-            ));
+            ))?;
         }
-        let sink = sink(settings)?;
-        if sink.needs_slot() && !has_slot {
-            return wrong(format!(
+        let sink = settings.recover(sink)?;
+        if sink.as_ref().is_some_and(SinkConfig::needs_slot) && !has_slot {
+            wrong(format!(
                 "sink `{name}` needs `source.postgres.slot`: without a persistent slot, events \
                  written while the relay is stopped would be lost"
-            ));
+            ))?;
         }
         sinks.push((name.to_owned(), sink));
     }
@@ -107,14 +107,15 @@ fn sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
         "kafka" => kafka(settings).map(SinkConfig::Kafka),
         "rabbitmq" => rabbitmq(settings).map(SinkConfig::RabbitMq),
         "stdout" => settings.fields(&[]).map(|_| SinkConfig::Stdout),
-        _ => settings.fields(&[]).map(|_| SinkConfig::Null),
+        "null" => settings.fields(&[]).map(|_| SinkConfig::Null),
+        _ => Err(field.invalid("has an unknown type")),
     }
 }
 
 fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
     let fields =
         field.fields(&["brokers", "properties", "token_command", "aws_iam", "create_topics"])?;
-    let brokers = brokers(fields.need("brokers")?)?;
+    let brokers = fields.require("brokers", "unset:9092", brokers)?;
     let (mut properties, password_file) =
         fields.read("properties", properties)?.unwrap_or_default();
     let command = fields.read("token_command", command)?;
@@ -126,21 +127,26 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
 
 /// A list, or one text with commas, as environment variables have it.
 fn brokers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
-    let texts = field.texts()?;
-    let brokers = texts.iter().flat_map(|text| text.split(',')).map(str::trim);
-    let brokers: Vec<String> =
-        brokers.filter(|broker| !broker.is_empty()).map(str::to_owned).collect();
-    if brokers.is_empty() {
-        return Err(field.invalid("must name a broker, as in `localhost:9092`"));
-    }
-    let has_port = |broker: &&String| match broker.rsplit_once(':') {
+    let has_port = |broker: &str| match broker.rsplit_once(':') {
         Some((host, port)) => !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0),
         None => false,
     };
-    match brokers.iter().find(|broker| !has_port(broker)) {
-        Some(broker) => Err(field.invalid(&format!("must be `host:port`, not `{broker}`"))),
-        None => Ok(brokers),
+    let mut brokers = Vec::new();
+    for item in field.one_or_more() {
+        for broker in item.text()?.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+            if !has_port(broker) {
+                return Err(ConfigError::invalid(
+                    item.location,
+                    format!("`{}` must be `host:port`, not `{broker}`", field.path),
+                ));
+            }
+            brokers.push(broker.to_owned());
+        }
     }
+    if brokers.is_empty() {
+        return Err(field.invalid("must name a broker, as in `localhost:9092`"));
+    }
+    Ok(brokers)
 }
 
 fn properties(
@@ -150,7 +156,8 @@ fn properties(
     for (name, property) in field.named()? {
         if let Some(reason) = refused(name) {
             let message = format!("`{name}` cannot be set: {reason}");
-            return Err(ConfigError::invalid(property.key_location, message));
+            field.record(ConfigError::invalid(property.key_location, message))?;
+            continue;
         }
         // librdkafka removes this prefix from a name that it does not know. Releases before 0.3.0 accepted such names.
         if let Some(reason) = name.strip_prefix("topic.").and_then(refused) {
@@ -167,7 +174,7 @@ fn properties(
             _ => Secret::new(property.text()?),
         };
         if matches!(name, "sasl.mechanism" | "sasl.mechanisms") {
-            mechanism(value.expose()).map_err(|must| property.invalid(&must))?;
+            mechanism(value.expose()).or_else(|must| field.record(property.invalid(&must)))?;
         }
         properties.insert(name.to_owned(), value);
     }

@@ -96,8 +96,8 @@ impl SizeLimits {
     }
 }
 
-pub(super) fn source(root: &Fields<'_>) -> Result<SourceConfig, ConfigError> {
-    let source = root.need("source")?.fields(&["postgres", "cassandra"])?;
+pub(super) fn source(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
+    let source = field.fields(&["postgres", "cassandra"])?;
     match (source.get("cassandra"), source.get("postgres")) {
         #[cfg(feature = "cassandra")]
         (Some(field), None) => {

@@ -131,7 +131,7 @@ pub(super) fn tables(
 ) -> Result<(Vec<TableConfig>, Vec<TablePattern>), ConfigError> {
     let (mut tables, mut patterns) = (Vec::<TableConfig>::new(), Vec::new());
     for item in field.list()? {
-        let (table, is_open) = table(item)?;
+        let Some((table, is_open)) = item.recover(table)? else { continue };
         if is_open.contains(&true) {
             patterns.push(TablePattern::new(table, is_open, |must| item.invalid(must))?);
             continue;

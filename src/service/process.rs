@@ -21,6 +21,7 @@ use super::http::{self, HttpServer};
 use super::monitor::Monitor;
 use super::signals::{Asked, SignalAsk};
 use super::status::{ProblemTracker, Status};
+use crate::admin::validate;
 use crate::config::{Config, InputFile};
 use crate::primitives::failure::Failure;
 use crate::relay::report::journal::Tone;
@@ -104,6 +105,9 @@ fn observe(
     certificate: Option<Arc<ServerCertificate>>,
     before: Option<&Alerts>,
 ) -> (Status, Alerts) {
+    for finding in validate::warnings(&relay.config, &[]) {
+        warn!(fix = finding.fix, "{}: {}", finding.subject, finding.message);
+    }
     relay.journal.allow_payloads(relay.config.http_payloads);
     let status = Status {
         config: Arc::new(relay.config.clone()),

@@ -37,6 +37,7 @@ pub mod size_settings;
 mod start;
 mod time;
 mod token;
+pub mod validate;
 mod login;
 mod topic;
 mod watch;

@@ -132,6 +132,7 @@ spec:
     app.kubernetes.io/instance: shop
   ports:
     - {name: http, port: 7432, targetPort: http}
+
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -304,6 +305,7 @@ metadata:
     helm.sh/hook: post-delete
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-weight: "-1"
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -322,6 +324,7 @@ metadata:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-weight: "-1"
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -366,6 +369,7 @@ data:
         slot: shop
         url: postgres://relay@db.example.com/shop?sslmode=verify-full&sslrootcert=/etc/pgoutbox/ca.crt
         wal_sender_timeout: 10s
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -410,6 +414,7 @@ data:
         slot: shop
         url: postgres://relay@db.example.com/shop?sslmode=verify-full&sslrootcert=/etc/pgoutbox/ca.crt
         wal_sender_timeout: 10s
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -497,6 +502,7 @@ spec:
         name: ca
       - emptyDir: {}
         name: scratch
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1

@@ -20,6 +20,7 @@ spec:
       app.kubernetes.io/name: pgoutbox
       app.kubernetes.io/instance: shop
       pgoutbox/shard: "0"
+
 ---
 # Source: pgoutbox/templates/poddisruptionbudget.yaml
 apiVersion: policy/v1
@@ -42,6 +43,7 @@ spec:
       app.kubernetes.io/name: pgoutbox
       app.kubernetes.io/instance: shop
       pgoutbox/shard: "1"
+
 ---
 # Source: pgoutbox/templates/poddisruptionbudget.yaml
 apiVersion: policy/v1
@@ -101,6 +103,7 @@ spec:
     app.kubernetes.io/instance: shop
   ports:
     - {name: http, port: 7432, targetPort: http}
+
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -218,6 +221,7 @@ spec:
               name: shop-pgoutbox
           - secret:
               name: shop
+
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -335,6 +339,7 @@ spec:
               name: shop-pgoutbox
           - secret:
               name: shop
+
 ---
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
@@ -484,6 +489,7 @@ metadata:
     helm.sh/hook-weight: "-1"
 data:
   pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -496,6 +502,7 @@ metadata:
     helm.sh/hook-weight: "-1"
 data:
   pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -508,6 +515,7 @@ metadata:
     helm.sh/hook-weight: "-3"
 data:
   pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -569,6 +577,7 @@ spec:
               name: shop-pgoutbox-drop
           - secret:
               name: shop
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -630,6 +639,7 @@ spec:
               name: shop-pgoutbox-init
           - secret:
               name: shop
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1

@@ -4,3 +4,5 @@ pub(crate) mod alerts;
 pub(crate) mod status;
 pub(crate) mod page;
 mod proxies;
+mod incidents;
+mod tls;

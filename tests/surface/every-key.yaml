@@ -218,3 +218,6 @@ sinks:
       brokers: ["127.0.0.1:9092"]
       properties: {security.protocol: sasl_ssl, sasl.mechanism: AWS_MSK_IAM}
       aws_iam: {region: eu-west-1, role_arn: "arn:aws:iam::1:role/a", external_id: secret, session_name: relay}
+---
+source: {postgres: {url: postgres://relay@db/shop}}
+http: {tls: {cert_file: tls.crt, key_file: tls.key, ca_file: ca.crt}}

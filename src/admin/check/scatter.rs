@@ -11,7 +11,7 @@ mod route;
 use key::OrderingKey;
 use route::{TableRoute, show};
 
-use crate::config::{ColumnConfig, Config, TableConfig, TargetConfig};
+use crate::config::{ColumnConfig, Config, TableConfig, TargetConfig, is_variable_name};
 use crate::outbox::{Role, RoleSource, Shape};
 use crate::report::finding::Finding;
 
@@ -59,8 +59,10 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
         return Vec::new();
     };
     let (mut findings, subject) = (Vec::new(), format!("route {}", route.number));
-    // Events without an ordering key have no order to lose between topics or routes.
-    if let Some(name) = route.unsteady(key, topic).filter(|_| !key.is_absent()) {
+    // Events without an ordering key have no order to lose between topics or routes. `${STAGE}` has its own warning.
+    if let Some(name) =
+        route.unsteady(key, topic).filter(|name| !key.is_absent() && !is_variable_name(name))
+    {
         let message = format!(
             "topic `{}` depends on `{name}`, which is not part of the ordering key ({key}): \
              events with the same key may go to several topics, with no ordering between them",

@@ -6,7 +6,7 @@
 //! the outbox tables hold now.
 
 use super::surveyed::Surveyed;
-use super::{kafka, rabbitmq, scatter};
+use super::{kafka, rabbitmq};
 use crate::config::{Config, SchemaConfig, SinkConfig};
 use crate::net::registry;
 use crate::outbox::Shape;
@@ -29,8 +29,7 @@ pub(in crate::admin) struct RowSample {
 /// be compiled.
 pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Finding>, Failure> {
     let trials = try_sinks(config).await?;
-    let mut findings = scatter::scatters(config, &sample.shapes);
-    findings.extend(super::cloudevents::invalid_sources(config));
+    let mut findings = super::of_routes(config, &sample.shapes);
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
         findings.push(of_schema(schema).await);
     }

@@ -70,13 +70,14 @@ pub(super) struct Candidate {
 impl Contents {
     pub(super) fn of(text: &str) -> Result<Self, ConfigError> {
         let mut found = Self::default();
-        found.read(&text.replace("\r\n", "\n"), 1)?;
+        found.read(&text.replace("\r\n", "\n").replace('\r', "\n"), 1)?;
         Ok(found)
     }
 
     /// Reads `text`, which begins on `line` of the file.
     fn read(&mut self, text: &str, line: u32) -> Result<(), ConfigError> {
-        let is_comment = |line: &&str| line.is_empty() || line.starts_with(['#', '!']);
+        let is_comment =
+            |line: &&str| line.is_empty() || line.starts_with(['#', '!']) || line.starts_with("//");
         let mut lines = text.lines().map(str::trim).filter(|line| !is_comment(line));
         let first = lines.next().unwrap_or_default();
         if text.starts_with("#!") {

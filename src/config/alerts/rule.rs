@@ -118,7 +118,8 @@ pub(super) fn rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigError> 
                 "must map a metric name to a rule, as in `{slot_lag_seconds: {above: 10m}}`",
             ));
         };
-        let (new, enabled) = rule(self::metric(metric, settings)?, settings, &defaults)?;
+        let read = settings.recover(|it| rule(self::metric(metric, it)?, it, &defaults))?;
+        let Some((new, enabled)) = read else { continue };
         let name = new.name.clone();
         match rules.iter_mut().find(|rule| rule.name == name) {
             Some(rule) => *rule = new,

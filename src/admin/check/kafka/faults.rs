@@ -129,6 +129,9 @@ fn unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
     })
 }
 
+/// Kafka's `max.message.bytes` and our `max_event_size`. Both defaults together are no mistake.
+const DEFAULT_SIZES: (u32, usize) = (1_048_588, 16 << 20);
+
 fn too_small(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
     let settings = SizeSettings::of(&topic.settings);
     let (name, limit) = settings.lowest()?;
@@ -138,7 +141,12 @@ fn too_small(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
              between these sizes is undeliverable and blocks its ordering key (raise the topic \
              limit or set `max_event_size: {limit}`)"
         );
-        setting(message, raised(&settings.exceeded_by(max_event_size), max_event_size))
+        let severity =
+            if (limit, max_event_size) == DEFAULT_SIZES { Level::Ok } else { Level::Warning };
+        TopicFault {
+            severity,
+            ..setting(message, raised(&settings.exceeded_by(max_event_size), max_event_size))
+        }
     })
 }
 

@@ -28,7 +28,7 @@ pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), Co
     Ok(())
 }
 
-/// Outside of strings: removes comments, and quotes the `${PORT}` of a template.
+/// Outside of strings: removes comments and trailing commas, and quotes the `${PORT}` of a template.
 fn strict(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let (mut chars, mut in_string) = (text.chars().peekable(), false);
@@ -46,6 +46,12 @@ fn strict(text: &str) -> String {
             '$' if chars.peek() == Some(&'{') => {
                 let name: String = chars.by_ref().take_while(|c| *c != '}').collect();
                 out.push_str(&format!("\"${name}}}\""));
+            }
+            '}' | ']' => {
+                if let Some(comma) = out.trim_end().strip_suffix(',').map(str::len) {
+                    out.replace_range(comma..=comma, " ");
+                }
+                out.push(c);
             }
             // YAML does not allow a tab wherever JSON does.
             '\t' => out.push(' '),

@@ -39,6 +39,8 @@ fn every_form_gives_the_same_configuration() {
         named.replace('\n', "\r\n\t"),
         format!(r#"{{"shop": {{"status": {{}}, "info": {named}}}}}"#),
         format!("[{named}] // one\n{named}"),
+        format!("// The shop.\n{named}").replace('\n', "\r"),
+        format!("[{named},\n]"),
         script.clone(),
         format!("#!/bin/sh\ncurl -d\"{}\" host", named.replace('"', "\\\"")),
         format!("curl -d @- host/connectors/shop/config <<-'END'\n{json}\n\tEND\necho 'done'"),

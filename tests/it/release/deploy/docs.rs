@@ -5,6 +5,7 @@ mod links;
 mod examples;
 mod cli_reference;
 mod quickstart;
+mod testing;
 
 use std::fs;
 use std::path::{Path, PathBuf};

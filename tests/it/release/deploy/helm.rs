@@ -251,3 +251,13 @@ fn an_existing_service_account_serves_relays_and_hooks() {
     }
     assert!(objects("shards").iter().all(|it| it["kind"] != "ServiceAccount"));
 }
+
+#[test]
+fn probes_and_scrapes_follow_the_endpoints_tls() {
+    for probe in ["startupProbe", "readinessProbe", "livenessProbe"] {
+        assert_eq!(container(&deployment("tls"))[probe]["httpGet"]["scheme"], "HTTPS");
+        assert!(container(&deployment("small"))[probe]["httpGet"]["scheme"].is_null());
+    }
+    let monitor = objects("tls").into_iter().find(|it| it["kind"] == "ServiceMonitor").unwrap();
+    assert_eq!(monitor["spec"]["endpoints"][0]["scheme"], "https");
+}

@@ -22,8 +22,10 @@ fn configuration_keys_match_the_list() {
 
 #[test]
 fn every_key_that_the_parser_reads_is_listed() {
-    let parser = source(&["src/config.rs", "src/config"]);
-    let mut keys = captured(r#"\.(?:read|read_or|need)\(\s*"(\w+)""#, &parser);
+    // The file of `config test` has its own keys.
+    let parser = source(&["src/config.rs", "src/config"])
+        .replace(&source(&["src/config/route_test.rs"]), "");
+    let mut keys = captured(r#"\.(?:read|read_or|need|require)\(\s*"(\w+)""#, &parser);
     assert!(keys.contains("brokers"), "the pattern no longer finds the parser's keys");
     let listed = listed("yaml.txt");
     keys.retain(|key| !listed.iter().any(|path| path.ends_with(&format!(".{key}"))));

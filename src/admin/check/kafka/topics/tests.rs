@@ -57,7 +57,8 @@ fn a_healthy_topic_is_silent() {
 
 #[test]
 fn an_event_that_a_topic_refuses_for_its_size_is_foreseen() {
-    insta::assert_snapshot!(lines(vec![healthy("a"), healthy("b")], 3, 16 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, but `max_event_size` is 16777216: an event between these sizes is undeliverable and blocks its ordering key (raise the topic limit or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=18875392`, and repeat for the other topics");
+    assert_eq!(lines(vec![healthy("a")], 3, 16 * MIB), [""; 0], "both defaults");
+    insta::assert_snapshot!(lines(vec![healthy("a"), healthy("b")], 3, 8 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, but `max_event_size` is 8388608: an event between these sizes is undeliverable and blocks its ordering key (raise the topic limit or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=9438208`, and repeat for the other topics");
 }
 
 #[test]

@@ -1,0 +1,185 @@
+//! `pgoutbox config test`: routes sample rows with the relay's own router, and compares the results.
+
+mod row;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::config::route_test::{RouteTest, Sample, SampleKind};
+use crate::config::{Config, ConfigError, Inspection};
+use crate::outbox::Transaction;
+use crate::routing::{Destination, Routed, RoutedEvent, Router};
+
+#[derive(Debug, Serialize)]
+pub struct TestResult {
+    pub file: String,
+    pub name: String,
+    pub line: u32,
+    /// Empty if the test passed.
+    pub differences: Vec<FieldDifference>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct FieldDifference {
+    pub field: String,
+    /// `None` is null or absent.
+    pub expected: Option<String>,
+    pub actual: Option<String>,
+}
+
+/// The configuration, unless it is invalid or routing depends on a value that is not available.
+pub fn routable(inspection: Inspection) -> Result<Config, ConfigError> {
+    let affects_routing = |path: &str| {
+        let sections =
+            ["routes", "on_unmatched", "source.postgres.tables", "source.postgres.messages"];
+        sections.iter().any(|it| path.starts_with(it)) && !path.contains("].schema.")
+    };
+    let unresolved = inspection.unresolved.into_iter().filter(|it| affects_routing(&it.path));
+    let unresolved = unresolved.map(|it| {
+        ConfigError::invalid(it.location, format!("{}, and routing depends on it", it.reason))
+    });
+    match inspection.errors.into_iter().chain(unresolved).next() {
+        Some(error) => Err(error),
+        None => inspection.config.ok_or_else(|| {
+            ConfigError::invalid(Default::default(), "the configuration is incomplete")
+        }),
+    }
+}
+
+/// Fails if the test itself is invalid.
+pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult, ConfigError> {
+    let event = row::event(&config.source, test)?;
+    let transaction = Transaction {
+        commit_time_micros: event.created_at_micros().unwrap_or(0),
+        ..Transaction::default()
+    };
+    let (outcome, detail, actual) = match Router::new(config).route(event, &transaction) {
+        Routed::Deliver(event) => {
+            ("delivered", format!("to `{}`", event.destination.name()), fields(config, &event))
+        }
+        Routed::Dropped(_, route) => {
+            ("dropped", format!("by route {}", u32::from(route.0) + 1), BTreeMap::new())
+        }
+        Routed::Unmatched(_) => ("dropped", "by `on_unmatched`".to_owned(), BTreeMap::new()),
+        Routed::Undeliverable(it) => ("undeliverable", it.reason.to_string(), BTreeMap::new()),
+    };
+    let (outcomes, others): (Vec<_>, Vec<_>) =
+        test.expected.iter().partition(|it| it.name == "outcome");
+    let expected = outcomes.first().and_then(|it| it.text.as_deref()).unwrap_or("delivered");
+    let differences = match expected == outcome {
+        true => others.into_iter().filter_map(|it| compare(it, actual.get(&it.name))).collect(),
+        false => vec![FieldDifference {
+            field: "outcome".to_owned(),
+            expected: Some(expected.to_owned()),
+            actual: Some(format!("{outcome}: {detail}")),
+        }],
+    };
+    Ok(TestResult {
+        file: file.display().to_string(),
+        name: test.name.clone(),
+        line: test.location.line,
+        differences,
+    })
+}
+
+/// The parts of a message that are not null, under their names in `expect`.
+fn fields(config: &Config, event: &RoutedEvent) -> BTreeMap<String, Bytes> {
+    let text = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));
+    let destination = match &event.destination {
+        Destination::Topic(topic) => vec![("topic", text(topic))],
+        Destination::Exchange { exchange, routing_key } => {
+            vec![("exchange", text(exchange)), ("routing_key", text(routing_key))]
+        }
+    };
+    let own = [
+        ("sink", config.sinks.get(usize::from(event.sink.0)).and_then(|(name, _)| text(name))),
+        ("key", event.key.clone()),
+        ("partition", event.partition.map(|it| it.to_string().into())),
+        ("value", event.value.clone()),
+    ];
+    let own = own.into_iter().chain(destination).map(|(name, value)| (name.to_owned(), value));
+    let headers =
+        event.headers.iter().map(|(name, value)| (format!("headers.{name}"), value.cloned()));
+    own.chain(headers).filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+fn compare(expected: &Sample, actual: Option<&Bytes>) -> Option<FieldDifference> {
+    let json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
+    let is_equal = match (&expected.text, actual) {
+        (Some(text), Some(actual)) if expected.kind == SampleKind::Json => {
+            json(actual).is_some_and(|it| Some(it) == json(text.as_bytes()))
+        }
+        (Some(text), Some(actual)) => actual == text || row::hex(actual) == *text,
+        (text, actual) => text.is_none() && actual.is_none(),
+    };
+    let actual = actual.map(|it| str::from_utf8(it).map_or_else(|_| row::hex(it), str::to_owned));
+    (!is_equal).then(|| FieldDifference {
+        field: expected.name.clone(),
+        expected: expected.text.clone(),
+        actual,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::config::route_test::parse;
+
+    const ROW: &str = "{id: 7, aggregate_type: order, aggregate_id: a, paid: true, created_at: '2026-01-01T01:00:00+01:00', payload: {total: '1', n: 1}}";
+
+    fn differences(route: &str, expect: &str) -> Result<Vec<String>, String> {
+        let text = format!("source: {{postgres: {{url: '${{env:URL}}'}}}}\nroutes: [{route}]");
+        let result =
+            routable(Inspection::of(&text, Path::new("a.yaml"), &|_| None)).and_then(|config| {
+                run(
+                    &config,
+                    Path::new(""),
+                    &parse(&format!("tests:\n- {{name: a, row: {ROW},\n   expect: {expect}}}"))?[0],
+                )
+            });
+        Ok(result
+            .map_err(|it| it.to_string())?
+            .differences
+            .into_iter()
+            .map(|it| it.field)
+            .collect())
+    }
+
+    #[test]
+    fn each_part_of_a_message_is_compared() {
+        let route = "{match: {paid: true}, headers: {at: '${created_at|epoch_ms}'}}";
+        let right = "{sink: stdout, topic: outbox.event.order, key: a, headers: {id: 7, at: 1767225600000, b: null}, value: {n: 1, total: '1'}}";
+        assert_eq!(differences(route, right), Ok(vec![]));
+        assert_eq!(differences(route, r#"{value: '{"n": 1, "total": "1"}'}"#), Ok(vec![]));
+        let wrong = "{sink: b, topic: b, key: null, value: {n: 1, total: 1}, headers: {id: 8}}";
+        assert_eq!(
+            differences(route, wrong).unwrap(),
+            ["sink", "topic", "key", "value", "headers.id"]
+        );
+    }
+
+    #[test]
+    fn a_row_must_be_delivered_unless_the_test_says_otherwise() {
+        assert_eq!(differences("{drop: true}", "{key: null}").unwrap(), ["outcome"]);
+        assert_eq!(differences("{match: {paid: false}}", "{outcome: undeliverable}"), Ok(vec![]));
+    }
+
+    #[test]
+    fn an_invalid_test_or_an_unset_routing_variable_is_an_error() {
+        assert_eq!(
+            differences("{}", "{topics: a}").unwrap_err(),
+            "3:13: unknown key `topics`, did you mean `topic`?"
+        );
+        assert!(differences("{}", "{}").unwrap_err().contains("must contain an expectation"));
+        assert!(
+            differences("{topic: '${env:STAGE}.a'}", "{key: a}")
+                .unwrap_err()
+                .contains("`STAGE` is not set")
+        );
+    }
+}

@@ -1,0 +1,182 @@
+//! `pgoutbox config validate`: everything that can be checked without servers or secrets.
+
+use std::path::Path;
+
+use crate::config::{Config, ConfigWarning, Inspection, Location, SinkConfig};
+use crate::postgres::client::Settings;
+use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
+use crate::sink::kafka::validate::invalid_settings;
+
+/// The errors in the order of the file, then the warnings, then the values that could not be checked.
+pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
+    let Inspection { config, errors, unresolved, locations } = inspection;
+    let mut errors =
+        Vec::from_iter(errors.iter().map(|it| (it.location, Failure::configuration(&it.message))));
+    let is_complete = errors.is_empty();
+    for (path, failure) in config.iter().flat_map(client_errors) {
+        let location = locations.get(&path).copied().unwrap_or_default();
+        if unresolved.iter().all(|it| it.path != path) {
+            errors.push((location, failure));
+        }
+    }
+    errors.sort_by_key(|(location, _)| *location);
+    let mut findings = Vec::from_iter(
+        errors.iter().map(|(at, failure)| Finding::from_failure(place(file, *at), failure)),
+    );
+    if let Some(config) = config {
+        findings.extend(warnings(config, &[]));
+        // A substitute in a route would cause false warnings.
+        if is_complete && unresolved.iter().all(|it| !it.path.starts_with("routes")) {
+            findings.extend(super::check::of_routes(config, &[]));
+        }
+    }
+    findings.extend(unresolved.iter().map(|it| {
+        Finding::ok(
+            place(file, it.location),
+            format!("`{}` is not checked: {}", it.path, it.reason),
+        )
+    }));
+    findings
+}
+
+/// The settings that a client library would reject, each with its path.
+pub fn client_errors(config: &Config) -> Vec<(String, Failure)> {
+    let url = config.postgres().and_then(|it| Settings::of(&it).err());
+    let mut errors = Vec::from_iter(url.map(|failure| ("source.postgres.url".to_owned(), failure)));
+    for (name, sink) in &config.sinks {
+        if let SinkConfig::Kafka(kafka) = sink {
+            errors.extend(
+                invalid_settings(kafka)
+                    .into_iter()
+                    .map(|(key, failure)| (format!("sinks.{name}.kafka.{key}"), failure)),
+            );
+        }
+    }
+    errors
+}
+
+/// [`Config::warnings`] as findings.
+pub fn warnings(config: &Config, columns: &[&str]) -> Vec<Finding> {
+    let file = config.file.as_deref().unwrap_or(Path::new("configuration"));
+    let finding =
+        |it: ConfigWarning| Finding::warning(place(file, it.location), it.message).fix(it.fix);
+    config.warnings(columns).into_iter().map(finding).collect()
+}
+
+fn place(file: &Path, Location { line, column }: Location) -> String {
+    if line == 0 {
+        file.display().to_string()
+    } else {
+        format!("{}:{line}:{column}", file.display())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::finding::Level;
+
+    /// Each line of `text` that ends in `#: WORDS` must get one finding of this level with these words, and no other line any.
+    #[track_caller]
+    fn check(level: Level, text: &str) {
+        let file = Path::new("f");
+        let mut found = validate(file, &Inspection::of(text, file, &|_| None));
+        found.retain(|it| it.severity == level);
+        let expected = Vec::from_iter(
+            (1..)
+                .zip(text.lines())
+                .filter_map(|(number, line)| Some((number, line.split_once("  #: ")?.1))),
+        );
+        assert_eq!(found.len(), expected.len(), "{found:#?}");
+        for (finding, (line, words)) in found.iter().zip(expected) {
+            assert!(
+                finding.subject.starts_with(&format!("f:{line}:"))
+                    && finding.to_string().contains(words),
+                "{words}: {finding}"
+            );
+        }
+    }
+
+    #[test]
+    fn all_errors_are_reported_without_secrets_or_consequential_errors() {
+        check(
+            Level::Error,
+            "
+source:
+  postgres:
+    url: ${env:URL}
+    password: ${file:/absent}
+    slot: Orders  #: lower-case
+    gathr: 1ms  #: `gather`
+sinks:
+  events:
+    kafka:
+      brokers: kafka://a:1  #: host:port
+      properties:
+        acks: 1  #: cannot be set
+        compresion.type: zstd  #: `compression.type`
+        security.protocol: SASL-SSL  #: SASL_SSL
+        linger.ms: ${env:LINGER}
+  tasks:
+    rabbitmq:
+      url: ${env:AMQP}
+      heartbeat: soon  #: duration
+  other:
+    rabitmq: {url: amqp://a}  #: `rabbitmq`
+routes:
+  - {sink: events, matches: {type: a}}  #: `match`
+  - {sink: other, match: {type: b}, exchange: a}
+  - {sink: task, match: {type: c}}  #: `tasks`
+  - {sink: tasks, queue: a}  #: `routing_key`
+on_halt: die  #: `exit`
+",
+        );
+    }
+
+    #[test]
+    fn text_that_resembles_a_placeholder_gets_a_warning() {
+        check(
+            Level::Warning,
+            "
+source: {postgres: {url: postgres://a/b}}
+routes:
+  - topic: ${STAGE}.orders  #: ${env:STAGE}
+    key: aggregate_id  #: ${aggregate_id}
+    headers:
+      kind: Payment.{event_type}  #: ${event_type}
+      tenant: $tenant_id  #: ${tenant_id}
+      source: shop
+      price: US$5 {net}
+",
+        );
+    }
+
+    #[test]
+    fn payloads_beyond_loopback_need_a_token() {
+        for (http, count) in
+            [("listen: ':1'", 1), ("listen: ':1', token: a", 0), ("listen: '[::1]:1'", 0)]
+        {
+            let text = format!(
+                "{{source: {{postgres: {{url: x}}}}, http: {{show_payloads: true, {http}}}}}"
+            );
+            assert_eq!(
+                warnings(&Config::parse(&text, None, &|_| None).unwrap(), &[]).len(),
+                count,
+                "{http}"
+            );
+        }
+    }
+
+    #[cfg(all(feature = "aws", feature = "cassandra"))]
+    #[test]
+    fn the_examples_are_valid_without_their_secrets() {
+        for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/connectors")).unwrap()
+        {
+            let path = entry.unwrap().path();
+            if path.extension().is_some_and(|it| it == "yaml") {
+                check(Level::Error, &std::fs::read_to_string(path).unwrap());
+            }
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! A relay with two brokers, to which each incident can happen.
+
+use serde_json::json;
+
+use super::Incident;
+use crate::support::{
+    Database, EXCHANGE, PrivatePostgres, Proxy, QueueKind, Rabbit, RabbitVersion, Relay, Server,
+    Settings, Topics, kafka_brokers,
+};
+
+/// The metrics of every alert that an incident raises within two minutes by default.
+const METRICS: [&str; 8] = [
+    "sinks_disconnected",
+    "manual_table_gaps",
+    "inactive_shards",
+    "slot_active",
+    "relay_active",
+    "parked_events",
+    "halted",
+    "slot_wal_status",
+];
+
+pub(super) struct Scene {
+    pub(super) relay: Relay,
+    pub(super) settings: Settings,
+    other_shard: Option<Relay>,
+    kafka: Proxy,
+    rabbit: Proxy,
+    database: Database,
+    _servers: (Topics, Rabbit, PrivatePostgres),
+}
+
+impl Scene {
+    pub(super) async fn new(incidents: &[Incident]) -> Self {
+        let server =
+            PrivatePostgres::start(Server::Newest, &[("max_slot_wal_keep_size", "1024")]).await;
+        let database = Database::create_on(&server.cluster(), "incident").await;
+        database.create_outbox().await;
+        // Without an order column, only an operator can close a gap.
+        if !incidents.contains(&Incident::Gap) {
+            database.sql().run("ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 NOT NULL DEFAULT pg_current_xact_id()").await;
+        }
+        let (topics, broker) = (
+            Topics::named(&kafka_brokers(), database.name()),
+            Rabbit::create(RabbitVersion::Newest, "incident"),
+        );
+        topics.create("order", 1, 1, &[]).await;
+        broker.create_exchange(EXCHANGE, "fanout", json!({}));
+        broker.create_queue("tasks", QueueKind::Classic, json!({}));
+        broker.bind(EXCHANGE, "tasks", "");
+        let kafka =
+            Proxy::start_for_broker(kafka_brokers().rsplit(':').next().unwrap().parse().unwrap())
+                .await;
+        let rabbit = Proxy::start(broker.node().port).await;
+        let mut rules =
+            METRICS.map(|metric| json!({metric: {"for": "1s", "clear_after": "0s"}})).to_vec();
+        rules.push(json!({"slot_wal_status": {"severity": "critical", "clear_after": "0s"}}));
+        let has_shards = incidents.contains(&Incident::StoppedShard);
+        let settings = Settings::new(&database, &topics)
+            .with("source.postgres.slot", "orders")
+            .with("source.postgres.publication", "orders")
+            .with("source.postgres.window.events", 50)
+            .with("sinks.events.kafka.brokers", format!("127.0.0.1:{}", kafka.port()))
+            .with("sinks.tasks.rabbitmq.url", broker.relay_url_through(rabbit.port()))
+            .with("routes", json!([
+                {"match": {"aggregate_type": "order"}, "sink": "events", "topic": topics.name("order")},
+                {"match": {"aggregate_type": "task"}, "sink": "tasks", "exchange": EXCHANGE},
+            ]))
+            .with("monitor.interval", "500ms")
+            .with("alerts.rules", rules)
+            .with_shards(if has_shards { 2 } else { 1 })
+            .with_short_waits();
+        let mut first = settings.clone();
+        if incidents.contains(&Incident::Backfill) {
+            database.sql().run(&insert("order", 4000)).await;
+            first = first.with("max_rate", 25);
+        }
+        Relay::follow(
+            &settings,
+            &format!("pgoutbox init --existing send --url {}", database.admin_url()),
+        );
+        let other_shard = has_shards.then(|| Relay::start_shard(&settings, 1));
+        let mut relay =
+            if has_shards { Relay::start_shard(&first, 0) } else { Relay::start(&first) };
+        relay.wait_state("streaming").await;
+        Self {
+            relay,
+            settings,
+            other_shard,
+            kafka,
+            rabbit,
+            database,
+            _servers: (topics, broker, server),
+        }
+    }
+
+    pub(super) async fn cause(&mut self, incident: Incident) {
+        let sql = self.database.sql();
+        match incident {
+            Incident::OneBrokerDown => self.rabbit.cut(),
+            Incident::AllBrokersDown => {
+                self.rabbit.cut();
+                self.kafka.cut();
+                sql.run(&insert("order", 1)).await;
+            }
+            Incident::LostSlot => {
+                // An open transaction keeps the slot from advancing.
+                let other = self.database.connect().await;
+                other.run("BEGIN; CREATE TABLE held ()").await;
+                self.limit_wal("1MB").await;
+                while sql.value("SELECT wal_status FROM pg_replication_slots").await.unwrap()
+                    != "lost"
+                {
+                    sql.run("SELECT pg_logical_emit_message(false, 'x', 'x'), pg_switch_wal(); CHECKPOINT").await;
+                }
+                other.run("ROLLBACK").await;
+                self.limit_wal("1GB").await;
+            }
+            Incident::Gap => {
+                let alter = |verb| format!("ALTER PUBLICATION orders {verb} TABLE outbox");
+                sql.run(&[alter("DROP"), insert("order", 3), alter("ADD")].join("; ")).await;
+            }
+            // It runs from the start.
+            Incident::Backfill => {}
+            Incident::Parked => sql.run(&insert("invoice", 8)).await,
+            Incident::StoppedShard => {
+                assert!(self.other_shard.take().unwrap().terminate().await.success())
+            }
+        }
+    }
+
+    pub(super) async fn resolve(&mut self, incident: Incident) {
+        match incident {
+            Incident::OneBrokerDown | Incident::AllBrokersDown => {
+                self.rabbit.resume();
+                self.kafka.resume();
+            }
+            Incident::LostSlot | Incident::Gap => {
+                drop(Relay::follow(&self.settings, "pgoutbox recover"))
+            }
+            Incident::Backfill => self.relay.reload(&self.settings),
+            Incident::Parked => {
+                let skipped = Relay::subcommand(
+                    &self.settings,
+                    "parked",
+                    &["skip", "--all", "--reason", "test"],
+                );
+                assert!(skipped.status.success(), "{skipped:?}");
+            }
+            Incident::StoppedShard => {
+                self.other_shard
+                    .insert(Relay::start_shard(&self.settings, 1))
+                    .wait_state("streaming")
+                    .await
+            }
+        }
+    }
+
+    async fn limit_wal(&self, size: &str) {
+        self.database
+            .sql()
+            .run(&format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{size}'"))
+            .await;
+        self.database.sql().run("SELECT pg_reload_conf()").await;
+    }
+}
+
+fn insert(aggregate_type: &str, rows: u32) -> String {
+    format!(
+        "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT '{aggregate_type}', n, 'Created', '\"private\"' FROM generate_series(1, {rows}) n"
+    )
+}
