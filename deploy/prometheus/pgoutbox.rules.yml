@@ -181,7 +181,7 @@ groups:
           description: "Lag is the age of the oldest unconfirmed commit, including commits that the relay has not read."
           runbook_url: docs/runbooks/slot-lag-seconds.md
       - alert: PgoutboxSlotExhaustion
-        expr: pgoutbox_slot_seconds_to_exhaustion < 21600
+        expr: pgoutbox_slot_seconds_to_exhaustion < 21600 unless ignoring (status) pgoutbox_slot_wal_status{status="lost"} == 1
         for: 2m
         labels:
           severity: warning
@@ -190,7 +190,7 @@ groups:
           description: "At the current WAL growth rate, the slot will exceed max_slot_wal_keep_size and be invalidated."
           runbook_url: docs/runbooks/slot-exhaustion.md
       - alert: PgoutboxSlotExhaustionImminent
-        expr: pgoutbox_slot_seconds_to_exhaustion < 3600
+        expr: pgoutbox_slot_seconds_to_exhaustion < 3600 unless ignoring (status) pgoutbox_slot_wal_status{status="lost"} == 1
         for: 30s
         labels:
           severity: critical

@@ -220,7 +220,7 @@ fn a_usual_mistake_is_told_with_its_place_and_what_to_write() {
     insta::assert_snapshot!(errors.join("\n"), @r#"
     tests/wrong/alert_metric.yaml:7:7: unknown metric `slot_lag`, did you mean `slot_lag_seconds`?
     tests/wrong/amqp_password.yaml:7:21: `sinks.tasks.rabbitmq.url` has an `@` after the host: in the username and password, encode `/` as `%2F` and `?` as `%3F`
-    tests/wrong/broker_without_port.yaml:8:16: `sinks.events.kafka.brokers` must be `host:port`, not `kafka`
+    tests/wrong/broker_without_port.yaml:8:17: `sinks.events.kafka.brokers` must be `host:port`, not `kafka`
     tests/wrong/broker_without_slot.yaml:5:3: sink `events` needs `source.postgres.slot`: without a persistent slot, events written while the relay is stopped would be lost
     tests/wrong/camel_case.yaml:4:5: unknown key `maxEventSize`, did you mean `max_event_size`?
     tests/wrong/column_as_placeholder.yaml:9:16: `routes[0].partition` takes a column name, not a placeholder: write `partition_no`

@@ -102,10 +102,11 @@ impl Watcher {
             let unheard = report.wal_position.bytes_since(relay.received.lsn());
             report.unread_wal_bytes = slot.confirmed_lag_bytes.map(|lag| lag.min(unheard));
             report.lag.lag_seconds = self.lag(now, slot, disk, relay);
-            report.seconds_to_exhaustion = slot
-                .safe_wal_size
-                .filter(|_| !slot.is_lost())
-                .and_then(|left| self.slot_growth.seconds_until_full(left));
+            report.seconds_to_exhaustion = match slot.safe_wal_size {
+                _ if slot.is_lost() => Some(0.0),
+                Some(left) => self.slot_growth.seconds_until_full(left),
+                None => None,
+            };
         }
         report.missing = missing;
         report.warnings =

@@ -56,7 +56,7 @@ impl Readings {
                 Some(0.0)
             }
             M::SlotWalStatus if has_no_slot && slot.is_none() => Some(0.0),
-            M::SlotSafeWalBytes if has_no_slot => or_no_limit(None),
+            M::SlotSafeWalBytes | M::SlotSecondsToExhaustion if has_no_slot => or_no_limit(None),
             M::WindowEvents => Some(relay.window_events as f64),
             M::WindowBytes => Some(relay.window_bytes as f64),
             M::WindowFull => flag(relay.window_full),

@@ -11,7 +11,7 @@ use self::Incident::{
     AllBrokersDown, Backfill, Gap, LostSlot, OneBrokerDown, Parked, StoppedShard,
 };
 use self::scene::Scene;
-use crate::support::{Browser, Relay, wait_while_moving};
+use crate::support::{Browser, Relay, wait_until, wait_while_moving};
 
 /// From the worst to the least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +29,10 @@ enum Incident {
 type Expected = (&'static str, &'static str, &'static str, &'static str);
 
 const HEALTHY: Expected = ("good", "received events are settled", "", "");
+
+const LIST_LENGTHS: &str =
+    "['#problems li', '#alerts li'].map((it) => document.querySelectorAll(it).length)";
+const SHORTEN_PATHS: &str = r"document.querySelectorAll('.command code').forEach((it) => it.textContent = it.textContent.replace(/-c \S+/, '-c orders.yaml'))";
 
 fn expected(incident: Incident) -> Expected {
     match incident {
@@ -138,6 +142,11 @@ async fn check(scene: &Scene, browser: &mut Browser, current: &BTreeSet<Incident
     assert!(current.is_empty() || readiness.contains(words), "{readiness}");
 
     browser.wait_for(&format!("#now[data-tone={tone}] #sentence"), &[words]).await;
+    let counts = serde_json::json!([kinds.len().saturating_sub(1), alerts.len()]);
+    wait_until("the page to refresh", async || {
+        (browser.evaluate(LIST_LENGTHS).await == counts).then_some(())
+    })
+    .await;
     browser.wait_for("#alerts", &Vec::from_iter(alerts)).await;
     browser.wait_for("#problems", &Vec::from_iter(all.iter().skip(1).map(|it| it.1))).await;
     if current.contains(&StoppedShard) {
@@ -165,6 +174,7 @@ async fn check_widths(browser: &mut Browser, name: &str) {
             "{name} scrolls sideways"
         );
         if let Some(directory) = std::env::var_os("SCREENSHOTS") {
+            browser.evaluate(SHORTEN_PATHS).await;
             std::fs::write(
                 Path::new(&directory).join(format!("{name}-{width}.png")),
                 browser.picture().await,

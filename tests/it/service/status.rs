@@ -94,11 +94,11 @@ async fn a_relay_that_an_event_halts_is_shown_with_the_way_out(server: Server) {
 
     let (code, shown, errors) = status(&settings, &[]);
     assert_eq!((code, errors.as_str()), (Some(1), ""), "{shown}");
-    assert!(line(&shown, "alerts").starts_with("critical PgoutboxHalted: "), "{shown}");
+    assert!(line(&shown, "alerts").starts_with("critical PgoutboxHalted"), "{shown}");
     assert_eq!(line(&shown, "state"), "halted");
-    assert!(line(&shown, "reason").contains(&id), "{shown}");
+    assert!(line(&shown, "critical").contains(&id), "{shown}");
     let way_out = "pgoutbox parked skip";
-    assert!(line(&shown, "fix").contains(way_out), "{shown}");
+    assert!(shown.lines().any(|it| it.contains("fix: ") && it.contains(way_out)), "{shown}");
     assert!(line(&shown, "unsettled").starts_with("1 event ("), "{shown}");
     assert!(line(&shown, "held by").starts_with(&format!("event `{id}`")), "{shown}");
     assert!(!shown.contains("last error"), "the reason says it: {shown}");
@@ -126,8 +126,11 @@ async fn a_relay_that_does_not_run_is_one_clear_error() {
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     for arguments in [&[][..], &["--json"]] {
         let (code, shown, errors) = status(&settings, arguments);
-        assert_eq!((code, shown.as_str()), (Some(1), ""));
-        let [error, fix] = errors.lines().collect::<Vec<_>>()[..] else { panic!("{errors}") };
+        assert_eq!((code, shown.is_empty()), (Some(1), arguments == ["--json"]));
+        let [slot, error, fix] = Vec::from_iter(shown.lines().chain(errors.lines()))[..] else {
+            panic!("{errors}")
+        };
+        assert!(slot.contains("of WAL retained"), "{slot}");
         assert!(
             error.starts_with(&format!("error: the relay at `{url}` is not running")),
             "{error}"

@@ -83,8 +83,9 @@ fn lag(status: &StatusAnswer) -> StatusLine {
 }
 
 fn time_left(monitor: &SlotReport) -> StatusLine {
+    let is_lost = monitor.slot.as_ref().is_some_and(SlotFigures::is_lost);
     let ends = [
-        (monitor.seconds_to_exhaustion, "until the slot may be lost"),
+        (monitor.seconds_to_exhaustion.filter(|_| !is_lost), "until the slot may be lost"),
         (monitor.seconds_to_full_disk, "until the WAL volume is full"),
     ];
     let known = ends.into_iter().filter_map(|(seconds, what)| Some((seconds?, what)));

@@ -253,7 +253,7 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
     critical    sink `events` cannot connect to its broker
                   since: 1970-01-01 00:00 UTC
                   effect: events for this sink wait or are parked
-                  fix: restore the broker, which `pgoutbox check` tests; delivery then resumes automatically
+                  fix: restore access to the broker; delivery then resumes automatically
                   detail: no broker
     events      received unknown, delivered unknown
     unsettled   none

@@ -102,13 +102,11 @@ fn of_sink(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
         _ if is_total_outage(relay) => STOPPED,
         _ => "events for this sink wait or are parked",
     };
-    let restore = || {
-        format!("restore the broker, which `{CHECK}` tests; delivery then resumes automatically")
-    };
+    let then = outage.fix.as_deref().unwrap_or("delivery then resumes automatically");
     Some(Problem {
         subject: Some(name.clone()),
         detail: Some(outage.reason.clone()),
-        fix: outage.fix.clone().unwrap_or_else(restore),
+        fix: format!("restore access to the broker; {then}"),
         ..Problem::new(Kind::SinkDown, Critical, cause, effect)
     })
 }

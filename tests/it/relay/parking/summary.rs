@@ -47,11 +47,11 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     browser.wait_for("#sentence", &[headline]).await;
     browser.wait_for("#now + #parked", &[&big, "touch ran"]).await;
     let commands = browser.evaluate(COMMANDS).await;
-    let [_list, Value::String(command)] = &commands.as_array().unwrap()[..] else {
+    let [list, Value::String(command)] = &commands.as_array().unwrap()[..] else {
         panic!("{commands}")
     };
     assert!(command.starts_with("kafka-configs.sh "), "{command}");
-    assert_eq!(copy_without_clipboard_api(&mut browser).await, *command);
+    assert_eq!(copy_without_clipboard_api(&mut browser).await, *list);
 
     let status = on_terminal(settings, "pgoutbox status -c orders.yaml");
     assert_line(&status, &["27 events are parked"]);

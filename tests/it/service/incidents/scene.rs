@@ -97,10 +97,10 @@ impl Scene {
     pub(super) async fn cause(&mut self, incident: Incident) {
         let sql = self.database.sql();
         match incident {
-            Incident::OneBrokerDown => self.rabbit.cut(),
+            Incident::OneBrokerDown => self.rabbit.close().await,
             Incident::AllBrokersDown => {
-                self.rabbit.cut();
-                self.kafka.cut();
+                self.rabbit.close().await;
+                self.kafka.close().await;
                 sql.run(&insert("order", 1)).await;
             }
             Incident::LostSlot => {
@@ -131,9 +131,10 @@ impl Scene {
 
     pub(super) async fn resolve(&mut self, incident: Incident) {
         match incident {
-            Incident::OneBrokerDown | Incident::AllBrokersDown => {
-                self.rabbit.resume();
-                self.kafka.resume();
+            Incident::OneBrokerDown => self.rabbit.listen().await,
+            Incident::AllBrokersDown => {
+                self.rabbit.listen().await;
+                self.kafka.listen().await;
             }
             Incident::LostSlot | Incident::Gap => {
                 drop(Relay::follow(&self.settings, "pgoutbox recover"))

@@ -45,7 +45,9 @@ fn load(block: &str) -> Result<Option<Config>, String> {
         .any(|it| document.pointer(it).is_some());
     let text = if is_complete { block.into_owned() } else { completed(example.clone()) };
     let config = Config::parse(&text, None, &|name| {
-        (!name.starts_with("PGOUTBOX_")).then(|| "secret".to_owned())
+        (!name.starts_with("PGOUTBOX_")).then(|| {
+            if name == "KAFKA_BROKERS" { "kafka.invalid:9092" } else { "secret" }.to_owned()
+        })
     });
     config.map(Some).map_err(|error| error.to_string())
 }

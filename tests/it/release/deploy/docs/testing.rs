@@ -12,8 +12,9 @@ const PAGE: &str = include_str!("../../../../../docs/testing.md");
 quick!(the_commands_of_the_testing_page_work_as_printed);
 
 fn shell(directory: &Path, script: &str, variables: &[(&str, String)]) -> Output {
-    let programs = [env!("CARGO_BIN_EXE_pgoutbox").into(), postgres_client("psql")];
-    let [own, psql] = programs.each_ref().map(|it| it.parent().unwrap().display());
+    let psql = postgres_client("psql");
+    let programs = [Path::new(env!("CARGO_BIN_EXE_pgoutbox")), Path::new(psql.get_program())];
+    let [own, psql] = programs.map(|it| it.parent().unwrap().display());
     let mut shell = Command::new("bash");
     shell.args(["-ec", script]).current_dir(directory).env_clear().envs(variables.iter().cloned());
     shell.env("PATH", format!("{own}:{psql}:{}", env::var("PATH").unwrap())).output().unwrap()
