@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use crate::config::{Config, ConfigWarning, Inspection, Location, SinkConfig};
+use crate::net::tls::server_config;
 use crate::postgres::client::Settings;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
-use crate::sink::kafka::validate::invalid_settings;
+use crate::sink::kafka::validate::{UNKNOWN_PROPERTY, invalid_settings};
 
 /// The errors in the order of the file, then the warnings, then the values that could not be checked.
 pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
@@ -14,9 +15,13 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
     let mut errors =
         Vec::from_iter(errors.iter().map(|it| (it.location, Failure::configuration(&it.message))));
     let is_complete = errors.is_empty();
-    for (path, failure) in config.iter().flat_map(client_errors) {
+    for (path, failure) in
+        config.iter().flat_map(|it| client_errors(it).into_iter().chain(certificate_error(it)))
+    {
         let location = locations.get(&path).copied().unwrap_or_default();
-        if unresolved.iter().all(|it| it.path != path) {
+        if failure.peer_code() == Some(UNKNOWN_PROPERTY)
+            || unresolved.iter().all(|it| it.path != path)
+        {
             errors.push((location, failure));
         }
     }
@@ -54,6 +59,13 @@ pub fn client_errors(config: &Config) -> Vec<(String, Failure)> {
         }
     }
     errors
+}
+
+/// The files are secrets, so they need not exist.
+fn certificate_error(config: &Config) -> Option<(String, Failure)> {
+    let files =
+        config.http_tls.as_ref().filter(|it| it.cert_file.is_file() && it.key_file.is_file())?;
+    Some(("http.tls".to_owned(), server_config(files).err()?))
 }
 
 /// [`Config::warnings`] as findings.
@@ -178,5 +190,12 @@ routes:
                 check(Level::Error, &std::fs::read_to_string(path).unwrap());
             }
         }
+    }
+
+    #[test]
+    fn a_misspelled_property_is_found_without_its_value() {
+        let source = "source: {postgres: {url: 'postgres://u@h/d', slot: s}}";
+        let sinks = "sinks: {k: {kafka: {brokers: 'h:1', properties: {lingr.ms: '${env:L}'}}}}";
+        check(Level::Error, &format!("{source}\n{sinks}  #: lingr.ms"));
     }
 }

@@ -64,7 +64,12 @@ pub(super) async fn ask(peer: &RelayPeer) -> Result<(Value, StatusAnswer), Failu
 
 pub(super) fn unanswered(url: &str, error: HttpError) -> Failure {
     let message = match error {
-HttpError::Tls(failure) => return failure.fix("use the relay's own `http.tls.cert_file`, or set `http.tls.ca_file` and a `--url` that its certificate names"),
+        HttpError::Tls(failure) => {
+            return failure.fix(
+                "use the relay's own `http.tls.cert_file`, or set `http.tls.ca_file` and a `--url` that its \
+                 certificate names; after a rotation, check in the relay's log that it accepted the new files",
+            );
+        }
         HttpError::Connect(_) => format!("the relay at `{url}` is not running or is unreachable"),
         _ => format!("the relay at `{url}` is not responding"),
     };

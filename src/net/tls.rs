@@ -130,7 +130,8 @@ pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failur
     let config = builder.and_then(|it| it.with_no_client_auth().with_single_cert(chain, key));
     config.map(Arc::new).map_err(|error| {
         unusable("http.tls.cert_file", &files.cert_file)
-            .fix("check that `http.tls.key_file` has the key of the file's first certificate")
+            .fix("check that `http.tls.key_file` has the key of the file's first certificate, which must be \
+                 X.509 v3 with an RSA, P-256, P-384 or Ed25519 key")
             .cause(error)
     })
 }

@@ -1,6 +1,8 @@
 //! Finds the settings that librdkafka would reject, without creating a client.
 
 use rdkafka::ClientConfig;
+use rdkafka::error::KafkaError;
+use rdkafka::types::RDKafkaConfRes;
 
 use super::error::creation;
 use crate::config::{KafkaConfig, nearest};
@@ -21,13 +23,20 @@ const COMMON: [&str; 12] = [
     "ssl.key.location",
     "socket.timeout.ms",
 ];
+/// The code of a property that is wrong whatever its value.
+pub const UNKNOWN_PROPERTY: &str = "unknown_property";
 const PROTOCOLS: [&str; 4] = ["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"];
 
 /// Each failure with its key below `kafka`.
 pub fn invalid_settings(config: &KafkaConfig) -> Vec<(String, Failure)> {
     let properties = config.properties.iter().filter_map(|(name, value)| {
-        let failure =
-            creation(&ClientConfig::new().set(name, value.expose()).create_native_config().err()?);
+        let error = ClientConfig::new().set(name, value.expose()).create_native_config().err()?;
+        let failure = match error {
+            KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..) => {
+                creation(&error).code(UNKNOWN_PROPERTY)
+            }
+            _ => creation(&error),
+        };
         Some((format!("properties.{name}"), fix(name).into_iter().fold(failure, Failure::fix)))
     });
     let is_unusable = |broker: &String| {
@@ -50,7 +59,7 @@ fn fix(name: &str) -> Option<String> {
         "sasl.jaas.config" => "set `sasl.username` and `sasl.password` instead".to_owned(),
         "security.protocol" => "use `PLAINTEXT`, `SSL`, `SASL_PLAINTEXT` or `SASL_SSL`".to_owned(),
         "compression.type" | "compression.codec" => {
-            "use `none`, `gzip`, `snappy`, `lz4` or `zstd`".to_owned()
+            "use none, gzip, snappy, lz4 or zstd".to_owned()
         }
         _ => format!("did you mean `{}`?", nearest(name, COMMON).filter(|it| *it != name)?),
     })

@@ -155,8 +155,10 @@ impl Init<'_> {
         // A slot would retain WAL during the backfill. But only a slot retains logical messages, and rows of an outbox
         // that is empty because they are deleted at once.
         if self.context.config.source.messages.is_empty() && existing.has_rows && existing.sends {
-            return self
-                .say("deferred", &format!("slot {name}: `run` creates it after the backfill"));
+            return self.say(
+                "deferred",
+                &format!("slot {name}: `run` creates it, if possible after the backfill"),
+            );
         }
         let (position, session) = (self.create_slot(name).await?, self.context.session);
         let mut edit = Edit::begin(session, name).await?;

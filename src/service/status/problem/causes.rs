@@ -24,7 +24,7 @@ pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
     let own = [
         lost_slot(relay, current).or(state),
         gap(current),
-        backfill(current),
+        backfill(relay, current),
         parked(relay),
         retention(status),
     ];
@@ -59,7 +59,9 @@ fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
             let effect = "nothing past this point is confirmed until an operator acts";
             Problem::new(Kind::Halted, Critical, reason, effect).with_fix(fix.clone())
         }
-        State::Starting { reason } if monitor.lag.failure.is_some() => {
+        State::Starting { reason } | State::Blocked { reason }
+            if lacks_database(relay, monitor) =>
+        {
             let problem = Problem::new(
                 Kind::SourceUnreachable,
                 Critical,
@@ -85,6 +87,13 @@ fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
                 .with_fix(NO_ACTION.to_owned())
         }
     })
+}
+
+/// A poller that cannot connect is blocked, and stays in its session at first.
+fn lacks_database(relay: &RelayStatus, monitor: &SlotReport) -> bool {
+    let has_other_cause = matches!(relay.state, State::Blocked { .. })
+        && (is_total_outage(relay) || !relay.parked.obstacles.is_empty());
+    monitor.lag.failure.is_some() && !has_other_cause
 }
 
 fn is_total_outage(relay: &RelayStatus) -> bool {
@@ -143,11 +152,22 @@ fn gap(monitor: &SlotReport) -> Option<Problem> {
     Some(Problem { detail, fix, ..Problem::new(Kind::Gap, severity, gap.text, effect) })
 }
 
-fn backfill(monitor: &SlotReport) -> Option<Problem> {
-    let cause = format!("a backfill is running: {}", monitor.backfill?);
+fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
+    let progress = monitor.backfill?;
+    let (activity, fix) = match (&relay.state, progress.rows_done) {
+        (State::Halted { .. }, _) => {
+            ("unfinished", "resolve the halt; the backfill then continues")
+        }
+        (_, 0) => (
+            "running",
+            "no action is needed, unless it stays at 0: it waits for older transactions to end",
+        ),
+        _ => ("running", NO_ACTION),
+    };
+    let cause = format!("a backfill is {activity}: {progress}");
     let problem = Problem::new(Kind::Backfill, Info, cause, "new events may wait until it ends");
     let detail = monitor.gaps.iter().find(|gap| gap.fix.is_none()).map(|gap| gap.reason.clone());
-    Some(Problem { detail, fix: NO_ACTION.to_owned(), ..problem })
+    Some(Problem { detail, fix: fix.to_owned(), ..problem })
 }
 
 fn retention(status: &StatusAnswer) -> Option<Problem> {
