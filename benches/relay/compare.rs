@@ -32,8 +32,9 @@ pub(crate) async fn all(report: &mut Report) {
     let bench = Bench { rows: variable("BENCH_ROWS", 300_000), ..Bench::start(false).await };
     let (stage, mut results) = (Stage::start(bench).await, Results::default());
     backlog::all(&stage, report, &mut results).await;
-    steady::all(&stage, report, &mut results).await;
     crash::all(&stage, report, &mut results).await;
+    // Last, because it leaves three more brokers running.
+    steady::all(&stage, report, &mut results).await;
     let tables = format!("{}\n{}", stage.describe(), results.tables());
     println!("{tables}");
     results.report(report);

@@ -43,7 +43,7 @@ impl Bench {
             ("autovacuum", "off"),
         ];
         let postgres = PrivatePostgres::start(server, &settings).await;
-        let options = KafkaOptions { acls: true, ..KafkaOptions::default() };
+        let options = KafkaOptions { acls: true, production_jvm: true, ..KafkaOptions::default() };
         let kafka = PrivateKafka::start(&options).await;
         let database = Database::create_on(&postgres.cluster(), "bench").await;
         let version = database.sql().value("SELECT version()").await.unwrap();

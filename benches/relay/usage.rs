@@ -18,6 +18,12 @@ pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     Some(ticks as f64 / TICKS)
 }
 
+/// The idle time of all cores so far, which shows whether a run has saturated the machine.
+pub(crate) fn idle_seconds() -> f64 {
+    let stat = fs::read_to_string("/proc/stat").unwrap();
+    stat.split_whitespace().skip(4).take(2).map(|ticks| ticks.parse::<f64>().unwrap() / TICKS).sum()
+}
+
 /// The peak resident memory of a process, in bytes.
 pub(crate) fn peak_memory(pid: u32) -> f64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();

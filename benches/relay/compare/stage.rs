@@ -6,13 +6,17 @@ use std::time::{Duration, Instant};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::{Offset, TopicPartitionList};
+use tokio::sync::OnceCell;
 
 use super::contender::Contender;
 use super::debezium::{Debezium, Tuning};
+use crate::child::Client;
 use crate::delay::Delay;
-use crate::load::{Bench, MARKS, create_table_with};
+use crate::load::{Bench, MARKS, create_table_with, variable};
 use crate::run::{copy_slot, drop_slot};
-use crate::support::{KafkaListener, Topics, debezium_libraries, kafka_libraries};
+use crate::support::{
+    KafkaListener, KafkaOptions, PrivateKafka, Topics, debezium_libraries, kafka_libraries,
+};
 use crate::usage::congestion_control;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
@@ -24,7 +28,8 @@ pub(super) struct Stage {
     pub(super) bench: Bench,
     workers: Vec<(Tuning, Debezium)>,
     delay: Delay,
-    watcher: BaseConsumer,
+    /// Started by the first scenario that needs it.
+    cluster: OnceCell<PrivateKafka>,
 }
 
 /// Where the events go.
@@ -33,9 +38,11 @@ pub(super) struct Broker {
     pub(super) partitions: i32,
     /// Behind [`ROUND_TRIP`] of latency.
     pub(super) is_remote: bool,
+    /// Three brokers, and three replicas of each partition.
+    pub(super) is_replicated: bool,
 }
 
-pub(super) const LOCAL: Broker = Broker { partitions: 6, is_remote: false };
+pub(super) const LOCAL: Broker = Broker { partitions: 6, is_remote: false, is_replicated: false };
 pub(super) const REMOTE: Broker = Broker { is_remote: true, ..LOCAL };
 
 /// One run's input and output.
@@ -46,6 +53,7 @@ pub(super) struct Job {
     pub(super) topics: Topics,
     pub(super) partitions: i32,
     pub(super) brokers: String,
+    watcher: BaseConsumer,
     pub(super) is_backlog: bool,
 }
 
@@ -66,8 +74,8 @@ impl Stage {
                 workers.push((tuning, tuning.worker(&bench, &[]).await));
             }
         }
-        let watcher = ClientConfig::new().set("bootstrap.servers", bench.kafka.brokers()).create();
-        Self { bench, workers, delay, watcher: watcher.unwrap() }
+        warm_up(&bench.kafka, 1).await;
+        Self { bench, workers, delay, cluster: OnceCell::new() }
     }
 
     pub(super) fn worker(&self, tuning: Tuning) -> &Debezium {
@@ -90,13 +98,18 @@ impl Stage {
         broker: Broker,
         is_backlog: bool,
     ) -> Job {
-        let Broker { partitions, is_remote } = broker;
-        let kafka = &self.bench.kafka;
+        let Broker { partitions, is_remote, is_replicated } = broker;
+        let (kafka, replicas) = match is_replicated {
+            true => (self.cluster.get_or_init(start_cluster).await, 3),
+            false => (&self.bench.kafka, 1),
+        };
         let topics = Topics::new(&kafka.brokers(), "compare");
-        topics.create("bench", partitions, 1, &[]).await;
+        topics.create("bench", partitions, replicas, &[]).await;
         let brokers = if is_remote { kafka.elsewhere() } else { kafka.brokers() };
         let slot = copy_slot(&self.bench, base).await;
-        Job { table: table.to_owned(), slot, topics, partitions, brokers, is_backlog }
+        let watcher =
+            ClientConfig::new().set("bootstrap.servers", kafka.brokers()).create().unwrap();
+        Job { watcher, table: table.to_owned(), slot, topics, partitions, brokers, is_backlog }
     }
 
     pub(super) async fn finish(&self, job: Job) {
@@ -110,7 +123,7 @@ impl Stage {
         for partition in 0..job.partitions {
             ends.add_partition_offset(&job.topic(), partition, Offset::End).unwrap();
         }
-        let ends = tokio::task::block_in_place(|| self.watcher.offsets_for_times(ends, LIMIT));
+        let ends = tokio::task::block_in_place(|| job.watcher.offsets_for_times(ends, LIMIT));
         let end = |offset: Offset| offset.to_raw().and_then(|it| u64::try_from(it).ok());
         ends.map_or(0, |it| it.elements().iter().filter_map(|it| end(it.offset())).sum())
     }
@@ -148,4 +161,34 @@ impl Stage {
             self.bench.runs,
         )
     }
+}
+
+async fn start_cluster() -> PrivateKafka {
+    let properties = vec![
+        ("min.insync.replicas", "2".to_owned()),
+        ("replica.lag.time.max.ms", "30000".to_owned()),
+    ];
+    let options = KafkaOptions {
+        more_brokers: 2,
+        production_jvm: true,
+        properties,
+        ..KafkaOptions::default()
+    };
+    let cluster = PrivateKafka::start(&options).await;
+    warm_up(&cluster, 3).await;
+    cluster
+}
+
+/// Sends small requests until the JIT compilers have had time for the produce and fetch paths.
+async fn warm_up(kafka: &PrivateKafka, replicas: u8) {
+    let topics = Topics::new(&kafka.brokers(), "warm");
+    topics.create("bench", 6, replicas.into(), &[]).await;
+    let (topic, seconds) =
+        (topics.name("bench"), variable("BENCH_WARM_UP_SECONDS", 40) * u64::from(replicas));
+    let consumer = Client::start("consume", &[topics.brokers(), &topic, "6", "beginning"]);
+    let mut feed = Client::start("feed", &[topics.brokers(), &topic, "0"]);
+    super::producer::request(&mut feed, 2000 * seconds, 400, 1, 2000);
+    feed.finish().await;
+    consumer.finish().await;
+    topics.delete("bench").await;
 }

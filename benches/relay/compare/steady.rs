@@ -16,23 +16,40 @@ use crate::usage::{self, Meter};
 const WARM_UP_SECONDS: u64 = 2;
 
 /// Name, title, events per second, events per transaction, and the broker.
-const SCENARIOS: [(&str, &str, u64, u64, Broker); 4] = [
+const SCENARIOS: [(&str, &str, u64, u64, Broker); 5] = [
     ("steady/1000/local", "1,000 events/s", 1000, 1, LOCAL),
     ("steady/100/local", "100 events/s", 100, 1, LOCAL),
     ("steady/1000/remote", "1,000 events/s, broker 20 ms away", 1000, 1, REMOTE),
     (
-        "steady/10000/wide",
+        "steady/wide",
         "10,000 events/s, 60 partitions",
         10_000,
         10,
         Broker { partitions: 60, ..LOCAL },
     ),
+    (
+        "steady/replicated",
+        "200 events/s, 3 replicas",
+        200,
+        1,
+        Broker { is_replicated: true, ..LOCAL },
+    ),
 ];
 
 pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
+    // The workers compile other code for live traffic than for a backlog.
+    for contender in Contender::chosen()
+        .filter(|it| matches!(it, Contender::Debezium(_)) && report.wants_some("compare/steady"))
+    {
+        for _ in 0..2 {
+            let job = job(stage, contender, LOCAL).await;
+            run(stage, contender, &job, 3000, 1).await;
+            stage.finish(job).await;
+        }
+    }
     for (name, title, rate, size, broker) in SCENARIOS {
         for _ in (0..stage.bench.runs).filter(|_| report.wants(&format!("compare/{name}"))) {
-            // The loop cannot sustain the rate of the last two.
+            // The loop cannot sustain a higher rate, or this one with a remote broker.
             let keeps_up =
                 |it: &Contender| *it != Contender::Loop || rate <= 1000 && !broker.is_remote;
             for contender in Contender::chosen().filter(|it| it.runs_live()).filter(keeps_up) {
@@ -65,7 +82,7 @@ pub(super) async fn job(stage: &Stage, contender: Contender, broker: Broker) -> 
 async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u64) -> Figures {
     let (bench, partitions) = (&stage.bench, job.partitions.to_string());
     let mut consumer =
-        Client::start("consume", &[&bench.kafka.brokers(), &job.topic(), &partitions, "beginning"]);
+        Client::start("consume", &[job.topics.brokers(), &job.topic(), &partitions, "beginning"]);
     let mut running = contender.start(stage, job).await;
     let pid = running.pid();
     let mut load = async |seconds: u64| match (contender, &mut running) {
@@ -83,9 +100,11 @@ async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u6
     consumer.say("begin");
     let meters = [contender.server_processes(stage), "kafka.Kafka".to_owned()].map(Meter::start);
     let (before, begun) = (usage::cpu_seconds(pid).unwrap(), Instant::now());
-    let written = load(variable("BENCH_SECONDS", 6)).await;
+    let idle = usage::idle_seconds();
+    let written = load(variable("BENCH_SECONDS", 15)).await;
     // Per second of load, so that a contender gains nothing by falling behind.
     let percent = 100.0 / begun.elapsed().as_secs_f64();
+    let idle = (usage::idle_seconds() - idle) * percent;
     stage.reached(job, warm + written).await;
     let relay = (usage::cpu_seconds(pid).unwrap() - before) * percent;
     let [server, broker] = meters.map(|meter| meter.finish() * percent);
@@ -96,6 +115,7 @@ async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u6
         ("relay", "Relay, % of a core", Some(relay)),
         ("broker", "Broker, %", Some(broker)),
         ("server", "PostgreSQL, %", contender.reads().then_some(server)),
+        ("idle", "Idle, %", Some(idle)),
         ("p50", "p50, ms", Some(number(&seen, "p50"))),
         ("p99", "p99, ms", Some(number(&seen, "p99"))),
     ]

@@ -30,8 +30,10 @@ const CLASSES: &str = "classes";
 /// How a private cluster differs from a plain broker.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KafkaOptions {
-    /// A second broker, which holds copies only and may be stopped.
-    pub(crate) two_brokers: bool,
+    /// Brokers besides the first, which are no controllers and may be stopped.
+    pub(crate) more_brokers: usize,
+    /// The JIT compiler, collector and heap of `kafka-server-start.sh`, instead of those that start quickly.
+    pub(crate) production_jvm: bool,
     /// A listener where `relay` logs in by SASL PLAIN and may do what an ACL says.
     pub(crate) acls: bool,
     /// Listeners with TLS: where everybody may come, where only a client certificate may, and where
@@ -144,7 +146,12 @@ impl PrivateKafka {
             ("leader.imbalance.per.broker.percentage", "0"),
         ];
         let properties = properties.map(|(name, value)| (name, value.to_owned())).to_vec();
-        let options = KafkaOptions { two_brokers, acls: true, properties, ..Default::default() };
+        let options = KafkaOptions {
+            more_brokers: two_brokers.into(),
+            acls: true,
+            properties,
+            ..Default::default()
+        };
         pool.lend(async || Self::start(&options).await, Self::heal).await
     }
 
@@ -171,7 +178,7 @@ impl PrivateKafka {
     /// Starts the cluster; topics are created by hand only.
     pub(crate) async fn start(options: &KafkaOptions) -> Self {
         let mut brokers: Vec<Broker> = Vec::new();
-        for node in 1..=if options.two_brokers { 2 } else { 1 } {
+        for node in 1..=options.more_brokers + 1 {
             let controller = brokers.first().map_or_else(free_port, |first| first.controller);
             brokers.push(Broker::start(node, controller, options));
         }
@@ -304,10 +311,19 @@ impl Broker {
             Some(TokenCheck::SignedUrls) => compile(&dir.path().join(CLASSES)),
             None => {}
         }
+        fs::write(
+            dir.path().join(JVM_OPTIONS),
+            if options.production_jvm { PRODUCTION_JVM } else { "" },
+        )
+        .unwrap();
         run(&mut format);
         Self { process: launch(dir.path()), controller, listeners, elsewhere, dir }
     }
 }
+
+const JVM_OPTIONS: &str = "jvm.options";
+const PRODUCTION_JVM: &str =
+    "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -Xms1g -Xmx1g";
 
 fn launch(dir: &Path) -> Process {
     let mut command = server_command(java());
@@ -315,7 +331,8 @@ fn launch(dir: &Path) -> Process {
     command
         .args(["-Xms64m", "-Xmx256m"])
         .arg(format!("-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={keys}"))
-        .arg(format!("@{}", kafka_arguments()));
+        .arg(format!("@{}", kafka_arguments()))
+        .arg(format!("@{}", path(&dir.join(JVM_OPTIONS))));
     let classes = dir.join(CLASSES);
     if classes.exists() {
         command.args(["-cp", &format!("{}/*:{}", kafka_libraries(), path(&classes))]);
