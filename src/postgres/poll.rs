@@ -15,6 +15,7 @@ mod feed;
 mod places;
 mod locations;
 mod probe;
+mod prefilter;
 mod wakeup;
 mod poller;
 mod tables;

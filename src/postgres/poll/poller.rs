@@ -13,6 +13,7 @@ use super::Polling;
 use super::feed::{Feed, TURN};
 use super::locations::RowLocations;
 use super::new_slot::NewSlot;
+use super::prefilter::Prefilter;
 use super::round::Round;
 use super::tables::Suspension;
 use super::wakeup::Wakeup;
@@ -58,6 +59,7 @@ pub(super) struct Poller {
     pub(super) stored: HashMap<u32, Digests>,
     pub(super) locations: RowLocations,
     pub(super) new_slot: NewSlot,
+    pub(super) prefilter: Prefilter,
     pub(super) pause: Duration,
     pub(super) wakeup: Wakeup,
 }
@@ -85,6 +87,7 @@ impl Poller {
             stored: HashMap::new(),
             locations: RowLocations::default(),
             new_slot: NewSlot::default(),
+            prefilter: Prefilter::default(),
             pause: SHORTEST,
             wakeup,
         }
@@ -133,7 +136,7 @@ impl Poller {
                 warn!(%failure, "polling keeps failing; retrying");
                 self.feed.health.lock().stall = Some(failure);
             }
-            *session = None;
+            (*session, self.prefilter) = (None, Prefilter::default());
             sleep(RETRY).await;
         }
     }

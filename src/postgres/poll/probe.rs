@@ -9,7 +9,7 @@ use crate::postgres::table::page::PINNED;
 use crate::primitives::failure::Failure;
 
 /// Tables per statement; each takes several locks.
-const CHUNK: usize = 50;
+pub(super) const CHUNK: usize = 50;
 
 /// Whether each table has a row that meets its condition. A table is missing from the result if that is unknown.
 pub(super) async fn probe(

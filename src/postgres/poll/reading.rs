@@ -73,7 +73,7 @@ impl Poller {
 
     /// The tables that are pinned or may have new rows.
     async fn candidates(
-        &self,
+        &mut self,
         session: &SqlSession,
         to: &PgSnapshot,
         is_active: bool,
@@ -90,10 +90,16 @@ impl Poller {
             }
         };
         let probed = tables.values().filter(|_| tables.len() > 1);
-        let probed: Vec<_> =
+        let mut probed: Vec<_> =
             probed.filter_map(|table| Some((&**table, condition(table)?))).collect();
-        let found = probe(session, &probed).await?;
-        if !probed.is_empty() {
+        let by_xid = Vec::from_iter(
+            probed.iter().map(|(table, _)| *table).filter(|table| state.mark(table).is_none()),
+        );
+        let idle = self.prefilter.idle_tables(session, &self.polling, state, &by_xid).await?;
+        probed.retain(|(table, _)| !idle.contains(&table.oid));
+        let mut found = probe(session, &probed).await?;
+        found.extend(idle.into_iter().map(|oid| (oid, false)));
+        if !found.is_empty() {
             self.feed.ledger.owner.holder.incarnation.verify(session).await?;
         }
         Ok(tables.keys().copied().filter(|oid| found.get(oid) != Some(&false)).collect())

@@ -1,0 +1,107 @@
+//! Rules out idle tables with prepared statements, because planning is most of the cost of a [`probe`](super::probe).
+//!
+//! Not behind a pooler, where the statements would stay in sessions that other clients use.
+
+use std::collections::BTreeSet;
+
+use super::probe::CHUNK;
+use super::{Polling, is_of_table};
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::store::state::State;
+use crate::postgres::table::Table;
+use crate::postgres::table::page::PINNED;
+use crate::primitives::failure::Failure;
+
+const DOING: &str = "checking for new rows";
+const SETTINGS: &str =
+    "SET LOCAL lock_timeout = '20ms'; SET LOCAL plan_cache_mode = force_generic_plan;";
+/// A statement is missing or exists already, so the session is shared after all.
+const SHARED_SESSION: [&str; 2] = ["26000", "42P05"];
+
+/// Belongs to one connection.
+#[derive(Debug, Default)]
+pub(super) struct Prefilter {
+    /// `None` until it matters.
+    is_direct: Option<bool>,
+    /// The query that is prepared for each chunk of tables.
+    prepared: Vec<Option<String>>,
+}
+
+impl Prefilter {
+    /// Those of `tables` that certainly have no row of a transaction after their progress.
+    pub(super) async fn idle_tables(
+        &mut self,
+        session: &SqlSession,
+        polling: &Polling,
+        state: &State,
+        tables: &[&Table],
+    ) -> Result<BTreeSet<u32>, Failure> {
+        let mut idle = BTreeSet::new();
+        if tables.len() <= CHUNK || !self.is_direct(polling).await {
+            return Ok(idle);
+        }
+        self.prepared.resize(tables.len().div_ceil(CHUNK).max(self.prepared.len()), None);
+        for (index, (chunk, prepared)) in tables.chunks(CHUNK).zip(&mut self.prepared).enumerate() {
+            match execute(session, &format!("pgoutbox_idle_{index}"), prepared, state, chunk).await
+            {
+                Ok(oids) => idle.extend(oids),
+                Err(failure)
+                    if failure.peer_code().is_some_and(|code| SHARED_SESSION.contains(&code)) =>
+                {
+                    self.is_direct = Some(false);
+                    return Ok(BTreeSet::new());
+                }
+                Err(failure) if is_of_table(&failure) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(idle)
+    }
+
+    /// A pooler fails the login of a session that asks to be direct.
+    async fn is_direct(&mut self, polling: &Polling) -> bool {
+        if self.is_direct.is_none() {
+            let direct = Settings { may_be_pooled: false, ..polling.settings.clone() };
+            self.is_direct =
+                Some(Box::pin(connect(&direct, &polling.application_name)).await.is_ok());
+        }
+        self.is_direct == Some(true)
+    }
+}
+
+async fn execute(
+    session: &SqlSession,
+    name: &str,
+    prepared: &mut Option<String>,
+    state: &State,
+    tables: &[&Table],
+) -> Result<Vec<u32>, Failure> {
+    let oid_if_idle = |table: &&Table| {
+        let ((xid, _), name) = (table.transaction_columns()?, table.name.sql());
+        Some(format!(
+            "CASE WHEN {} AND NOT EXISTS (SELECT FROM {name} WHERE {xid} >= $1) THEN {} END",
+            table.is_same(),
+            table.oid
+        ))
+    };
+    let query = format!(
+        "SELECT concat_ws(' ', {})",
+        Vec::from_iter(tables.iter().filter_map(oid_if_idle)).join(", ")
+    );
+    if prepared.take_if(|it| *it != query).is_some() {
+        session.batch(DOING, &format!("DEALLOCATE {name}")).await?;
+    }
+    if prepared.is_none() {
+        session
+            .batch(DOING, &format!("{PINNED}{SETTINGS} PREPARE {name} (xid8) AS {query}"))
+            .await?;
+        *prepared = Some(query);
+    }
+    // Transactions that were still open at a table's progress count too.
+    let oldest =
+        tables.iter().map(|table| state.progress(table.oid).snapshot.xmin()).min().unwrap_or(0);
+    let rows =
+        session.texts(DOING, &format!("{PINNED}{SETTINGS} EXECUTE {name} ('{oldest}')")).await?;
+    let oids = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
+    Ok(oids.split(' ').filter_map(|oid| oid.parse().ok()).collect())
+}
