@@ -34,7 +34,7 @@ const TCP_PAUSE: Duration = Duration::from_micros(500);
 const REST_PAUSE: Duration = Duration::from_micros(50);
 /// Between these, a loopback connection's pause is as long as [`GATHERED`] takes to come.
 const LOOPBACK_PAUSES: (Duration, Duration) =
-    (Duration::from_micros(500), Duration::from_millis(8));
+    (Duration::from_micros(500), Duration::from_millis(20));
 /// More than the window, so that it fills, and less than the walsender's send buffer, so that the walsender
 /// does not block. Throughput collapses above about 450 KiB.
 const GATHERED: usize = 350 * 1024;
