@@ -136,6 +136,8 @@ pub struct Config<S = SourceConfig> {
     pub on_halt: OnHalt,
     /// The most events a second that each sink gets, including those sent again; `None` is no limit.
     pub max_rate: Option<usize>,
+    /// The most that automatic batching adds to the latency of an event.
+    pub max_delay: Duration,
     /// How long to wait for acknowledgements when stopping.
     pub grace_period: Duration,
     /// Address of the HTTP endpoint; `None` switches it off.
@@ -181,6 +183,7 @@ impl<S> Config<S> {
             parking: self.parking,
             on_halt: self.on_halt,
             max_rate: self.max_rate,
+            max_delay: self.max_delay,
             grace_period: self.grace_period,
             http_listen: self.http_listen,
             pod_ip: self.pod_ip,
@@ -210,6 +213,11 @@ impl Config<PostgresConfig> {
 }
 
 impl Config {
+    /// The part of `max_delay` that the reader's pause leaves.
+    pub fn max_sink_delay(&self) -> Duration {
+        self.max_delay.saturating_sub(self.source.postgres().map_or(Duration::ZERO, |it| it.gather))
+    }
+
     /// `None` for another source.
     pub fn postgres(&self) -> Option<Config<PostgresConfig>> {
         self.source.postgres().map(|source| self.for_postgres(source))

@@ -20,6 +20,7 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         "on_halt",
         "grace_period",
         "max_rate",
+        "max_delay",
         "http",
         "monitor",
         "alerts",
@@ -47,6 +48,7 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         parking: fields.read_or("parking", "{}", |f| parking::parking(f, is_cassandra))?,
         on_halt: fields.read_or("on_halt", "stay", |f| f.choice(&halt))?,
         max_rate: fields.read("max_rate", Field::count)?,
+        max_delay: fields.read_or("max_delay", "40ms", max_delay)?,
         grace_period: fields.read_or("grace_period", "25s", |f| f.duration(Duration::ZERO))?,
         http_listen: http.listen,
         pod_ip: http::pod_ip(root)?,
@@ -67,6 +69,9 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
     };
     match &mut config.source {
         SourceConfig::Postgres(source) => {
+            if source.batches_adaptively {
+                source.gather = source.gather.min(config.max_delay);
+            }
             source.needs_declarations =
                 config.routes.iter().any(|route| route.message.converters.is_used());
         }
@@ -76,6 +81,13 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
     config.move_port(0, config.source.sharding().port_offset);
     config.alerts.rules.retain(|rule| rule.metric.applies(is_cassandra));
     Ok(Config { shown: show::show(root), ..config })
+}
+
+fn max_delay(field: &Field<'_>) -> Result<Duration, ConfigError> {
+    let delay = field.duration(Duration::ZERO)?;
+    (delay <= Duration::from_secs(1))
+        .then_some(delay)
+        .ok_or_else(|| field.invalid("must be at most 1s"))
 }
 
 /// `application_name` is `pgoutbox:<name>`, and PostgreSQL cuts it at 63 bytes.

@@ -172,7 +172,7 @@ impl<B: Backend> Relay<B> {
             let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;
             dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
             if self.config.source.batches_adaptively() && config.batches_adaptively() {
-                dispatch.batch_adaptively();
+                dispatch.batch_adaptively(self.config.max_sink_delay());
             }
         }
         self.config.routes = routes;

@@ -128,7 +128,7 @@ impl<'h> World<'h> {
                 self.now.instant,
             );
             if batches {
-                dispatch.batch_adaptively();
+                dispatch.batch_adaptively(self.config.max_sink_delay());
             }
         }
         let mut pipeline = Pipeline::new(&self.config, dispatch, metrics, journal, Vec::new());

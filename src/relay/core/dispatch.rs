@@ -8,6 +8,7 @@ mod returned;
 mod outgoing;
 
 use std::slice;
+use std::time::Duration;
 
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -56,8 +57,8 @@ impl Dispatch {
     }
 
     /// Enables [adaptive batching](batching) for the sink that was added last.
-    pub fn batch_adaptively(&mut self) {
-        self.sinks.last_mut().into_iter().for_each(Outgoing::batch_adaptively);
+    pub fn batch_adaptively(&mut self, max_delay: Duration) {
+        self.sinks.last_mut().into_iter().for_each(|it| it.batch_adaptively(max_delay));
     }
 
     pub fn into_sinks(self) -> impl Iterator<Item = Sink> {

@@ -117,14 +117,14 @@ impl<E> Order<E> {
         self.get(id).map(|delivery| (id, delivery.lane, &delivery.event))
     }
 
-    /// Groups what is ready by lane, keeping each lane's order. Returns the number of lanes.
-    pub fn group_ready(&mut self) -> usize {
-        let lane = |id: &u64| self.get(DeliveryId(*id)).map(|delivery| delivery.lane);
-        let mut ready: Vec<_> = self.ready.iter().map(|id| (lane(id), *id)).collect();
-        ready.sort_by_key(|(lane, _)| *lane);
-        self.ready.clear();
-        self.ready.extend(ready.iter().map(|(_, id)| id));
-        ready.chunk_by(|a, b| a.0 == b.0).count()
+    /// Groups what is ready by lane, keeping each lane's order, with the held lanes last.
+    pub fn group_ready(&mut self, is_held: impl Fn(Lane) -> bool) {
+        let mut ready = std::mem::take(&mut self.ready);
+        let key = |id: &u64| self.get(DeliveryId(*id)).map(|it| (is_held(it.lane), it.lane));
+        let mut keyed = Vec::from_iter(ready.drain(..).map(|id| (key(&id), id)));
+        keyed.sort_by_key(|(key, _)| *key);
+        ready.extend(keyed.iter().map(|(_, id)| id));
+        self.ready = ready;
     }
 
     pub fn pace(&self) -> Pace {

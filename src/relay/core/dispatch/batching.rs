@@ -1,28 +1,25 @@
-//! Adaptive batching: the minimum interval between two handovers to a sink.
+//! Adaptive batching: decides when each partition's events go to the client (docs/kafka.md).
 //!
-//! librdkafka sends one request per partition, and a request costs the broker far more than the events in it. Its own
-//! `linger.ms` is fixed and also delays a lone event. This interval instead runs from the previous handover, so an event
-//! after a pause is never delayed, and it grows with the load.
+//! librdkafka sends one request per partition, and a request costs the broker far more than the events in it. This module
+//! alone depends on that, and can go once the client combines partitions (librdkafka issue 1700).
+//!
+//! Partitions share a budget of requests, and the one that has waited longest goes first. Within the budget nothing waits,
+//! and beyond it no partition waits past its deadline.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use foldhash::HashSet;
 use tokio::time::Instant;
 
-use crate::sink::DeliveryId;
+use crate::sink::Lane;
 
-/// The interval for each request of the previous handover: at most 500 requests per second.
-const PER_REQUEST: Duration = Duration::from_millis(2);
-/// Few events on many partitions do not share requests however long they wait, so the interval is at most this much,
-/// plus [`PER_EVENT`] for each event of the previous handover.
-const SPARSE: Duration = Duration::from_millis(12);
-const PER_EVENT: Duration = Duration::from_micros(90);
-const LONGEST: Duration = Duration::from_millis(100);
-/// The interval during a backlog.
-const BACKLOG: Duration = Duration::from_millis(50);
-/// How long a due handover waits for the source's next batch, which would otherwise wait a whole interval.
-const SLACK: Duration = Duration::from_millis(5);
-/// A longer response time is an outage, and says nothing about the next request.
-const LONGEST_RESPONSE: Duration = Duration::from_millis(200);
+/// The budget is one request in this time.
+const PER_REQUEST: Duration = Duration::from_micros(1250);
+/// Unused budget is kept for this long.
+const BURST: Duration = Duration::from_millis(20);
+/// Waiting partitions are released with the source's next events, or after this time.
+const TICK: Duration = Duration::from_millis(10);
 
 /// What the rest of the relay knows about the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,84 +31,132 @@ pub enum Load {
     Urgent,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Batching {
-    /// When the previous handover was, and the interval that its size calls for.
-    previous: Option<(Instant, Duration)>,
-    /// The delivery whose acknowledgement gives the next sample of `response_time`.
-    timed: Option<(DeliveryId, Instant)>,
-    /// A moving average.
-    response_time: Duration,
+    max_delay: Duration,
+    /// The waiting partitions by deadline.
+    queue: VecDeque<(Lane, Instant)>,
+    held: HashSet<Lane>,
+    /// The budget is spent up to this time.
+    spent_until: Option<Instant>,
+    has_new_events: bool,
+    due: Option<Instant>,
 }
 
 impl Batching {
-    /// `None` if events may be handed over `now`; otherwise when to ask again.
-    pub fn wait(&self, load: Load, now: Instant) -> Option<Instant> {
-        let (at, by_size) = self.previous?;
-        let interval = match load {
-            Load::Live => by_size.max(self.response_time / 2).min(LONGEST),
-            Load::Backlog => BACKLOG,
-            Load::Urgent => return None,
+    pub fn new(max_delay: Duration) -> Self {
+        let (queue, held) = Default::default();
+        Self { max_delay, queue, held, spent_until: None, has_new_events: false, due: None }
+    }
+
+    /// Records an event for `lane`.
+    pub fn push(&mut self, lane: Lane, now: Instant) {
+        self.has_new_events = true;
+        if self.held.insert(lane) {
+            self.queue.push_back((lane, now + self.max_delay));
+        }
+    }
+
+    pub fn holds(&self, lane: Lane) -> bool {
+        self.held.contains(&lane)
+    }
+
+    /// When to call [`Batching::release`] at the latest.
+    pub fn next_due(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Releases the partitions that are due. Returns false if some wait and none was released.
+    pub fn release(&mut self, load: Load, now: Instant) -> bool {
+        let is_tick =
+            std::mem::take(&mut self.has_new_events) || self.due.is_none_or(|due| due <= now);
+        if !is_tick && load != Load::Urgent {
+            return false;
+        }
+        let count = match load {
+            Load::Live => self.within_budget(now),
+            Load::Backlog
+                if self.spent_until.is_some_and(|at| now < at + self.max_delay)
+                    && self.overdue(now) == 0 =>
+            {
+                0
+            }
+            Load::Backlog | Load::Urgent => {
+                self.spent_until = self.queue.front().map(|_| now).or(self.spent_until);
+                self.queue.len()
+            }
         };
-        (now < at + interval).then(|| at + interval + SLACK)
+        self.queue.drain(..count).for_each(|(lane, _)| _ = self.held.remove(&lane));
+        self.due = self.queue.front().map(|(_, deadline)| (now + TICK).min(*deadline));
+        count > 0 || self.queue.is_empty()
     }
 
-    /// Records a handover, which ended with the delivery `last`.
-    pub fn handed_over(
-        &mut self,
-        events: usize,
-        partitions: usize,
-        last: DeliveryId,
-        now: Instant,
-    ) {
-        let [events, partitions] = [events, partitions].map(|it| it.try_into().unwrap_or(u32::MAX));
-        self.previous = Some((now, (PER_REQUEST * partitions).min(SPARSE + PER_EVENT * events)));
-        // A rejected delivery is never acknowledged.
-        if self.timed.is_none_or(|(_, at)| now >= at + LONGEST_RESPONSE) {
-            self.timed = Some((last, now));
-        }
+    /// How many partitions to release, which are charged to the budget. It never goes into debt.
+    fn within_budget(&mut self, now: Instant) -> usize {
+        let credit =
+            self.spent_until.map_or(BURST, |at| now.saturating_duration_since(at).min(BURST));
+        let affordable = usize::try_from(credit.as_micros() / PER_REQUEST.as_micros()).unwrap_or(0);
+        // A deadline that is this close would need a wakeup of its own.
+        let count = affordable.max(self.overdue(now + TICK / 2)).min(self.queue.len());
+        let cost = PER_REQUEST * u32::try_from(count).unwrap_or(u32::MAX);
+        self.spent_until = now.checked_sub(credit.saturating_sub(cost));
+        count
     }
 
-    pub fn acknowledged(&mut self, id: DeliveryId, now: Instant) {
-        if let Some((_, at)) = self.timed.take_if(|(timed, _)| *timed == id) {
-            let sample = now.saturating_duration_since(at).min(LONGEST_RESPONSE);
-            self.response_time = (self.response_time * 3 + sample) / 4;
-        }
+    fn overdue(&self, at: Instant) -> usize {
+        self.queue.partition_point(|(_, deadline)| *deadline <= at)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
+
     use super::*;
 
-    /// The milliseconds until the next handover, after many of this size that were each acknowledged after `response_ms`.
-    fn interval(events: usize, partitions: usize, response_ms: u64, load: Load) -> u64 {
-        let (mut batching, mut now) = (Batching::default(), Instant::now());
-        for id in (0..30).map(DeliveryId) {
-            now += Duration::from_secs(1);
-            assert_eq!(batching.wait(load, now), None, "an event after a pause must not wait");
-            batching.handed_over(events, partitions, id, now);
-            batching.acknowledged(id, now + Duration::from_millis(response_ms));
+    /// Every `every_ms` for a second, each partition gets an event. Returns the requests, and the longest wait in ms.
+    fn run(partitions: u64, every_ms: u64, max_delay_ms: u64, load: Load) -> (usize, u64) {
+        let (mut batching, start) =
+            (Batching::new(Duration::from_millis(max_delay_ms)), Instant::now());
+        let (mut waiting, mut requests, mut longest) = (HashMap::new(), 0, 0);
+        for ms in 0..2000 {
+            let (now, has_events) =
+                (start + Duration::from_millis(ms), ms < 1000 && ms % every_ms == 0);
+            for lane in (0..partitions).map(Lane).filter(|_| has_events) {
+                batching.push(lane, now);
+                waiting.entry(lane).or_insert(ms);
+            }
+            if (has_events || batching.next_due().is_some_and(|due| due <= now))
+                && batching.release(load, now)
+            {
+                for (_, since) in waiting.extract_if(|lane, _| !batching.holds(*lane)) {
+                    (requests, longest) = (requests + 1, longest.max(ms - since));
+                }
+            }
         }
-        (0..).find(|ms| batching.wait(load, now + Duration::from_millis(*ms)).is_none()).unwrap()
+        assert!(waiting.is_empty());
+        (requests, longest)
     }
 
     #[test]
-    fn the_interval_grows_with_requests_response_time_and_backlog() {
-        assert_eq!(interval(1, 1, 1, Load::Live), 2);
-        assert_eq!(interval(12, 6, 1, Load::Live), 12);
-        assert_eq!(interval(1, 1, 40, Load::Live), 20);
-        assert_eq!(interval(1, 1, 1, Load::Backlog), 50);
+    fn nothing_waits_within_the_budget() {
+        assert_eq!(run(3, 10, 40, Load::Live), (300, 0));
+        assert_eq!(run(60, 100, 40, Load::Backlog), (600, 0));
     }
 
     #[test]
-    fn sparse_events_do_not_wait_long_for_nothing() {
-        assert_eq!(interval(20, 20, 1, Load::Live), 14);
+    fn partitions_take_turns_beyond_the_budget() {
+        let budget = usize::try_from(1_000_000 / PER_REQUEST.as_micros()).unwrap();
+        let (requests, longest) = run(20, 5, 500, Load::Live);
+        assert!((budget..budget + 40).contains(&requests), "{requests}");
+        assert!(Duration::from_millis(longest) <= PER_REQUEST * 20 + TICK, "{longest}");
     }
 
     #[test]
-    fn the_interval_is_bounded_and_yields_to_urgency() {
-        assert_eq!(interval(100_000, 1000, 60_000, Load::Live), 100);
-        assert_eq!(interval(100_000, 1000, 60_000, Load::Urgent), 0);
+    fn the_deadline_and_urgency_override_the_budget() {
+        for (load, max_delay) in [(Load::Live, 0), (Load::Live, 33), (Load::Backlog, 33)] {
+            assert!((max_delay / 2..=max_delay).contains(&run(1000, 5, max_delay, load).1));
+        }
+        assert_eq!(run(1000, 5, 40, Load::Urgent).1, 0);
     }
 }

@@ -50,8 +50,6 @@ pub struct Outgoing {
     /// The rate holds something back.
     is_limited: bool,
     batching: Option<Batching>,
-    /// When to hand over what `batching` holds back.
-    batch_due: Option<Instant>,
     blocked: Blocked,
     acceptance: Acceptance,
     doubts: Doubts,
@@ -90,7 +88,6 @@ impl Outgoing {
             rate,
             is_limited: false,
             batching: None,
-            batch_due: None,
             is_emptied: false,
             refusals: LogLimit::new(REFUSALS_EVERY),
             board,
@@ -98,8 +95,8 @@ impl Outgoing {
     }
 
     /// A rate limit already batches, and would starve the last lanes if events were grouped by lane.
-    pub fn batch_adaptively(&mut self) {
-        self.batching = self.rate.is_none().then(Batching::default);
+    pub fn batch_adaptively(&mut self, max_delay: Duration) {
+        self.batching = self.rate.is_none().then(|| Batching::new(max_delay));
     }
 
     /// A new session: no event of an earlier one is sent any more, and reports about them are ignored.
@@ -112,6 +109,7 @@ impl Outgoing {
     pub fn push(&mut self, event: Unsettled, now: Instant) {
         let (lane, is_open) = self.sink.lane(&event.event);
         self.metrics.resent.inc_by(event.refusal.is_some().into());
+        self.batching.iter_mut().for_each(|it| it.push(lane, now));
         self.order.push(event, lane, is_open, now);
     }
 
@@ -236,7 +234,12 @@ impl Outgoing {
     /// When something that came back, or that batching or the rate holds back, may be handed over.
     pub fn next_due(&self) -> Option<Instant> {
         let limited = self.rate.as_ref().filter(|_| self.is_limited).map(Rate::due);
-        self.order.next_due().into_iter().chain(limited).chain(self.batch_due).min()
+        self.order
+            .next_due()
+            .into_iter()
+            .chain(limited)
+            .chain(self.batching.as_ref().and_then(Batching::next_due))
+            .min()
     }
 
     pub fn unsettled(&self) -> usize {
@@ -249,20 +252,21 @@ impl Outgoing {
         if let Some(events) = self.refusals.rest(now) {
             warn!(sink = self.name, events, "more events were rejected and will be retried");
         }
-        (self.batch_due, self.is_limited) = (None, self.is_limited && self.is_full);
-        if self.is_full || self.order.next().is_none() {
-            return;
-        }
+        self.is_limited &= self.is_full;
         // A sink that looks for a rejected event gets one at a time anyway.
-        let mut batching = self.batching.as_mut().filter(|_| self.order.pace() == Pace::SlowStart);
-        self.batch_due = batching.as_mut().and_then(|it| it.wait(load, now));
-        if self.batch_due.is_some() {
+        let load = if self.order.pace() == Pace::SlowStart { load } else { Load::Urgent };
+        let is_due = self.batching.as_mut().is_none_or(|it| it.release(load, now));
+        if !is_due || self.is_full {
             return;
         }
         // The client sends as soon as it has anything, so a partition's events must reach it in one burst.
-        let lanes = if batching.is_some() { self.order.group_ready() } else { 0 };
-        let (mut events, mut last) = (0, None);
-        while let Some((id, lane, Unsettled { event, .. })) = self.order.next() {
+        if let Some(batching) = &self.batching {
+            self.order.group_ready(|lane| batching.holds(lane));
+        }
+        let mut has_sent = false;
+        while let Some((id, lane, Unsettled { event, .. })) = self.order.next()
+            && !self.batching.as_ref().is_some_and(|it| it.holds(lane))
+        {
             self.is_limited = self.rate.as_mut().is_some_and(|rate| !rate.take(now));
             if self.is_limited {
                 break;
@@ -272,12 +276,11 @@ impl Outgoing {
                 self.rate.iter_mut().for_each(Rate::give_back);
                 break;
             }
-            (events, last) = (events + 1, Some(id));
+            has_sent = true;
             self.order.sent();
         }
-        if let Some(last) = last {
+        if has_sent {
             self.sink.seal();
-            batching.into_iter().for_each(|it| it.handed_over(events, lanes, last, now));
         }
     }
 

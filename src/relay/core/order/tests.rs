@@ -47,8 +47,8 @@ fn grouping_by_lane_keeps_the_order_within_each() {
     for id in 0..60 {
         order.push(id, if id % 2 == 0 { OTHER } else { LANE }, true, now);
     }
-    assert_eq!(order.group_ready(), 2);
-    let grouped: Vec<u64> = (1..60).step_by(2).chain((0..60).step_by(2)).collect();
+    order.group_ready(|lane| lane == LANE);
+    let grouped: Vec<u64> = (0..60).step_by(2).chain((1..60).step_by(2)).collect();
     assert_eq!(send(&mut order), grouped);
 }
 

@@ -108,7 +108,6 @@ impl Outgoing {
     fn settle(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) -> Option<Unsettled> {
         let settled = self.order.settle(id, true, now.instant)?.event;
         let Unsettled { number, place, ref event, tried, again, .. } = settled;
-        self.batching.iter_mut().for_each(|it| it.acknowledged(id, now.instant));
         self.acceptance.on_acknowledged(&event.destination, now.instant);
         outcomes.settled.extend(number);
         outcomes.again.extend(again);
