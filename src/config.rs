@@ -7,6 +7,7 @@
 
 mod alerts;
 mod amqp;
+mod addressing;
 mod aws;
 #[cfg(feature = "cassandra")]
 mod buckets;
@@ -21,6 +22,7 @@ mod error;
 mod expand;
 mod field;
 mod http;
+mod http_sink;
 mod show;
 mod input;
 mod inspect;
@@ -32,6 +34,7 @@ mod kafka_token;
 mod logical;
 mod message;
 mod monitor;
+mod nats;
 mod parking;
 mod password;
 mod pattern;
@@ -64,6 +67,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use addressing::{Escape, NameRules};
 #[cfg(test)]
 pub(crate) use alerts::Bound;
 pub(crate) use alerts::http_address;
@@ -79,7 +83,7 @@ pub use aws::AwsRole;
 pub use buckets::{Buckets, MinuteFormat};
 #[cfg(feature = "cassandra")]
 pub use cassandra::{CassandraConfig, ReadConsistency};
-pub use cloudevents::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
+pub use cloudevents::{AttributeConfig, CloudEventsBinding, CloudEventsConfig, CloudEventsMode};
 pub use command::SecretCommand;
 pub use condition::{Condition, MatchConfig};
 pub use converters::{Converter, ConvertersConfig, Decimals, Expansion, TimePrecision, TypeModes};
@@ -89,6 +93,7 @@ pub(crate) use error::{did_you_mean, nearest};
 use expand::Expander;
 pub(crate) use expand::{literal, without_newline};
 pub use http::HttpTls;
+pub use http_sink::HttpSinkConfig;
 pub use input::InputFile;
 pub use inspect::Inspection;
 pub use json_schema::JSON_SCHEMA;
@@ -97,11 +102,14 @@ pub use lint::{ConfigWarning, is_variable_name};
 pub use logical::{LogicalConfig, LogicalContent, MAX_PREFIX};
 pub use message::{JsonConfig, MessageConfig, TimeUnit, TimestampConfig};
 pub use monitor::{MonitorConfig, WalVolume};
+pub use nats::NatsConfig;
+#[cfg(feature = "nats")]
+pub use nats::{CreateStream, NatsLogin};
 pub use parking::{ParkingConfig, Refused};
 pub use password::PasswordSource;
 pub use pattern::Rename;
 pub(crate) use pattern::compile as compile_regex;
-pub(crate) use percent::{PercentError, percent_decode};
+pub(crate) use percent::{PercentError, percent_decode, percent_encode};
 pub use postgres::{Origin, PostgresConfig, ReceiptMode, SourceMode};
 pub use rabbitmq::{ManagementConfig, RabbitMqConfig, Sasl};
 pub use route::RouteConfig;

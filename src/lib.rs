@@ -99,7 +99,9 @@ pub mod internals {
     pub mod relay {
         pub use crate::relay::backend::Storage;
         pub use crate::relay::control::ParkedRequest;
-        pub use crate::relay::core::{Core, Dispatch, Effects, End, Input, Now, Pipeline, TICK};
+        pub use crate::relay::core::{
+            Core, Dispatch, Effects, End, Input, Now, Order, Pipeline, TICK,
+        };
         pub use crate::relay::receipt::{FinalOutcome, ReceiptBatch, ReceiptKey};
         pub use crate::relay::report::journal::Journal;
         pub use crate::relay::resend::{PageDone, ResendOrder, ResendPage, ResentEvent};
@@ -124,8 +126,10 @@ pub mod internals {
         pub use crate::primitives::timestamp::Timestamp;
     }
     pub mod sink {
-        pub use crate::sink::scripted::ScriptedSink;
-        pub use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, Sink};
+
+        pub use crate::sink::{
+            DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, Sink, SinkClient,
+        };
         pub use crate::sink::{kafka, rabbitmq};
     }
 }

@@ -1,6 +1,6 @@
 //! What all sinks have in common.
 //!
-//! A sink is handed events in order ([`Sink::enqueue`]) and reports through a [`Mailbox`], in batches and
+//! A sink is handed events in order ([`SinkClient::enqueue`]) and reports through a [`Mailbox`], in batches and
 //! in any order. `enqueue` never waits: it takes as many events as there is room for. A sink never sends
 //! an event again by itself after it has reported it: what to send, and when, is decided by the relay
 //! with [`crate::relay::core::order`].
@@ -17,13 +17,19 @@ pub mod kafka;
 pub mod mailbox;
 pub mod null;
 pub mod rabbitmq;
-#[cfg(feature = "internals")]
-pub mod scripted;
+mod request;
+mod http;
+#[cfg(feature = "nats")]
+mod nats;
 pub mod stdout;
 mod fault;
 pub mod start;
 
+use std::fmt::Debug;
+use std::hash::BuildHasher;
 use std::time::Duration;
+
+use futures_util::future::BoxFuture;
 
 use crate::primitives::failure::Failure;
 use crate::routing::RoutedEvent;
@@ -103,7 +109,7 @@ pub enum Report {
     Withdrawn(Vec<DeliveryId>),
     /// `enqueue` may take something again, after it took less than it was given.
     Room,
-    /// [`Sink::lane`] may now give another answer for events that wait in this lane (a topic's partitions
+    /// [`SinkClient::lane`] may now give another answer for events that wait in this lane (a topic's partitions
     /// became known, or a closed topic takes events again): ask again.
     Relane(Lane),
     /// A destination (or, with `None`, the whole sink) is blocked; replaces an earlier report for the same
@@ -117,139 +123,69 @@ pub enum Report {
     },
 }
 
-#[derive(Debug)]
-pub enum Sink {
-    Kafka(kafka::KafkaSink),
-    RabbitMq(rabbitmq::RabbitMqSink),
-    /// One JSON line per event.
-    Stdout(stdout::StdoutSink),
-    /// Takes everything, and acknowledges it from another thread, out of order and in batches: for
-    /// benchmarks and tests of what comes before a sink.
-    Null(null::NullSink),
-    #[cfg(feature = "internals")]
-    Scripted(Box<dyn scripted::ScriptedSink>),
+pub type Sink = Box<dyn SinkClient>;
+
+/// What a trial start has learned, for `check`.
+#[derive(Clone, Debug, Default)]
+pub struct TrialDetails {
+    /// What `run` would create, in words.
+    pub missing: Vec<String>,
+    /// The largest message body that the broker takes, in bytes, if that is the same for all.
+    pub largest: Option<usize>,
+    pub warnings: Vec<Failure>,
 }
 
-impl Sink {
+/// A running sink.
+pub trait SinkClient: Debug + Send + Sync {
     /// The lane in which `event` must keep its order, and whether events of that lane may be handed over
-    /// now.
-    pub fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
-        match self {
-            Self::Kafka(sink) => sink.lane(event),
-            Self::RabbitMq(sink) => (sink.lane(event), true),
-            Self::Stdout(_) => (Lane(0), true),
-            Self::Null(_) => (Lane(event.ordering_key.unwrap_or(0)), true),
-            #[cfg(feature = "internals")]
-            Self::Scripted(sink) => sink.lane(event),
-        }
+    /// now. By default each ordering key is a lane, as is each event without one.
+    fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
+        let own = || foldhash::fast::FixedState::default().hash_one(&event.id);
+        (Lane(event.ordering_key.unwrap_or_else(own)), true)
     }
 
     /// Whether events would have other lanes from now on (a topic has more partitions). They keep theirs
-    /// until [`Sink::take_new_lanes`].
-    pub fn has_new_lanes(&self) -> bool {
-        match self {
-            Self::Kafka(sink) => sink.has_new_lanes(),
-            Self::RabbitMq(_) | Self::Stdout(_) | Self::Null(_) => false,
-            #[cfg(feature = "internals")]
-            Self::Scripted(sink) => sink.has_new_lanes(),
-        }
+    /// until [`SinkClient::take_new_lanes`].
+    fn has_new_lanes(&self) -> bool {
+        false
     }
 
     /// Topics whose partitions changed a short time ago, so that keys have moved.
-    pub fn changed_topics(&self) -> Vec<String> {
-        match self {
-            Self::Kafka(sink) => sink.changed_topics(),
-            Self::RabbitMq(_) | Self::Stdout(_) | Self::Null(_) => Vec::new(),
-            #[cfg(feature = "internals")]
-            Self::Scripted(_) => Vec::new(),
-        }
+    fn changed_topics(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// Gives events their new lanes. Call it only before everything that is not confirmed is handed over
     /// again from the beginning: otherwise an event could come after later ones of its key.
-    pub fn take_new_lanes(&mut self) {
-        match self {
-            Self::Kafka(sink) => sink.take_new_lanes(),
-            Self::RabbitMq(_) | Self::Stdout(_) | Self::Null(_) => {}
-            #[cfg(feature = "internals")]
-            Self::Scripted(sink) => sink.take_new_lanes(),
-        }
-    }
+    fn take_new_lanes(&mut self) {}
 
     /// How many events of one lane it may be handed at once.
-    pub fn lanes(&self) -> Lanes {
-        match self {
-            Self::Kafka(_) => Lanes::SlowStart,
-            Self::RabbitMq(sink) => Lanes::Fixed(sink.max_unsettled_per_key()),
-            Self::Stdout(_) | Self::Null(_) => Lanes::Unlimited,
-            #[cfg(feature = "internals")]
-            Self::Scripted(sink) => sink.lanes(),
-        }
-    }
+    fn lanes(&self) -> Lanes;
 
-    /// Hands one event over, in the lane that [`Sink::lane`] gave it. `false`: there is no room now, and a
+    /// Hands one event over, in the lane that [`SinkClient::lane`] gave it. `false`: there is no room now, and a
     /// [`Report::Room`] or [`Report::Reset`] follows.
-    pub fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
-        match self {
-            Self::Kafka(sink) => sink.enqueue(id, lane, event),
-            Self::RabbitMq(sink) => sink.enqueue(id, event),
-            Self::Stdout(sink) => sink.enqueue(id, event),
-            Self::Null(sink) => sink.enqueue(id),
-            #[cfg(feature = "internals")]
-            Self::Scripted(sink) => sink.enqueue(id, lane, event),
-        }
-    }
+    fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool;
 
     /// Says that everything there is for now has been handed over.
-    pub fn seal(&mut self) {
-        match self {
-            Self::Kafka(_) => {}
-            Self::RabbitMq(sink) => sink.seal(),
-            Self::Stdout(sink) => sink.seal(),
-            Self::Null(sink) => sink.seal(),
-            #[cfg(feature = "internals")]
-            Self::Scripted(_) => {}
-        }
-    }
+    fn seal(&mut self) {}
 
-    /// Asks the broker again about everything that it has refused, without a pause: an operator has mended
-    /// something. To be called before the events are handed over that shall be tried.
-    pub fn hurry(&mut self) {
-        match self {
-            Self::Kafka(sink) => sink.hurry(),
-            Self::RabbitMq(sink) => sink.hurry(),
-            Self::Stdout(_) | Self::Null(_) => {}
-            #[cfg(feature = "internals")]
-            Self::Scripted(_) => {}
-        }
-    }
+    /// Ends every backoff, because an operator has fixed something. Called before the events to retry are handed over.
+    fn hurry(&mut self) {}
 
     /// Withdraws all deliveries from the client, so that they can be parked or skipped. A [`Report::Reset`] follows once
     /// the client will transmit none of them again; the broker can still store what was transmitted before.
     ///
     /// Only for a sink that is unreachable or blocked as a whole. It accepts nothing until the broker answers again, and
-    /// then reports [`Report::Room`]. A repeated call does nothing unless something was enqueued in between.
-    pub fn give_back(&mut self) {
-        match self {
-            Self::Kafka(sink) => sink.give_back(),
-            Self::RabbitMq(sink) => sink.give_back(),
-            // They have no broker.
-            Self::Stdout(_) | Self::Null(_) => {}
-            #[cfg(feature = "internals")]
-            Self::Scripted(sink) => sink.give_back(),
-        }
+    /// then reports [`Report::Room`]. A sink that holds no deliveries does nothing.
+    fn give_back(&mut self) {}
+
+    fn trial_details(&self) -> TrialDetails {
+        TrialDetails::default()
     }
 
     /// Sends what was handed over, for at most `grace`, and closes. What has not been acknowledged by then
     /// may or may not be with the broker.
-    pub async fn stop(self, grace: Duration) {
-        match self {
-            Self::Kafka(sink) => sink.stop(grace).await,
-            Self::RabbitMq(sink) => sink.stop(grace).await,
-            Self::Stdout(sink) => sink.stop(grace).await,
-            Self::Null(_) => {}
-            #[cfg(feature = "internals")]
-            Self::Scripted(_) => {}
-        }
+    fn stop(self: Box<Self>, _grace: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
     }
 }

@@ -2,7 +2,7 @@
 
 use super::connection;
 use crate::admin::check::{compacted, destinations_of};
-use crate::config::{Config, PostgresConfig, SinkConfig, TargetConfig, is_topic};
+use crate::config::{Config, PostgresConfig, SinkConfig, TargetConfig};
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::functions::wal_end;
 use crate::postgres::client::{Settings, SqlSession};
@@ -199,10 +199,17 @@ impl ResendOptions {
     pub(super) fn target<S>(&self, config: &Config<S>) -> Result<Option<ResendTarget>, Failure> {
         let leads =
             |is_it: fn(&TargetConfig) -> bool| config.routes.iter().any(|it| is_it(&it.target));
-        match (&self.topic, &self.exchange) {
-            (Some(topic), _) if !is_topic(topic.as_bytes()) => {
-                Err(Failure::configuration(format!("`{topic}` is not a valid topic name")))
+        for route in &config.routes {
+            if let (Some(name), TargetConfig::Topic { rules, .. }) = (&self.topic, &route.target)
+                && !(rules.is_valid)(name)
+            {
+                return Err(Failure::configuration(format!(
+                    "`{name}` is not a valid {} name",
+                    rules.word
+                )));
             }
+        }
+        match (&self.topic, &self.exchange) {
             (Some(_), _) if !leads(|it| matches!(it, TargetConfig::Topic { .. })) => {
                 Err(Failure::configuration("no route sends to a topic").fix("use `--exchange`"))
             }

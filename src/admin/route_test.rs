@@ -89,14 +89,17 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
 /// The parts of a message that are not null, under their names in `expect`.
 fn fields(config: &Config, event: &RoutedEvent) -> BTreeMap<String, Bytes> {
     let text = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));
+    let sink = config.sinks.get(usize::from(event.sink.0));
     let destination = match &event.destination {
-        Destination::Topic(topic) => vec![("topic", text(topic))],
+        Destination::Topic(topic) => {
+            Vec::from_iter(sink.map(|(_, it)| (it.destination_word(), text(topic))))
+        }
         Destination::Exchange { exchange, routing_key } => {
             vec![("exchange", text(exchange)), ("routing_key", text(routing_key))]
         }
     };
     let own = [
-        ("sink", config.sinks.get(usize::from(event.sink.0)).and_then(|(name, _)| text(name))),
+        ("sink", sink.and_then(|(name, _)| text(name))),
         ("key", event.key.clone()),
         ("partition", event.partition.map(|it| it.to_string().into())),
         ("value", event.value.clone()),

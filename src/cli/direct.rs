@@ -6,6 +6,7 @@
 mod mapping;
 mod table;
 mod file;
+mod sink;
 mod url;
 
 use std::io::{self, IsTerminal, Write};
@@ -16,6 +17,7 @@ use clap::Args;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use self::sink::DirectSink;
 use self::table::Layout;
 use self::url::BareUrl;
 use crate::admin::discover::Catalog;
@@ -39,6 +41,12 @@ pub(super) struct DirectArgs {
     /// Send events to this RabbitMQ broker, creating missing exchanges with one queue each
     #[arg(long, value_name = "URL", requires = "direct", value_parser = secret)]
     rabbitmq: Option<Secret>,
+    /// Send events to this NATS server, creating the stream `OUTBOX` if it is missing
+    #[arg(long, value_name = "URL", requires = "direct", value_parser = secret, conflicts_with_all = ["kafka", "rabbitmq"])]
+    nats: Option<Secret>,
+    /// Post events to this URL
+    #[arg(long, value_name = "URL", requires = "direct", value_parser = secret, conflicts_with_all = ["kafka", "rabbitmq", "nats"])]
+    webhook: Option<Secret>,
     /// Outbox table, as `schema.table` [default: detected from its name or columns]
     #[arg(long, value_name = "TABLE", requires = "direct")]
     table: Option<String>,
@@ -59,7 +67,8 @@ pub(super) fn secret(text: &str) -> Result<Secret, String> {
 pub(super) struct Direct {
     options: DirectArgs,
     database: BareUrl,
-    rabbitmq: Option<BareUrl>,
+    /// `None` is standard output.
+    sink: Option<DirectSink>,
     dbname: String,
     /// `host:port/dbname`
     place: String,
@@ -97,7 +106,7 @@ impl Direct {
         let database = BareUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
         let password = database.password.clone();
         let settings = Settings { password, may_be_pooled: options.poll, ..settings };
-        let rabbitmq = options.rabbitmq.as_ref().map(BareUrl::of_rabbitmq).transpose()?;
+        let sink = DirectSink::of(&options)?;
         let catalog = Catalog::open(&settings).await?;
         let mut direct = Self {
             server: catalog.server().await?,
@@ -106,7 +115,7 @@ impl Direct {
             dbname: settings.dbname.clone(),
             place: settings.to_string(),
             database,
-            rabbitmq,
+            sink,
             unreadable: catalog.unreadable.clone(),
             table: "public.outbox".to_owned(),
             columns: Vec::new(),
@@ -166,7 +175,7 @@ impl Direct {
 
     /// The broker that events go to, if they go to any.
     pub(super) fn broker(&self) -> Option<String> {
-        self.options.kafka.clone().or_else(|| Some(self.rabbitmq.as_ref()?.url.clone()))
+        self.sink.as_ref().map(|sink| sink.address.clone())
     }
 
     /// How to go on.

@@ -62,8 +62,8 @@ pub(super) struct ResendArgs {
     /// Resend only the selected events, not later events with the same key; not allowed for compacted topics
     #[arg(long, requires = "wanted")]
     only: bool,
-    /// Resend to this topic instead of the routed one
-    #[arg(long, requires = "wanted", conflicts_with = "exchange")]
+    /// Resend to this topic, subject or path instead of the routed one
+    #[arg(long, requires = "wanted", conflicts_with = "exchange", visible_aliases = ["subject", "path"])]
     topic: Option<String>,
     /// Resend to this exchange instead of the routed one
     #[arg(long, requires = "wanted")]

@@ -32,7 +32,7 @@ SIGTERM and SIGINT stop the relay gracefully, waiting for acknowledgements of in
 SIGHUP reloads the configuration; if the new one is invalid, the current one stays in effect.
 
 With `--url`, no configuration file is needed: events are printed as they are committed, or sent to the
-broker given by `--kafka` or `--rabbitmq`.
+destination given by `--kafka`, `--rabbitmq`, `--nats` or `--webhook`.
 
 Examples:
   pgoutbox run --url postgres://me@localhost/shop

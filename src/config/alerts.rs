@@ -13,10 +13,10 @@ use super::ConfigError;
 use super::field::Field;
 
 pub use metric::{AlertMetric, WAL_STATUSES};
-pub(super) use receiver::endpoint;
 pub(crate) use receiver::http_address;
 use receiver::receiver;
 pub use receiver::{Credentials, EndpointConfig, ReceiverConfig, ReceiverKind};
+pub(super) use receiver::{endpoint, endpoint_settings};
 
 #[derive(Clone, Debug)]
 pub struct AlertsConfig {

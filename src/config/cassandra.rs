@@ -80,6 +80,8 @@ pub struct CassandraConfig {
     pub lease: Duration,
     /// How long consumed rows are kept; `None` leaves them.
     pub keep: Option<Duration>,
+    /// Whether a sweep adds a header to its events, so that a receiver does not discard them as duplicates.
+    pub marks_repeats: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -131,6 +133,7 @@ pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigErro
     let is_group = |name: &str| !name.is_empty() && !name.contains('/');
     let second = Duration::from_secs(1);
     Ok(CassandraConfig {
+        marks_repeats: false,
         contact_points: fields.require("contact_points", "unset", contact_points)?,
         datacenter: fields.read("datacenter", Field::filled_text)?,
         login: login(fields)?,

@@ -31,12 +31,23 @@ pub struct CloudEventsConfig {
 /// Where a message has the attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloudEventsMode {
-    /// In headers: Kafka's binding.
-    KafkaHeaders,
-    /// In headers: the binding for AMQP 1.0, whose properties RabbitMQ takes for the headers of AMQP 0-9-1.
-    AmqpHeaders,
+    Headers(CloudEventsBinding),
     /// In its value, which is a JSON object.
     Value,
+}
+
+/// How a protocol carries the attributes in headers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CloudEventsBinding {
+    pub prefix: &'static str,
+    /// The header for `datacontenttype`.
+    pub content_type: &'static str,
+    pub is_percent_encoded: bool,
+}
+
+impl CloudEventsBinding {
+    pub(super) const KAFKA: Self =
+        Self { prefix: "ce_", content_type: "content-type", is_percent_encoded: false };
 }
 
 #[derive(Clone, Debug)]
@@ -69,12 +80,7 @@ pub(super) fn cloudevents(
         "dataschema",
         "extensions",
     ])?;
-    let headers = match sink {
-        SinkConfig::RabbitMq(_) => CloudEventsMode::AmqpHeaders,
-        SinkConfig::Kafka(_) | SinkConfig::Stdout | SinkConfig::Null => {
-            CloudEventsMode::KafkaHeaders
-        }
-    };
+    let headers = CloudEventsMode::Headers(sink.cloudevents_binding());
     let modes = [("binary", headers), ("structured", CloudEventsMode::Value)];
     let source = fields.need("source")?.template()?;
     let mut event_type = fields.read_or("type", "${event_type}", Field::template)?;

@@ -2,5 +2,6 @@
 
 pub const JSON_SCHEMA: &str = include_str!("json_schema/pgoutbox.schema.json");
 
-#[cfg(all(test, feature = "aws", feature = "cassandra"))]
+#[cfg(test)]
+#[cfg(all(feature = "aws", feature = "cassandra"))]
 mod tests;

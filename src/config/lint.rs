@@ -65,8 +65,8 @@ pub fn is_variable_name(name: &str) -> bool {
 
 fn templates(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText)> {
     let target = match &route.target {
-        TargetConfig::Topic { topic, key } => {
-            [("topic", Some(topic)), ("key", key.as_ref())].to_vec()
+        TargetConfig::Topic { topic, key, rules } => {
+            [(rules.word, Some(topic)), ("key", key.as_ref())].to_vec()
         }
         TargetConfig::Exchange { exchange, routing_key } => {
             vec![("exchange", Some(exchange)), ("routing_key", Some(routing_key))]

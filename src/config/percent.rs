@@ -1,6 +1,6 @@
 //! Percent-encoding in URLs (RFC 3986, section 2.1).
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 
 /// What is wrong with an encoded text, without any part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +21,13 @@ pub(crate) fn percent_decode(text: &str) -> Result<String, PercentError> {
         return Err(PercentError::Digits);
     }
     percent_decode_str(text).decode_utf8().map(Into::into).map_err(|_| PercentError::Utf8)
+}
+
+/// Encodes all but the unreserved characters of RFC 3986.
+pub(crate) fn percent_encode(text: &[u8]) -> String {
+    const RESERVED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    percent_encoding::percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

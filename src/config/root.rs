@@ -76,7 +76,9 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
                 config.routes.iter().any(|route| route.message.converters.is_used());
         }
         #[cfg(feature = "cassandra")]
-        SourceConfig::Cassandra(_) => {}
+        SourceConfig::Cassandra(source) => {
+            source.marks_repeats = config.sinks.iter().any(|(_, sink)| sink.deduplicates());
+        }
     }
     config.move_port(0, config.source.sharding().port_offset);
     config.alerts.rules.retain(|rule| rule.metric.applies(is_cassandra));

@@ -5,11 +5,11 @@ use super::field::{Field, Fields};
 use super::message::{self, MessageConfig};
 use super::parking::{drops_unroutable, refused};
 use super::schema::schema;
-use super::sink::DeclaredSink;
+use super::sink::{DESTINATION_KEYS, DeclaredSink};
 use super::target::target;
 use super::{
-    CloudEventsMode, Condition, ConfigError, Location, Refused, SchemaConfig, TargetConfig,
-    TemplatePart, TemplateText,
+    CloudEventsBinding, CloudEventsMode, Condition, ConfigError, Location, Refused, SchemaConfig,
+    SinkConfig, TargetConfig, TemplatePart, TemplateText,
 };
 
 /// Headers are numbered by a byte; two are there by default, and a CloudEvent may bring some thirty.
@@ -40,15 +40,12 @@ pub(super) const CASSANDRA: RouteDefaults = RouteDefaults {
     headers_from: Some("headers"),
 };
 
-/// The keys of a route, but for those of its [`message`]; those that say where to depend on the sink's kind.
-const KEYS: [&str; 13] = [
+/// The keys of a route, but for those of its [`message`] and its destination.
+const KEYS: [&str; 10] = [
     "match",
     "drop",
     "sink",
-    "topic",
     "key",
-    "exchange",
-    "routing_key",
     "headers",
     "headers_from",
     "schema",
@@ -137,7 +134,8 @@ impl RouteConfig {
         };
         let own = self.headers.iter().find(|(_, template)| is_id(template));
         let cloudevents = self.message.cloudevents.as_ref();
-        let attribute = cloudevents.filter(|it| it.mode == CloudEventsMode::KafkaHeaders);
+        let attribute =
+            cloudevents.filter(|it| it.mode == CloudEventsMode::Headers(CloudEventsBinding::KAFKA));
         own.map(|(name, _)| name.as_str()).or(attribute.map(|_| "ce_id"))
     }
 }
@@ -190,7 +188,7 @@ fn route(
     sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<RouteConfig, ConfigError> {
-    let fields = item.fields(&[&KEYS[..], &message::KEYS].concat())?;
+    let fields = item.fields(&[&KEYS[..], &DESTINATION_KEYS, &message::KEYS].concat())?;
     let matches = fields.read("match", conditions)?.unwrap_or_default();
     if fields.read("drop", |f| f.choice(&[("true", true), ("false", false)]))? == Some(true) {
         return dropping(&fields, matches);
@@ -216,7 +214,7 @@ fn route(
         refused: refused(&fields, name, &target)?,
         drops_unroutable: drops_unroutable(&fields, &target)?,
         target,
-        headers: fields.read_or("headers", "{}", |field| headers(field, defaults))?,
+        headers: fields.read_or("headers", "{}", |field| headers(field, kind, defaults))?,
         headers_from: match (fields.get("headers_from"), defaults.headers_from) {
             (Some(field), Some(_)) if field.is_null() => None,
             (_, Some(column)) => Some(fields.read_or("headers_from", column, Field::column)?),
@@ -229,7 +227,7 @@ fn route(
 
 /// A route that drops what it takes; anything that tells of a destination contradicts that.
 fn dropping(fields: &Fields<'_>, matches: Vec<Condition>) -> Result<RouteConfig, ConfigError> {
-    let keys = KEYS.into_iter().chain(message::KEYS);
+    let keys = KEYS.into_iter().chain(DESTINATION_KEYS).chain(message::KEYS);
     let mut others = keys.filter(|key| !["match", "drop"].contains(key));
     if let Some((key, field)) = others.find_map(|key| Some((key, fields.get(key)?))) {
         let message = format!("`{key}` cannot be combined with `drop: true`");
@@ -253,6 +251,7 @@ fn sink(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, ConfigError>
 /// The default ones first, whatever the file makes of them; `null` leaves one out.
 fn headers(
     field: &Field<'_>,
+    sink: &SinkConfig,
     defaults: &RouteDefaults,
 ) -> Result<Vec<(String, TemplateText)>, ConfigError> {
     let (named, fields) = (field.named()?, field.open()?);
@@ -267,6 +266,10 @@ fn headers(
         headers.push((name.to_owned(), fields.read_or(name, template, Field::template)?));
     }
     for (name, header) in named {
+        if !sink.allows_header(name) {
+            return Err(header
+                .invalid("has a name that is invalid, or reserved for the sink's own settings"));
+        }
         if defaults.headers.iter().all(|(default, _)| *default != name) {
             headers.push((name.to_owned(), header.template()?));
         }

@@ -7,10 +7,10 @@ use serde_json::Value;
 
 use super::expand::Expander;
 use super::field::{Field, Fields, Yaml};
+use super::sink::DESTINATION_KEYS;
 use super::{ConfigError, Location, read_file, text, yaml};
 
-const EXPECTED: [&str; 9] =
-    ["outcome", "sink", "topic", "exchange", "routing_key", "key", "partition", "headers", "value"];
+const EXPECTED: [&str; 6] = ["outcome", "sink", "key", "partition", "headers", "value"];
 const OUTCOMES: [(&str, ()); 3] = [("delivered", ()), ("dropped", ()), ("undeliverable", ())];
 
 #[derive(Debug)]
@@ -73,7 +73,7 @@ fn test(item: &Field<'_>, file: &Fields<'_>) -> Result<RouteTest, ConfigError> {
 }
 
 fn expected(field: &Field<'_>) -> Result<Vec<Sample>, ConfigError> {
-    let fields = field.fields(&EXPECTED)?;
+    let fields = field.fields(&[&EXPECTED[..], &DESTINATION_KEYS].concat())?;
     fields.read("outcome", |it| it.choice(&OUTCOMES))?;
     let mut expected = samples(field)?;
     expected.retain(|it| it.name != "headers");

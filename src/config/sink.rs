@@ -5,22 +5,32 @@ use std::path::PathBuf;
 
 use tracing::warn;
 
+use super::addressing::TOPIC;
 use super::command::command;
 use super::create::create_topics;
 use super::field::Field;
+use super::http_sink::{PATH, http_sink};
+use super::nats::{SUBJECT, nats};
 use super::password::secret_and_file;
 use super::rabbitmq::rabbitmq;
 use super::{
-    ConfigError, CreateTopics, KafkaTokens, RabbitMqConfig, Secret, is_plain, kafka_token,
+    CloudEventsBinding, ConfigError, CreateTopics, HttpSinkConfig, KafkaTokens, NameRules,
+    NatsConfig, RabbitMqConfig, Secret, is_plain, kafka_token,
 };
 
 /// `SinkIndex` is a byte.
 const MAX_SINKS: usize = 255;
 
+/// The keys of a route that name its destination, for all kinds of sinks.
+pub(super) const DESTINATION_KEYS: [&str; 5] =
+    ["topic", "exchange", "routing_key", "subject", "path"];
+
 #[derive(Clone, Debug)]
 pub enum SinkConfig {
     Kafka(KafkaConfig),
     RabbitMq(RabbitMqConfig),
+    Http(Box<HttpSinkConfig>),
+    Nats(NatsConfig),
     Stdout,
     /// Only benchmarks and tests name it.
     Null,
@@ -41,6 +51,72 @@ pub struct KafkaConfig {
 }
 
 impl SinkConfig {
+    /// `None` if a destination is an exchange and a routing key.
+    pub fn name_rules(&self) -> Option<&'static NameRules> {
+        match self {
+            Self::Kafka(_) | Self::Stdout | Self::Null => Some(&TOPIC),
+            Self::RabbitMq(_) => None,
+            Self::Http(_) => Some(&PATH),
+            Self::Nats(_) => Some(&SUBJECT),
+        }
+    }
+
+    /// What its destinations are called.
+    pub fn destination_word(&self) -> &'static str {
+        self.name_rules().map_or("exchange", |rules| rules.word)
+    }
+
+    pub(super) fn cloudevents_binding(&self) -> CloudEventsBinding {
+        let plain = CloudEventsBinding::KAFKA;
+        let http = CloudEventsBinding { prefix: "ce-", is_percent_encoded: true, ..plain };
+        match self {
+            Self::Kafka(_) | Self::Stdout | Self::Null => plain,
+            // The binding prefers this to `cloudEvents:`, which JMS cannot read.
+            Self::RabbitMq(_) => CloudEventsBinding { prefix: "cloudEvents_", ..plain },
+            Self::Http(_) => http,
+            Self::Nats(_) => CloudEventsBinding { content_type: "ce-datacontenttype", ..http },
+        }
+    }
+
+    /// Whether a route may set this header.
+    pub(super) fn allows_header(&self, name: &str) -> bool {
+        match self {
+            Self::Http(_) => HttpSinkConfig::allows_header(name),
+            Self::Nats(_) => NatsConfig::allows_header(name),
+            Self::Kafka(_) | Self::RabbitMq(_) | Self::Stdout | Self::Null => true,
+        }
+    }
+
+    /// Whether the receiver discards a message that it already has.
+    #[cfg(feature = "cassandra")]
+    pub(super) fn deduplicates(&self) -> bool {
+        match self {
+            Self::Http(_) | Self::Nats(_) => true,
+            Self::Kafka(_) | Self::RabbitMq(_) | Self::Stdout | Self::Null => false,
+        }
+    }
+
+    /// Whether both connect to the same servers. `with_client_settings` also compares what the client could reject.
+    pub fn has_same_servers(&self, other: &Self, with_client_settings: bool) -> bool {
+        match self {
+            Self::Kafka(a) => {
+                matches!(other, Self::Kafka(b) if a.brokers == b.brokers && (!with_client_settings || a.properties == b.properties))
+            }
+            Self::RabbitMq(a) => {
+                let Self::RabbitMq(b) = other else { return false };
+                let [a, b] = [a, b].map(|config| {
+                    config.servers.iter().map(|it| (&it.host, it.port, &it.vhost, &it.username))
+                });
+                a.eq(b)
+            }
+            Self::Http(a) => {
+                matches!(other, Self::Http(b) if a.endpoint.address == b.endpoint.address)
+            }
+            Self::Nats(a) => matches!(other, Self::Nats(b) if a.servers == b.servers),
+            Self::Stdout | Self::Null => false,
+        }
+    }
+
     /// Only Kafka's cost depends on the number of requests, and an explicit `linger.ms` takes precedence.
     pub fn batches_adaptively(&self) -> bool {
         let Self::Kafka(KafkaConfig { properties, .. }) = self else { return false };
@@ -51,7 +127,7 @@ impl SinkConfig {
     /// relay is away: guarantee 4 could not be kept.
     fn needs_slot(&self) -> bool {
         match self {
-            Self::Kafka(_) | Self::RabbitMq(_) => true,
+            Self::Kafka(_) | Self::RabbitMq(_) | Self::Http(_) | Self::Nats(_) => true,
             Self::Stdout | Self::Null => false,
         }
     }
@@ -64,7 +140,11 @@ impl SinkConfig {
                 let files = kafka.properties.iter().filter(|(name, _)| name.ends_with(".location"));
                 files.map(|(_, path)| PathBuf::from(path.expose())).collect()
             }
-            Self::RabbitMq(_) | Self::Stdout | Self::Null => Vec::new(),
+            Self::Http(http) => {
+                let tls = http.endpoint.tls.clone();
+                tls.identity.into_iter().flat_map(<[PathBuf; 2]>::from).chain(tls.ca_file).collect()
+            }
+            Self::RabbitMq(_) | Self::Nats(_) | Self::Stdout | Self::Null => Vec::new(),
         }
     }
 }
@@ -99,13 +179,17 @@ pub(super) fn sinks(field: &Field<'_>, has_slot: bool) -> Result<Vec<DeclaredSin
 }
 
 fn sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
-    field.fields(&["kafka", "rabbitmq", "stdout", "null"])?;
+    field.fields(&["kafka", "rabbitmq", "http", "nats", "stdout", "null"])?;
     let [(kind, settings)] = *field.named()? else {
-        return Err(field.invalid("must be one of `kafka: …`, `rabbitmq: …` and `stdout: {}`"));
+        return Err(field.invalid(
+            "must be one of `kafka: …`, `rabbitmq: …`, `http: …`, `nats: …` and `stdout: {}`",
+        ));
     };
     match kind {
         "kafka" => kafka(settings).map(SinkConfig::Kafka),
         "rabbitmq" => rabbitmq(settings).map(SinkConfig::RabbitMq),
+        "http" => http_sink(settings).map(|it| SinkConfig::Http(it.into())),
+        "nats" => nats(settings).map(SinkConfig::Nats),
         "stdout" => settings.fields(&[]).map(|_| SinkConfig::Stdout),
         "null" => settings.fields(&[]).map(|_| SinkConfig::Null),
         _ => Err(field.invalid("has an unknown type")),

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use super::field::{Field, Fields};
-use super::{ConfigError, Rename, SinkConfig, TemplateText};
+use super::sink::DESTINATION_KEYS;
+use super::{ConfigError, NameRules, Rename, SinkConfig, TemplateText};
 
 #[derive(Clone, Debug)]
 pub enum TargetConfig {
-    /// Kafka, and the sinks that show what Kafka would get.
-    Topic { topic: TemplateText, key: Option<TemplateText> },
+    /// A destination with one name: a topic, subject or path.
+    Topic { topic: TemplateText, key: Option<TemplateText>, rules: &'static NameRules },
     /// RabbitMQ; the empty exchange is the default exchange.
     Exchange { exchange: TemplateText, routing_key: TemplateText },
     /// `drop: true`: nobody wants these events.
@@ -30,7 +31,7 @@ impl TargetConfig {
     /// Every template in it, and whether that decides where an event goes.
     pub(super) fn templates(&self) -> Vec<(&TemplateText, bool)> {
         match self {
-            Self::Topic { topic, key } => {
+            Self::Topic { topic, key, .. } => {
                 [(topic, true)].into_iter().chain(key.iter().map(|key| (key, false))).collect()
             }
             Self::Exchange { exchange, routing_key } => vec![(exchange, true), (routing_key, true)],
@@ -46,17 +47,19 @@ pub(super) fn target(
     sink: &SinkConfig,
     default: &'static str,
 ) -> Result<TargetConfig, ConfigError> {
-    match sink {
-        SinkConfig::Kafka(_) | SinkConfig::Stdout | SinkConfig::Null => {
-            let keys = ["exchange", "routing_key", "unroutable"];
-            refuse(fields, &keys, of, "`topic` and `key`")?;
-            let topic = fields.read_or("topic", default, name)?;
-            topic.check_topic()?;
-            let key = fields.read_or("key", "${aggregate_id}", key)?;
-            Ok(TargetConfig::Topic { topic, key })
+    match sink.name_rules() {
+        Some(rules) => {
+            match rules.has_key {
+                true => refuse_others(fields, of, &[rules.word, "key"], &["partition"])?,
+                false => refuse_others(fields, of, &[rules.word], &[])?,
+            }
+            let topic = fields.read_or(rules.word, rules.default.unwrap_or(default), rules.read)?;
+            let key =
+                if rules.has_key { fields.read_or("key", "${aggregate_id}", key)? } else { None };
+            Ok(TargetConfig::Topic { topic, key, rules })
         }
-        SinkConfig::RabbitMq(_) => {
-            refuse(fields, &["topic", "key", "partition"], of, "`exchange` and `routing_key`")?;
+        None => {
+            refuse_others(fields, of, &["exchange", "routing_key"], &["unroutable"])?;
             let exchange = fields.read_or("exchange", default, name)?;
             let routing_key = fields.read("routing_key", name)?.unwrap_or_default();
             exchange_target(fields, exchange, routing_key)
@@ -70,16 +73,15 @@ pub(super) fn dead_letter(
     of: &str,
     target: &TargetConfig,
 ) -> Result<TargetConfig, ConfigError> {
-    let fields = field.fields(&["topic", "exchange", "routing_key"])?;
+    let fields = field.fields(&DESTINATION_KEYS)?;
     match target {
-        TargetConfig::Topic { key, .. } => {
-            refuse(&fields, &["exchange", "routing_key"], of, "`topic`")?;
-            let topic = name(fields.need("topic")?)?;
-            topic.check_topic()?;
-            Ok(TargetConfig::Topic { topic, key: key.clone() })
+        TargetConfig::Topic { key, rules, .. } => {
+            refuse_others(&fields, of, &[rules.word], &[])?;
+            let topic = (rules.read)(fields.need(rules.word)?)?;
+            Ok(TargetConfig::Topic { topic, key: key.clone(), rules })
         }
         TargetConfig::Exchange { routing_key, .. } => {
-            refuse(&fields, &["topic"], of, "`exchange` and `routing_key`")?;
+            refuse_others(&fields, of, &["exchange", "routing_key"], &[])?;
             let exchange = name(fields.need("exchange")?)?;
             let own = fields.read("routing_key", name)?;
             exchange_target(&fields, exchange, own.unwrap_or_else(|| routing_key.clone()))
@@ -108,7 +110,7 @@ fn key(field: &Field<'_>) -> Result<Option<TemplateText>, ConfigError> {
 }
 
 /// A template, or what a regular expression makes of one.
-fn name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
+pub(super) fn name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     if !field.is_map() {
         return field.template();
     }
@@ -118,11 +120,19 @@ fn name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     Ok(TemplateText { rename, location: field.location, ..from })
 }
 
-/// Fails at the first of `keys` that is there.
-fn refuse(fields: &Fields<'_>, keys: &[&str], sink: &str, takes: &str) -> Result<(), ConfigError> {
-    match keys.iter().find_map(|key| Some((key, fields.get(key)?))) {
+/// Fails at the first key that belongs to another kind of sink.
+fn refuse_others(
+    fields: &Fields<'_>,
+    sink: &str,
+    own: &[&str],
+    options: &[&str],
+) -> Result<(), ConfigError> {
+    let keys = DESTINATION_KEYS.into_iter().chain(["key", "partition", "unroutable"]);
+    let mut others = keys.filter(|key| !own.contains(key) && !options.contains(key));
+    match others.find_map(|key| Some((key, fields.get(key)?))) {
         Some((key, field)) => {
-            let message = format!("`{key}` does not apply to sink `{sink}`, which takes {takes}");
+            let takes = own.join("` and `");
+            let message = format!("`{key}` does not apply to sink `{sink}`, which takes `{takes}`");
             Err(ConfigError::invalid(field.key_location, message))
         }
         None => Ok(()),

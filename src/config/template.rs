@@ -96,6 +96,15 @@ impl TemplateText {
         })
     }
 
+    /// The text with `value` for every placeholder, before any renaming.
+    pub fn filled_with(&self, value: &str) -> String {
+        let parts = self.parts.iter().map(|part| match part {
+            TemplatePart::Literal(text) => text.as_str(),
+            TemplatePart::Placeholder(..) => value,
+        });
+        parts.collect()
+    }
+
     /// The roles and columns in it.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(|part| match part {

@@ -37,7 +37,7 @@ fn an_url_alone_is_a_whole_configuration() {
     assert!(route.matches.is_empty());
     let headers: Vec<&str> = route.headers.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(headers, ["id", "eventType"]);
-    let TargetConfig::Topic { topic, key } = &route.target else { panic!("a topic") };
+    let TargetConfig::Topic { topic, key, .. } = &route.target else { panic!("a topic") };
     let key = key.as_ref().unwrap();
     assert_eq!((topic.parts.len(), key.parts.len()), (2, 1));
     assert_eq!(config.on_unmatched, OnUnmatched::Park);
@@ -404,7 +404,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ),
         (
             with(SLOT, "sinks: {a: {}}\n"),
-            "5:12: `sinks.a` must be one of `kafka: …`, `rabbitmq: …` and `stdout: {}`",
+            "5:12: `sinks.a` must be one of `kafka: …`, `rabbitmq: …`, `http: …`, `nats: …` and `stdout: {}`",
         ),
         (
             with(SLOT, "sinks: {a: {kafkaa: {}}}\n"),
@@ -472,7 +472,7 @@ fn every_connector_is_a_configuration_in_an_environment_that_sets_nothing() {
         let text = std::fs::read_to_string(&path).unwrap();
         Config::parse(&text, Some(path), &|_| None).unwrap()
     };
-    assert_eq!(yaml.map(read).count(), 14);
+    assert_eq!(yaml.map(read).count(), 16);
 }
 
 pub(super) const RABBITMQ: &str = r#"

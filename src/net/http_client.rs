@@ -14,17 +14,14 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use hyper::Response;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
 
-use crate::config::{Credentials, TlsFiles};
-pub use error::HttpError;
-pub use retry::is_temporary;
+use crate::config::{Credentials, TlsFiles, percent_encode};
+pub use error::{HttpError, reason};
+pub use retry::{is_temporary, retry_after};
 pub(super) use transport::Transport;
-
-/// All but RFC 3986's unreserved characters.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+pub use transport::{USER_AGENT, proxy_for};
 
 /// A server, and how to log in to it. Requests use the environment's proxy, follow safe redirects, and are retried after
 /// a status that [`is_temporary`]. Any status counts as a response.
@@ -139,11 +136,11 @@ impl RelayPeer {
 
 /// `text` as one segment of a path, or one value of a query.
 pub fn path_segment(text: &str) -> String {
-    utf8_percent_encode(text, RESERVED).to_string()
+    percent_encode(text.as_bytes())
 }
 
 /// `base` with `path` after its path, and the query of `path` after its query.
-fn join(base: &str, path: &str) -> Result<Url, HttpError> {
+pub fn join(base: &str, path: &str) -> Result<Url, HttpError> {
     let mut url = Url::parse(base).map_err(|_| HttpError::Url)?;
     if !matches!(url.scheme(), "http" | "https") {
         return Err(HttpError::Url);
@@ -159,7 +156,7 @@ fn join(base: &str, path: &str) -> Result<Url, HttpError> {
     Ok(url)
 }
 
-fn is_this_host(url: &str) -> bool {
+pub fn is_this_host(url: &str) -> bool {
     let Ok(url) = Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let address = host.parse::<IpAddr>().map(|address| address.to_canonical());

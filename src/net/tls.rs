@@ -91,7 +91,7 @@ pub(crate) fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'
     None
 }
 
-pub(super) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
+pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let roots = match &files.ca_file {
         Some(path) => file_roots("tls.ca_file", path)?,
         None if files.pinned.is_some() => {
@@ -137,7 +137,7 @@ pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failur
 }
 
 /// For a client that must have a configuration, but is not expected to use TLS.
-pub(super) fn trusting_nobody() -> Result<ClientConfig, Failure> {
+pub(crate) fn trusting_nobody() -> Result<ClientConfig, Failure> {
     Ok(trusting(RootCertStore::empty())?.with_no_client_auth())
 }
 

@@ -45,6 +45,8 @@ pub use self::dispatch::Dispatch;
 use self::dispatch::{Load, Outcomes};
 use self::intake::Intake;
 pub use self::interface::{Effects, End, Input, Now};
+#[cfg(feature = "internals")]
+pub use self::order::Order;
 use self::parking::Parker;
 pub use self::pipeline::Pipeline;
 use self::shutdown::Drain;

@@ -1,7 +1,8 @@
-//! Events as CloudEvents 1.0: <https://github.com/cloudevents/spec>, with its bindings for Kafka and AMQP and
+//! Events as CloudEvents 1.0: <https://github.com/cloudevents/spec>, with its protocol bindings and
 //! its JSON format.
 
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use smallvec::SmallVec;
 
 use super::event::{CONTENT_TYPE, Content, Headers};
@@ -12,6 +13,9 @@ use super::template::Template;
 use crate::config::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
 use crate::outbox::Shape;
 use crate::primitives::timestamp::Timestamp;
+
+/// Besides everything outside ASCII (HTTP binding, section 3.1.3.2).
+const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
 /// The JSON format's own.
 const STRUCTURED: &[u8] = b"application/cloudevents+json; charset=UTF-8";
@@ -58,17 +62,15 @@ impl CloudEvents {
 
     /// The names of its headers, in the order in which they are numbered.
     pub(super) fn header_names(&self) -> impl Iterator<Item = Box<str>> {
-        let prefix = match self.mode {
-            CloudEventsMode::KafkaHeaders => Some("ce_"),
-            // The binding prefers this to `cloudEvents:`, which JMS cannot read.
-            CloudEventsMode::AmqpHeaders => Some("cloudEvents_"),
-            CloudEventsMode::Value => None,
+        let (prefix, content_type) = match self.mode {
+            CloudEventsMode::Headers(binding) => (Some(binding.prefix), binding.content_type),
+            CloudEventsMode::Value => (None, CONTENT_TYPE),
         };
         let names = self.attributes.iter().map(|it| it.name.as_str()).chain(["time"]);
         let names = prefix.into_iter().flat_map(move |prefix| {
             names.clone().map(move |name| format!("{prefix}{name}").into_boxed_str())
         });
-        [CONTENT_TYPE.into()].into_iter().chain(names)
+        [content_type.into()].into_iter().chain(names)
     }
 
     /// Adds what the event has in headers.
@@ -79,14 +81,20 @@ impl CloudEvents {
         content: Content,
         headers: &mut Headers,
     ) -> Result<(), Obstacle> {
-        if self.is_structured() {
+        let CloudEventsMode::Headers(binding) = self.mode else {
             headers.values.push((self.first_header, Some(Bytes::from_static(STRUCTURED))));
             return Ok(());
-        }
+        };
+        let encoded = |value: Bytes| match binding.is_percent_encoded {
+            true => percent_encode(&value, ENCODED).to_string().into(),
+            false => value,
+        };
         headers.values.push((self.first_header, Some(self.content_type(row, content)?)));
         let first = self.first_header.saturating_add(1);
         let attributes = self.attributes(row, micros)?.into_iter();
-        headers.values.extend(attributes.map(|(index, value)| (first + index, Some(value))));
+        headers
+            .values
+            .extend(attributes.map(|(index, value)| (first + index, Some(encoded(value)))));
         Ok(())
     }
 

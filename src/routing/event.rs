@@ -25,7 +25,7 @@ impl RouteIndex {
 /// Where an event goes within its sink.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Destination {
-    /// A Kafka topic, its name checked (`[a-zA-Z0-9._-]{1,249}`, neither `.` nor `..`).
+    /// A topic, subject or path that follows its sink's [`NameRules`](crate::config::NameRules).
     Topic(Arc<str>),
     /// A RabbitMQ exchange (the empty name is the default exchange) and the routing key for it, each
     /// of at most 255 bytes.

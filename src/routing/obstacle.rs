@@ -1,6 +1,7 @@
 //! Why an event cannot be routed, and what an operator reads about it.
 
 use super::row::{subject, table_name};
+use crate::config::NameRules;
 use crate::outbox::Shape;
 use crate::primitives::failure::{Class, Failure};
 
@@ -25,7 +26,7 @@ pub(super) enum Obstacle {
         column: String,
         size: u32,
     },
-    IllegalTopic(String),
+    IllegalName(&'static NameRules, String),
     /// An exchange or a routing key that no frame can carry, with its length.
     TooLong(&'static str, usize),
     /// An exchange or a routing key that is not text.
@@ -51,6 +52,11 @@ pub(super) enum Obstacle {
 }
 
 impl Obstacle {
+    /// Keeps only the beginning of a long name.
+    pub(super) fn illegal_name(rules: &'static NameRules, name: &str) -> Self {
+        Self::IllegalName(rules, name.chars().take(300).collect())
+    }
+
     /// A word for metrics, and the reason why an event of this `shape` is not delivered.
     pub(super) fn explain(&self, shape: &Shape, max_event_size: usize) -> (&'static str, Failure) {
         let (word, wrong, fix) = match self {
@@ -77,14 +83,10 @@ impl Obstacle {
                 ),
                 Some("raise `source.postgres.max_event_size`".to_owned()),
             ),
-            Self::IllegalTopic(name) => (
+            Self::IllegalName(NameRules { word, requirement, .. }, name) => (
                 "illegal_topic",
-                format!("`{name}` is not a legal topic name"),
-                Some(
-                    "route the event to a topic whose name is 1 to 249 letters, digits, `.`, `_` \
-                     and `-`"
-                        .to_owned(),
-                ),
+                format!("`{name}` is not a legal {word} name"),
+                Some(format!("route the event to a {word} whose name is {requirement}")),
             ),
             Self::TooLong(what, length) => (
                 "too_long",

@@ -11,7 +11,7 @@ use super::obstacle::Obstacle;
 use super::row::Row;
 use super::template::Template;
 use crate::config::{
-    ConvertersConfig, MAX_AMQP_NAME, Rename, TargetConfig, TemplateText, is_topic,
+    ConvertersConfig, MAX_AMQP_NAME, NameRules, Rename, TargetConfig, TemplateText,
 };
 use crate::outbox::Shape;
 
@@ -34,8 +34,8 @@ impl Target {
         shape: &Shape,
     ) -> Option<Self> {
         match config {
-            TargetConfig::Topic { topic, key } => Some(Self::Topic {
-                topic: Name::bind(NameOf::Topic, topic, shape),
+            TargetConfig::Topic { topic, key, rules } => Some(Self::Topic {
+                topic: Name::bind(NameOf::Topic(rules), topic, shape),
                 key: key.as_ref().map(|key| Encoder::bind(key, converters.key, converters, shape)),
             }),
             TargetConfig::Exchange { exchange, routing_key } => Some(Self::Exchange {
@@ -69,9 +69,9 @@ impl Target {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum NameOf {
-    Topic,
+    Topic(&'static NameRules),
     Exchange,
     RoutingKey,
 }
@@ -79,7 +79,7 @@ pub(super) enum NameOf {
 impl NameOf {
     fn word(self) -> &'static str {
         match self {
-            Self::Topic => "topic",
+            Self::Topic(rules) => rules.word,
             Self::Exchange => "exchange",
             Self::RoutingKey => "routing key",
         }
@@ -90,11 +90,10 @@ impl NameOf {
         let name = std::str::from_utf8(text);
         let name = name.map(|name| rename.map_or(Cow::Borrowed(name), |it| it.apply(name)));
         match (self, name) {
-            (Self::Topic, Ok(name)) if is_topic(name.as_bytes()) => Ok(name.into()),
-            (Self::Topic, name) => {
+            (Self::Topic(rules), Ok(name)) if (rules.is_valid)(&name) => Ok(name.into()),
+            (Self::Topic(rules), name) => {
                 let name = name.unwrap_or_else(|_| String::from_utf8_lossy(text));
-                // It can be of any length: the beginning is enough to recognize it.
-                Err(Obstacle::IllegalTopic(name.chars().take(300).collect()))
+                Err(Obstacle::illegal_name(rules, &name))
             }
             (_, Ok(name)) if name.len() > MAX_AMQP_NAME => {
                 Err(Obstacle::TooLong(self.word(), name.len()))
@@ -142,11 +141,17 @@ impl Names {
             Name::Made { of, template, rename } => (*of, template, rename.as_ref()),
         };
         // What is a name for one broker need not be one for another. The configuration stays where it is.
-        let how = rename.map_or(usize::from(of == NameOf::Topic), |it| Arc::as_ptr(it).addr());
+        let rules = if let NameOf::Topic(rules) = of { Some(rules) } else { None };
+        let how = rename.map_or(rules.map_or(0, |it| std::ptr::from_ref(it).addr()), |it| {
+            Arc::as_ptr(it).addr()
+        });
         let how = how.to_ne_bytes();
         self.from.clear();
         self.from.extend_from_slice(&how);
-        template.render(row, of.word(), &mut self.from)?;
+        match rules.and_then(|it| Some((it, it.escape?))) {
+            Some((rules, escape)) => template.render_escaped(row, rules, escape, &mut self.from)?,
+            None => template.render(row, of.word(), &mut self.from)?,
+        }
         if let Some(name) = self.known.get(&*self.from) {
             return Ok(Arc::clone(name));
         }

@@ -40,7 +40,7 @@ impl ServerCertificate {
             Ok(config) => *self.last_valid.lock() = config,
             Err(_) if was_failing => {}
             Err(failure) => {
-                tracing::warn!(%failure, fix = failure.known_fix(), "keeping the previous certificate")
+                tracing::warn!(%failure, fix = failure.known_fix(), "keeping the previous certificate");
             }
         }
     }

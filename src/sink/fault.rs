@@ -28,19 +28,8 @@ impl<'a> SinkFault<'a> {
     /// Whether both are the same error for the same brokers and destination.
     pub fn is_same_as(&self, other: &Self) -> bool {
         let (class, code) = (self.failure.class(), self.failure.peer_code());
-        let same_brokers = match (self.sink, other.sink) {
-            // An error without a code comes from the client, so its properties identify it.
-            (SinkConfig::Kafka(a), SinkConfig::Kafka(b)) => {
-                a.brokers == b.brokers && (code.is_some() || a.properties == b.properties)
-            }
-            (SinkConfig::RabbitMq(a), SinkConfig::RabbitMq(b)) => {
-                let [a, b] = [a, b].map(|config| {
-                    config.servers.iter().map(|it| (&it.host, it.port, &it.vhost, &it.username))
-                });
-                a.eq(b)
-            }
-            _ => false,
-        };
+        // An error without a code comes from the client, so its settings identify it.
+        let same_brokers = self.sink.has_same_servers(other.sink, code.is_none());
         // One outage yields different codes from one attempt to the next.
         let same_code = class == Class::Transient || code == other.failure.peer_code();
         same_brokers

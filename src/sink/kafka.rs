@@ -49,6 +49,7 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer as _};
@@ -61,7 +62,7 @@ use self::shared::Shared;
 use self::size::Fit;
 pub use self::start::Start;
 use self::topic::{Topic, Topics};
-use super::{DeliveryId, Lane, Outcome, Report};
+use super::{DeliveryId, Lane, Lanes, Outcome, Report, SinkClient};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, RoutedEvent};
@@ -84,9 +85,72 @@ pub struct KafkaSink {
 }
 
 impl KafkaSink {
+    /// Why the event cannot go to this partition, as far as that is known without asking a broker.
+    fn refusal(
+        &self,
+        topic: &Topic,
+        partition: u32,
+        event: &RoutedEvent,
+        size: usize,
+    ) -> Option<Failure> {
+        let site = &self.shared.site;
+        let mut state = topic.lock();
+        let partitions = state.flows.len();
+        if event.partition.is_some() && partition as usize >= partitions {
+            return Some(site.partition(&topic.name, partition, partitions));
+        }
+        let now = Instant::now();
+        // Only a topic that has refused a time has such a limit.
+        if let (Some(limit), Some(time)) = (&state.times, millis(event))
+            && limit.excludes(time, Timestamp::now().as_micros().div_euclid(1000), now)
+        {
+            return Some(site.topic(&topic.name, Code::InvalidTimestamp));
+        }
+        match state.limit.judge(size, self.shared.is_compressed, now) {
+            Fit::Fits => None,
+            Fit::TooLarge => Some(site.too_large(&topic.name, size, &state.limit)),
+            Fit::Unsure => Some(site.unsure(&topic.name, size)),
+            Fit::Unanswered => Some(site.unanswered(&topic.name, size)),
+        }
+    }
+
+    /// Reports an event that has not been sent. Nothing more is taken until the relay knows.
+    fn reject(&mut self, id: DeliveryId, failure: Failure) {
+        self.shared.suspects.lock().remove(&id);
+        let reports = [Report::Outcome(id, Outcome::Rejected(failure)), Report::Room];
+        let rejected_by = &mut self.rejected_by;
+        self.shared.mailbox.put_all_noting(reports, |number| *rejected_by = number);
+    }
+
+    /// Ends the driver; what is out may take until `deadline`. Only the first call counts.
+    fn end(&self, deadline: Instant) {
+        self.shared.stop_at.get_or_init(|| deadline);
+        self.driver.unpark();
+    }
+
+    /// The event's topic, which the driver asks the brokers about if it is new.
+    fn topic(&mut self, event: &RoutedEvent) -> Arc<Topic> {
+        // A route to a Kafka sink has a topic: the configuration sees to it.
+        let (Destination::Topic(name) | Destination::Exchange { exchange: name, .. }) =
+            &event.destination;
+        if let Some(topic) = self.topics.find(name) {
+            return Arc::clone(topic);
+        }
+        let topic = self.shared.add_topic(name);
+        self.topics = self.shared.topics();
+        self.driver.unpark();
+        topic
+    }
+}
+
+impl SinkClient for KafkaSink {
+    fn lanes(&self) -> Lanes {
+        Lanes::SlowStart
+    }
+
     /// The lane that `event` waits in, and whether its events may be handed over: its partition, or the topic's
     /// waiting lane while the partitions are not known. An event without a key goes where its id's hash says.
-    pub fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
+    fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let topic = self.topic(event);
         let state = topic.lock();
         let Some(partitions) = state.told_partitions(self.shared.mailbox.taken()) else {
@@ -100,25 +164,25 @@ impl KafkaSink {
         (partition::lane(topic.index, partition), is_open)
     }
 
-    pub fn has_new_lanes(&self) -> bool {
+    fn has_new_lanes(&self) -> bool {
         self.topics.list.iter().any(|topic| topic.lock().grown.is_some())
     }
 
     /// The topics whose number of partitions changed a short time ago.
-    pub fn changed_topics(&self) -> Vec<String> {
+    fn changed_topics(&self) -> Vec<String> {
         let is_recent = |changed: Instant| changed.elapsed() < CHANGE;
         let topics = self.topics.list.iter();
         let changed = topics.filter(|topic| topic.lock().changed.is_some_and(is_recent));
         changed.map(|topic| topic.name.to_string()).collect()
     }
 
-    pub fn take_new_lanes(&mut self) {
+    fn take_new_lanes(&mut self) {
         self.topics.list.iter().for_each(|topic| topic.lock().grow());
     }
 
     /// Hands one event to the client, which copies it. One that is sure to be refused is rejected at once, while
     /// earlier ones of its lane may still be out.
-    pub fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
+    fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // Later events of its key must not overtake one that the relay does not know to be rejected.
         if self.shared.mailbox.taken() < self.rejected_by {
             return false;
@@ -171,52 +235,15 @@ impl KafkaSink {
         }
     }
 
-    /// Why the event cannot go to this partition, as far as that is known without asking a broker.
-    fn refusal(
-        &self,
-        topic: &Topic,
-        partition: u32,
-        event: &RoutedEvent,
-        size: usize,
-    ) -> Option<Failure> {
-        let site = &self.shared.site;
-        let mut state = topic.lock();
-        let partitions = state.flows.len();
-        if event.partition.is_some() && partition as usize >= partitions {
-            return Some(site.partition(&topic.name, partition, partitions));
-        }
-        let now = Instant::now();
-        // Only a topic that has refused a time has such a limit.
-        if let (Some(limit), Some(time)) = (&state.times, millis(event))
-            && limit.excludes(time, Timestamp::now().as_micros().div_euclid(1000), now)
-        {
-            return Some(site.topic(&topic.name, Code::InvalidTimestamp));
-        }
-        match state.limit.judge(size, self.shared.is_compressed, now) {
-            Fit::Fits => None,
-            Fit::TooLarge => Some(site.too_large(&topic.name, size, &state.limit)),
-            Fit::Unsure => Some(site.unsure(&topic.name, size)),
-            Fit::Unanswered => Some(site.unanswered(&topic.name, size)),
-        }
-    }
-
-    /// Reports an event that has not been sent. Nothing more is taken until the relay knows.
-    fn reject(&mut self, id: DeliveryId, failure: Failure) {
-        self.shared.suspects.lock().remove(&id);
-        let reports = [Report::Outcome(id, Outcome::Rejected(failure)), Report::Room];
-        let rejected_by = &mut self.rejected_by;
-        self.shared.mailbox.put_all_noting(reports, |number| *rejected_by = number);
-    }
-
     /// Topics that take nothing are looked at now, and the next event that they may refuse goes to the broker.
-    pub fn hurry(&mut self) {
+    fn hurry(&mut self) {
         let now = Instant::now();
         self.topics.list.iter().for_each(|topic| topic.lock().hurry(now));
         self.driver.unpark();
     }
 
     /// Purges the producer. Nothing is accepted until a broker answers.
-    pub fn give_back(&mut self) {
+    fn give_back(&mut self) {
         if !std::mem::replace(&mut self.is_given_back, true) {
             self.shared.gives_back.store(true, Ordering::Release);
             self.driver.unpark();
@@ -224,33 +251,15 @@ impl KafkaSink {
     }
 
     /// Gives what was handed over `grace` to be acknowledged, and closes.
-    pub async fn stop(mut self, grace: Duration) {
-        self.end(Instant::now() + grace);
-        // Beyond its deadline the driver only closes connections.
-        let patience = grace + Duration::from_secs(5);
-        if let Ok(Err(_)) = tokio::time::timeout(patience, &mut self.is_done).await {
-            tracing::error!(sink = %self.shared.name, "the sink's thread panicked");
-        }
-    }
-
-    /// Ends the driver; what is out may take until `deadline`. Only the first call counts.
-    fn end(&self, deadline: Instant) {
-        self.shared.stop_at.get_or_init(|| deadline);
-        self.driver.unpark();
-    }
-
-    /// The event's topic, which the driver asks the brokers about if it is new.
-    fn topic(&mut self, event: &RoutedEvent) -> Arc<Topic> {
-        // A route to a Kafka sink has a topic: the configuration sees to it.
-        let (Destination::Topic(name) | Destination::Exchange { exchange: name, .. }) =
-            &event.destination;
-        if let Some(topic) = self.topics.find(name) {
-            return Arc::clone(topic);
-        }
-        let topic = self.shared.add_topic(name);
-        self.topics = self.shared.topics();
-        self.driver.unpark();
-        topic
+    fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.end(Instant::now() + grace);
+            // Beyond its deadline the driver only closes connections.
+            let patience = grace + Duration::from_secs(5);
+            if let Ok(Err(_)) = tokio::time::timeout(patience, &mut self.is_done).await {
+                tracing::error!(sink = %self.shared.name, "the sink's thread panicked");
+            }
+        })
     }
 }
 

@@ -6,7 +6,8 @@
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::{io, mem, thread};
 
-use super::{DeliveryId, Mailbox, Outcome, Report};
+use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Report, SinkClient};
+use crate::routing::RoutedEvent;
 
 /// How many deliveries are acknowledged at once, about what a Kafka batch of small events holds.
 const BATCH: usize = 512;
@@ -33,16 +34,30 @@ impl NullSink {
     }
 
     /// Takes one delivery; there is always room.
-    pub fn enqueue(&mut self, id: DeliveryId) -> bool {
+    fn push(&mut self, id: DeliveryId) -> bool {
         self.gathered.push(id);
         if self.gathered.len() >= BATCH {
             self.seal();
         }
         true
     }
+}
+
+impl SinkClient for NullSink {
+    fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
+        (Lane(event.ordering_key.unwrap_or(0)), true)
+    }
+
+    fn lanes(&self) -> Lanes {
+        Lanes::Unlimited
+    }
+
+    fn enqueue(&mut self, id: DeliveryId, _: Lane, _: &RoutedEvent) -> bool {
+        self.push(id)
+    }
 
     /// Lets everything taken so far be acknowledged.
-    pub fn seal(&mut self) {
+    fn seal(&mut self) {
         // The thread ends only with this sender.
         self.batches.send(mem::take(&mut self.gathered)).ok();
     }
@@ -79,7 +94,7 @@ mod tests {
         let mailbox = Mailbox::default();
         let mut sink = NullSink::start(mailbox.clone()).unwrap();
         for id in 0..2000 {
-            assert!(sink.enqueue(DeliveryId(id)));
+            assert!(sink.push(DeliveryId(id)));
         }
         sink.seal();
         let mut ids = acknowledged(&mailbox, 2000).await;
@@ -93,7 +108,7 @@ mod tests {
         let mailbox = Mailbox::default();
         let mut sink = NullSink::start(mailbox.clone()).unwrap();
         for id in 0..600 {
-            sink.enqueue(DeliveryId(id));
+            sink.push(DeliveryId(id));
         }
         assert_eq!(acknowledged(&mailbox, BATCH).await.len(), BATCH);
     }

@@ -29,11 +29,11 @@ mod shared;
 mod tap;
 
 use std::fmt;
-use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -41,7 +41,7 @@ use self::connect::{Connector, FRAME_MAX};
 use self::driver::Driver;
 use self::message::{AmqpMessage, MessageLimits};
 use self::shared::Shared;
-use super::{DeliveryId, Lane, Mailbox, Outcome, Report};
+use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Report, SinkClient, TrialDetails};
 use crate::config::RabbitMqConfig;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::SinkMetrics;
@@ -139,31 +139,24 @@ impl RabbitMqSink {
             missing,
         })
     }
+}
 
-    /// What was missing when it started, in words; a trial has left it so.
-    pub fn missing(&self) -> &[String] {
-        &self.missing
+impl SinkClient for RabbitMqSink {
+    fn lanes(&self) -> Lanes {
+        Lanes::Fixed(self.max_unsettled_per_key)
     }
 
-    /// Most bytes of a body that the broker takes, as far as its greeting or the configuration says.
-    pub fn largest_body(&self) -> usize {
-        self.shared.limits().body
-    }
-
-    /// Events of one ordering key wait for each other; one without waits for none.
-    pub fn lane(&self, event: &RoutedEvent) -> Lane {
-        let own = || foldhash::fast::FixedState::default().hash_one(&event.id);
-        Lane(event.ordering_key.unwrap_or_else(own))
-    }
-
-    /// Most events of one ordering key that may be with the broker at once.
-    pub fn max_unsettled_per_key(&self) -> usize {
-        self.max_unsettled_per_key
+    fn trial_details(&self) -> TrialDetails {
+        TrialDetails {
+            missing: self.missing.clone(),
+            largest: Some(self.shared.limits().body),
+            warnings: Vec::new(),
+        }
     }
 
     /// Takes one event if there is room, without waiting. What can never be a message is reported as
     /// rejected.
-    pub fn enqueue(&mut self, id: DeliveryId, event: &RoutedEvent) -> bool {
+    fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
         let Some(limits) = self.shared.room(self.gathered.len()) else { return false };
         match AmqpMessage::new(id, event, &limits) {
             Ok(message) => {
@@ -186,20 +179,20 @@ impl RabbitMqSink {
     }
 
     /// Lets the driver have what was taken.
-    pub fn seal(&mut self) {
+    fn seal(&mut self) {
         if !self.gathered.is_empty() {
             self.shared.fill(&mut self.gathered);
         }
     }
 
     /// What took no messages is tried with the next one.
-    pub fn hurry(&mut self) {
+    fn hurry(&mut self) {
         self.shared.hurries.store(true, Ordering::Release);
     }
 
     /// Gives everything back that is out. Nothing is taken until the broker has dealt with it, or another
     /// connection stands.
-    pub fn give_back(&mut self) {
+    fn give_back(&mut self) {
         self.gathered.clear();
         if !std::mem::replace(&mut self.is_given_back, true) {
             self.shared.give_back();
@@ -207,17 +200,21 @@ impl RabbitMqSink {
     }
 
     /// Gives what was handed over `grace` to be confirmed, and closes.
-    pub async fn stop(mut self, grace: Duration) {
-        self.seal();
-        self.shared.stop(Instant::now() + grace);
-        let Some(mut driver) = self.driver.take() else { return };
-        // The driver keeps to its time; a runtime that is too busy may not.
-        let patience = grace + Duration::from_secs(2);
-        match tokio::time::timeout(patience, &mut driver).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(sink = self.name, %error, "the sink's task failed"),
-            Err(_) => driver.abort(),
-        }
+    fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.seal();
+            self.shared.stop(Instant::now() + grace);
+            let Some(mut driver) = self.driver.take() else { return };
+            // The driver keeps to its time; a runtime that is too busy may not.
+            let patience = grace + Duration::from_secs(2);
+            match tokio::time::timeout(patience, &mut driver).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => {
+                    tracing::error!(sink = self.name, %error, "the sink's task failed");
+                }
+                Err(_) => driver.abort(),
+            }
+        })
     }
 }
 

@@ -9,7 +9,8 @@ use crate::sink::fault::SinkFault;
 use crate::sink::kafka::{self, KafkaSink};
 use crate::sink::null::NullSink;
 use crate::sink::rabbitmq::{self, RabbitMqSink};
-use crate::sink::{Mailbox, Sink, stdout};
+use crate::sink::request::SinkContext;
+use crate::sink::{Mailbox, Sink, SinkClient, TrialDetails, http, stdout};
 
 /// How long a sink that was only tried may take to stop: nothing was sent.
 const TRIAL_GRACE: Duration = Duration::from_secs(1);
@@ -26,8 +27,9 @@ pub async fn start(
     let Some((name, sink)) = config.sinks.get(index) else {
         return Err(Failure::configuration("there is no such sink"));
     };
-    let (mailbox, metrics) = (mailbox.clone(), metrics.clone());
     let needs_broker = is_trial || config.sinks.len() == 1;
+    let context = SinkContext { relay: &config.name, is_trial, needs_broker, mailbox, metrics };
+    let (mailbox, metrics) = (mailbox.clone(), metrics.clone());
     let sink = match sink {
         SinkConfig::Kafka(kafka) => {
             let start = kafka::Start {
@@ -42,7 +44,7 @@ pub async fn start(
                 mailbox,
                 metrics,
             };
-            return KafkaSink::start(start).await.map(Sink::Kafka);
+            return KafkaSink::start(start).await.map(boxed);
         }
         SinkConfig::RabbitMq(rabbitmq) => {
             let start = rabbitmq::Start {
@@ -56,18 +58,34 @@ pub async fn start(
                 mailbox,
                 metrics,
             };
-            return RabbitMqSink::start(start).await.map(Sink::RabbitMq);
+            return RabbitMqSink::start(start).await.map(boxed);
+        }
+        SinkConfig::Http(http) => return http::start(http, context).await.map(boxed),
+        #[cfg(feature = "nats")]
+        SinkConfig::Nats(nats) => {
+            return super::nats::start(nats, config.targets(index).collect(), context)
+                .await
+                .map(boxed);
+        }
+        #[cfg(not(feature = "nats"))]
+        SinkConfig::Nats(_) => {
+            return Err(Failure::configuration("this build has no NATS support")
+                .fix("build with `--features nats`"));
         }
         SinkConfig::Stdout => {
             mailbox.set_connected(true);
-            stdout::start(mailbox).map(Sink::Stdout)
+            stdout::start(mailbox).map(boxed)
         }
         SinkConfig::Null => {
             mailbox.set_connected(true);
-            NullSink::start(mailbox).map(Sink::Null)
+            NullSink::start(mailbox).map(boxed)
         }
     };
     sink.map_err(|error| Failure::transient("cannot start a thread").cause(error))
+}
+
+fn boxed(sink: impl SinkClient + 'static) -> Sink {
+    Box::new(sink)
 }
 
 /// How a sink's start went.
@@ -81,13 +99,10 @@ pub struct Trial {
 /// Destinations that are the same for every event of a route, and so are known before the first one.
 #[derive(Debug)]
 pub struct FixedDestinations {
-    /// `topics` or `exchanges`
+    /// In the singular, such as `topic`.
     pub kind: &'static str,
     pub names: Vec<String>,
-    /// What `run` would create of RabbitMQ's, in words.
-    pub missing: Vec<String>,
-    /// The largest message body that the broker takes, in bytes, if that is the same for all.
-    pub largest: Option<usize>,
+    pub details: TrialDetails,
 }
 
 /// Starts every sink as `run` would, but creating nothing, and stops it again.
@@ -114,20 +129,15 @@ async fn trials(config: &Config) -> Result<Vec<(Trial, Mailbox)>, Failure> {
         Failure::configuration("cannot register the sinks' metrics").cause(error)
     })?;
     let mut trials = Vec::new();
-    for (index, (name, _)) in config.sinks.iter().enumerate() {
+    for (index, (name, settings)) in config.sinks.iter().enumerate() {
         let Some(metrics) = metrics.sink(name) else { continue };
         let mailbox = Mailbox::default();
         let outcome = match start(config, index, &mailbox, metrics, true).await {
             Ok(sink) => {
-                let (kind, largest, missing) = match &sink {
-                    Sink::RabbitMq(sink) => {
-                        ("exchanges", Some(sink.largest_body()), sink.missing().to_vec())
-                    }
-                    _ => ("topics", None, Vec::new()),
-                };
+                let details = sink.trial_details();
                 sink.stop(TRIAL_GRACE).await;
                 let names = literal_destinations(config, index);
-                Ok(FixedDestinations { kind, names, missing, largest })
+                Ok(FixedDestinations { kind: settings.destination_word(), names, details })
             }
             Err(failure) => Err(failure),
         };

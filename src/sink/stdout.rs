@@ -14,11 +14,12 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 use std::{mem, thread};
 
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use self::glance::glance;
 pub use self::line::Line;
-use super::{DeliveryId, Mailbox, Outcome, Report};
+use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Report, SinkClient};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::terminal::terminal_size;
 use crate::routing::RoutedEvent;
@@ -73,9 +74,19 @@ impl StdoutSink {
         let gathered = Lines::default();
         Ok(Self { is_terminal: false, gathered, lines, waiting, writer, mailbox })
     }
+}
+
+impl SinkClient for StdoutSink {
+    fn lane(&mut self, _: &RoutedEvent) -> (Lane, bool) {
+        (Lane(0), true)
+    }
+
+    fn lanes(&self) -> Lanes {
+        Lanes::Unlimited
+    }
 
     /// Takes one event, unless too much is waiting for the writer already.
-    pub fn enqueue(&mut self, id: DeliveryId, event: &RoutedEvent) -> bool {
+    fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
         if self.waiting.load(Ordering::Relaxed) + self.gathered.text.len() >= MAX_WAITING {
             self.gathered.refused = true;
             self.seal();
@@ -91,7 +102,7 @@ impl StdoutSink {
     }
 
     /// Lets everything taken so far be written.
-    pub fn seal(&mut self) {
+    fn seal(&mut self) {
         let lines = mem::take(&mut self.gathered);
         self.waiting.fetch_add(lines.text.len(), Ordering::Relaxed);
         // A writer that has ended has reported why.
@@ -100,12 +111,14 @@ impl StdoutSink {
 
     /// Writes what was taken, for at most `grace`. A pipe that is not read keeps its thread, which
     /// ends with the process.
-    pub async fn stop(mut self, grace: Duration) {
-        self.seal();
-        drop(self.lines);
-        if tokio::time::timeout(grace, self.writer).await.is_err() {
-            tracing::warn!("standard output was not flushed within the grace period");
-        }
+    fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.seal();
+            drop(self.lines);
+            if tokio::time::timeout(grace, self.writer).await.is_err() {
+                tracing::warn!("standard output was not flushed within the grace period");
+            }
+        })
     }
 }
 

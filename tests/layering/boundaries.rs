@@ -4,14 +4,15 @@ use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source, is_within};
 
 /// Crates, and the only modules that may use them.
-const OWNERS: [(&str, &[&str]); 12] = [
+const OWNERS: [(&str, &[&str]); 13] = [
+    ("async_nats", &["sink/nats"]),
     ("lapin", &["sink/rabbitmq"]),
     ("rdkafka", &["sink/kafka"]),
     ("prometheus", &["primitives/metrics", "service/status", "service/http"]),
     ("tokio_postgres", &["postgres", "admin"]),
     ("scylla", &["cassandra/client", "cassandra/offset"]),
     ("clap", &["cli"]),
-    ("reqwest", &["net/http_client", "net/aws/connector", "net/aws/container"]),
+    ("reqwest", &["net/http_client", "net/aws/connector", "net/aws/container", "sink/http"]),
     ("aws_config", &["net/aws"]),
     ("aws_credential_types", &["net/aws"]),
     ("aws_sigv4", &["net/aws"]),

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use pgoutbox::internals::failure::{Class, Failure};
 use pgoutbox::internals::routing::RoutedEvent;
 use pgoutbox::internals::sink::{
-    DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, ScriptedSink,
+    DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, SinkClient,
 };
 
 use crate::actions::{Broker, Kind, TOPICS, Topic};
@@ -111,7 +111,7 @@ impl SharedClient {
     }
 }
 
-impl ScriptedSink for SharedClient {
+impl SinkClient for SharedClient {
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let client = self.0.lock();
         let hash = event.ordering_key.unwrap_or_else(|| event_id(event) as u64);

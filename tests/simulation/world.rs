@@ -118,7 +118,7 @@ impl<'h> World<'h> {
             Broker::ALL.map(|it| self.routing.sink_name(it)).into_iter().zip(&clients)
         {
             let (sink, mailbox) =
-                (Sink::Scripted(Box::new(client.clone())), client.0.lock().mailbox.clone());
+                (Box::new(client.clone()) as Sink, client.0.lock().mailbox.clone());
             let batches = sink.lanes() == Lanes::SlowStart;
             dispatch.add_sink(
                 name.to_owned(),

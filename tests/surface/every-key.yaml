@@ -221,3 +221,46 @@ sinks:
 ---
 source: {postgres: {url: postgres://relay@db/shop}}
 http: {tls: {cert_file: tls.crt, key_file: tls.key, ca_file: ca.crt}}
+max_delay: 20ms
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks:
+  example:
+    http:
+      url: https://127.0.0.1
+      username: relay
+      password: secret
+      tls: {ca_file: ca.pem, cert_file: cert.pem, key_file: key.pem}
+      headers: {example: a}
+      signing_secrets: whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA
+      timeout: 1s
+      concurrency: 1
+routes: [{path: /a, dead_letter: {path: /dead}}]
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks: {example: {http: {url: "http://127.0.0.1", bearer_token: secret}}}
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks:
+  example:
+    nats:
+      servers: 127.0.0.1
+      username: relay
+      password: secret
+      tls: {ca_file: ca.pem, cert_file: cert.pem, key_file: key.pem}
+      timeout: 1s
+      concurrency: 1
+      create_stream: {name: A, subjects: a.>, replicas: 1, max_age: 1d}
+routes: [{subject: {from: "${aggregate_type}", regex: "(.*)", replace: "$1"}, dead_letter: {subject: dead}}]
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks: {example: {nats: {servers: 127.0.0.1, username: relay, password_command: echo secret}}}
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks: {example: {nats: {servers: 127.0.0.1, token: secret}}}
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks: {example: {nats: {servers: 127.0.0.1, nkey: secret}}}
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks: {example: {nats: {servers: 127.0.0.1, credentials_file: relay.creds}}}

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: pgoutbox
-description: Transactional outbox relay from PostgreSQL to Kafka or RabbitMQ
+description: Transactional outbox relay from PostgreSQL to Kafka, RabbitMQ, NATS or HTTP
 type: application
 version: 0.4.0
 appVersion: 0.4.0

@@ -19,13 +19,10 @@ pub(super) async fn ask(
     rabbitmq: &RabbitMqConfig,
     known: Option<&FixedDestinations>,
 ) -> Vec<Finding> {
-    let limit = known.and_then(|known| known.largest);
+    let limit = known.and_then(|known| known.details.largest);
     let too_large =
         |limit| too_large(&sink.subject, limit, sink.config.source.limits().max_event_size);
     let mut findings: Vec<Finding> = limit.and_then(too_large).into_iter().collect();
-    findings.extend(known.iter().flat_map(|known| &known.missing).map(|missing| {
-        Finding::ok(&sink.subject, format!("{missing} does not exist yet: `run` creates it"))
-    }));
     let (Some(api), Some(server)) = (&rabbitmq.management, rabbitmq.servers.first()) else {
         let message = "bindings and queues are not checked: this requires the RabbitMQ management \
                        API (`management: {url: …}`)";

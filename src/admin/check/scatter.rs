@@ -53,7 +53,7 @@ fn of_table(config: &Config, table: &TableConfig) -> Vec<Finding> {
 
 /// What one route does by itself.
 fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
-    let (TargetConfig::Topic { topic, key: message_key }, (_, Some(_))) =
+    let (TargetConfig::Topic { topic, key: message_key, .. }, (_, Some(_))) =
         (&route.config.target, &route.destination)
     else {
         return Vec::new();

@@ -13,6 +13,7 @@ use crate::outbox::Shape;
 use crate::primitives::failure::{Class, Failure};
 use crate::report::finding::Finding;
 use crate::routing::{Destination, RouteIndex};
+use crate::sink::TrialDetails;
 use crate::sink::start::{FixedDestinations, Trial, try_sinks};
 
 /// What a backend has read from its outbox tables. It may omit what the routes do not depend on.
@@ -56,6 +57,7 @@ pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Findin
             all.iter().filter(|(sink, _)| *sink == index).map(|(_, it)| it.clone()).collect()
         });
         let subject = format!("sink `{name}`");
+        findings.extend(known.iter().flat_map(|it| of_details(&subject, &it.details)));
         let surveyed = Surveyed { config, index, subject, of_rows, optional };
         match sink {
             SinkConfig::RabbitMq(broker) => {
@@ -64,7 +66,8 @@ pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Findin
             SinkConfig::Kafka(broker) => {
                 findings.extend(kafka::ask(&surveyed, broker, known.is_some()).await?);
             }
-            SinkConfig::Stdout | SinkConfig::Null => {}
+            // Their trials have found everything.
+            _ => {}
         }
     }
     Ok(trials.into_iter().map(of_trial).chain(findings).collect())
@@ -88,14 +91,25 @@ async fn of_schema(config: &SchemaConfig) -> Finding {
     Finding::ok(subject, message).fix(format!("to pin it: `version: {}`", schema.version))
 }
 
+fn of_details(subject: &str, details: &TrialDetails) -> Vec<Finding> {
+    let missing = details
+        .missing
+        .iter()
+        .map(|it| Finding::ok(subject, format!("{it} does not exist yet: `run` creates it")));
+    let warnings = details.warnings.iter().map(|it| {
+        it.known_fix().into_iter().fold(Finding::warning(subject, it.to_string()), Finding::fix)
+    });
+    missing.chain(warnings).collect()
+}
+
 fn of_trial(Trial { sink, outcome }: Trial) -> Finding {
     let subject = format!("sink `{sink}`");
     match outcome {
         Ok(FixedDestinations { kind, names, .. }) if names.is_empty() => {
-            Finding::ok(subject, format!("connected; {kind} depend on the events"))
+            Finding::ok(subject, format!("connected; {kind}s depend on the events"))
         }
         Ok(FixedDestinations { kind, names, .. }) => {
-            Finding::ok(subject, format!("connected; {kind}: {}", names.join(", ")))
+            Finding::ok(subject, format!("connected; {kind}s: {}", names.join(", ")))
         }
         Err(failure) => Finding::from_failure(subject, &failure),
     }

@@ -22,6 +22,8 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
 const LATE: &str = "pgoutbox-late";
+/// The time of the sweep, which gives a repeated event a new deduplication ID.
+const SWEEP: &str = "pgoutbox-sweep";
 /// A pass leaves further late rows to the next one.
 const MOST_LATE: usize = 200_000;
 
@@ -139,14 +141,17 @@ impl Sweeper {
 
 impl Pass {
     async fn send(&mut self, feed: &mut Feed, chunk: &Chunk, late: &HashSet<RowId>) {
-        let (header, mut rows) = (pairs::encode(&[(LATE, Some(b"true"))]), Vec::new());
+        let now = Timestamp::now().to_string();
+        let sweep = feed.outbox.config.marks_repeats.then_some((SWEEP, Some(now.as_bytes())));
+        let header = pairs::encode(&[&[(LATE, Some(&b"true"[..]))], sweep.as_slice()].concat());
+        let (repeat, mut rows) = (sweep.map(|it| pairs::encode(&[it])), Vec::new());
         for row in &chunk.rows {
             let key = feed.outbox.key(row);
             if late.contains(&row.id) {
                 self.followers.insert(key.as_deref());
                 rows.push((row, Some(&*header)));
             } else if self.followers.contains(key.as_deref()) {
-                rows.push((row, None));
+                rows.push((row, repeat.as_deref()));
             }
         }
         feed.send(self.scan.topic(), rows).await;

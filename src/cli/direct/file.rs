@@ -1,5 +1,6 @@
 //! The configuration as a file for people, and the commands that do the same.
 
+use super::sink::DirectSink;
 use super::table::{Layout, PROCESSED_AT};
 use super::{Direct, mapping};
 use crate::admin::import::yaml::{Mapping, Node, comment, render};
@@ -39,42 +40,26 @@ impl Direct {
     /// `kafka` is where events go if the options name no broker; without it that is standard output.
     fn content(&self, kafka: Option<&str>) -> String {
         let source = render(&Mapping::of("source", Mapping::of("postgres", self.postgres())));
-        let sink = self.sink(kafka);
+        let fallback = DirectSink::kafka(kafka.unwrap_or_default());
+        let (sink, has_sink) =
+            (self.sink.as_ref().unwrap_or(&fallback), self.sink.is_some() || kafka.is_some());
         let route = match &self.layout {
-            Layout::Guessed(guess) => mapping::route(guess, self.rabbitmq.is_none()),
-            _ if sink.is_none() => return source,
-            _ if self.rabbitmq.is_some() => {
-                Mapping::of("exchange", "outbox.event.${aggregate_type}")
-            }
+            Layout::Guessed(guess) => mapping::route(guess, sink),
+            _ if !has_sink => return source,
             _ => {
-                let mut route = Mapping::of("topic", "outbox.event.${aggregate_type}");
-                route.set("key", "${aggregate_id}");
+                let mut route = sink.destination("outbox.event.${aggregate_type}");
+                if sink.has_keys() {
+                    route.set("key", "${aggregate_id}");
+                }
                 route
             }
         };
-        let sinks = sink.map(|sink| render(&Mapping::of("sinks", Mapping::of("events", sink))));
+        let sinks =
+            has_sink.then(|| render(&Mapping::of("sinks", Mapping::of("events", sink.settings()))));
         let mut routes = Mapping::default();
         let note = "Routes map events to destinations. See docs/routing.md.".to_owned();
         routes.noted(vec![note], "routes", vec![Node::from(route)]);
         [source, sinks.unwrap_or_default(), render(&routes)].join("\n")
-    }
-
-    fn sink(&self, kafka: Option<&str>) -> Option<Mapping> {
-        let mut sink = Mapping::default();
-        let Some(url) = &self.rabbitmq else {
-            sink.set("brokers", self.options.kafka.as_deref().or(kafka)?);
-            let note = "Creates missing topics with the broker defaults.";
-            sink.noted(vec![note.to_owned()], "create_topics", Mapping::default());
-            return Some(Mapping::of("kafka", sink));
-        };
-        sink.set("url", &*url.url);
-        if url.password.is_some() {
-            sink.set("password", format!("${{env:{}}}", url.variable));
-        }
-        let note = "Creates missing exchanges, each with a queue of the same name.";
-        let queues = Mapping::of("${exchange}", "#");
-        sink.noted(vec![note.to_owned()], "create", Mapping::of("queues", queues));
-        Some(Mapping::of("rabbitmq", sink))
     }
 
     fn postgres(&self) -> Mapping {
@@ -141,10 +126,13 @@ impl Direct {
 
     /// What is to run. Without `--slot` its slot goes with it.
     pub(super) fn config(&self) -> Result<Config<PostgresConfig>, Failure> {
-        let urls = [Some(&self.database), self.rabbitmq.as_ref()];
+        let secrets = [
+            self.database.password.clone().map(|it| (self.database.variable, it)),
+            self.sink.as_ref().and_then(|it| it.secret.clone()),
+        ];
         let env = |name: &str| {
-            let url = urls.into_iter().flatten().find(|url| url.variable == name)?;
-            Some(url.password.as_ref()?.expose().to_owned())
+            let (_, secret) = secrets.iter().flatten().find(|(variable, _)| *variable == name)?;
+            Some(secret.expose().to_owned())
         };
         let parsed = Config::parse(&self.content(None), None, &env);
         let config = parsed.map_err(|error| {
@@ -172,20 +160,25 @@ impl Direct {
 
     /// `pgoutbox VERB` with the same options and `more`. Passwords come from the environment.
     fn command(&self, verb: &[&str], more: &[&str]) -> String {
-        let Self { options, database, rabbitmq, .. } = self;
+        let Self { options, database, sink, .. } = self;
         let mut command = database.assignment();
-        command.extend(rabbitmq.as_ref().map(super::url::BareUrl::assignment));
+        command.extend(sink.as_ref().map(|it| it.assignment.as_str()));
         let mut words = [&["pgoutbox"], verb, &["--url", &database.url]].concat();
-        for (option, value) in [
-            ("--table", options.table.as_ref()),
-            ("--slot", options.slot.as_ref()),
-            ("--kafka", options.kafka.as_ref()),
-            ("--rabbitmq", rabbitmq.as_ref().map(|url| &url.url)),
-        ] {
+        for (option, value) in
+            [("--table", options.table.as_ref()), ("--slot", options.slot.as_ref())]
+        {
             words.extend(value.into_iter().flat_map(|value| [option, value.as_str()]));
         }
-        words.extend(options.poll.then_some("--poll"));
-        words.extend(more);
-        command + &shell::command(words)
+        command += &shell::command(words);
+        let rest = options
+            .poll
+            .then_some("--poll")
+            .into_iter()
+            .chain(more.iter().copied())
+            .map(|it| shell::command([it]));
+        sink.iter()
+            .map(DirectSink::argument)
+            .chain(rest)
+            .fold(command, |all, word| all + " " + &word)
     }
 }

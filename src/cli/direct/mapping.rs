@@ -1,5 +1,6 @@
 //! A guessed mapping as settings, and as a line for people.
 
+use super::sink::DirectSink;
 use crate::admin::discover::Guess;
 use crate::admin::import::yaml::{Mapping, Node};
 use crate::config::literal;
@@ -19,10 +20,10 @@ pub(super) fn table(guess: &Guess, name: &str) -> Mapping {
 }
 
 /// The route to Kafka or standard output, or else to RabbitMQ.
-pub(super) fn route(guess: &Guess, has_topics: bool) -> Mapping {
-    let mut route = Mapping::of(if has_topics { "topic" } else { "exchange" }, &*guess.topic);
+pub(super) fn route(guess: &Guess, sink: &DirectSink) -> Mapping {
+    let mut route = sink.destination(&guess.topic);
     match key(guess) {
-        _ if !has_topics => {}
+        _ if !sink.has_keys() => {}
         Some(key) => route.set("key", format!("${{{key}}}")),
         None => {
             let note = "Without a key, Kafka spreads events over partitions and does not keep their order.";

@@ -2,6 +2,7 @@
 
 use postgres_protocol::escape::escape_identifier;
 
+use super::sink::DirectSink;
 use super::{Direct, asked, mapping, say};
 use crate::admin::discover::{Catalog, Guess, STANDARD, has_default_columns};
 use crate::outbox::Role;
@@ -70,7 +71,9 @@ impl Direct {
     fn choose(&mut self, table: &FoundOutbox) {
         (self.table, self.columns) = (configured(&table.name), table.columns.clone());
         // RabbitMQ's default route has no key.
-        let is_needed = |role: &Role| self.rabbitmq.is_none() || *role != Role::AggregateId;
+        let is_needed = |role: &Role| {
+            self.sink.as_ref().is_none_or(DirectSink::has_keys) || *role != Role::AggregateId
+        };
         let needed: Vec<Role> = STANDARD.into_iter().filter(is_needed).collect();
         let is_enough = self.options.table.is_some() && has_default_columns(table, &needed);
         self.layout = match Guess::of(table) {

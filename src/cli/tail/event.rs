@@ -6,7 +6,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::cli::screen::{StatusLine, Tone};
-use crate::config::{Config, PostgresConfig, Refused};
+use crate::config::{Config, NameRules, PostgresConfig, Refused};
 use crate::outbox::{OutboxEvent, Role, Transaction};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::terminal::cut;
@@ -27,7 +27,7 @@ pub(super) struct Wanted {
     /// Show only events of this type.
     #[arg(long = "type", value_name = "TYPE")]
     event_type: Option<String>,
-    /// Show only events for this sink, topic or exchange.
+    /// Show only events for this sink, topic, exchange, subject or path.
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
 }
@@ -38,6 +38,7 @@ pub(super) struct Seen<'a> {
     transaction: Transaction,
     /// The sink's name, and what it would get.
     routed: Result<(&'a str, RoutedEvent), Withheld>,
+    rules: Option<&'static NameRules>,
 }
 
 /// Why no sink gets an event, and what becomes of it, if that is not the same.
@@ -67,7 +68,9 @@ impl<'a> Seen<'a> {
                 Err(Withheld { reason, then })
             }
         };
-        Self { row, transaction, routed }
+        let sink =
+            routed.as_ref().ok().and_then(|(_, event)| config.sinks.get(usize::from(event.sink.0)));
+        Self { row, transaction, routed, rules: sink.and_then(|(_, it)| it.name_rules()) }
     }
 
     fn committed(&self) -> Timestamp {
@@ -82,7 +85,7 @@ impl<'a> Seen<'a> {
         let mut lines = vec![StatusLine::new("event", event)];
         match &self.routed {
             Ok((sink, event)) => {
-                let to = format!("{sink}: {}", destination(event));
+                let to = format!("{sink}: {}", destination(event, self.rules));
                 lines.push(StatusLine::new("to", to).tone(Tone::Good));
                 lines.push(StatusLine::new("headers", headers(&event.headers)));
                 lines.push(StatusLine::new("payload", beginning(event.value.as_deref())));
@@ -180,7 +183,10 @@ fn becomes(refused: &Refused, reason: &Failure) -> (&'static str, &'static str) 
     }
 }
 
-fn destination(event: &RoutedEvent) -> String {
+fn destination(event: &RoutedEvent, rules: Option<&NameRules>) -> String {
+    if let Some(NameRules { word, has_key: false, .. }) = rules {
+        return format!("{word} {}", event.destination.name());
+    }
     match (&event.destination, &event.key) {
         (Destination::Topic(topic), Some(key)) => {
             format!("topic {topic}, key {}", String::from_utf8_lossy(key))

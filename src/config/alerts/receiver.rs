@@ -79,9 +79,19 @@ pub(in crate::config) fn endpoint(
         let (url, address, credentials) = url(field, example)?;
         return Ok(EndpointConfig { url, address, credentials, tls: TlsFiles::default() });
     }
-    let fields = field.fields(&["url", "username", "password", "bearer_token", "tls"])?;
+    endpoint_settings(
+        &field.fields(&["url", "username", "password", "bearer_token", "tls"])?,
+        example,
+    )
+}
+
+/// The same keys in a map that may have others.
+pub(in crate::config) fn endpoint_settings(
+    fields: &Fields<'_>,
+    example: &str,
+) -> Result<EndpointConfig, ConfigError> {
     let (url, address, of_url) = url(fields.need("url")?, example)?;
-    let credentials = credentials(field, &fields)?.or(of_url);
+    let credentials = credentials(fields.field, fields)?.or(of_url);
     let tls = fields.read("tls", tls)?.unwrap_or_default();
     if let Some(tls) = fields.get("tls")
         && !address.starts_with("https://")

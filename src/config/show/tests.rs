@@ -43,6 +43,7 @@ fn what_is_shown_has_the_defaults() {
       max_events: 200000
       max_bytes: 1GiB
     on_halt: stay
+    max_delay: 40ms
     grace_period: 25s
     http:
       listen: 127.0.0.1:7432

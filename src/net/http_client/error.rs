@@ -45,7 +45,7 @@ pub(super) fn chain<'a>(
 }
 
 /// The innermost cause. Only `reqwest`'s own error shows the URL, so that one is never used.
-pub(super) fn reason(error: &(dyn Error + 'static)) -> String {
+pub fn reason(error: &(dyn Error + 'static)) -> String {
     let causes = chain(error).filter(|error| !error.is::<reqwest::Error>());
     causes.last().map_or_else(|| "the request failed".to_owned(), ToString::to_string)
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use hyper::Response;
 use reqwest::StatusCode;
 use reqwest::header::RETRY_AFTER;
@@ -43,7 +42,7 @@ pub(super) async fn repeat<F: Future<Output = Answer>>(
 }
 
 /// RFC 9110, section 10.2.3: seconds, or a date.
-fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
+pub fn retry_after<B>(response: &Response<B>) -> Option<Duration> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
     text.parse().map(Duration::from_secs).ok().or_else(|| {
         let then = OffsetDateTime::parse(text, &Rfc2822).ok()?;

@@ -15,7 +15,7 @@ use super::redirect::RefusedRedirect;
 use crate::config::TlsFiles;
 use crate::net::tls;
 
-const USER_AGENT: &str = concat!("pgoutbox/", env!("CARGO_PKG_VERSION"));
+pub const USER_AGENT: &str = concat!("pgoutbox/", env!("CARGO_PKG_VERSION"));
 
 /// Longest response body, in bytes.
 pub(super) const MAX_BODY: usize = 32 << 20;
@@ -123,7 +123,7 @@ impl<'a> Transport<'a> {
 }
 
 /// The host and port of the proxy that `reqwest` chooses, by the matcher that it uses.
-fn proxy_for(url: &Url) -> Option<String> {
+pub fn proxy_for(url: &Url) -> Option<String> {
     let proxy = Matcher::from_env().intercept(&url.as_str().parse().ok()?)?;
     proxy.uri().authority()?.as_str().rsplit('@').next().map(str::to_owned)
 }

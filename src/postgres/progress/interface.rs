@@ -93,6 +93,7 @@ pub enum Query {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "one value at a time, never stored")]
 pub enum Response {
     Statistics(i64),
     Snapshot(WalSnapshot),

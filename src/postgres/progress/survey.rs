@@ -63,6 +63,7 @@ pub struct Survey {
 
 /// What the driver does next for a survey.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "one value at a time, never stored")]
 pub enum SurveyStep {
     Wait(Outcome),
     /// Measure the unsent rows, and pass the result to [`Survey::measured`].

@@ -7,6 +7,8 @@ use crate::postgres::table::page::{KEPT_VALUE, LONG_READ, PageLimits, PageQuery,
 use crate::postgres::table::{Incarnation, Leftovers, Progress, digest};
 use crate::primitives::failure::Failure;
 
+type Measurement = (bool, bool, Progress, Option<Leftovers>, Option<i64>, Option<i64>, bool, u64);
+
 const INVENTORY: PageLimits = PageLimits { rows: 5000, bytes: 8 << 20, event: KEPT_VALUE };
 
 impl SurveyRequest {
@@ -26,16 +28,7 @@ impl SurveyRequest {
         );
         let doing = format!("finding the rows to backfill in `{}`", table.name);
         let rows = session.texts(&doing, &sql).await?;
-        let (is_here, is_same, progress, leftovers, first, last, has_unordered, count): (
-            bool,
-            bool,
-            Progress,
-            Option<Leftovers>,
-            Option<i64>,
-            Option<i64>,
-            bool,
-            u64,
-        ) = serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
+        let (is_here, is_same, progress, leftovers, first, last, has_unordered, count): Measurement = serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
             .map_err(|error| Failure::definite(&doing).cause(error))?;
         Incarnation::check(is_here)?;
         if !is_same {

@@ -152,7 +152,7 @@ async fn lines_are_written_in_order_and_acknowledged_once_they_are() {
     let mailbox = Mailbox::default();
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
     for (id, payload) in [(0, b"a"), (1, b"b"), (2, b"c")] {
-        assert!(sink.enqueue(DeliveryId(id), &event(JSONB, Some(payload))));
+        assert!(sink.enqueue(DeliveryId(id), Lane(0), &event(JSONB, Some(payload))));
     }
     sink.seal();
     permits.send(()).unwrap();
@@ -172,7 +172,8 @@ async fn a_reader_that_sleeps_stops_the_taking_and_room_follows() {
     let mailbox = Mailbox::default();
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
     let large = event(JSONB, Some(&[b'x'; 100_000]));
-    let mut take_all = || (0..100).take_while(|id| sink.enqueue(DeliveryId(*id), &large)).count();
+    let mut take_all =
+        || (0..100).take_while(|id| sink.enqueue(DeliveryId(*id), Lane(0), &large)).count();
     let is_room = |report: &Report| matches!(report, Report::Room);
 
     // The writer takes these and stays in its write; what comes after waits.
@@ -192,7 +193,7 @@ async fn a_reader_that_has_gone_acknowledges_nothing_and_is_named() {
     drop(permits);
     let mailbox = Mailbox::default();
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
-    sink.enqueue(DeliveryId(0), &event(JSONB, None));
+    sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
     sink.seal();
     let reports = reports_until(&mailbox, |_| true).await;
     let [Report::Blocked { destination: None, failure }] = &reports[..] else {
@@ -205,9 +206,9 @@ async fn a_reader_that_has_gone_acknowledges_nothing_and_is_named() {
 async fn stopping_writes_what_was_taken() {
     let (gate, permits, chunks) = Gate::new();
     let mut sink = StdoutSink::start(gate, Mailbox::default()).unwrap();
-    sink.enqueue(DeliveryId(0), &event(JSONB, None));
+    sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
     permits.send(()).unwrap();
-    sink.stop(Duration::from_secs(60)).await;
+    Box::new(sink).stop(Duration::from_secs(60)).await;
     assert!(chunks.try_recv().is_ok());
 }
 
@@ -215,7 +216,7 @@ async fn stopping_writes_what_was_taken() {
 async fn stopping_does_not_wait_for_a_reader_beyond_the_grace_period() {
     let (gate, permits, _chunks) = Gate::new();
     let mut sink = StdoutSink::start(gate, Mailbox::default()).unwrap();
-    sink.enqueue(DeliveryId(0), &event(JSONB, None));
-    sink.stop(Duration::from_secs(60)).await;
+    sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
+    Box::new(sink).stop(Duration::from_secs(60)).await;
     drop(permits);
 }

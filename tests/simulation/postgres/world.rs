@@ -130,8 +130,7 @@ impl<'h> World<'h> {
         let (config, journal, metrics) =
             (self.settings.config(), Journal::default(), METRICS.with(Arc::clone));
         let client = SharedClient::new(Broker::RabbitMq, self.conditions);
-        let (sink, mailbox) =
-            (Sink::Scripted(Box::new(client.clone())), client.0.lock().mailbox.clone());
+        let (sink, mailbox) = (Box::new(client.clone()) as Sink, client.0.lock().mailbox.clone());
         let mut dispatch = Dispatch::new(None, journal.clone(), 0);
         let sink_metrics = metrics.sink("rabbitmq").unwrap().clone();
         dispatch.add_sink("rabbitmq".to_owned(), sink, mailbox, sink_metrics, self.now.instant);

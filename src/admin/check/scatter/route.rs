@@ -128,7 +128,7 @@ impl<'a> TableRoute<'a> {
 
     pub(super) fn describe(&self) -> String {
         let (kind, name) = match &self.config.target {
-            TargetConfig::Topic { topic, .. } => ("topic", topic),
+            TargetConfig::Topic { topic, rules, .. } => (rules.word, topic),
             TargetConfig::Exchange { exchange, .. } => ("exchange", exchange),
             TargetConfig::Nowhere => return format!("route {} (`drop`)", self.number),
         };

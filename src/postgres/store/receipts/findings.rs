@@ -113,7 +113,7 @@ impl ReceiptStatus {
         let fix = format!(
             "list them with `{AUDIT}`; then `{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`"
         );
-        (rows > 0).then(|| (text, fix))
+        (rows > 0).then_some((text, fix))
     }
 }
 

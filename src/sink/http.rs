@@ -1,0 +1,77 @@
+//! Webhooks: one `POST` per event (docs/http.md). No message shows more of the configured URL than its origin.
+
+mod connect;
+mod message;
+mod status;
+
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Limited};
+use hyper::Response;
+use reqwest::{Body, Client};
+use tokio::time::timeout;
+
+use super::request::{Connection, Reply, RequestSink, SinkContext};
+use crate::config::HttpSinkConfig;
+use crate::net::http_client::reason;
+use crate::net::tls;
+use crate::primitives::failure::Failure;
+use crate::routing::RoutedEvent;
+
+/// A response body is read only to reuse the connection, which is closed beyond these limits.
+const MAX_BODY: usize = 64 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn start(
+    config: &HttpSinkConfig,
+    context: SinkContext<'_>,
+) -> Result<RequestSink, Failure> {
+    RequestSink::start(connect::HttpConnector(config.clone()), context).await
+}
+
+struct HttpConnection {
+    client: Client,
+    config: HttpSinkConfig,
+}
+
+impl Connection for HttpConnection {
+    async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
+        let HttpSinkConfig { endpoint, timeout: limit, .. } = &self.config;
+        let (address, mut was_sent) = (&endpoint.address, false);
+        loop {
+            let request =
+                match message::request(&self.client, &self.config, event, deduplication_id) {
+                    Ok(request) => request,
+                    Err(failure) => return Reply::Failed(failure),
+                };
+            let error = match timeout(*limit, request.send()).await {
+                Ok(Ok(response)) => {
+                    let response = Response::<Body>::from(response);
+                    let reply = status::reply(address, &response);
+                    timeout(BODY_TIMEOUT, Limited::new(response.into_body(), MAX_BODY).collect())
+                        .await
+                        .ok();
+                    return reply;
+                }
+                Ok(Err(error)) => error,
+                Err(_) => {
+                    let failure =
+                        Failure::transient(format!("`{address}` did not respond within {limit:?}"));
+                    return Reply::unconfirmed(
+                        failure.fix("check the receiver, or raise the sink's `timeout`"),
+                    );
+                }
+            };
+            if was_sent {
+                return Reply::unconfirmed(Failure::transient(format!(
+                    "no valid response from `{address}`: {}",
+                    reason(&error)
+                )));
+            } else if error.is_connect() || tls::rustls_error(&error).is_some() {
+                return Reply::Unreachable(connect::unreachable(address, &reason(&error)));
+            }
+            // A server may close an idle connection just as it is reused.
+            was_sent = true;
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! What a response means. Its body is never shown, because it may quote the URL or a header.
+
+use std::time::Duration;
+
+use hyper::Response;
+
+use crate::net::http_client::retry_after;
+use crate::primitives::failure::{Class, Failure};
+use crate::sink::request::Reply;
+
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
+
+pub(super) fn reply<B>(address: &str, response: &Response<B>) -> Reply {
+    let status = response.status();
+    let (class, fix) = match status.as_u16() {
+        200..=299 => return Reply::Accepted,
+        400 | 413 | 414 | 422 | 431 => {
+            (Class::Poison, "change the receiver so that it accepts the event, or skip the event")
+        }
+        408 | 409 | 423 | 425 | 429 | 500.. => {
+            (Class::Transient, "check the receiver's log; the relay keeps retrying")
+        }
+        401 | 403 | 407 => (Class::Fixable, "check the sink's credentials and `signing_secrets`"),
+        300..=399 => (
+            Class::Fixable,
+            "set `url` and `path` to the final address: redirects are not followed",
+        ),
+        _ => (
+            Class::Fixable,
+            "check that the sink's `url` and the route's `path` accept this POST request",
+        ),
+    };
+    let failure = Failure::new(class, format!("`{address}` responded with {status}"))
+        .code(format!("HTTP_{}", status.as_u16()))
+        .fix(fix);
+    match retry_after(response).filter(|_| class == Class::Transient) {
+        Some(pause) => Reply::Throttled(failure, pause.min(MAX_RETRY_AFTER)),
+        None => Reply::Failed(failure),
+    }
+}

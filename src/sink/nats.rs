@@ -1,0 +1,112 @@
+//! NATS JetStream, through `async-nats` (docs/nats.md). Only a stream's acknowledgement settles an event.
+
+mod check;
+mod connect;
+mod message;
+mod streams;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_nats::{Client, RequestErrorKind};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use self::connect::{NatsConnector, ServerEvents};
+use super::TrialDetails;
+use super::request::{Connection, Reply, RequestSink, SinkContext};
+use crate::config::{NatsConfig, TargetConfig};
+use crate::primitives::failure::{Class, Failure};
+use crate::routing::RoutedEvent;
+
+/// The server reports a missing permission out of band and never replies, so a waiting request checks this often.
+const DENIAL_CHECK: Duration = Duration::from_millis(100);
+
+pub(super) async fn start(
+    config: &NatsConfig,
+    targets: Vec<&TargetConfig>,
+    context: SinkContext<'_>,
+) -> Result<RequestSink, Failure> {
+    let connector = NatsConnector {
+        config: config.clone(),
+        client_name: format!("pgoutbox:{}", context.relay),
+        filters: targets.into_iter().filter_map(check::subject_filter).collect(),
+        is_trial: context.is_trial,
+    };
+    RequestSink::start(connector, context).await
+}
+
+struct NatsConnection {
+    client: Client,
+    settings: NatsConnector,
+    events: Arc<ServerEvents>,
+    /// Limits the load that failing events put on the JetStream API.
+    diagnosing: Mutex<()>,
+}
+
+impl Connection for NatsConnection {
+    async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
+        let (subject, sent_at) = (event.destination.name(), Instant::now());
+        let request = match message::request(event, deduplication_id) {
+            Ok(request) => request.timeout(None),
+            Err(failure) => return Reply::Failed(failure),
+        };
+        let mut response = pin!(self.client.send_request(subject.to_string(), request));
+        let error = loop {
+            match timeout(DENIAL_CHECK, &mut response).await {
+                Ok(Ok(response)) => return message::reply(&subject, &response.payload),
+                Ok(Err(error)) => break error.kind(),
+                Err(_) if self.events.was_denied(&subject, sent_at) => {
+                    let failure =
+                        Failure::fixable(format!("the NATS user may not publish to `{subject}`"));
+                    return Reply::Failed(
+                        failure
+                            .code("permission")
+                            .fix("add the subject to the user's `publish` permissions"),
+                    );
+                }
+                Err(_) if sent_at.elapsed() >= self.settings.config.timeout => {
+                    break RequestErrorKind::TimedOut;
+                }
+                Err(_) => {}
+            }
+        };
+        Box::pin(self.explain(&subject, error)).await
+    }
+
+    async fn closed(&self) {
+        self.events.disconnected.notified().await;
+    }
+
+    async fn inspect(&self) -> Result<TrialDetails, Failure> {
+        Ok(check::inspect(self).await)
+    }
+}
+
+impl NatsConnection {
+    async fn explain(&self, subject: &str, error: RequestErrorKind) -> Reply {
+        if error == RequestErrorKind::MaxPayloadExceeded {
+            let message = format!(
+                "the event exceeds the server's limit of {} bytes",
+                self.client.max_payload()
+            );
+            return Reply::Failed(
+                Failure::new(Class::Poison, message)
+                    .code("max_payload")
+                    .fix("raise the server's `max_payload`, or skip the event"),
+            );
+        }
+        // A stream that is electing a leader has no responders either.
+        if let Some(failure) = self.missing_stream(subject).await {
+            return Reply::Failed(failure);
+        }
+        let failure = Failure::transient(format!("no stream acknowledged the event for `{subject}`"))
+            .fix("check that JetStream is enabled, that a stream has this subject and a leader, and that the user may \
+                  subscribe to `_INBOX.>`");
+        match error {
+            RequestErrorKind::NoResponders => Reply::Failed(failure.code("no_responders")),
+            _ => Reply::unconfirmed(failure),
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Finds and creates streams through the JetStream API.
+
+use std::time::Duration;
+
+use async_nats::Request;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::NatsConnection;
+use crate::config::CreateStream;
+use crate::primitives::failure::{Class, Failure};
+
+const API_TIMEOUT: Duration = Duration::from_secs(2);
+const STREAM_NOT_FOUND: &str = "JS_10059";
+const TEMPORARILY_UNAVAILABLE: u32 = 10008;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ApiError {
+    pub err_code: u32,
+    pub description: String,
+}
+
+#[derive(Deserialize)]
+struct ApiResponse {
+    error: Option<ApiError>,
+    streams: Option<Vec<String>>,
+    config: Option<StreamSettings>,
+}
+
+/// A limit is off unless it is positive.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct StreamSettings {
+    pub storage: String,
+    pub retention: String,
+    pub discard: String,
+    pub num_replicas: u32,
+    pub max_msgs: i64,
+    pub max_bytes: i64,
+    pub max_msgs_per_subject: i64,
+    pub discard_new_per_subject: bool,
+    pub no_ack: bool,
+}
+
+impl NatsConnection {
+    async fn api(&self, method: &str, body: Value) -> Result<ApiResponse, Failure> {
+        let subject = format!("$JS.API.STREAM.{method}");
+        let request = Request::new().payload(body.to_string().into()).timeout(Some(API_TIMEOUT));
+        let response = self.client.send_request(subject.clone(), request).await.ok();
+        match response.and_then(|it| serde_json::from_slice(&it.payload).ok()) {
+            Some(ApiResponse { error: Some(ApiError { err_code, description }), .. }) => {
+                let class = if err_code == TEMPORARILY_UNAVAILABLE {
+                    Class::Transient
+                } else {
+                    Class::Fixable
+                };
+                Err(Failure::new(class, format!("`{subject}` failed: {description}"))
+                    .code(format!("JS_{err_code}")))
+            }
+            Some(response) => Ok(response),
+            None => Err(Failure::transient(format!("JetStream did not answer `{subject}`"))
+                .fix("enable JetStream, and let the user publish to that subject")),
+        }
+    }
+
+    /// The streams that have a subject which matches `filter`.
+    pub(super) async fn stream_names(&self, filter: &str) -> Result<Vec<String>, Failure> {
+        Ok(self.api("NAMES", json!({"subject": filter})).await?.streams.unwrap_or_default())
+    }
+
+    pub(super) async fn stream(&self, name: &str) -> Result<Option<StreamSettings>, Failure> {
+        match self.api(&format!("INFO.{name}"), json!({})).await {
+            Err(failure) if failure.peer_code() == Some(STREAM_NOT_FOUND) => Ok(None),
+            response => Ok(response?.config),
+        }
+    }
+
+    /// Creates the configured stream if it is missing. An existing one is never changed.
+    pub(super) async fn create_stream(&self) -> Result<(), Failure> {
+        let Some(CreateStream { name, subjects, replicas, max_age }) =
+            &self.settings.config.create_stream
+        else {
+            return Ok(());
+        };
+        if self.stream(name).await?.is_none() {
+            let max_age = i64::try_from(max_age.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX);
+            let settings = json!({
+                "name": name, "subjects": subjects, "num_replicas": replicas, "max_age": max_age,
+                "storage": "file", "discard": "new",
+            });
+            let created = self.api(&format!("CREATE.{name}"), settings).await;
+            created.map_err(|it| {
+                it.fix("correct the sink's `create_stream`, or create the stream yourself")
+            })?;
+            tracing::info!(stream = name, "created the stream");
+        }
+        Ok(())
+    }
+
+    /// The failure, if it is certain that no stream has `subject` and that none can be created.
+    pub(super) async fn missing_stream(&self, subject: &str) -> Option<Failure> {
+        let diagnosis = async {
+            let _turn = self.diagnosing.lock().await;
+            let created = self.create_stream().await;
+            let is_missing = self.stream_names(subject).await.ok()?.is_empty();
+            is_missing.then(|| created.err().unwrap_or_else(|| no_stream(subject)))
+        };
+        timeout(API_TIMEOUT, diagnosis).await.ok()?
+    }
+}
+
+pub(super) fn no_stream(subject: &str) -> Failure {
+    Failure::fixable(format!("no stream has the subject `{subject}`")).code("no_stream").fix("add the subject to a stream, or name a new stream and its `subjects` in the sink's `create_stream`")
+}

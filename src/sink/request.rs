@@ -1,0 +1,165 @@
+//! The common part of sinks that send one request per event. Such a sink only implements [`Connector`] and [`Connection`].
+//!
+//! Each ordering key has one event in flight, because a retry would reorder pipelined requests.
+
+mod deduplication;
+mod driver;
+mod inbox;
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use self::driver::RequestDriver;
+use self::inbox::RequestInbox;
+use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, SinkClient, TrialDetails};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::metrics::SinkMetrics;
+use crate::routing::RoutedEvent;
+
+/// What a sink is started with, besides its own settings.
+pub(super) struct SinkContext<'a> {
+    /// The relay's name.
+    pub relay: &'a str,
+    /// A trial creates and sends nothing.
+    pub is_trial: bool,
+    /// Whether the start fails without a connection.
+    pub needs_broker: bool,
+    pub mailbox: &'a Mailbox,
+    pub metrics: &'a SinkMetrics,
+}
+
+pub(super) trait Connector: Send + Sync + 'static {
+    type Connection: Connection;
+
+    /// The most requests in flight.
+    fn concurrency(&self) -> usize;
+
+    fn connect(&self) -> impl Future<Output = Result<Self::Connection, Failure>> + Send;
+}
+
+pub(super) trait Connection: Send + Sync + 'static {
+    /// Must end within a timeout.
+    fn send(
+        &self,
+        event: &RoutedEvent,
+        deduplication_id: &str,
+    ) -> impl Future<Output = Reply> + Send;
+
+    /// Ends once the requests in flight can get no response.
+    fn closed(&self) -> impl Future<Output = ()> + Send {
+        pending()
+    }
+
+    /// Called only in a trial.
+    fn inspect(&self) -> impl Future<Output = Result<TrialDetails, Failure>> + Send {
+        async { Ok(TrialDetails::default()) }
+    }
+}
+
+/// The result of one request.
+pub(super) enum Reply {
+    Accepted,
+    /// The class says whether the event is invalid, the destination needs an operator, or a retry may succeed.
+    Failed(Failure),
+    /// The receiver wants no requests for this long.
+    Throttled(Failure, Duration),
+    /// The sink must connect again.
+    Unreachable(Failure),
+}
+
+impl Reply {
+    /// The receiver may or may not have the event. The core knows this code.
+    pub(super) fn unconfirmed(failure: Failure) -> Self {
+        Self::Failed(failure.code("unconfirmed"))
+    }
+
+    fn into_outcome(self) -> Outcome {
+        match self {
+            Self::Accepted => Outcome::Acknowledged,
+            Self::Failed(failure) if failure.class() == Class::Poison => Outcome::Rejected(failure),
+            Self::Failed(failure) | Self::Throttled(failure, _) | Self::Unreachable(failure) => {
+                Outcome::Returned(failure)
+            }
+        }
+    }
+}
+
+/// Does not quote the value, which may be a secret.
+pub(super) fn invalid_header(name: &str) -> Failure {
+    let name: String = name.escape_default().take(100).collect();
+    Failure::new(Class::Poison, format!("header `{name}` is reserved or has invalid characters"))
+        .code("invalid_header")
+        .fix("change the route's `headers` or `headers_from`, or skip the event")
+}
+
+#[derive(Debug)]
+pub(super) struct RequestSink {
+    inbox: Arc<RequestInbox>,
+    driver: JoinHandle<()>,
+    details: TrialDetails,
+}
+
+impl RequestSink {
+    pub(super) async fn start(
+        connector: impl Connector,
+        context: SinkContext<'_>,
+    ) -> Result<Self, Failure> {
+        let connection = Box::pin(connector.connect()).await;
+        let details = match &connection {
+            Err(failure) if context.needs_broker => return Err(failure.clone()),
+            Ok(connection) if context.is_trial => connection.inspect().await?,
+            _ => TrialDetails::default(),
+        };
+        context.mailbox.set_connected(connection.is_ok());
+        let inbox = Arc::new(RequestInbox::new(context.mailbox.clone(), connector.concurrency()));
+        let driver = RequestDriver {
+            connector,
+            inbox: Arc::clone(&inbox),
+            relay: context.relay.to_owned(),
+            metrics: context.metrics.clone(),
+        };
+        Ok(Self { inbox, driver: tokio::spawn(driver.run(connection)), details })
+    }
+}
+
+/// It holds no deliveries while it is blocked, so it has none to give back.
+impl SinkClient for RequestSink {
+    fn lanes(&self) -> Lanes {
+        Lanes::Fixed(1)
+    }
+
+    fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
+        self.inbox.push(id, event)
+    }
+
+    fn seal(&mut self) {
+        self.inbox.filled.notify_one();
+    }
+
+    fn hurry(&mut self) {
+        self.inbox.hurried.notify_waiters();
+    }
+
+    fn trial_details(&self) -> TrialDetails {
+        self.details.clone()
+    }
+
+    fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.inbox.finish() {
+                timeout(grace, &mut self.driver).await.ok();
+            }
+        })
+    }
+}
+
+impl Drop for RequestSink {
+    fn drop(&mut self) {
+        self.driver.abort();
+    }
+}

@@ -1,0 +1,36 @@
+//! The ID by which a receiver recognizes a redelivery.
+
+use ring::digest::{Context, SHA256};
+
+use crate::outbox::Role;
+use crate::routing::RoutedEvent;
+
+/// A receiver acknowledges and discards an ID that it has seen, so a collision is a silent loss. Event IDs repeat across
+/// tables and after a sequence restarts, so the hash covers the whole message. Resends, dead letters and the repeats of a
+/// Cassandra sweep differ in a header.
+pub(super) fn deduplication_id(relay: &str, event: &RoutedEvent) -> String {
+    let mut hash = Context::new(&SHA256);
+    let mut add = |part: Option<&[u8]>| {
+        hash.update(&part.map_or(u64::MAX, |it| it.len() as u64).to_be_bytes());
+        hash.update(part.unwrap_or_default());
+    };
+    let row = &event.event;
+    for text in [relay, &row.shape.schema, &row.shape.table, &event.destination.name()] {
+        add(Some(text.as_bytes()));
+    }
+    add(Some(&event.id));
+    add(row.text(Role::AggregateId));
+    add(Some(&row.created_at_micros().unwrap_or_default().to_be_bytes()));
+    add(event.value.as_deref());
+    for (name, value) in event.headers.iter() {
+        add(Some(name.as_bytes()));
+        add(value.map(|it| &**it));
+    }
+    let prefix = hash
+        .finish()
+        .as_ref()
+        .iter()
+        .take(16)
+        .fold(0_u128, |all, byte| all << 8 | u128::from(*byte));
+    format!("{prefix:032x}")
+}
