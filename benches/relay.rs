@@ -112,6 +112,8 @@ mod receiver;
 mod refusing;
 #[path = "relay/report.rs"]
 mod report;
+#[path = "relay/requests.rs"]
+mod requests;
 #[path = "relay/routes.rs"]
 mod routes;
 #[path = "relay/run.rs"]
@@ -171,6 +173,7 @@ fn main() {
         many_tables::all(&bench, &mut report).await;
         memory::all(&bench, &mut report).await;
         rabbitmq::all(&bench, &mut report).await;
+        requests::all(&bench, &mut report).await;
         parking::all(&bench, &mut report).await;
         parked_key::all(&bench, &mut report).await;
         shards::all(&bench, &mut report).await;

@@ -1,4 +1,4 @@
-//! A walk's Kafka topic or RabbitMQ queue, and its independent consumer.
+//! A walk's topic, queue, webhook or stream, and its independent consumer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,10 @@ use tokio::time::Instant;
 
 use crate::Result;
 use crate::common::blocking::{RUNTIME, pause, wait};
+use crate::common::nats::{NatsServer, Streams};
 use crate::common::proxy::Proxy;
+use crate::common::received::Received;
+use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
 use crate::options::variable;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,6 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub enum Broker {
     Kafka,
     RabbitMq,
+    Http,
+    Nats,
 }
 
 pub struct Record {
@@ -32,9 +37,17 @@ pub struct Record {
     pub payload: Vec<u8>,
 }
 
+impl From<Received> for Record {
+    fn from(Received { headers, body, .. }: Received) -> Self {
+        Self { headers, payload: body }
+    }
+}
+
 enum Reader {
     Kafka { consumer: BaseConsumer, next: i64 },
     RabbitMq { connection: Box<Connection>, channel: Box<Channel> },
+    Http { server: WebhookServer, next: usize },
+    Nats { streams: Streams, next: usize, _server: NatsServer },
 }
 
 pub struct Destination {
@@ -53,6 +66,8 @@ impl Destination {
         match broker {
             Broker::Kafka => Self::topic(name),
             Broker::RabbitMq => Self::queue(name),
+            Broker::Http => Ok(Self::webhook(name)),
+            Broker::Nats => Ok(Self::stream(name)),
         }
     }
 
@@ -83,6 +98,35 @@ impl Destination {
         Ok(Self { proxy, sink, route, name, reader: Reader::RabbitMq { connection, channel } })
     }
 
+    fn webhook(name: String) -> Self {
+        let server = RUNTIME.block_on(WebhookServer::start("client_max_body_size 0;"));
+        let proxy = RUNTIME.block_on(Proxy::start(server.nginx.port));
+        let url = format!("http://127.0.0.1:{}", proxy.port());
+        let sink = json!({"http": {"url": url, "signing_secrets": SIGNING_SECRET}});
+        Self {
+            proxy,
+            sink,
+            route: json!({"path": "/events"}),
+            name,
+            reader: Reader::Http { server, next: 0 },
+        }
+    }
+
+    fn stream(name: String) -> Self {
+        let server = NatsServer::start("max_payload: 8MB");
+        let (proxy, streams) =
+            RUNTIME.block_on(async { (Proxy::start(server.port).await, server.streams().await) });
+        RUNTIME.block_on(streams.create(&name, json!({})));
+        let sink = json!({"nats": {"servers": format!("127.0.0.1:{}", proxy.port())}});
+        Self {
+            proxy,
+            sink,
+            route: json!({"subject": name}),
+            name,
+            reader: Reader::Nats { streams, next: 0, _server: server },
+        }
+    }
+
     /// Returns new records; with `to_end`, all that the broker has acknowledged.
     pub fn read(&mut self, to_end: bool) -> Result<Vec<Record>> {
         let text = |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or_default()).into();
@@ -97,10 +141,22 @@ impl Destination {
                     *next = message.offset() + 1;
                     let headers = message.headers().into_iter().flat_map(Headers::iter);
                     records.push(Record {
-                        headers: headers.map(|it| (it.key.to_owned(), text(it.value))).collect(),
+                        headers: headers
+                            .map(|it| (it.key.to_lowercase(), text(it.value)))
+                            .collect(),
                         payload: message.payload().unwrap_or_default().to_vec(),
                     });
                 }
+            }
+            Reader::Http { server, next } => {
+                records.extend(server.read(*next).into_iter().map(Record::from));
+                *next += records.len();
+            }
+            Reader::Nats { streams, next, .. } => {
+                records.extend(
+                    RUNTIME.block_on(streams.read(&self.name, *next)).into_iter().map(Record::from),
+                );
+                *next += records.len();
             }
             Reader::RabbitMq { channel, .. } => {
                 let (name, options) = (self.name.as_str(), BasicGetOptions { no_ack: true });
@@ -108,7 +164,7 @@ impl Destination {
                     let headers = message.properties.headers().iter().flat_map(FieldTable::inner);
                     let headers = headers.map(|(name, value)| {
                         let value = value.as_long_string().map(ToString::to_string);
-                        (name.to_string(), value.unwrap_or_default())
+                        (name.as_str().to_lowercase(), value.unwrap_or_default())
                     });
                     records
                         .push(Record { headers: headers.collect(), payload: message.data.clone() });
@@ -119,8 +175,12 @@ impl Destination {
     }
 
     fn delete(&self) -> Result {
-        let Reader::RabbitMq { connection, channel } = &self.reader else {
-            return wait(admin()?.delete_topics(&[&self.name], &AdminOptions::new())).map(drop);
+        let (connection, channel) = match &self.reader {
+            Reader::RabbitMq { connection, channel } => (connection, channel),
+            Reader::Http { .. } | Reader::Nats { .. } => return Ok(()),
+            Reader::Kafka { .. } => {
+                return wait(admin()?.delete_topics(&[&self.name], &AdminOptions::new())).map(drop);
+            }
         };
         wait(channel.queue_delete(self.name.as_str().into(), QueueDeleteOptions::default()))?;
         wait(connection.close(200, "done".into()))

@@ -112,7 +112,7 @@ impl Walk<'_> {
 
     fn record_delivery(&mut self, sink: usize, record: &Record) -> Result<Option<Overtaking>> {
         let header = |name: &str| record.headers.get(name).map_or("", String::as_str);
-        let number = Event::number_in(header("eventType")).filter(|&n| n < self.events.len());
+        let number = Event::number_in(header("eventtype")).filter(|&n| n < self.events.len());
         let (Some(number), Ok(relay)) = (number, header("relay").parse()) else {
             return Err(format!("corrupted: unknown record {:?}", record.headers).into());
         };

@@ -79,11 +79,14 @@ impl<'a> Walk<'a> {
         logs: PathBuf,
     ) -> Result<Self> {
         let mut rng = StdRng::seed_from_u64(seed);
-        let broker = |is_kafka| if is_kafka { Broker::Kafka } else { Broker::RabbitMq };
-        // Any four consecutive seeds cover both modes with both brokers.
+        // Any four consecutive seeds cover every sink, and eight do so in both modes. Old builds have only two sinks.
+        let kinds = if options.old_binary.is_some() { 2 } else { 4 };
+        let broker = |n: u64| {
+            [Broker::Kafka, Broker::RabbitMq, Broker::Http, Broker::Nats][(n % kinds) as usize]
+        };
         let scenario = Scenario {
-            polls: seed & 1 == 0,
-            sinks: [broker(seed & 2 == 0), broker(rng.random())],
+            polls: (seed + seed / kinds) & 1 == 0,
+            sinks: [broker(seed), broker(rng.random::<u32>().into())],
             postgres: if rng.random() { Version::Oldest } else { Version::Newest },
             tenants: rng.random_bool(0.6),
             messages: rng.random_bool(0.4),

@@ -16,5 +16,10 @@ pub(crate) mod proxy;
 pub(crate) mod postgres;
 pub(crate) mod binary;
 pub(crate) mod blocking;
+pub(crate) mod received;
+#[cfg(feature = "nats")]
+pub(crate) mod nats;
+pub(crate) mod nginx;
+pub(crate) mod webhook_server;
 
 pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;

@@ -5,3 +5,8 @@ pub(crate) mod rabbitmq_sink;
 pub(crate) mod mixed;
 pub(crate) mod created;
 pub(crate) mod subscribers;
+mod conformance;
+mod driver;
+mod http;
+mod nats;
+mod outbox;

@@ -10,6 +10,8 @@ use regex::Regex;
 use serde_json::json;
 
 use super::deploy::read;
+use crate::common::nats::NatsServer;
+use crate::common::nginx::Nginx;
 use crate::support::{
     Database, QueueKind, Rabbit, RabbitReader, RabbitVersion, Reader, Record, Relay, Server,
     Settings, Topics, kafka_brokers, wait_until,
@@ -33,6 +35,7 @@ examples! {
     debezium_table: "debezium-table.yaml" => rows_with_debezium_columns,
     extra_headers: "extra-headers.yaml" => rows_with_an_aggregate,
     logical_messages: "logical-messages.yaml" => messages_without_a_table,
+    nats: "nats.yaml" => rows_for_nats,
     orders_kafka: "orders-kafka.yaml" => rows_with_an_aggregate,
     payments_rabbitmq: "payments-rabbitmq.yaml" => payments_for_rabbitmq,
     plain_messages: "plain-messages.yaml" => messages_for_rabbitmq,
@@ -42,6 +45,7 @@ examples! {
     status_column: "status-column.yaml" => rows_with_a_status,
     stdout: "stdout.yaml" => rows_for_standard_output,
     topic_in_row: "topic-in-row.yaml" => rows_that_say_where_they_go,
+    webhook: "webhook.yaml" => rows_for_a_webhook,
 }
 
 #[test]
@@ -170,6 +174,36 @@ async fn messages_for_rabbitmq(file: &str, database: &Database) {
     wait_marked(database, "SELECT processed_at IS NOT NULL FROM outbox_messages").await;
 }
 
+async fn rows_for_nats(file: &str, database: &Database) {
+    let server = NatsServer::start("");
+    delivered_to_port(file, database, server.port).await;
+    assert_eq!(
+        server.streams().await.read("OUTBOX", 0).await[0].destination,
+        "outbox.event.order.OrderPaid"
+    );
+}
+
+async fn rows_for_a_webhook(file: &str, database: &Database) {
+    let nginx = Nginx::start("if ($request_uri = /hooks/order?type=OrderPaid) { return 204; }");
+    delivered_to_port(file, database, nginx.port).await;
+}
+
+async fn delivered_to_port(file: &str, database: &Database, port: u16) {
+    let text = read(&format!("connectors/{file}"));
+    let text =
+        Regex::new("localhost:(4222|8080)").unwrap().replace(&text, format!("127.0.0.1:{port}"));
+    let settings = adapted(text.into_owned(), database, None);
+    let init =
+        Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
+    assert!(
+        init.status.success() && Relay::command(&settings, "check", &[]).status.success(),
+        "{init:?}"
+    );
+    let mut relay = Relay::streaming(&settings).await;
+    database.sql().run(&aggregate_of("order")).await;
+    relay.wait_status("the delivery", |it| it["sinks"][0]["delivered"] == 1).await;
+}
+
 fn row_to(kind: &str) -> String {
     format!(
         "INSERT INTO kafka_outbox (topic, key, payload, headers)
@@ -221,7 +255,10 @@ fn rabbit_with(name: &str) -> Rabbit {
 /// The file with its default values, pointed at the test's servers. The slot name and the HTTP port are replaced too,
 /// because tests run concurrently.
 fn written(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Settings {
-    let mut text = read(&format!("connectors/{file}"));
+    adapted(read(&format!("connectors/{file}")), database, rabbit)
+}
+
+fn adapted(mut text: String, database: &Database, rabbit: Option<&Rabbit>) -> Settings {
     let mut replace = |pattern: &str, with: &str| {
         text = Regex::new(pattern).unwrap().replace_all(&text, with).into_owned();
     };
@@ -238,7 +275,7 @@ fn written(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Settings
     }
     replace(r"(?m)^    slot: \w+", &format!("    slot: {}", database.name()));
     replace("(?m)^http: .*", "");
-    assert!(!text.contains("localhost"), "{file} has an unexpected default address:\n{text}");
+    assert!(!text.contains("localhost"), "an unexpected default address:\n{text}");
     Settings::written(&text)
 }
 

@@ -3,7 +3,7 @@
 
 mod away;
 mod broker;
-mod relay;
+mod setup;
 mod login;
 mod sizes;
 mod stuck;
@@ -15,8 +15,9 @@ use std::time::Duration;
 use pgoutbox::internals::config::{CreateTopics, KafkaConfig, Secret};
 use pgoutbox::internals::failure::Class;
 
+use crate::sink::driver::Policy;
 use broker::{Broker, Topic};
-use relay::{Policy, Relay, event};
+use setup::event;
 
 const TOO_LARGE: usize = 3_000;
 
@@ -29,13 +30,13 @@ async fn small_topic(broker: &Broker, partitions: i32) -> Topic {
 async fn a10_a_too_large_event_holds_back_what_follows_it() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 1).await;
-    let mut relay = Relay::start(&broker, &[]).await;
+    let mut relay = setup::start(&broker, &[]).await;
     relay.push([
         event(&topic, "k", b"1".to_vec()),
         event(&topic, "k", vec![b'2'; TOO_LARGE]),
         event(&topic, "k", b"3".to_vec()),
     ]);
-    relay.run_until(|relay| !relay.poison.is_empty()).await;
+    relay.run_until("the sink's report", |relay| !relay.poison.is_empty()).await;
     assert_eq!(broker.read(&topic), [(0, b"1".to_vec())], "before the second is settled");
     let (id, failure) = relay.poison.pop().expect("poison");
     assert_eq!((id, failure.class()), (1, Class::Poison));
@@ -50,9 +51,9 @@ async fn a10_a_too_large_event_holds_back_what_follows_it() {
 async fn a10_a_too_large_event_is_named_as_a_producers_very_first() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 1).await;
-    let mut relay = Relay::start(&broker, &[&topic]).await;
+    let mut relay = setup::start(&broker, &[&topic]).await;
     relay.push([event(&topic, "k", vec![b'1'; TOO_LARGE]), event(&topic, "k", b"2".to_vec())]);
-    relay.run_until(|relay| !relay.poison.is_empty()).await;
+    relay.run_until("the sink's report", |relay| !relay.poison.is_empty()).await;
     assert!(broker.read(&topic).is_empty(), "before the first is settled");
     relay.settle(0);
     relay.run_to_end().await;
@@ -64,7 +65,7 @@ async fn a10_a_too_large_event_is_named_as_a_producers_very_first() {
 async fn a_topic_is_created_while_its_first_events_are_sent() {
     let broker = Broker::shared();
     let topic = broker.name();
-    let mut relay = Relay::start(&broker, &[]).await;
+    let mut relay = setup::start(&broker, &[]).await;
     relay.push((0..50).map(|number| event(&topic, "k", number.to_string().into_bytes())));
     relay.run_for(Duration::from_millis(300)).await;
     // The shared broker creates topics by itself, unless this is faster: either way is good.
@@ -90,7 +91,7 @@ async fn random_refusals(seed: u64) {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 3).await;
     let config = if seed.is_multiple_of(2) { broker.config() } else { compressing(&broker) };
-    let mut relay = Relay::with(&config, &[]).await.expect("the sink starts");
+    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
     relay.policy = Policy::Park;
     let mut random = generator(seed);
     let mut expected: BTreeMap<String, Vec<u64>> = BTreeMap::new();
@@ -148,7 +149,7 @@ fn first_occurrences(records: Vec<(String, Vec<u8>)>) -> BTreeMap<String, Vec<u6
 async fn a_topic_that_is_missing_at_a_trial_or_deleted_under_way_is_told() {
     let broker = Broker::private().await;
     let missing = broker.name();
-    let failure = Relay::trial(&broker.config(), &[&missing]).await.err().expect("must fail");
+    let failure = setup::trial(&broker.config(), &[&missing]).await.err().expect("must fail");
     assert_eq!(failure.class(), Class::Fixable);
     assert_eq!(failure.peer_code(), Some("UNKNOWN_TOPIC_OR_PART"));
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("kafka-topics.sh")));
@@ -160,12 +161,12 @@ async fn a_topic_that_is_missing_at_a_trial_or_deleted_under_way_is_told() {
 /// It is told even where the sink creates the topic again: what goes there then must come from a fresh producer.
 async fn deleted_under_way(broker: &Broker, config: KafkaConfig) {
     let topic = broker.create(1, &[]).await;
-    let mut relay = Relay::with(&config, &[&topic]).await.expect("the sink starts");
+    let mut relay = setup::with(&config, &[&topic]).await.expect("the sink starts");
     relay.push([event(&topic, "k", vec![0])]);
     relay.run_to_end().await;
     broker.delete(&topic).await;
     relay.push((1..20u8).map(|number| event(&topic, "k", vec![number])));
-    relay.run_until(|relay| relay.blocked(&topic).is_some()).await;
+    relay.run_until("the sink's report", |relay| relay.blocked(Some(&topic)).is_some()).await;
     if config.create_topics.is_none() {
         broker.create_named(&topic, 1, &[]).await;
     }
@@ -193,7 +194,7 @@ async fn a_topic_is_created_once_and_what_keeps_it_from_that_is_told() {
             "create_topics.config",
         ),
     ] {
-        let failure = Relay::trial(&creating(create), &[&topic]).await.err().expect("must fail");
+        let failure = setup::trial(&creating(create), &[&topic]).await.err().expect("must fail");
         assert_eq!((failure.class(), failure.peer_code()), (Class::Fixable, Some(code)));
         assert!(failure.known_fix().is_some_and(|it| it.contains(fix)), "{failure:?}");
         let names_it = failure.to_string().contains("`retention.mss: 5`");
@@ -201,7 +202,7 @@ async fn a_topic_is_created_once_and_what_keeps_it_from_that_is_told() {
     }
 
     let (config, topics) = (creating(usual), [&topic]);
-    let (one, two) = tokio::join!(Relay::with(&config, &topics), Relay::with(&config, &topics));
+    let (one, two) = tokio::join!(setup::with(&config, &topics), setup::with(&config, &topics));
     for mut relay in [one.expect("the first"), two.expect("the second")] {
         relay.push([event(&topic, "k", vec![1])]);
         relay.run_to_end().await;

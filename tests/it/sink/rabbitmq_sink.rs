@@ -6,4 +6,4 @@ mod exchanges;
 mod faults;
 mod limits;
 mod login;
-mod relay;
+mod setup;

@@ -7,6 +7,7 @@ use crate::support::{Reader, Record, Relay, Server, first_texts, typed};
 
 on_postgres!(
     a_tenant_without_a_grant_is_left_out_and_loses_nothing,
+    a_late_commit_is_found_among_many_idle_tenants,
     the_first_rows_of_a_new_tenant_are_sent,
     a_named_table_without_a_grant_is_waited_for,
 );
@@ -105,4 +106,22 @@ async fn a_named_table_without_a_grant_is_waited_for(server: Server) {
         sql.run(&grant).await;
     }
     Reader::new(&outbox.topics).read_count(1);
+}
+
+/// More than 50 tables are probed with prepared statements.
+async fn a_late_commit_is_found_among_many_idle_tenants(server: Server) {
+    let names = Vec::from_iter((0..55).map(|n| n.to_string()));
+    let outbox = tenants(server, "idle", &Vec::from_iter(names.iter().map(String::as_str))).await;
+    let (sql, late) = (outbox.database.sql(), outbox.database.connect().await);
+    let _relay = Relay::streaming(&outbox.settings).await;
+    let mut reader = Reader::new(&outbox.topics);
+    sql.run(&insert("1", 0)).await;
+    reader.read_count(1);
+    late.run(&format!("BEGIN; {}", insert("2", 9))).await;
+    for n in 1..4 {
+        sql.run(&insert("54", n)).await;
+        reader.read_count(n + 1);
+    }
+    late.run("COMMIT").await;
+    assert!(first_texts(reader.read_count(5)).contains(&r#"{"n": 9}"#));
 }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::broker::Broker;
-use super::relay::{Relay, event};
+use super::setup::{self, event};
 use super::{first_bytes, first_occurrences};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_out_comes_back_from_a_broker_that_hangs() {
     let broker = Broker::private().await;
     let topic = broker.create(3, &[]).await;
-    let mut relay = Relay::start(&broker, &[&topic]).await;
+    let mut relay = setup::start(&broker, &[&topic]).await;
     let numbered = |number: u64| {
         event(&topic, &format!("key-{}", number % 7), format!("{number}|").into_bytes())
     };
@@ -21,7 +21,7 @@ async fn what_is_out_comes_back_from_a_broker_that_hangs() {
     relay.push((100..200).map(numbered));
     assert!(relay.out() > 0);
     relay.give_back();
-    relay.run_until(|relay| relay.resets > resets).await;
+    relay.run_until("the sink's report", |relay| relay.resets > resets).await;
     assert!(!relay.withdrawn.contains(&100), "the broker's socket has it");
     relay.push((200..300).map(numbered));
     relay.run_for(Duration::from_millis(500)).await;
@@ -45,7 +45,7 @@ async fn what_is_out_comes_back_from_a_broker_that_hangs() {
 async fn a_broker_that_is_well_takes_everything_again() {
     let broker = Broker::shared();
     let topic = broker.create(1, &[]).await;
-    let mut relay = Relay::start(&broker, &[&topic]).await;
+    let mut relay = setup::start(&broker, &[&topic]).await;
     relay.push((0..50).map(|number| event(&topic, "k", vec![number])));
     relay.give_back();
     relay.push((50..100).map(|number| event(&topic, "k", vec![number])));

@@ -8,7 +8,7 @@ use pgoutbox::internals::failure::{Class, Failure};
 use tempfile::NamedTempFile;
 
 use super::broker::Broker;
-use super::relay::{Relay, event};
+use super::setup::{self, event};
 use crate::support::{Certificates, KafkaListener};
 
 /// One broker, since a JVM takes its time.
@@ -66,7 +66,7 @@ async fn the_next_connection_has_the_password_of_its_file(broker: &Broker, login
     let mut config = broker.config_of(KafkaListener::Scram, &properties);
     config.password_file = Some(file.path().to_owned());
     fs::write(file.path(), "secret").unwrap();
-    let mut relay = Relay::with(&config, &[&topic]).await.expect("the sink starts");
+    let mut relay = setup::with(&config, &[&topic]).await.expect("the sink starts");
     fs::write(file.path(), "wrong").unwrap();
     while relay.is_connected() {
         relay.push([event(&topic, "k", vec![1])]);
@@ -85,7 +85,7 @@ fn is_about_the_port(failure: &Failure) {
 
 pub(crate) async fn delivers(broker: &Broker, config: &KafkaConfig) {
     let topic = broker.create(1, &[]).await;
-    let mut relay = Relay::with(config, &[&topic]).await.expect("the sink starts");
+    let mut relay = setup::with(config, &[&topic]).await.expect("the sink starts");
     relay.push((0..10u8).map(|number| event(&topic, "k", vec![number])));
     relay.run_to_end().await;
     assert_eq!(broker.read(&topic).len(), 10);
@@ -102,5 +102,5 @@ async fn refuses(config: &KafkaConfig, code: &str, word: &str) {
 }
 
 pub(crate) async fn refusal(config: &KafkaConfig) -> Failure {
-    Relay::with(config, &[]).await.err().expect("must fail")
+    setup::with(config, &[]).await.err().expect("must fail")
 }

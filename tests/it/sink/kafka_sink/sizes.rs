@@ -7,8 +7,9 @@ use pgoutbox::internals::failure::{Class, Failure};
 use pgoutbox::internals::routing::RoutedEvent;
 
 use super::broker::{Broker, Topic};
-use super::relay::{Policy, Relay, event};
+use super::setup::{self, event};
 use super::{TOO_LARGE, compressing, first_occurrences, noise, small_topic};
+use crate::sink::driver::Policy;
 
 /// Event `number` of one of seven keys; one in ten is too large, and two of those have a key.
 fn numbered(topic: &Topic, number: u64) -> RoutedEvent {
@@ -28,7 +29,7 @@ fn key(number: u64) -> String {
 async fn a10_one_in_ten_too_large_costs_no_producer() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 3).await;
-    let mut relay = Relay::start(&broker, &[&topic]).await;
+    let mut relay = setup::start(&broker, &[&topic]).await;
     relay.policy = Policy::Park;
     relay.push([event(&topic, "first", b"0|".to_vec())]);
     relay.run_to_end().await;
@@ -58,7 +59,7 @@ async fn a10_one_in_ten_too_large_costs_no_producer() {
 async fn a10_the_limit_is_known_to_the_byte() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 1).await;
-    let mut relay = Relay::start(&broker, &[&topic]).await;
+    let mut relay = setup::start(&broker, &[&topic]).await;
     relay.policy = Policy::Drop;
     relay.push([event(&topic, "k", noise(1))]);
     relay.run_to_end().await;
@@ -72,7 +73,7 @@ async fn a10_the_limit_is_known_to_the_byte() {
     assert!(relay.poison.iter().all(|(_, failure)| failure.class() == Class::Poison));
     relay.stop().await;
 
-    let mut relay = Relay::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
+    let mut relay = setup::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
     relay.policy = Policy::Drop;
     relay.push([largest, largest + 1].map(|length| event(&topic, "k", noise(length))));
     relay.run_to_end().await;
@@ -85,7 +86,7 @@ async fn a10_the_limit_is_known_to_the_byte() {
 async fn a10_compressed_events_are_judged_by_the_broker_now_and_then() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 3).await;
-    let mut relay = Relay::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
+    let mut relay = setup::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
     relay.policy = Policy::Park;
     relay.push([event(&topic, "k", vec![b'.'; 20 * TOO_LARGE])]);
     relay.run_to_end().await;

@@ -4,8 +4,9 @@ use pgoutbox::internals::failure::Class;
 use pgoutbox::internals::routing::RoutedEvent;
 
 use super::broker::{Broker, Topic};
-use super::relay::{Policy, Relay, event};
+use super::setup::{self, event};
 use super::{TOO_LARGE, first_occurrences, small_topic};
+use crate::sink::driver::{Policy, SinkDriver};
 
 fn numbered(topic: &Topic, number: u64) -> RoutedEvent {
     event(topic, &format!("key-{}", number % 10), format!("{number}|").into_bytes())
@@ -16,28 +17,31 @@ async fn a_partition_that_can_take_nothing_gives_back_what_is_out_and_harms_no_o
     let mut broker = Broker::pair().await;
     let topic = broker.create_spread().await;
     let copied = broker.create_copied(&[("min.insync.replicas", "2")]).await;
-    let mut relay = Relay::start(&broker, &[&topic, &copied]).await;
+    let mut relay = setup::start(&broker, &[&topic, &copied]).await;
     relay.push((0..100).map(|number| numbered(&topic, number)));
     relay.push([numbered(&copied, 0)]);
     relay.run_to_end().await;
     broker.kill_second().await;
     relay.push([numbered(&copied, 1)]);
     relay.push((100..200).map(|number| numbered(&topic, number)));
-    let are_blocked =
-        |relay: &Relay| [&topic, &copied].map(|it| relay.blocked(it)).iter().all(Option::is_some);
-    relay.run_until(|relay| are_blocked(relay) && relay.out() == 0).await;
-    assert_eq!(relay.blocked(&topic).as_deref(), Some("LEADER_NOT_AVAILABLE"));
-    assert_eq!(relay.blocked(&copied).as_deref(), Some("NOT_ENOUGH_REPLICAS"));
+    let are_blocked = |relay: &SinkDriver| {
+        [&topic, &copied].map(|it| relay.blocked(Some(it))).iter().all(Option::is_some)
+    };
+    relay.run_until("the sink's report", |relay| are_blocked(relay) && relay.out() == 0).await;
+    assert_eq!(relay.blocked(Some(&topic)), Some("LEADER_NOT_AVAILABLE"));
+    assert_eq!(relay.blocked(Some(&copied)), Some("NOT_ENOUGH_REPLICAS"));
     // One is that of the other topic.
     let (settled, resets) = (relay.settled() - 1, relay.resets);
     assert!((101..200).contains(&settled), "the other partition's: {settled}");
     relay.push((200..300).map(|number| numbered(&topic, number)));
-    relay.run_until(|relay| relay.settled() - 1 == settled + settled - 100).await;
+    relay
+        .run_until("the sink's report", |relay| relay.settled() - 1 == settled + settled - 100)
+        .await;
     assert_eq!((relay.out(), relay.resets), (0, resets));
 
     broker.start_second_again().await;
     relay.run_to_end().await;
-    assert!([&topic, &copied].iter().all(|it| relay.blocked(it).is_none()));
+    assert!([&topic, &copied].iter().all(|it| relay.blocked(Some(it)).is_none()));
     for (key, numbers) in first_occurrences(broker.read_keyed(&topic)) {
         assert!(numbers.is_sorted() && numbers.len() == 30, "{key}: {numbers:?}");
     }
@@ -49,7 +53,7 @@ async fn a_partition_that_can_take_nothing_gives_back_what_is_out_and_harms_no_o
 async fn a_topic_that_refuses_one_after_the_other_is_to_blame_itself() {
     let broker = Broker::shared();
     let topic = broker.create(1, &[("cleanup.policy", "compact")]).await;
-    let mut relay = Relay::start(&broker, &[&topic]).await;
+    let mut relay = setup::start(&broker, &[&topic]).await;
     relay.policy = Policy::Drop;
     relay.push((0..5).map(|number| RoutedEvent { key: None, ..numbered(&topic, number) }));
     relay.run_to_end().await;
@@ -69,7 +73,7 @@ async fn a_topic_that_refuses_one_after_the_other_is_to_blame_itself() {
 async fn a_higher_limit_is_tried_at_once_when_somebody_asks() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 1).await;
-    let mut relay = Relay::start(&broker, &[&topic]).await;
+    let mut relay = setup::start(&broker, &[&topic]).await;
     relay.policy = Policy::Park;
     relay.push([event(&topic, "k", vec![b'1'; TOO_LARGE])]);
     relay.run_to_end().await;

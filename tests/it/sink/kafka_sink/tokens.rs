@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::broker::Broker;
 use super::login::{delivers, refusal};
-use super::relay::{Relay, event};
+use super::setup::{self, event};
 use crate::support::{
     Database, KafkaListener, KafkaOptions, PrivateKafka, Reader, Relay as Program, Server,
     Settings, TokenCheck, TokenServer, Topics, wait_while_moving,
@@ -45,7 +45,7 @@ async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
     delivers(&broker, &command(&format!("echo {}", server.token("kafka")))).await;
 
     let topic = broker.create(1, &[]).await;
-    let mut relay = Relay::with(&client("hush hush"), &[&topic]).await.expect("the sink starts");
+    let mut relay = setup::with(&client("hush hush"), &[&topic]).await.expect("the sink starts");
     relay.push([event(&topic, "k", vec![1])]);
     relay.run_to_end().await;
     // Its first session has ended by then, and the one after it.

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use super::confirms::numbered;
 use super::faults::assert_all_in_order;
-use super::relay::Relay;
+use super::setup;
 use crate::support::{PrivateRabbit, QueueKind, Rabbit, RabbitVersion};
-
-const GRACE: Duration = Duration::from_secs(5);
 
 on_rabbitmq!(
     what_is_out_comes_back_while_the_broker_blocks_the_connection,
@@ -19,7 +17,7 @@ async fn what_is_out_comes_back_while_the_broker_blocks_the_connection(version: 
     let broker = PrivateRabbit::lent(version).await;
     let rabbit = Rabbit::create_on(broker.node(), "blocked");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push((0..100).map(|number| numbered("order", number, number % 100)));
     relay.run_to_end().await;
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(true));
@@ -34,14 +32,14 @@ async fn what_is_out_comes_back_while_the_broker_blocks_the_connection(version: 
     relay.run_to_end().await;
     assert_eq!(relay.metrics.reconnects.get(), 0);
     assert_all_in_order(&rabbit, &["order"], 300, 100).await;
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn what_was_out_comes_back_while_the_broker_is_gone(version: RabbitVersion) {
     let mut broker = PrivateRabbit::lent(version).await;
     let rabbit = Rabbit::create_on(broker.node(), "gone");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push((0..100).map(|number| numbered("order", number, number % 100)));
     relay.run_to_end().await;
     broker.kill();
@@ -53,17 +51,17 @@ async fn what_was_out_comes_back_while_the_broker_is_gone(version: RabbitVersion
     broker.start_again().await;
     relay.run_to_end().await;
     assert_all_in_order(&rabbit, &["order"], 300, 100).await;
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn a_broker_that_is_well_takes_everything_again(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "well");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push((0..500).map(|number| numbered("order", number, number % 50)));
     relay.give_back();
     relay.push((500..1000).map(|number| numbered("order", number, number % 50)));
     relay.run_to_end().await;
     assert_all_in_order(&rabbit, &["order"], 1000, 50).await;
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }

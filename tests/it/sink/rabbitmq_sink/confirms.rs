@@ -1,15 +1,12 @@
 //! Acks, nacks and returns.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use lapin::types::{AMQPValue, ShortString};
 use serde_json::json;
 
-use super::relay::{Relay, config, event};
+use super::setup::{self, config, event};
 use crate::support::{EXCHANGE, Message, QueueKind, Rabbit, RabbitReader, RabbitVersion, sized};
-
-const GRACE: Duration = Duration::from_secs(5);
 
 quick!(
     a15_what_no_queue_takes_is_never_acknowledged,
@@ -27,11 +24,11 @@ async fn every_event_arrives_once_and_in_the_order_of_its_key(version: RabbitVer
     for kind in [QueueKind::Quorum, QueueKind::Classic, QueueKind::Stream] {
         let rabbit = Rabbit::create(version, "arrives");
         rabbit.create_layout(kind);
-        let mut relay = Relay::start(rabbit.relay_url()).await;
+        let mut relay = setup::start(rabbit.relay_url()).await;
         let count = sized(1000, 3000);
         relay.push((0..count as u64).map(|number| numbered("order", number, number % 50)));
         relay.run_to_end().await;
-        assert_eq!((relay.acked, relay.resets, relay.returned.len()), (count, 0, 0));
+        assert_eq!((relay.acked.len(), relay.resets, relay.returned.len()), (count, 0, 0));
         let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
         let messages = reader.read_count(count).await;
         assert_eq!(messages.len(), count, "no copies");
@@ -39,7 +36,7 @@ async fn every_event_arrives_once_and_in_the_order_of_its_key(version: RabbitVer
             let expected: Vec<u64> = (0..count as u64 / 50).map(|step| step * 50 + key).collect();
             assert_eq!(numbers, expected, "{kind:?}");
         }
-        relay.stop(GRACE).await;
+        relay.stop().await;
     }
 }
 
@@ -48,20 +45,20 @@ async fn events_of_a_key_that_are_out_together_keep_their_order(version: RabbitV
     rabbit.create_layout(QueueKind::Quorum);
     let mut config = config(&[rabbit.relay_url()]);
     config.max_unsettled_per_key = 100;
-    let mut relay = Relay::with(&config, &[]).await.expect("the sink starts");
+    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
     relay.push((0..2000).map(|number| numbered("order", number, number % 2)));
     relay.run_to_end().await;
     let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
     let numbers = by_key(reader.read_to_end().await, 2);
     assert!(numbers[&0].iter().copied().eq((0..2000).step_by(2)));
     assert!(numbers[&1].iter().copied().eq((1..2000).step_by(2)));
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn a_message_has_what_the_event_has(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "message");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     let mut full = event(EXCHANGE, "order", "id-1", None, b"{}".to_vec());
     full.headers.names =
         std::sync::Arc::new([Box::from("text"), Box::from("null"), Box::from("raw")]);
@@ -90,13 +87,13 @@ async fn a_message_has_what_the_event_has(version: RabbitVersion) {
     assert_eq!(full.field("raw"), Some(&AMQPValue::ByteArray(vec![0xff, 0].into())));
     assert_eq!((null.id(), null.text(), null.exchange.as_str()), (Some("id-2"), "", ""));
     assert_eq!(null.field("pgoutbox-null"), Some(&AMQPValue::Boolean(true)));
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn a15_what_no_queue_takes_is_never_acknowledged(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "unroutable");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push([
         event(EXCHANGE, "order", "1", Some(1), b"1".to_vec()),
         event(EXCHANGE, "refund", "2", Some(2), b"2".to_vec()),
@@ -104,7 +101,7 @@ async fn a15_what_no_queue_takes_is_never_acknowledged(version: RabbitVersion) {
         event(EXCHANGE, "order", "4", Some(2), b"4".to_vec()),
     ]);
     relay
-        .run_until("it came back", |relay| relay.returns("NO_ROUTE") >= 2 && relay.acked == 2)
+        .run_until("it came back", |relay| relay.returns("NO_ROUTE") >= 2 && relay.acked.len() == 2)
         .await;
     let failure = &relay.returned[0].failure;
     assert_eq!(relay.returned[0].id, 1);
@@ -119,7 +116,7 @@ async fn a15_what_no_queue_takes_is_never_acknowledged(version: RabbitVersion) {
     let mut texts: Vec<&str> = reader.read_to_end().await.iter().map(Message::text).collect();
     texts.sort_unstable();
     assert_eq!(texts, ["1", "2", "3", "4"]);
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 /// lapin attaches a return to any confirm, whatever message it belongs to.
@@ -127,7 +124,7 @@ async fn a15_a_window_of_returns_is_told_apart(version: RabbitVersion) {
     for (run, share) in [3, 2, 20, 200].into_iter().enumerate() {
         let rabbit = Rabbit::create(version, "returns");
         rabbit.create_layout(QueueKind::Classic);
-        let mut relay = Relay::start(rabbit.relay_url()).await;
+        let mut relay = setup::start(rabbit.relay_url()).await;
         let is_lost = |number: u64| (number * 7919 + run as u64).is_multiple_of(share);
         relay.tries_again = false;
         let count = sized(2000, 8000);
@@ -144,7 +141,7 @@ async fn a15_a_window_of_returns_is_told_apart(version: RabbitVersion) {
         assert!(innocent.is_none(), "{innocent:?}");
         let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
         assert_eq!(reader.read_to_end().await.len(), routable, "no copies");
-        relay.stop(GRACE).await;
+        relay.stop().await;
     }
 }
 
@@ -156,17 +153,17 @@ async fn a31_a_nack_holds_back_its_key_alone(version: RabbitVersion) {
     rabbit.create_queue("roomy", QueueKind::Classic, json!({}));
     rabbit.bind(EXCHANGE, "full", "full");
     rabbit.bind(EXCHANGE, "roomy", "roomy");
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push((0..4).map(|number| numbered("full", number, 1)));
     relay.push((4..8).map(|number| numbered("roomy", number, 2)));
-    relay.run_until("a nack", |relay| relay.returns("nack") >= 3 && relay.acked >= 5).await;
+    relay.run_until("a nack", |relay| relay.returns("nack") >= 3 && relay.acked.len() >= 5).await;
     assert_eq!(relay.resets, 0);
     let mut reader = RabbitReader::new(&rabbit, &["full", "roomy"]).await;
     relay.run_to_end().await;
     let messages = reader.read_count(8).await;
     let full: Vec<u64> = messages.iter().filter(|m| m.queue == "full").map(number).collect();
     assert_eq!(full, [0, 1, 2, 3]);
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 /// The roomy queue has a copy of what is nacked, and of each try.
@@ -178,10 +175,10 @@ async fn a31_a_full_queue_beside_a_roomy_one_nacks(version: RabbitVersion) {
     rabbit.create_queue("roomy", QueueKind::Classic, json!({}));
     rabbit.bind(EXCHANGE, "full", "key");
     rabbit.bind(EXCHANGE, "roomy", "key");
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push((0..4).map(|number| numbered("key", number, 1)));
     relay.run_until("nacks", |relay| relay.returns("nack") >= 3).await;
-    assert!(relay.acked <= 2, "one fits, and perhaps one more");
+    assert!(relay.acked.len() <= 2, "one fits, and perhaps one more");
     let mut reader = RabbitReader::new(&rabbit, &["full", "roomy"]).await;
     relay.run_to_end().await;
     let messages = reader.read_to_end().await;
@@ -192,7 +189,7 @@ async fn a31_a_full_queue_beside_a_roomy_one_nacks(version: RabbitVersion) {
         }
     }
     assert_eq!(first, [0, 1, 2, 3]);
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 /// An event whose body is its number.

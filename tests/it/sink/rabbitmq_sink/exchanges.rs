@@ -1,15 +1,11 @@
 //! Exchanges that take nothing, beside others that do.
 
-use std::time::Duration;
-
 use pgoutbox::internals::failure::Class;
 use pgoutbox::internals::routing::RoutedEvent;
 use serde_json::json;
 
-use super::relay::{Relay, config, event};
+use super::setup::{self, config, event};
 use crate::support::{EXCHANGE, QueueKind, Rabbit, RabbitReader, RabbitVersion};
-
-const GRACE: Duration = Duration::from_secs(5);
 
 on_rabbitmq!(
     a14_a_named_exchange_that_is_missing_is_found_by_a_trial,
@@ -24,20 +20,20 @@ async fn a14_a_named_exchange_that_is_missing_is_found_by_a_trial(version: Rabbi
     let rabbit = Rabbit::create(version, "named");
     rabbit.create_layout(QueueKind::Classic);
     let config = config(&[rabbit.relay_url()]);
-    let failure = Relay::trial(&config, &[EXCHANGE, "invoices"]).await.err().expect("must fail");
+    let failure = setup::trial(&config, &[EXCHANGE, "invoices"]).await.err().expect("must fail");
     assert_eq!((failure.class(), failure.peer_code()), (Class::Fixable, Some("404")));
     assert!(failure.to_string().contains("`invoices`"), "{failure}");
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("declare exchange")));
-    let relay = Relay::with(&config, &[EXCHANGE, "", "amq.topic"]).await.expect("all are there");
-    relay.stop(GRACE).await;
+    let relay = setup::with(&config, &[EXCHANGE, "", "amq.topic"]).await.expect("all are there");
+    relay.stop().await;
 }
 
 async fn a16_a_missing_exchange_holds_back_its_own_events_alone(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "missing");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push((0..2000).map(|number| to(exchange(number), number)));
-    relay.run_until("the others flow", |relay| relay.acked >= 1800).await;
+    relay.run_until("the others flow", |relay| relay.acked.len() >= 1800).await;
     // Once, unless the broker is slow to say which exchange it was.
     let resets = relay.resets;
     assert!(resets < 10, "200 events have closed the channel {resets} times");
@@ -46,20 +42,20 @@ async fn a16_a_missing_exchange_holds_back_its_own_events_alone(version: RabbitV
     );
     assert_eq!(relay.returned[0].failure.class(), Class::Fixable);
     relay.push((2000..4000).map(|number| to(EXCHANGE, number)));
-    relay.run_until("later ones flow", |relay| relay.acked >= 3800).await;
+    relay.run_until("later ones flow", |relay| relay.acked.len() >= 3800).await;
     rabbit.create_exchange("invoices", "fanout", json!({}));
     rabbit.bind("invoices", "payment", "");
     relay.run_to_end().await;
     assert_eq!(relay.resets, resets, "trials harm nobody");
     let mut reader = RabbitReader::new(&rabbit, &["payment"]).await;
     assert_eq!(reader.read_to_end().await.len(), 200);
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn a16_an_exchange_deleted_under_way_is_told_and_flows_again(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "deleted");
     rabbit.create_layout(QueueKind::Classic);
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push((0..100).map(|number| to(EXCHANGE, number)));
     relay.run_to_end().await;
     rabbit.delete_exchange(EXCHANGE);
@@ -69,7 +65,7 @@ async fn a16_an_exchange_deleted_under_way_is_told_and_flows_again(version: Rabb
     relay.run_to_end().await;
     let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
     assert_eq!(reader.read_to_end().await.len(), 200);
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone(
@@ -80,9 +76,9 @@ async fn a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone
     rabbit.create_exchange("invoices", "fanout", json!({}));
     rabbit.bind("invoices", "payment", "");
     rabbit.allow_writing("^events$");
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push((0..2000).map(|number| to(exchange(number), number)));
-    relay.run_until("the others flow", |relay| relay.acked >= 1800).await;
+    relay.run_until("the others flow", |relay| relay.acked.len() >= 1800).await;
     relay.run_until("it is told", |relay| relay.returns("403") > 0).await;
     assert!(relay.resets <= 1, "the channel is closed once: {}", relay.resets);
     let refused = relay.returned.iter().find(|returned| returned.code == "403").expect("one");
@@ -90,14 +86,14 @@ async fn a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone
     rabbit.allow_writing(".*");
     relay.run_to_end().await;
     assert_eq!(relay.resets, 1, "trials harm nobody");
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 /// Whoever has mended something gets an answer that is not an old one.
 async fn a_missing_exchange_is_tried_at_once_when_somebody_asks(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "mended");
     rabbit.create_layout(QueueKind::Classic);
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push([to("invoices", 0)]);
     relay.run_until("pauses have grown", |relay| relay.returns("404") >= 30).await;
     rabbit.create_exchange("invoices", "fanout", json!({}));
@@ -106,7 +102,7 @@ async fn a_missing_exchange_is_tried_at_once_when_somebody_asks(version: RabbitV
     relay.push([to("invoices", 1)]);
     relay.run_to_end().await;
     assert!(relay.returned.iter().all(|returned| returned.id == 0), "{:?}", relay.returned);
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn an_unroutable_message_with_an_alternate_exchange_is_taken(version: RabbitVersion) {
@@ -115,13 +111,13 @@ async fn an_unroutable_message_with_an_alternate_exchange_is_taken(version: Rabb
     rabbit.create_queue("found", QueueKind::Quorum, json!({}));
     rabbit.bind("lost", "found", "");
     rabbit.create_exchange(EXCHANGE, "direct", json!({"alternate-exchange": "lost"}));
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     relay.push((0..10).map(|number| to(EXCHANGE, number)));
     relay.run_to_end().await;
     assert!(relay.returned.is_empty());
     let mut reader = RabbitReader::new(&rabbit, &["found"]).await;
     assert_eq!(reader.read_to_end().await.len(), 10);
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 /// One in ten goes to an exchange of its own.

@@ -6,10 +6,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::confirms::{number, numbered};
-use super::relay::{Relay, config};
+use super::setup::{self, config};
 use crate::support::{EXCHANGE, Proxy, QueueKind, Rabbit, RabbitReader, RabbitVersion};
-
-const GRACE: Duration = Duration::from_secs(5);
 
 on_rabbitmq!(
     a07_closed_connections_lose_nothing,
@@ -35,7 +33,7 @@ pub(super) async fn assert_all_in_order(rabbit: &Rabbit, queues: &[&str], count:
 async fn a07_closed_connections_lose_nothing(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "closed");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = Relay::start(rabbit.relay_url()).await;
+    let mut relay = setup::start(rabbit.relay_url()).await;
     let mut pushed = 0;
     for round in 1..=3 {
         relay.push((pushed..pushed + 2000).map(|number| numbered("order", number, number % 100)));
@@ -49,7 +47,7 @@ async fn a07_closed_connections_lose_nothing(version: RabbitVersion) {
     assert_eq!(relay.metrics.reconnects.get(), 3);
     assert_eq!(relay.blocked(None), None);
     assert_all_in_order(&rabbit, &["order"], pushed, 100).await;
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn a_connection_that_only_seems_to_live_is_given_up(version: RabbitVersion) {
@@ -58,14 +56,14 @@ async fn a_connection_that_only_seems_to_live_is_given_up(version: RabbitVersion
     let proxy = Proxy::start(rabbit.node().port).await;
     let mut config = config(&[rabbit.relay_url_through(proxy.port()), rabbit.relay_url()]);
     config.heartbeat = Duration::from_secs(2);
-    let mut relay = Relay::with(&config, &[]).await.expect("the sink starts");
+    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
     relay.push((0..100).map(|number| numbered("order", number, number % 10)));
     relay.run_to_end().await;
     proxy.freeze();
     relay.push((100..200).map(|number| numbered("order", number, number % 10)));
     relay.run_to_end().await;
     assert_all_in_order(&rabbit, &["order"], 200, 10).await;
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn a_broker_that_hangs_during_the_login_is_given_up(version: RabbitVersion) {
@@ -73,7 +71,7 @@ async fn a_broker_that_hangs_during_the_login_is_given_up(version: RabbitVersion
     let proxy = Proxy::start(rabbit.node().port).await;
     proxy.freeze();
     let url = rabbit.relay_url_through(proxy.port());
-    let failure = Relay::with(&config(&[url]), &[]).await.err().expect("must fail");
+    let failure = setup::with(&config(&[url]), &[]).await.err().expect("must fail");
     assert_eq!(failure.peer_code(), Some("timeout"), "{failure}");
 }
 
@@ -91,19 +89,19 @@ async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
     let events = |numbers: Range<u64>| {
         numbers.map(|number| numbered(["stuck", "well"][number as usize % 2], number, number % 200))
     };
-    let mut relay = Relay::with(&config, &[]).await.expect("the sink starts");
+    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
     relay.push(events(0..200));
     relay.run_to_end().await;
     rabbit.lose_majority("stuck");
     relay.push(events(200..400));
-    relay.run_until("the other queue's events", |relay| relay.acked == 300).await;
+    relay.run_until("the other queue's events", |relay| relay.acked.len() == 300).await;
     drop(relay);
 
-    let mut relay = Relay::with(&config, &[]).await.expect("the sink starts");
+    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
     relay.push(events(200..600));
-    relay.run_until("the other queue's events", |relay| relay.acked == 200).await;
+    relay.run_until("the other queue's events", |relay| relay.acked.len() == 200).await;
     rabbit.regain_majority("stuck");
     relay.run_to_end().await;
     assert_all_in_order(&rabbit, &["stuck", "well"], 600, 200).await;
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }

@@ -1,17 +1,14 @@
 //! Coming in: hosts in turn, and who is not let in.
 
 use std::fs;
-use std::time::Duration;
 
 use pgoutbox::internals::config::{PasswordSource, RabbitMqConfig, Sasl, TlsFiles};
 use pgoutbox::internals::failure::{Class, Failure};
 use tempfile::NamedTempFile;
 
 use super::confirms::numbered;
-use super::relay::{Relay, config};
+use super::setup::{self, config};
 use crate::support::{Certificates, PrivateRabbit, Proxy, QueueKind, Rabbit, RabbitVersion};
-
-const GRACE: Duration = Duration::from_secs(5);
 
 on_rabbitmq!(
     a_refused_login_stops_the_start,
@@ -21,7 +18,7 @@ on_rabbitmq!(
 );
 
 async fn refusal(config: &RabbitMqConfig) -> (Class, String, Failure) {
-    let failure = Relay::with(config, &[]).await.err().expect("must fail");
+    let failure = setup::with(config, &[]).await.err().expect("must fail");
     let code = failure.peer_code().unwrap_or("").to_owned();
     (failure.class(), code, failure)
 }
@@ -54,14 +51,14 @@ async fn hosts_are_tried_in_turn(version: RabbitVersion) {
         (Proxy::start(rabbit.node().port).await, Proxy::start(rabbit.node().port).await);
     first.cut();
     let urls = [&first, &second].map(|proxy| rabbit.relay_url_through(proxy.port()));
-    let mut relay = Relay::with(&config(&urls), &[]).await.expect("the second answers");
+    let mut relay = setup::with(&config(&urls), &[]).await.expect("the second answers");
     relay.push((0..10).map(|number| numbered("order", number, number)));
     relay.run_to_end().await;
     first.resume();
     second.cut();
     relay.push((10..20).map(|number| numbered("order", number, number)));
     relay.run_to_end().await;
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: RabbitVersion) {
@@ -75,7 +72,7 @@ async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: Rabb
     rotate("first");
     let mut config = config(&[rabbit.relay_url()]);
     config.password = Some(PasswordSource::File(file.path().to_owned()));
-    let mut relay = Relay::with(&config, &[]).await.expect("the file has the password");
+    let mut relay = setup::with(&config, &[]).await.expect("the file has the password");
     rotate("second");
     relay.push((0..10).map(|number| numbered("order", number, number)));
     relay.run_to_end().await;
@@ -83,7 +80,7 @@ async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: Rabb
     rabbit.close_connections();
     relay.push((10..20).map(|number| numbered("order", number, number)));
     relay.run_to_end().await;
-    relay.stop(GRACE).await;
+    relay.stop().await;
 }
 
 async fn amqps_takes_a_private_authority_and_a_client_certificate(version: RabbitVersion) {
@@ -103,10 +100,10 @@ async fn amqps_takes_a_private_authority_and_a_client_certificate(version: Rabbi
         identity: Some((certificate, key)),
         pinned: None,
     };
-    let mut relay = Relay::with(&config, &[]).await.expect("the certificate is the login");
+    let mut relay = setup::with(&config, &[]).await.expect("the certificate is the login");
     relay.push((0..100).map(|number| numbered("order", number, number)));
     relay.run_to_end().await;
-    relay.stop(GRACE).await;
+    relay.stop().await;
     let (certificate, key) = certificates.client("somebody else");
     config.tls.identity = Some((certificate, key));
     let (class, code, failure) = refusal(&config).await;

@@ -34,7 +34,8 @@ fn a_misspelled_key_in_an_excerpt_is_detected() {
 /// Loads a configuration, or the one in Helm values. Other YAML only has to parse, and gives `None`.
 fn load(block: &str) -> Result<Option<Config>, String> {
     // The secret files of the examples do not exist here.
-    let block = regex::Regex::new(r"\$\{file:[^}]+\}").unwrap().replace_all(block, "secret");
+    let block =
+        regex::Regex::new(r"\$\{file:[^}]+\}").unwrap().replace_all(block, "secret".repeat(6));
     let document: Value = serde_saphyr::from_str(&block).map_err(|error| error.to_string())?;
     let example = document.get("config").unwrap_or(&document);
     if !SECTIONS.iter().any(|section| example.get(section).is_some()) {

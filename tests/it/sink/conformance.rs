@@ -1,0 +1,180 @@
+//! The guarantees that every sink must keep, tested with the real binary. A new sink adds a [`Receiver`].
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::outbox::{SinkOutbox, assert_complete_and_ordered, number, run};
+use crate::common::nats::NatsServer;
+use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
+use crate::support::{
+    Proxy, QueueKind, Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Topics, kafka_brokers,
+    skip, wait_until,
+};
+
+/// Every receiver rejects a larger message.
+const LIMIT: usize = 20_000;
+
+macro_rules! on_every_sink {
+    ($($test:ident),+) => { $(on_every_sink!($test: kafka, rabbitmq, http, nats);)+ };
+    ($test:ident: $($sink:ident),+) => {
+        mod $test {
+            $(#[tokio::test(flavor = "multi_thread")]
+            async fn $sink() {
+                Box::pin(super::$test(Box::pin(super::$sink()).await)).await;
+            })+
+        }
+    };
+}
+
+on_every_sink!(
+    nothing_is_lost_or_reordered_by_outages_and_crashes,
+    a_rejected_event_parks_only_its_key_and_commands_work
+);
+
+enum Receiver {
+    Kafka(Topics),
+    RabbitMq { reader: Box<RabbitReader>, _vhost: Rabbit },
+    Http(WebhookServer),
+    Nats(NatsServer),
+}
+
+impl Receiver {
+    async fn numbers(&mut self) -> Vec<u32> {
+        match self {
+            Self::Kafka(topics) => Reader::new(topics)
+                .read_to_end()
+                .iter()
+                .map(|it| number(it.text().as_bytes()))
+                .collect(),
+            Self::RabbitMq { reader, .. } => {
+                reader.read_to_end().await.iter().map(|it| number(&it.body)).collect()
+            }
+            Self::Http(server) => server.read(0).iter().map(|it| number(&it.body)).collect(),
+            Self::Nats(server) => server
+                .streams()
+                .await
+                .read("S", 0)
+                .await
+                .iter()
+                .map(|it| number(&it.body))
+                .collect(),
+        }
+    }
+}
+
+type Setup = (SinkOutbox, Proxy, Receiver);
+
+fn port(url: &str) -> u16 {
+    url.rsplit(':').next().unwrap().split('/').next().unwrap().parse().unwrap()
+}
+
+async fn kafka() -> Setup {
+    let (topics, proxy) = (
+        Topics::new(&kafka_brokers(), "conformance"),
+        Proxy::start_for_broker(port(&kafka_brokers())).await,
+    );
+    topics.create("order", 1, 1, &[("max.message.bytes", &LIMIT.to_string())]).await;
+    let properties = json!({"compression.type": "none", "batch.size": LIMIT / 2});
+    let sink = json!({"brokers": format!("127.0.0.1:{}", proxy.port()), "properties": properties});
+    (
+        SinkOutbox::create(json!({"kafka": sink}), json!({"topic": topics.name("order")})).await,
+        proxy,
+        Receiver::Kafka(topics),
+    )
+}
+
+async fn rabbitmq() -> Setup {
+    let rabbit = Rabbit::create(RabbitVersion::Newest, "conformance");
+    rabbit.allow_everything();
+    rabbit.create_queue("q", QueueKind::Classic, json!({}));
+    let proxy = Proxy::start(port(&rabbit.relay_url())).await;
+    let sink = json!({"url": rabbit.relay_url_through(proxy.port()), "max_message_size": LIMIT});
+    let outbox =
+        SinkOutbox::create(json!({"rabbitmq": sink}), json!({"exchange": "", "routing_key": "q"}))
+            .await;
+    (
+        outbox,
+        proxy,
+        Receiver::RabbitMq {
+            reader: RabbitReader::new(&rabbit, &["q"]).await.into(),
+            _vhost: rabbit,
+        },
+    )
+}
+
+async fn http() -> Setup {
+    let server = WebhookServer::start(&format!("client_max_body_size {LIMIT};")).await;
+    let proxy = Proxy::start(server.nginx.port).await;
+    let url = format!("http://127.0.0.1:{}", proxy.port());
+    let sink = json!({"http": {"url": url, "signing_secrets": SIGNING_SECRET}});
+    (SinkOutbox::create(sink, json!({})).await, proxy, Receiver::Http(server))
+}
+
+async fn nats() -> Setup {
+    let server = NatsServer::start("");
+    server
+        .streams()
+        .await
+        .create("S", json!({"subjects": ["outbox.>"], "max_msg_size": LIMIT}))
+        .await;
+    let proxy = Proxy::start(server.port).await;
+    let sink = json!({"nats": {"servers": format!("127.0.0.1:{}", proxy.port())}});
+    (SinkOutbox::create(sink, json!({})).await, proxy, Receiver::Nats(server))
+}
+
+async fn nothing_is_lost_or_reordered_by_outages_and_crashes(
+    (outbox, mut proxy, mut receiver): Setup,
+) {
+    let (mut relay, database) = (Relay::streaming(&outbox.settings).await, &outbox.database);
+    outbox.insert_many(0..100).await;
+    outbox.settle([]).await;
+
+    // Whatever is confirmed while the receiver hears nothing is lost in the crash.
+    proxy.freeze();
+    outbox.insert_many(100..300).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    relay.kill();
+    proxy.reset();
+    proxy.resume();
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert_many(300..600).await;
+    proxy.reset();
+    outbox.settle([]).await;
+
+    proxy.close().await;
+    proxy.reset();
+    outbox.insert_many(600..700).await;
+    relay.wait_status("the outage", |it| it["sinks"][0]["connected"] == false).await;
+    assert_eq!(database.parked("parked").await, [0; 0]);
+    proxy.listen().await;
+    outbox.settle([]).await;
+    assert_complete_and_ordered(&receiver.numbers().await, 700);
+    assert!(relay.terminate().await.success());
+}
+
+async fn a_rejected_event_parks_only_its_key_and_commands_work(
+    (outbox, _proxy, mut receiver): Setup,
+) {
+    let (settings, database) = (&outbox.settings, &outbox.database);
+    let (passed, output) = run(settings, "check", &[]);
+    assert!(passed, "{output}");
+    let _relay = Relay::streaming(settings).await;
+    outbox.insert_with("a", 0, LIMIT, json!({})).await;
+    database.insert("order", "a", 1).await;
+    database.insert("order", "b", 2).await;
+    outbox.settle([0, 1]).await;
+    assert_eq!(receiver.numbers().await, [2]);
+    skip(settings, &[&database.id(0).await]);
+    outbox.settle([]).await;
+    assert_eq!(receiver.numbers().await, [2, 1]);
+
+    let (passed, output) = run(settings, "trace", &[&database.id(2).await]);
+    assert!(passed && output.contains("delivered"), "{output}");
+    let (passed, output) = run(settings, "resend", &["--key", "b"]);
+    assert!(passed, "{output}");
+    wait_until("a copy that is not deduplicated", async || {
+        (receiver.numbers().await == [2, 1, 2]).then_some(())
+    })
+    .await;
+}

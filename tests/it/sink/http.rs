@@ -1,0 +1,166 @@
+//! The HTTP sink, through nginx.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+
+use super::outbox::{SinkOutbox, number, run};
+use crate::common::nginx::Nginx;
+use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
+use crate::support::{Certificates, Relay, parked, wait_until};
+
+async fn webhook(route: Value) -> (WebhookServer, SinkOutbox) {
+    let server = WebhookServer::start("").await;
+    let sink = json!({"http": {
+        "url": format!("http://127.0.0.1:{}/hunter2?key=hunter2", server.nginx.port),
+        "bearer_token": "hunter2",
+        "headers": {"X-Key": "hunter2"},
+        "signing_secrets": ["A".repeat(32), SIGNING_SECRET],
+    }});
+    (server, SinkOutbox::create(sink, route).await)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_row_cannot_change_the_path_or_reserved_headers() {
+    let (server, outbox) = webhook(json!({
+        "path": "/${aggregate_type}?k=${aggregate_id}",
+        "headers_from": "headers",
+        "cloudevents": {"source": "/shop"},
+    }))
+    .await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    for (n, segment) in (0..).zip(["..", ".", "", "../admin", "a\\b"]) {
+        outbox.database.insert(segment, &n.to_string(), n).await;
+    }
+    for (n, (name, value)) in
+        (5..).zip([("Host", "other"), ("a", "b\r\nc: d"), ("Webhook-Id", "1"), ("a b", "c")])
+    {
+        outbox.insert_with(&n.to_string(), n, 0, json!({name: value})).await;
+    }
+    outbox.database.insert("%2e?#@", "é &/", 9).await;
+    outbox.settle(0..9).await;
+    outbox.insert_with("z", 10, 0, json!({"x-key": "other", "ID": "other"})).await;
+    outbox.settle(0..9).await;
+    let [encoded, overriding] = &*server.read(0) else { panic!("{:?}", server.read(0)) };
+    assert_eq!(encoded.destination, "/hunter2/%252e%3F%23%40?key=hunter2&k=%C3%A9%20%26%2F");
+    assert_eq!(
+        ["ce-subject", "content-type", "authorization"].map(|it| &encoded.headers[it]),
+        ["%C3%A9%20&/", "application/json", "Bearer hunter2"]
+    );
+    assert_eq!(
+        ["x-key", "id"].map(|it| &overriding.headers[it]),
+        ["hunter2", &outbox.database.id(10).await]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_2xx_is_delivery_and_no_secret_is_shown() {
+    let (server, outbox) =
+        webhook(json!({"path": "/${aggregate_id}", "dead_letter": {"path": "/dead"}})).await;
+    server.respond_with(|it| it.destination[9..12].parse().unwrap_or(204));
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    for status in [307, 401, 404, 422, 503] {
+        outbox.database.insert("order", &status.to_string(), status).await;
+    }
+    outbox.database.wait_parked([307, 401, 404]).await;
+    let dead = wait_until("the dead letter", async || server.read(0).pop()).await;
+    assert_eq!(
+        (server.read(0).len(), number(&dead.body), &*dead.headers["pgoutbox-code"]),
+        (1, 422, "HTTP_422")
+    );
+    let shown = [
+        relay.log(),
+        relay.status().await.unwrap().to_string(),
+        parked(&outbox.settings, &["list"]),
+        run(&outbox.settings, "check", &[]).1,
+        String::from_utf8(Relay::subcommand(&outbox.settings, "config", &["show"]).stdout).unwrap(),
+    ];
+    for text in shown {
+        assert!(
+            text.contains("127.0.0.1") && !text.contains("hunter2") && !text.contains("whsec"),
+            "{text}"
+        );
+    }
+    server.respond_with(|_| 204);
+    outbox.settle([]).await;
+    assert_eq!(server.read(0).len(), 5);
+
+    server.respond_with(|_| 429);
+    outbox.database.insert("order", "last", 0).await;
+    relay.wait_for_log(&["blocked", "429 Too Many"]).await;
+    server.respond_with(|_| 204);
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(server.read(0).len(), 5, "`Retry-After` was ignored");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mutual_tls_basic_login_and_structured_cloudevents() {
+    let files = Certificates::new("hooks", "127.0.0.1");
+    let (ca, (certificate, key)) = (files.authority(), files.client("relay"));
+    let identity = format!(
+        "ssl_certificate {:?}; ssl_certificate_key {:?};",
+        files.certificate(),
+        files.key()
+    );
+    let server = WebhookServer::start(&format!(
+        "{identity} ssl_client_certificate {ca:?}; ssl_verify_client on;"
+    ))
+    .await;
+    let url = format!("https://u:p@127.0.0.1:{}", server.nginx.port);
+    let sink = json!({"http": {"url": url, "signing_secrets": SIGNING_SECRET}});
+    let outbox =
+        SinkOutbox::create(sink, json!({"cloudevents": {"source": "/", "mode": "structured"}}))
+            .await;
+    let (passed, output) = run(&outbox.settings, "check", &[]);
+    assert!(!passed && output.contains("ca_file"), "{output}");
+    let tls = json!({"ca_file": ca, "cert_file": certificate, "key_file": key});
+    let _relay = Relay::streaming(&outbox.settings.clone().with("sinks.out.http.tls", tls)).await;
+    outbox.insert_many(7..8).await;
+    outbox.settle([]).await;
+    let request = server.read(0).remove(0);
+    assert_eq!(request.headers["authorization"], "Basic dTpw");
+    assert!(request.headers["content-type"].starts_with("application/cloudevents+json"));
+    assert_eq!(serde_json::from_slice::<Value>(&request.body).unwrap()["data"], json!({"n": 7}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_slow_and_endless_responses_are_cut_off() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let outbox =
+        SinkOutbox::create(json!({"http": {"url": url, "timeout": "2s"}}), json!({})).await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.database.insert("order", "a", 0).await;
+    outbox.database.insert("order", "a", 1).await;
+    let head = b"HTTP/1.1 200 OK\r\n\r\n";
+    for (head, is_endless) in [(&[][..], false), (head, false), (head, true)] {
+        let serve = async {
+            let mut socket = listener.accept().await.unwrap().0;
+            while socket.read_u8().await.is_err() {
+                socket = listener.accept().await.unwrap().0;
+            }
+            socket.write_all(head).await.unwrap();
+            while is_endless && socket.write_all(&[0; 4096]).await.is_ok() {}
+            socket.read_to_end(&mut Vec::new()).await.ok();
+        };
+        crate::support::next_move("the relay to close the connection", serve).await;
+    }
+    outbox.settle([]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_with_a_url_posts_to_a_webhook() {
+    let nginx = Nginx::start("location = /hunter2 { return 204; }");
+    let database = SinkOutbox::create(json!({"stdout": {}}), json!({})).await.database;
+    let (url, port) = (database.admin_url(), nginx.port);
+    let mut relay = Relay::typed(&format!(
+        "pgoutbox run --url '{url}' --webhook http://127.0.0.1:{port}/hunter2"
+    ));
+    relay.wait_for_log(&["reading"]).await;
+    database.insert("order", "a", 0).await;
+    relay.wait_for_log(&["sent", "1 event"]).await;
+    relay.terminate().await;
+    assert!(!relay.whole_log().contains("hunter2"));
+}

@@ -1,0 +1,147 @@
+//! The NATS sink.
+
+use serde_json::json;
+
+use super::outbox::{SinkOutbox, assert_complete_and_ordered, number, run};
+use crate::common::nats::NatsServer;
+use crate::support::{Certificates, Relay, free_port, parked, wait_until};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_lost_or_reordered_when_the_stream_leader_is_killed() {
+    let ports = [(); 3].map(|()| free_port());
+    let routes = json!(ports.map(|port| format!("nats://127.0.0.1:{port}")));
+    let mut nodes = ports.map(|port| {
+        NatsServer::start(&format!(
+            "cluster {{ name: c, listen: 127.0.0.1:{port}, routes: {routes} }}"
+        ))
+    });
+    let streams = nodes[0].streams().await;
+    streams.create("S", json!({"subjects": ["outbox.>"], "num_replicas": 3})).await;
+    let leader = async || {
+        wait_until("a leader", async || {
+            streams.api("INFO.S", json!({})).await["cluster"]["leader"].as_str().map(str::to_owned)
+        })
+        .await
+    };
+    let leader = leader().await;
+    // The relay connects to the first server, so it also loses its connection.
+    nodes.sort_by_key(|node| format!("n{}", node.port) != leader);
+    let servers = nodes.each_ref().map(NatsServer::url);
+    let outbox = SinkOutbox::create(json!({"nats": {"servers": servers}}), json!({})).await;
+    let relay = Relay::streaming(&outbox.settings).await;
+    let delivered =
+        async || relay.metric("pgoutbox_events_delivered_total", &[]).await.unwrap_or(0.0);
+    outbox.insert_many(0..4000).await;
+    wait_until("the first deliveries", async || (delivered().await > 0.0).then_some(())).await;
+    nodes[0].process.kill();
+    outbox.insert_many(4000..4200).await;
+    outbox.settle([]).await;
+    let stored = nodes[1].streams().await.read("S", 0).await;
+    assert_complete_and_ordered(&Vec::from_iter(stored.iter().map(|it| number(&it.body))), 4200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unsafe_denied_and_unbound_subjects_are_parked() {
+    let server = NatsServer::start(
+        "max_payload: 10000, no_auth_user: u
+         authorization { users: [{user: u, password: p, permissions: {publish: {deny: a.denied}}}] }",
+    );
+    let sink = json!({"nats": {"servers": server.url(), "create_stream": {"subjects": "a.>"}}});
+    let route = json!({"subject": "${aggregate_id}", "headers_from": "headers", "cloudevents": {"source": "/"}});
+    let outbox = SinkOutbox::create(sink, route).await;
+    for _ in 0..2 {
+        let output = run(&outbox.settings, "check", &[]).1;
+        assert!(output.contains("`OUTBOX` for `a.>` does not exist yet"), "{output}");
+    }
+    let _relay = Relay::streaming(&outbox.settings).await;
+    for (n, subject) in
+        (0..).zip(["a.*", "a.>", "a.b c", "a..b", "$JS.API.INFO", "_INBOX.a", "a.denied"])
+    {
+        outbox.database.insert("order", subject, n).await;
+    }
+    outbox.insert_with("a.7", 7, 0, json!({"Nats-Rollup": "all"})).await;
+    outbox.insert_with("a.8", 8, 10_000, json!({})).await;
+    outbox.database.insert("order", "B", 9).await;
+    outbox.database.insert("order", "a.é", 10).await;
+    outbox.settle(0..10).await;
+    let listed = parked(&outbox.settings, &["list", "--json"]);
+    for reason in [
+        "not a legal subject",
+        "may not publish",
+        "`Nats-Rollup` is reserved",
+        "limit of 10000",
+        "no stream has",
+    ] {
+        assert!(listed.contains(reason), "{reason}: {listed}");
+    }
+    let streams = server.streams().await;
+    let [message] = &*streams.read("OUTBOX", 0).await else { panic!("one message") };
+    assert_eq!(
+        ["ce-subject", "ce-datacontenttype"].map(|it| &message.headers[it]),
+        ["a.%C3%A9", "application/json"]
+    );
+
+    streams.create("B", json!({"storage": "memory", "max_msgs": 10})).await;
+    outbox.settle(0..9).await;
+    let output = run(&outbox.settings, "check", &[]).1;
+    for risk in ["is stored in memory", "has one replica", "discards its oldest"] {
+        assert!(output.contains(&format!("stream `B` {risk}")), "{output}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redelivery_is_deduplicated_but_a_reused_id_is_not() {
+    let server = NatsServer::start("");
+    let outbox = SinkOutbox::create(
+        json!({"nats": {"servers": server.url(), "create_stream": {}}}),
+        json!({}),
+    )
+    .await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert_many(0..1).await;
+    for payload in ["payload", r#"'{"n": 1}'"#] {
+        let again = format!(
+            "WITH old AS (DELETE FROM outbox RETURNING *)
+             INSERT INTO outbox SELECT id, aggregate_type, aggregate_id, type, {payload}, created_at FROM old"
+        );
+        outbox.database.sql().run(&again).await;
+    }
+    outbox.settle([]).await;
+    let stored = server.streams().await.read("OUTBOX", 0).await;
+    assert_eq!(Vec::from_iter(stored.iter().map(|it| number(&it.body))), [0, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_work_over_mutual_tls() {
+    let files = Certificates::new("nats", "127.0.0.1");
+    let (ca, (certificate, key), user) =
+        (files.authority(), files.client("relay"), nkeys::KeyPair::new_user());
+    let tls = json!({"cert_file": files.certificate(), "key_file": files.key(), "ca_file": ca, "verify": true});
+    let outbox = SinkOutbox::create(json!({"stdout": {}}), json!({})).await;
+    for (accepted, mut sink, secret) in [
+        (
+            json!({"user": "u", "password": "p"}),
+            json!({"username": "u", "password": "p"}),
+            "password",
+        ),
+        (json!({"token": "t"}), json!({"token": "t"}), "token"),
+        (
+            json!({"users": [{"nkey": user.public_key()}]}),
+            json!({"nkey": user.seed().unwrap()}),
+            "nkey",
+        ),
+    ] {
+        let server = NatsServer::start(&format!("tls: {tls}\nauthorization: {accepted}"));
+        sink["servers"] = server.url().into();
+        sink["tls"] = json!({"ca_file": ca, "cert_file": certificate, "key_file": key});
+        let settings = outbox.settings.clone().with("sinks.out", json!({"nats": sink}));
+        let (passed, output) = run(&settings, "check", &[]);
+        assert!(passed, "{output}");
+        let (passed, output) =
+            run(&settings.with(&format!("sinks.out.nats.{secret}"), "hunter2"), "check", &[]);
+        assert!(
+            !passed && output.contains("the login to") && !output.contains("hunter2"),
+            "{output}"
+        );
+    }
+}
