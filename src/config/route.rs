@@ -40,19 +40,9 @@ pub(super) const CASSANDRA: RouteDefaults = RouteDefaults {
     headers_from: Some("headers"),
 };
 
-/// The keys of a route, but for those of its [`message`] and its destination.
-const KEYS: [&str; 10] = [
-    "match",
-    "drop",
-    "sink",
-    "key",
-    "headers",
-    "headers_from",
-    "schema",
-    "refused",
-    "dead_letter",
-    "unroutable",
-];
+/// The keys of a route, but for those of its [`message`], its conditions and its destination.
+const KEYS: [&str; 7] =
+    ["key", "headers", "headers_from", "schema", "refused", "dead_letter", "unroutable"];
 
 #[derive(Clone, Debug)]
 pub struct RouteConfig {
@@ -188,7 +178,9 @@ fn route(
     sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<RouteConfig, ConfigError> {
-    let fields = item.fields(&[&KEYS[..], &DESTINATION_KEYS, &message::KEYS].concat())?;
+    let fields = item.fields(
+        &[&["match", "drop", "sink"][..], &DESTINATION_KEYS, &KEYS, &message::KEYS].concat(),
+    )?;
     let matches = fields.read("match", conditions)?.unwrap_or_default();
     if fields.read("drop", |f| f.choice(&[("true", true), ("false", false)]))? == Some(true) {
         return dropping(&fields, matches);
@@ -227,8 +219,8 @@ fn route(
 
 /// A route that drops what it takes; anything that tells of a destination contradicts that.
 fn dropping(fields: &Fields<'_>, matches: Vec<Condition>) -> Result<RouteConfig, ConfigError> {
-    let keys = KEYS.into_iter().chain(DESTINATION_KEYS).chain(message::KEYS);
-    let mut others = keys.filter(|key| !["match", "drop"].contains(key));
+    let mut others = ["sink"].into_iter().chain(DESTINATION_KEYS).chain(KEYS).chain(message::KEYS);
+
     if let Some((key, field)) = others.find_map(|key| Some((key, fields.get(key)?))) {
         let message = format!("`{key}` cannot be combined with `drop: true`");
         return Err(ConfigError::invalid(field.key_location, message));

@@ -40,6 +40,7 @@ struct Parts {
     message: String,
     code: Option<String>,
     fix: Option<String>,
+    is_ambiguous: bool,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
@@ -56,7 +57,16 @@ impl Failure {
     /// A failure of `class`; `message` is a lower-case fragment that names the thing in backticks.
     pub fn new(class: Class, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self { parts: Box::new(Parts { class, message, code: None, fix: None, source: None }) }
+        Self {
+            parts: Box::new(Parts {
+                class,
+                message,
+                code: None,
+                fix: None,
+                is_ambiguous: false,
+                source: None,
+            }),
+        }
     }
 
     pub fn transient(message: impl Into<String>) -> Self {
@@ -111,6 +121,18 @@ impl Failure {
     /// tomorrow, so that one is no poison.
     pub fn is_of_event(&self) -> bool {
         self.class() == Class::Poison || self.peer_code() == Some("INVALID_TIMESTAMP")
+    }
+
+    /// Marks a delivery failure that either the event or its destination may have caused.
+    #[must_use]
+    pub fn ambiguous(mut self) -> Self {
+        self.parts.is_ambiguous = true;
+        self
+    }
+
+    /// Whether other events for the same destination may still succeed.
+    pub fn may_be_of_event(&self) -> bool {
+        self.is_of_event() || self.parts.is_ambiguous || self.peer_code() == Some("maybe_too_large")
     }
 
     /// The peer's own code, if it gave one.

@@ -58,15 +58,15 @@ impl Connection for HttpConnection {
                     let failure =
                         Failure::transient(format!("`{address}` did not respond within {limit:?}"));
                     return Reply::unconfirmed(
-                        failure.fix("check the receiver, or raise the sink's `timeout`"),
+                        failure
+                            .fix("check the receiver, or raise the sink's `timeout`")
+                            .ambiguous(),
                     );
                 }
             };
             if was_sent {
-                return Reply::unconfirmed(Failure::transient(format!(
-                    "no valid response from `{address}`: {}",
-                    reason(&error)
-                )));
+                let message = format!("no valid response from `{address}`: {}", reason(&error));
+                return Reply::unconfirmed(Failure::transient(message).ambiguous());
             } else if error.is_connect() || tls::rustls_error(&error).is_some() {
                 return Reply::Unreachable(connect::unreachable(address, &reason(&error)));
             }

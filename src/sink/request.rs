@@ -5,6 +5,7 @@
 mod deduplication;
 mod driver;
 mod inbox;
+mod throttling;
 
 use std::future::pending;
 use std::sync::Arc;
@@ -122,6 +123,7 @@ impl RequestSink {
             inbox: Arc::clone(&inbox),
             relay: context.relay.to_owned(),
             metrics: context.metrics.clone(),
+            throttled: Default::default(),
         };
         Ok(Self { inbox, driver: tokio::spawn(driver.run(connection)), details })
     }

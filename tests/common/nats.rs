@@ -1,6 +1,5 @@
 //! A private NATS server, and a reader of its streams.
 
-use std::net::TcpStream;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -10,7 +9,6 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::blocking::pause;
 use super::port::free_port;
 use super::process::{Process, command, server_directory};
 use super::received::Received;
@@ -37,10 +35,7 @@ impl NatsServer {
         let mut nats = command(env::var("NATS_SERVER").expect("run `dev/services install nats`"));
         nats.arg("-c").arg(file);
         let mut process = Process::start(nats, &dir.path().join("log"));
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(process.is_running(), "{}", process.output().1);
-            pause(10);
-        }
+        process.wait_for_port(port);
         Self { port, process, _dir: dir }
     }
 

@@ -1,11 +1,9 @@
 //! A private nginx.
 
-use std::net::TcpStream;
 use std::{env, fs};
 
 use tempfile::TempDir;
 
-use super::blocking::pause;
 use super::port::free_port;
 use super::process::{Process, command, server_directory};
 
@@ -31,10 +29,7 @@ impl Nginx {
         let mut nginx = command(env::var("NGINX").expect("run `dev/services install nginx`"));
         nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(dir.path());
         let mut process = Process::start(nginx, &dir.path().join("log"));
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(process.is_running(), "{}", process.output().1);
-            pause(10);
-        }
+        process.wait_for_port(port);
         Self { port, _process: process, _dir: dir }
     }
 }

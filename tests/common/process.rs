@@ -70,6 +70,13 @@ impl Process {
         self.is_running() && kill_process(Pid::from_child(&self.child), signal).is_ok()
     }
 
+    pub(crate) fn wait_for_port(&mut self, port: u16) {
+        while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
+            assert!(self.is_running(), "{}", self.output().1);
+            std::thread::park_timeout(std::time::Duration::from_millis(10));
+        }
+    }
+
     pub(crate) fn is_running(&mut self) -> bool {
         self.ended().is_none()
     }

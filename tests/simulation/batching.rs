@@ -15,29 +15,26 @@ fn second_event(broker: Broker, pause_ms: u64) -> Vec<Action> {
 }
 
 #[test]
-fn an_event_after_a_pause_is_sent_immediately() {
-    replay(&[], &[second_event(Kafka, 2), vec![ExpectInFlight(Kafka, 1)]].concat());
+fn a_live_event_within_the_request_budget_is_sent_immediately() {
+    replay(&[], &[second_event(Kafka, 0), vec![ExpectInFlight(Kafka, 1)]].concat());
 }
 
 #[test]
-fn an_event_right_after_a_handover_is_sent_by_the_timer() {
-    let held = vec![ExpectInFlight(Kafka, 0), Wait(7), ExpectInFlight(Kafka, 1)];
-    replay(&[], &[second_event(Kafka, 0), held].concat());
-}
-
-#[test]
-fn a_backlog_waits_longer() {
-    let held = vec![ExpectInFlight(Kafka, 0), Wait(15), ExpectInFlight(Kafka, 1)];
-    replay(&[], &[vec![Wait(1000)], second_event(Kafka, 40), held].concat());
+fn a_backlog_is_sent_by_the_timer_within_max_delay() {
+    let held = vec![ExpectInFlight(Kafka, 0), Wait(35), ExpectInFlight(Kafka, 1)];
+    replay(&[], &[vec![Wait(1000)], second_event(Kafka, 10), held].concat());
 }
 
 #[test]
 fn a_stop_sends_what_is_held() {
     let held = vec![ExpectInFlight(Kafka, 0), Stop, ExpectInFlight(Kafka, 1)];
-    replay(&[], &[second_event(Kafka, 0), held].concat());
+    replay(&[], &[vec![Wait(1000)], second_event(Kafka, 0), held].concat());
 }
 
 #[test]
 fn rabbitmq_is_not_batched() {
-    replay(&[], &[second_event(RabbitMq, 0), vec![ExpectInFlight(RabbitMq, 1)]].concat());
+    replay(
+        &[],
+        &[vec![Wait(1000)], second_event(RabbitMq, 0), vec![ExpectInFlight(RabbitMq, 1)]].concat(),
+    );
 }

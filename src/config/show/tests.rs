@@ -43,8 +43,8 @@ fn what_is_shown_has_the_defaults() {
       max_events: 200000
       max_bytes: 1GiB
     on_halt: stay
-    max_delay: 40ms
     grace_period: 25s
+    max_delay: 40ms
     http:
       listen: 127.0.0.1:7432
       show_payloads: false
@@ -80,8 +80,9 @@ fn the_documentation_has_the_defaults() {
     }
     let text = with(
         &format!("{SLOT}    messages: [{{prefix: a}}]\n"),
-        "sinks: {a: {kafka: {brokers: h:1}}, b: {rabbitmq: {url: amqp://h}}}\n\
-         routes: [{match: {x: y}, sink: a}, {sink: b}]\n",
+        "sinks: {a: {kafka: {brokers: h:1}}, b: {rabbitmq: {url: amqp://h}}, \
+         c: {http: {url: http://h}}, d: {nats: {servers: h}}}\n\
+         routes: [{match: {x: y}, sink: a}, {match: {x: c}, sink: c}, {match: {x: d}, sink: d}, {sink: b}]\n",
     );
     let shown: Value = serde_saphyr::from_str(&parse(&text).unwrap().shown).unwrap();
     let documentation = std::fs::read_to_string("docs/configuration.md").unwrap();

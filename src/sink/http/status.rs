@@ -30,11 +30,16 @@ pub(super) fn reply<B>(address: &str, response: &Response<B>) -> Reply {
             "check that the sink's `url` and the route's `path` accept this POST request",
         ),
     };
+    // An application can answer with any status for some keys only.
     let failure = Failure::new(class, format!("`{address}` responded with {status}"))
         .code(format!("HTTP_{}", status.as_u16()))
-        .fix(fix);
+        .fix(fix)
+        .ambiguous();
     match retry_after(response).filter(|_| class == Class::Transient) {
-        Some(pause) => Reply::Throttled(failure, pause.min(MAX_RETRY_AFTER)),
+        Some(pause) => Reply::Throttled(
+            failure.fix("wait: the relay honors the `Retry-After` header"),
+            pause.min(MAX_RETRY_AFTER),
+        ),
         None => Reply::Failed(failure),
     }
 }

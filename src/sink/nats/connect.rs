@@ -143,9 +143,9 @@ fn explain(server: &str, error: ConnectError) -> Failure {
     let message = format!("cannot connect to `{server}`");
     tls::refusal(&error, message.clone()).unwrap_or_else(|| match error.kind() {
         ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation => {
-            Failure::fixable(format!("the login to `{server}` failed")).code("login").fix(
-                "check the sink's `username` and `password`, `token`, `nkey` or `credentials_file`",
-            )
+            Failure::fixable(format!("the login to `{server}` failed"))
+                .code("login")
+                .fix("check that the sink's credentials are correct and have not expired")
         }
         _ => Failure::transient(format!("{message}: {error}"))
             .code("connect")

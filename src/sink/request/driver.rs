@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::deduplication::deduplication_id;
 use super::inbox::RequestInbox;
+use super::throttling::ThrottledEvents;
 use super::{Connection, Connector, Reply};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure};
@@ -30,6 +31,7 @@ pub(super) struct RequestDriver<C> {
     pub inbox: Arc<RequestInbox>,
     pub relay: String,
     pub metrics: SinkMetrics,
+    pub throttled: ThrottledEvents,
 }
 
 /// Why the driver has stopped sending.
@@ -124,7 +126,11 @@ impl<C: Connector> RequestDriver<C> {
         id: DeliveryId,
         event: RoutedEvent,
     ) -> (DeliveryId, Reply) {
-        let reply = connection.send(&event, &deduplication_id(&self.relay, &event)).await;
+        let hash = deduplication_id(&self.relay, &event);
+        let reply = match self.throttled.pending(&hash) {
+            Some(reply) => reply,
+            None => self.throttled.record(&hash, connection.send(&event, &hash).await),
+        };
         if matches!(&reply, Reply::Failed(failure) if failure.class() == Class::Transient) {
             sleep(FAILURE_DELAY).await;
         }

@@ -164,3 +164,18 @@ async fn run_with_a_url_posts_to_a_webhook() {
     relay.terminate().await;
     assert!(!relay.whole_log().contains("hunter2"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
+    let (server, outbox) = webhook(json!({})).await;
+    server.respond_with(|it| if number(&it.body) < 20 { 404 } else { 204 });
+    let _relay = Relay::streaming(&outbox.settings).await;
+    for n in 0..20 {
+        outbox.insert_many(n..n + 1).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    outbox.settle(0..20).await;
+    outbox.database.insert("order", "healthy", 20).await;
+    outbox.database.wait_confirmed(outbox.database.wal_end().await).await;
+    assert_eq!(server.read(0).len(), 1, "the healthy event was parked without an attempt");
+}

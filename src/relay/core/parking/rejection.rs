@@ -75,9 +75,7 @@ impl Parker {
         let (sink, destination, queue) =
             (event.event.sink, event.event.destination.clone(), event.queue());
         // An event that may be at fault itself says nothing about its destination.
-        let blames_destination = attempts.is_some()
-            && !cause.failure.is_of_event()
-            && cause.failure.peer_code() != Some("maybe_too_large");
+        let blames_destination = attempts.is_some() && !cause.failure.may_be_of_event();
         self.hold(cx, queue, convert::held(cx, event, number, Some(refusal), fate), cause);
         if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_out(&destination) {
             self.queues.refuses(queue, destination);

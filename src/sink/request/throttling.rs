@@ -1,0 +1,53 @@
+//! Lets each event pause the sink only once, so that one that is always throttled cannot starve the others.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Reply;
+use crate::primitives::failure::Failure;
+
+const MAX_EVENTS: usize = 4096;
+
+/// By deduplication ID, with the end of each event's pause.
+#[derive(Default)]
+pub(super) struct ThrottledEvents(Mutex<HashMap<String, (Failure, Instant)>>);
+
+impl ThrottledEvents {
+    /// The reply for an event that must not be sent yet.
+    pub(super) fn pending(&self, id: &str) -> Option<Reply> {
+        let events = self.0.lock();
+        let (failure, until) = events.get(id)?;
+        (Instant::now() < *until).then(|| Reply::Failed(failure.clone()))
+    }
+
+    pub(super) fn record(&self, id: &str, reply: Reply) -> Reply {
+        let Reply::Throttled(failure, pause) = &reply else { return reply };
+        let mut events = self.0.lock();
+        if events.len() >= MAX_EVENTS {
+            events.clear();
+        }
+        match events.insert(id.to_owned(), (failure.clone(), Instant::now() + *pause)) {
+            Some(_) => Reply::Failed(failure.clone()),
+            None => reply,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_pause_applies_only_to_its_event() {
+        let (events, pause) = (ThrottledEvents::default(), Duration::from_secs(20));
+        let throttle = || events.record("a", Reply::Throttled(Failure::transient("busy"), pause));
+        assert!(matches!([throttle(), throttle()], [Reply::Throttled(..), Reply::Failed(_)]));
+        assert!(events.pending("a").is_some() && events.pending("b").is_none());
+        tokio::time::advance(pause).await;
+        assert!(events.pending("a").is_none());
+    }
+}
