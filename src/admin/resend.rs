@@ -2,7 +2,7 @@
 
 use super::connection;
 use crate::admin::check::{compacted, destinations_of};
-use crate::config::{Config, PostgresConfig, SinkConfig, TargetConfig};
+use crate::config::{Config, NameRules, PostgresConfig, SinkConfig, TargetConfig};
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::functions::wal_end;
 use crate::postgres::client::{Settings, SqlSession};
@@ -199,16 +199,7 @@ impl ResendOptions {
     pub(super) fn target<S>(&self, config: &Config<S>) -> Result<Option<ResendTarget>, Failure> {
         let leads =
             |is_it: fn(&TargetConfig) -> bool| config.routes.iter().any(|it| is_it(&it.target));
-        for route in &config.routes {
-            if let (Some(name), TargetConfig::Topic { rules, .. }) = (&self.topic, &route.target)
-                && !(rules.is_valid)(name)
-            {
-                return Err(Failure::configuration(format!(
-                    "`{name}` is not a valid {} name",
-                    rules.word
-                )));
-            }
-        }
+        self.topic.iter().try_for_each(|name| check_destination(config, name))?;
         match (&self.topic, &self.exchange) {
             (Some(_), _) if !leads(|it| matches!(it, TargetConfig::Topic { .. })) => {
                 Err(Failure::configuration("no route sends to a topic").fix("use `--exchange`"))
@@ -223,6 +214,24 @@ impl ResendOptions {
             (None, None) => Ok(None),
         }
     }
+}
+
+/// The stored request does not say whether it names a topic, a subject or a path, so the routes must have only one kind.
+fn check_destination<S>(config: &Config<S>, name: &str) -> Result<(), Failure> {
+    let mut kinds = config.routes.iter().filter_map(|route| match route.target {
+        TargetConfig::Topic { rules, .. } => Some(rules),
+        TargetConfig::Exchange { .. } | TargetConfig::Nowhere => None,
+    });
+    let Some(NameRules { word, is_valid, .. }) = kinds.next() else { return Ok(()) };
+    if let Some(other) = kinds.find(|it| it.word != *word) {
+        let message =
+            format!("cannot redirect a resend: the routes have both {word}s and {}s", other.word);
+        return Err(Failure::configuration(message)
+            .fix("omit the option to resend to the routed destinations"));
+    }
+    is_valid(name)
+        .then_some(())
+        .ok_or_else(|| Failure::configuration(format!("`{name}` is not a valid {word} name")))
 }
 
 pub(super) fn nothing() -> Failure {

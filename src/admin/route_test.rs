@@ -167,6 +167,24 @@ mod tests {
     }
 
     #[test]
+    fn subjects_and_paths_are_compared_under_their_own_names() {
+        for (sink, key, template, name) in [
+            ("nats: {servers: h}", "subject", "a.${id}", "a.7"),
+            ("http: {url: 'http://h'}", "path", "/${id}", "/7"),
+        ] {
+            let source = "source: {postgres: {url: 'postgres://u@h/d', slot: s}}";
+            let text =
+                format!("{source}\nsinks: {{s: {{{sink}}}}}\nroutes: [{{{key}: '{template}'}}]");
+            let config = Config::parse(&text, None, &|_| None).unwrap();
+            let tests = format!(
+                "tests: [{{name: a, row: {ROW}, expect: {{{key}: {name}, topic: {name}}}}}]"
+            );
+            let result = run(&config, Path::new(""), &parse(&tests).unwrap()[0]).unwrap();
+            assert_eq!(Vec::from_iter(result.differences.iter().map(|it| &it.field)), ["topic"]);
+        }
+    }
+
+    #[test]
     fn a_row_must_be_delivered_unless_the_test_says_otherwise() {
         assert_eq!(differences("{drop: true}", "{key: null}").unwrap(), ["outcome"]);
         assert_eq!(differences("{match: {paid: false}}", "{outcome: undeliverable}"), Ok(vec![]));

@@ -38,7 +38,6 @@ pub async fn start(
         settings,
         // Not like a relay's, which is how the holder of a slot is recognized.
         application_name: "pgoutbox tail".to_owned(),
-        file: config.file,
         copied,
         needed: report.needed,
         names: Default::default(),

@@ -61,9 +61,9 @@ pub(super) static PATH: NameRules = NameRules {
 };
 
 impl HttpSinkConfig {
-    /// Whether an event may have this header.
-    pub fn allows_header(name: &str) -> bool {
-        HeaderName::try_from(name).is_ok_and(|name| {
+    /// The parsed name, if an event may have this header.
+    pub fn event_header(name: &str) -> Option<HeaderName> {
+        HeaderName::try_from(name).ok().filter(|name| {
             let name = name.as_str();
             !PROTOCOL_HEADERS.contains(&name)
                 && !SINK_HEADERS.contains(&name)

@@ -81,7 +81,7 @@ impl SinkConfig {
     /// Whether a route may set this header.
     pub(super) fn allows_header(&self, name: &str) -> bool {
         match self {
-            Self::Http(_) => HttpSinkConfig::allows_header(name),
+            Self::Http(_) => HttpSinkConfig::event_header(name).is_some(),
             Self::Nats(_) => NatsConfig::allows_header(name),
             Self::Kafka(_) | Self::RabbitMq(_) | Self::Stdout | Self::Null => true,
         }

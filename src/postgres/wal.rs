@@ -19,7 +19,6 @@ mod start;
 mod reader;
 
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -59,8 +58,6 @@ pub struct Subscription {
     pub application_name: String,
     /// Without a slot, a temporary one is made.
     pub source: PostgresConfig,
-    /// The configuration, for commands in what is logged.
-    pub file: Option<PathBuf>,
     /// The slot whose position the temporary one begins at; without it, that is the end of the WAL.
     pub copied: Option<String>,
     /// The columns that must stay published of each table that there was at the start. A later one shows by its rows

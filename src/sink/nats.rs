@@ -79,8 +79,8 @@ impl Connection for NatsConnection {
         self.events.disconnected.notified().await;
     }
 
-    async fn inspect(&self) -> Result<TrialDetails, Failure> {
-        Ok(check::inspect(self).await)
+    async fn inspect(&self) -> TrialDetails {
+        check::inspect(self).await
     }
 }
 

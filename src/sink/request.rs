@@ -57,8 +57,8 @@ pub(super) trait Connection: Send + Sync + 'static {
     }
 
     /// Called only in a trial.
-    fn inspect(&self) -> impl Future<Output = Result<TrialDetails, Failure>> + Send {
-        async { Ok(TrialDetails::default()) }
+    fn inspect(&self) -> impl Future<Output = TrialDetails> + Send {
+        async { TrialDetails::default() }
     }
 }
 
@@ -113,7 +113,7 @@ impl RequestSink {
         let connection = Box::pin(connector.connect()).await;
         let details = match &connection {
             Err(failure) if context.needs_broker => return Err(failure.clone()),
-            Ok(connection) if context.is_trial => connection.inspect().await?,
+            Ok(connection) if context.is_trial => connection.inspect().await,
             _ => TrialDetails::default(),
         };
         context.mailbox.set_connected(connection.is_ok());

@@ -66,7 +66,6 @@ impl Postgres {
             settings: self.settings.clone(),
             application_name: name,
             source: config.source.clone(),
-            file: config.file.clone(),
             copied: None,
             needed: report.needed.clone(),
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),

@@ -1,6 +1,5 @@
 //! What the tracker and its driver exchange.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +16,8 @@ use crate::primitives::lsn::Lsn;
 #[derive(Clone, Debug)]
 pub struct TrackerConfig {
     pub source: PostgresConfig,
-    /// The relay's database role and configuration file, for the fixes that it logs.
+    /// The relay's database role, for the fixes that it logs.
     pub role: String,
-    pub file: Option<PathBuf>,
     /// The time between checks while nothing requires one.
     pub interval: Duration,
     /// Set if the relay switches to polling once it has streamed up to here.

@@ -46,12 +46,11 @@ impl Guard {
         confirmed: watch::Receiver<Position>,
         owned: Option<(Owner, Catalog, Digests)>,
     ) -> Self {
-        let Subscription { settings, application_name, source, file, interval, drain, .. } =
+        let Subscription { settings, application_name, source, interval, drain, .. } =
             &*subscription;
         let config = TrackerConfig {
             source: source.clone(),
             role: settings.user.clone(),
-            file: file.clone(),
             interval: *interval,
             drain: drain.clone(),
         };

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Client, RequestBuilder};
 use ring::hmac;
 
@@ -48,11 +48,9 @@ pub(super) fn request(
 fn headers(config: &HttpSinkConfig, event: &RoutedEvent) -> Result<HeaderMap, Failure> {
     let mut headers = HeaderMap::new();
     for (name, value) in event.headers.iter().filter_map(|(name, value)| Some((name, value?))) {
-        let valid =
-            HeaderName::try_from(name).ok().zip(HeaderValue::from_maybe_shared(value.clone()).ok());
-        let (name, value) = valid
-            .filter(|_| HttpSinkConfig::allows_header(name))
-            .ok_or_else(|| invalid_header(name))?;
+        let valid = HttpSinkConfig::event_header(name)
+            .zip(HeaderValue::from_maybe_shared(value.clone()).ok());
+        let (name, value) = valid.ok_or_else(|| invalid_header(name))?;
         // Names ignore case, and the route's headers precede those of `headers_from`.
         headers.entry(name).or_insert(value);
     }

@@ -1,8 +1,11 @@
 //! Rows on their way to the brokers.
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use super::scene::{Scene, number, succeeds};
+use crate::common::nats::NatsServer;
 use crate::support::{
     EXCHANGE, Keyspace, OutboxRow, Proxy, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay,
     wait_until,
@@ -176,4 +179,31 @@ async fn a_backlog_of_many_pages_and_minutes_keeps_its_order() {
         scene.reader.read_until("all rows", |it| super::scene::first_numbers(it).len() == 300);
     let numbers = super::scene::first_numbers(records);
     assert!((0..7).all(|key| numbers.iter().filter(|n| *n % 7 == key).is_sorted()), "{numbers:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
+    let (mut scene, server) = (Scene::new().await, NatsServer::start(""));
+    let streams = server.streams().await;
+    streams
+        .create("orders", json!({"duplicate_window": Duration::from_secs(3600).as_nanos()}))
+        .await;
+    scene.settings = scene
+        .settings
+        .with("sinks", json!({"out": {"nats": {"servers": server.url()}}}))
+        .with("routes", json!([{"subject": "orders"}]));
+    let (late, last) = (OutboxRow::aged(1, 0, 90), scene.insert(2, 0).await);
+    let mut relay = Relay::streaming(&scene.with("sweeps", "1h")).await;
+    scene.wait_committed("billing", &last).await;
+    relay.terminate().await;
+    scene.keyspace.insert(late).await;
+
+    let mut relay =
+        Relay::streaming(&scene.with("sweeps", "1s").with("source.cassandra.lease", "60s")).await;
+    relay.wait_for_log(&["sent late rows"]).await;
+    relay
+        .wait_status("both acknowledgements", |it| it["sinks"][0]["delivered"].as_u64() >= Some(2))
+        .await;
+    let stored = streams.read("orders", 0).await;
+    assert_eq!(Vec::from_iter(stored.iter().map(|it| &*it.body)), [b"2", b"1", b"2"]);
 }

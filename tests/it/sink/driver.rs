@@ -179,7 +179,7 @@ impl SinkDriver {
                     .extend(ids.iter().filter_map(|id| Some(self.order.get(*id)?.event))),
                 Report::Room => {}
                 Report::Relane(lane) => {
-                    self.order.relane(lane, now, |n| self.sink.lane(&self.events[*n as usize]))
+                    self.order.relane(lane, now, |n| self.sink.lane(&self.events[*n as usize]));
                 }
                 Report::Blocked { destination, failure } => {
                     self.blocked.insert(destination, code(&failure));

@@ -169,11 +169,17 @@ async fn run_with_a_url_posts_to_a_webhook() {
 async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
     let (server, outbox) = webhook(json!({})).await;
     server.respond_with(|it| if number(&it.body) < 20 { 404 } else { 204 });
-    let _relay = Relay::streaming(&outbox.settings).await;
-    for n in 0..20 {
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    // One at a time, because the core counts a failure only while no other event is in flight.
+    for n in 0..5 {
         outbox.insert_many(n..n + 1).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        relay
+            .wait_status("the event to be read", |it| {
+                it["events_received"].as_u64() > Some(n.into())
+            })
+            .await;
     }
+    outbox.insert_many(5..20).await;
     outbox.settle(0..20).await;
     outbox.database.insert("order", "healthy", 20).await;
     outbox.database.wait_confirmed(outbox.database.wal_end().await).await;

@@ -145,3 +145,15 @@ async fn logins_work_over_mutual_tls() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resend_never_takes_a_path_for_a_subject() {
+    let outbox = SinkOutbox::create(json!({"nats": {"servers": "127.0.0.1:1"}}), json!({})).await;
+    outbox.insert_many(0..1).await;
+    let settings = outbox.settings.clone().with("sinks.hook.http.url", "http://127.0.0.1:1").with(
+        "routes",
+        json!([{"match": {"aggregate_type": "order"}, "sink": "out"}, {"sink": "hook"}]),
+    );
+    let (passed, output) = run(&settings, "resend", &["--all", "--path", "/again", "--dry-run"]);
+    assert!(!passed && output.contains("both subjects and paths"), "{output}");
+}

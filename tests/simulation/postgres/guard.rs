@@ -60,8 +60,7 @@ impl Guard {
     ) -> Self {
         let (source, interval) =
             (world.settings.config().source.postgres().unwrap().clone(), Duration::from_secs(10));
-        let config =
-            TrackerConfig { source, role: "relay".to_owned(), file: None, interval, drain };
+        let config = TrackerConfig { source, role: "relay".to_owned(), interval, drain };
         let mut guard = Self {
             report: StreamReport::default(),
             confirmed: Lsn::ZERO,

@@ -68,6 +68,9 @@ impl Batching {
 
     /// Releases the partitions that are due. Returns false if some wait and none was released.
     pub fn release(&mut self, load: Load, now: Instant) -> bool {
+        if self.queue.is_empty() {
+            return true;
+        }
         let is_tick =
             std::mem::take(&mut self.has_new_events) || self.due.is_none_or(|due| due <= now);
         if !is_tick && load != Load::Urgent {
@@ -82,13 +85,13 @@ impl Batching {
                 0
             }
             Load::Backlog | Load::Urgent => {
-                self.spent_until = self.queue.front().map(|_| now).or(self.spent_until);
+                self.spent_until = Some(now);
                 self.queue.len()
             }
         };
         self.queue.drain(..count).for_each(|(lane, _)| _ = self.held.remove(&lane));
         self.due = self.queue.front().map(|(_, deadline)| (now + TICK).min(*deadline));
-        count > 0 || self.queue.is_empty()
+        count > 0
     }
 
     /// How many partitions to release, which are charged to the budget. It never goes into debt.

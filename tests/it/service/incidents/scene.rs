@@ -124,7 +124,7 @@ impl Scene {
             Incident::Backfill => {}
             Incident::Parked => sql.run(&insert("invoice", 8)).await,
             Incident::StoppedShard => {
-                assert!(self.other_shard.take().unwrap().terminate().await.success())
+                assert!(self.other_shard.take().unwrap().terminate().await.success());
             }
         }
     }
@@ -137,7 +137,7 @@ impl Scene {
                 self.kafka.listen().await;
             }
             Incident::LostSlot | Incident::Gap => {
-                drop(Relay::follow(&self.settings, "pgoutbox recover"))
+                drop(Relay::follow(&self.settings, "pgoutbox recover"));
             }
             Incident::Backfill => self.relay.reload(&self.settings),
             Incident::Parked => {
@@ -152,7 +152,7 @@ impl Scene {
                 self.other_shard
                     .insert(Relay::start_shard(&self.settings, 1))
                     .wait_state("streaming")
-                    .await
+                    .await;
             }
         }
     }
