@@ -61,7 +61,13 @@ impl SortedRows<'_> {
         let column = i32::from(self.table.order_number().unwrap_or_default());
         let doing = "checking for an index";
         match self.session.query_opt(doing, HAS_BTREE, &[&self.table.oid, &column]).await? {
-            Some(_) => self.by_scan(after).await,
+            Some(_) => {
+                self.scan(PageQuery {
+                    follows_index: true,
+                    ..self.page_query(&self.remaining(after))
+                })
+                .await
+            }
             None => self.by_location(after, known).await,
         }
     }
@@ -80,7 +86,11 @@ impl SortedRows<'_> {
 
     /// The next page by a statement that finds its rows itself.
     pub(super) async fn by_scan(&self, after: Option<i128>) -> Result<SortedPage, Failure> {
-        let page = self.read(&self.remaining(after)).await?;
+        self.scan(self.page_query(&self.remaining(after))).await
+    }
+
+    async fn scan(&self, query: PageQuery) -> Result<SortedPage, Failure> {
+        let page = self.read(query).await?;
         let rest = page.continues_after(self.limits);
         Ok((page, rest))
     }
@@ -100,13 +110,13 @@ impl SortedRows<'_> {
             expected.clone().map(|row| format!("\"({},{})\"", row.block, row.offset)).collect();
         // `IS TRUE` keeps the planner from using an index in place of the locations.
         let page = self
-            .read(&format!(
+            .read(self.page_query(&format!(
                 "ctid = ANY ('{{{}}}') AND ({} AND {} <= {}) IS TRUE",
                 tids.join(","),
                 self.remaining(after),
                 self.key,
                 last.unwrap_or_default()
-            ))
+            )))
             .await?;
         let is_intact = page.found == tids.len()
             && expected.zip(&page.rows).all(|(known, read)| known.key == read.place);
@@ -149,14 +159,17 @@ impl SortedRows<'_> {
         Ok(RowLocations { query: self.query(), is_all: rows.len() < MOST, rows })
     }
 
-    async fn read(&self, condition: &str) -> Result<RowPage, Failure> {
+    fn page_query(&self, condition: &str) -> PageQuery {
         let rows = format!(
             "{} WHERE {condition} ORDER BY 1 FETCH FIRST {} ROWS WITH TIES",
             select(self.table, &self.key, self.identity.as_deref()),
             self.limits.rows
         );
         let (extra, statement_timeout) = (self.extra.clone(), "10min");
-        let query = PageQuery { extra, statement_timeout, ..PageQuery::new(rows) };
+        PageQuery { extra, statement_timeout, ..PageQuery::new(rows) }
+    }
+
+    async fn read(&self, query: PageQuery) -> Result<RowPage, Failure> {
         query.read(self.session, self.table, Some(self.incarnation), self.limits).await
     }
 

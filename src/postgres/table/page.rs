@@ -32,6 +32,9 @@ pub const PINNED: &str = "\
 SET LOCAL row_security = off; SET LOCAL enable_seqscan = off; SET LOCAL statement_timeout = '30s';
 ";
 
+/// Columns of the row that ends a page's result. Every other row has more.
+const CHECK_COLUMNS: usize = 3;
+
 /// The rows of a page.
 #[derive(Debug)]
 pub struct PageQuery {
@@ -41,6 +44,8 @@ pub struct PageQuery {
     pub extra: String,
     pub lock_timeout: &'static str,
     pub statement_timeout: &'static str,
+    /// An index has the rows in order. With stale statistics, the planner would sort all remaining rows for every page.
+    pub follows_index: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -89,7 +94,13 @@ pub struct PolledRow {
 impl PageQuery {
     /// One locked table must not delay the others.
     pub fn new(rows: String) -> Self {
-        Self { rows, extra: "NULL".to_owned(), lock_timeout: "100ms", statement_timeout: "30s" }
+        Self {
+            rows,
+            extra: "NULL".to_owned(),
+            lock_timeout: "100ms",
+            statement_timeout: "30s",
+            follows_index: false,
+        }
     }
 
     /// Even an empty page is checked against the description and the server: it proves that there are no rows.
@@ -100,7 +111,8 @@ impl PageQuery {
         incarnation: Option<&Incarnation>,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
-        let Self { rows, extra, lock_timeout, statement_timeout } = self;
+        let Self { rows, extra, lock_timeout, statement_timeout, follows_index } = self;
+        let plan = if follows_index { "SET LOCAL enable_sort = off;" } else { "" };
         let doing = format!("polling `{}`", table.name);
         let types: Vec<_> = table
             .columns
@@ -108,7 +120,7 @@ impl PageQuery {
             .map(|column| format!("{}:{}", column.number, column.own_type))
             .collect();
         let sql = format!(
-            "{PINNED}SET LOCAL lock_timeout = '{lock_timeout}'; SET LOCAL statement_timeout = '{statement_timeout}'; {};
+            "{PINNED}{plan}SET LOCAL lock_timeout = '{lock_timeout}'; SET LOCAL statement_timeout = '{statement_timeout}'; {};
              SELECT {}, {} AND string_agg(concat(attnum, ':', atttypid), ',' ORDER BY attnum) = '{}', {extra}
              FROM pg_attribute WHERE attrelid = '{}' AND attnum > 0 AND NOT attisdropped",
             statement(table, &rows, limits),
@@ -119,23 +131,30 @@ impl PageQuery {
         );
         let changed =
             || Failure::transient(format!("{doing}: its columns have changed")).code(CHANGED);
-        let answer = session.texts(&doing, &sql).await?;
+        // Rows are converted while the server sends the next ones. The checks come last.
+        let (mut page, mut checks, mut is_valid) = (RowPage::default(), None, true);
+        let take = |row: &SimpleQueryRow| {
+            if row.len() == CHECK_COLUMNS {
+                checks = Some([0, 1].map(|column| row.get(column) == Some("t")));
+                row.get(2).unwrap_or_default().clone_into(&mut page.extra);
+            } else if let Some(polled) = polled_row(table, row) {
+                page.found =
+                    row.get(table.columns.len() + 3).and_then(|it| it.parse().ok()).unwrap_or(0);
+                page.rows.push(polled);
+            } else {
+                is_valid = false;
+            }
+            Ok(())
+        };
+        session.each_text(&doing, &sql, take).await?;
         let strange =
             || Failure::fixable(format!("{doing}: unexpected query result")).code(CHANGED);
-        let (checks, found) = answer.split_last().ok_or_else(strange)?;
-        Incarnation::check(checks.get(0) == Some("t"))?;
-        if checks.get(1) != Some("t") {
+        let [is_here, is_same] = checks.ok_or_else(strange)?;
+        Incarnation::check(is_here)?;
+        if !is_same {
             return Err(changed());
         }
-        let count = found.first().and_then(|row| row.get(table.columns.len() + 3)?.parse().ok());
-        Ok(RowPage {
-            rows: found
-                .iter()
-                .map(|row| polled_row(table, row).ok_or_else(strange))
-                .collect::<Result<_, _>>()?,
-            found: count.unwrap_or(0),
-            extra: checks.get(2).unwrap_or_default().to_owned(),
-        })
+        is_valid.then_some(page).ok_or_else(strange)
     }
 }
 
@@ -206,13 +225,15 @@ fn statement(table: &Table, found: &str, limits: PageLimits) -> String {
         ValueLength::Short => "NULL::integer".to_owned(),
         ValueLength::Stored | ValueLength::Printed => format!("octet_length(c{n})"),
     });
+    // `OFFSET 0` has each value printed once, and keeps the order known, so that the rows need no second sort.
     format!(
         "WITH found AS MATERIALIZED ({found}
          ), stored AS (
              SELECT *, sum({}) OVER (ORDER BY place) AS total FROM found
-         ), texts AS MATERIALIZED (
+         ), texts AS (
              SELECT place, writer, identity, {texts} FROM stored
              WHERE total <= {bytes} OR place = (SELECT min(place) FROM found)
+             OFFSET 0
          ), sized AS (
              SELECT *, {} AS size FROM texts
          ), summed AS (

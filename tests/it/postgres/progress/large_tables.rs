@@ -1,4 +1,4 @@
-//! Backfills of tables that have no index on their order column, or take long to read.
+//! Backfills of tables that have no index on their order column, have stale statistics, or take long to read.
 
 use serde_json::json;
 
@@ -7,6 +7,7 @@ use crate::support::{Relay, wait_until};
 
 scenarios!(
     a_backfill_scans_its_table_a_few_times,
+    stale_statistics_do_not_make_each_page_read_all_remaining_rows,
     rows_that_move_during_a_backfill_are_sent_in_order,
     a_long_read_keeps_the_lease,
 );
@@ -26,6 +27,25 @@ async fn a_backfill_scans_its_table_a_few_times(mut scene: Scene) -> Verdict {
     scene.set("window", json!({"events": 20}));
     scene.settings = scene.settings.clone().with("monitor.interval", "10m");
     request_backfill(&scene, 1000, "true").await;
+    let scans = statistic_after_backfill(&scene, "seq_scan").await?;
+    if scans < 25 { Ok(()) } else { Err(format!("{scans} scans for 50 pages")) }
+}
+
+async fn stale_statistics_do_not_make_each_page_read_all_remaining_rows(
+    mut scene: Scene,
+) -> Verdict {
+    scene.set("window", json!({"events": 20}));
+    scene.settings = scene.settings.clone().with("monitor.interval", "10m");
+    scene
+        .run("ALTER TABLE outbox SET (autovacuum_enabled = off); CREATE INDEX ON outbox (seq)")
+        .await;
+    request_backfill(&scene, 1000, "true").await;
+    let rows = statistic_after_backfill(&scene, "idx_tup_fetch").await?;
+    if rows < 10_000 { Ok(()) } else { Err(format!("{rows} index fetches for 1,000 rows")) }
+}
+
+/// A column of `pg_stat_user_tables`, once 1,000 rows are delivered.
+async fn statistic_after_backfill(scene: &Scene, column: &str) -> Result<u32, String> {
     let mut relay = scene.start().await;
     delivers(&relay, &Vec::from_iter(1..=1000)).await?;
     relay.terminate().await;
@@ -33,9 +53,8 @@ async fn a_backfill_scans_its_table_a_few_times(mut scene: Scene) -> Verdict {
     scene
         .wait_for("NOT EXISTS (SELECT FROM pg_stat_activity WHERE usename = current_database())")
         .await;
-    let scans = "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 'outbox'";
-    let scans: u32 = scene.sql.value(scans).await.unwrap().parse().unwrap();
-    if scans < 25 { Ok(()) } else { Err(format!("{scans} scans for 50 pages")) }
+    let sql = format!("SELECT {column} FROM pg_stat_user_tables WHERE relname = 'outbox'");
+    Ok(scene.sql.value(&sql).await.unwrap().parse().unwrap())
 }
 
 async fn rows_that_move_during_a_backfill_are_sent_in_order(scene: Scene) -> Verdict {
