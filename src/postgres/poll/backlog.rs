@@ -1,7 +1,11 @@
 //! How much of the polled tables is still to be sent.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::is_of_table;
-use super::probe::probe;
+use super::probe::{CHUNK, probe};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::Stored;
 use crate::postgres::store::state::State;
@@ -11,6 +15,8 @@ use crate::primitives::failure::Failure;
 
 /// More rows of a table are not counted.
 const MOST: u64 = 100_000;
+/// Probing many tables is costly, so an empty backlog is cached for a second per [`CHUNK`], up to this long.
+const MAX_CACHE_AGE: Duration = Duration::from_secs(30);
 
 /// Rows that are not known to be settled.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +32,7 @@ pub struct Backlog {
 pub struct BacklogCounter {
     /// A snapshot in which the backlog was empty, with the relay's epoch.
     empty_at: Option<(PgSnapshot, i64)>,
+    cached_until: Option<Instant>,
 }
 
 impl Backlog {
@@ -33,7 +40,7 @@ impl Backlog {
 }
 
 impl BacklogCounter {
-    /// Whether the backlog is still empty, because only a lease renewal has been committed since the last call.
+    /// Whether the backlog still counts as empty: the result is cached, or only a lease renewal has been committed since.
     pub async fn is_idle(
         &mut self,
         session: &SqlSession,
@@ -43,8 +50,8 @@ impl BacklogCounter {
         let now = Progress::now(session).await?.snapshot;
         let is_idle = epoch == stored.row.epoch
             && before.ended_until(&now).all(|xid| Some(xid) == stored.writer());
-        self.empty_at = is_idle.then_some((now, epoch));
-        Ok(is_idle)
+        self.empty_at = Some((if is_idle { now } else { before }, epoch));
+        Ok(is_idle || self.cached_until.is_some_and(|until| Instant::now() < until))
     }
 
     pub async fn count(
@@ -81,6 +88,8 @@ impl BacklogCounter {
             }
         }
         self.empty_at = (is_complete && backlog.rows == 0).then_some((now, stored.row.epoch));
+        let age = Duration::from_secs((catalog.tables.len() / CHUNK) as u64);
+        self.cached_until = Some(Instant::now() + age.min(MAX_CACHE_AGE));
         Ok(backlog)
     }
 }
