@@ -22,12 +22,8 @@ pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec
     Ok((status, parked))
 }
 
-/// The server's slots, or none if it does not answer promptly.
-pub async fn slots(config: &Config<PostgresConfig>) -> Vec<SlotFigures> {
+/// The server's slots, or `None` if it does not answer promptly.
+pub async fn slots(config: &Config<PostgresConfig>) -> Option<Vec<SlotFigures>> {
     let read = async { read_slots(&Settings::of(config).ok()?).await.ok() };
-    tokio::time::timeout(std::time::Duration::from_secs(5), read)
-        .await
-        .ok()
-        .flatten()
-        .unwrap_or_default()
+    tokio::time::timeout(std::time::Duration::from_secs(5), read).await.ok().flatten()
 }

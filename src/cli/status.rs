@@ -13,7 +13,7 @@ use super::endpoint::{ask, at, configured};
 use super::screen::{Screen, StatusLine, note, print};
 use super::{ConfigArgs, report, runtime, unwritable};
 use crate::admin::shards::slots;
-use crate::config::{Config, PostgresConfig};
+use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
 use crate::service::status::{lines, slot_summary};
@@ -126,8 +126,12 @@ impl AskedRelay {
     async fn slot(&self) -> Option<StatusLine> {
         let config = self.config.as_ref()?;
         let name = config.source.slot.as_ref()?;
-        let slot = slots(config).await.into_iter().find(|it| it.name == *name)?;
-        Some(StatusLine::new("slot", format!("{name}: {}", slot_summary(&slot))))
+        let summary = match slots(config).await?.iter().find(|it| it.name == *name) {
+            Some(slot) => slot_summary(slot),
+            None if config.source.mode == SourceMode::Table => return None,
+            None => "does not exist".to_owned(),
+        };
+        Some(StatusLine::new("slot", format!("{name}: {summary}")))
     }
 
     /// Looks until its output is closed. A relay that does not answer may come back.

@@ -70,7 +70,7 @@ pub(super) async fn run(
 impl SetAnswer {
     async fn read(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let (set, parked) = overview(config).await?;
-        let slots = slots(config).await;
+        let slots = slots(config).await.unwrap_or_default();
         let is_in_force = set.of == config.source.sharding.own.of;
         let of_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
             let (index, answer) = (shard.source.sharding.own.index, async {

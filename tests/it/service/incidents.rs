@@ -11,7 +11,7 @@ use self::Incident::{
     AllBrokersDown, Backfill, Gap, LostSlot, OneBrokerDown, Parked, StoppedShard,
 };
 use self::scene::Scene;
-use crate::support::{Browser, Relay, wait_until, wait_while_moving};
+use crate::support::{Browser, Database, Relay, Server, Settings, wait_until, wait_while_moving};
 
 /// From the worst to the least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -195,6 +195,20 @@ fn check_commands(scene: &Scene, words: &str) {
                 .find(|line| line.contains(marker))
                 .is_some_and(|line| line.contains(words)),
             "{output:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_reports_a_missing_slot_while_the_relay_is_down() {
+    let database = Database::create(Server::Newest.or_fallback(), "no_slot").await;
+    for (mode, is_reported) in [("wal", true), ("table", false)] {
+        let settings = Settings::stdout(&database).with("source.postgres.mode", mode);
+        let status = Relay::command(&settings, "status", &[]);
+        assert_eq!(
+            String::from_utf8_lossy(&status.stdout).contains("does not exist"),
+            is_reported,
+            "{status:?}"
         );
     }
 }
