@@ -4,7 +4,8 @@ use serde_json::json;
 
 use super::outbox::{SinkOutbox, assert_complete_and_ordered, number, run};
 use crate::common::nats::NatsServer;
-use crate::support::{Certificates, Relay, free_port, parked, wait_until};
+use crate::common::nginx::Nginx;
+use crate::support::{Browser, Certificates, Relay, free_port, parked, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_or_reordered_when_the_stream_leader_is_killed() {
@@ -156,4 +157,45 @@ async fn a_resend_never_takes_a_path_for_a_subject() {
     );
     let (passed, output) = run(&settings, "resend", &["--all", "--path", "/again", "--dry-run"]);
     assert!(!passed && output.contains("both subjects and paths"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_tail_and_the_web_ui_work_beside_a_webhook() {
+    let (server, nginx) = (NatsServer::start(""), Nginx::start("return 204;"));
+    let streams = server.streams().await;
+    streams.create("S", json!({"subjects": ["shop.>"], "max_msg_size": 1000})).await;
+    streams.create("dead", json!({})).await;
+    let outbox = SinkOutbox::create(json!({"nats": {"servers": server.url()}}), json!({})).await;
+    let url = format!("http://127.0.0.1:{}/hunter2", nginx.port);
+    let routes = json!([
+        {"match": {"aggregate_type": "refund"}, "sink": "hook", "path": "/refunds"},
+        {"sink": "out", "subject": "shop.${aggregate_id}", "dead_letter": {"subject": "dead"}},
+    ]);
+    let settings = outbox
+        .settings
+        .clone()
+        .with("sinks.hook", json!({"http": {"url": url}}))
+        .with("routes", routes);
+    let write = async || {
+        outbox.database.insert("order", "a", 1).await;
+        outbox.database.insert("refund", "b", 2).await;
+    };
+    let destinations = ["shop.a", "/refunds"];
+
+    write().await;
+    let (passed, output) = run(&settings, "tail", &["--unconfirmed", "-n", "2"]);
+    assert!(passed && destinations.iter().all(|it| output.contains(it)), "{output}");
+    assert!(!output.contains("hunter2"), "{output}");
+
+    let _relay = Relay::streaming(&settings).await;
+    let mut browser = Browser::start().await;
+    browser.open(&format!("http://127.0.0.1:{}/", settings.http_port())).await;
+    browser.wait_for("#parked", &["Nothing is parked"]).await;
+    write().await;
+    browser.wait_for("#events ol", &destinations).await;
+
+    outbox.insert_with("a", 3, 1000, json!({})).await;
+    let letter = wait_until("the dead letter", async || streams.read("dead", 0).await.pop()).await;
+    assert_eq!(number(&letter.body), 3);
+    outbox.settle([]).await;
 }
