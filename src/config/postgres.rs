@@ -12,7 +12,7 @@ use super::{
 /// While events gather nothing else of the slot is looked after.
 const LONGEST_GATHER: Duration = Duration::from_millis(100);
 /// The reader's part of `gather: auto`.
-const AUTO_GATHER: Duration = Duration::from_millis(5);
+const AUTO_GATHER: Duration = Duration::from_millis(8);
 
 /// With a shorter one, polling would keep a processor busy.
 pub(super) const LEAST_POLL: Duration = Duration::from_millis(10);

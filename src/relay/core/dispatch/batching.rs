@@ -4,7 +4,8 @@
 //! alone depends on that, and can go once the client combines partitions (librdkafka issue 1700).
 //!
 //! Partitions share a budget of requests, and the one that has waited longest goes first. Within the budget nothing waits,
-//! and beyond it no partition waits past its deadline.
+//! and beyond it no partition waits past its deadline. On a full connection, a partition also waits for its previous request:
+//! the client serves its queue in no fair order.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use foldhash::HashSet;
 use tokio::time::Instant;
 
-use crate::sink::Lane;
+use crate::sink::{DeliveryId, Lane};
 
 /// The budget is one request in this time.
 const PER_REQUEST: Duration = Duration::from_micros(1250);
@@ -20,6 +21,10 @@ const PER_REQUEST: Duration = Duration::from_micros(1250);
 const BURST: Duration = Duration::from_millis(20);
 /// Waiting partitions are released with the source's next events, or after this time.
 const TICK: Duration = Duration::from_millis(10);
+/// The most requests that an idempotent producer has in flight on a connection.
+const PIPELINE: usize = 5;
+/// An older request is stuck, and does not count as in flight.
+const STUCK: Duration = Duration::from_millis(250);
 
 /// What the rest of the relay knows about the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,30 +36,51 @@ pub enum Load {
     Urgent,
 }
 
+/// The events of one partition that make one request.
+#[derive(Clone, Copy, Debug)]
+struct PartitionBatch {
+    lane: Lane,
+    first: DeliveryId,
+    deadline: Instant,
+}
+
 #[derive(Debug)]
 pub struct Batching {
     max_delay: Duration,
     /// The waiting partitions by deadline.
-    queue: VecDeque<(Lane, Instant)>,
+    queue: VecDeque<PartitionBatch>,
     held: HashSet<Lane>,
+    in_flight: Vec<PartitionBatch>,
     /// The budget is spent up to this time.
     spent_until: Option<Instant>,
-    has_new_events: bool,
+    /// Events or acknowledgements have arrived since the last release.
+    has_changed: bool,
     due: Option<Instant>,
 }
 
 impl Batching {
     pub fn new(max_delay: Duration) -> Self {
-        let (queue, held) = Default::default();
-        Self { max_delay, queue, held, spent_until: None, has_new_events: false, due: None }
+        let (queue, held, in_flight) = Default::default();
+        Self { max_delay, queue, held, in_flight, spent_until: None, has_changed: false, due: None }
     }
 
     /// Records an event for `lane`.
-    pub fn push(&mut self, lane: Lane, now: Instant) {
-        self.has_new_events = true;
+    pub fn push(&mut self, lane: Lane, id: DeliveryId, now: Instant) {
+        self.has_changed = true;
         if self.held.insert(lane) {
-            self.queue.push_back((lane, now + self.max_delay));
+            self.queue.push_back(PartitionBatch {
+                lane,
+                first: id,
+                deadline: now + self.max_delay,
+            });
         }
+    }
+
+    /// Forgets the requests that are no longer in flight.
+    pub fn settle(&mut self, is_unsettled: impl Fn(DeliveryId) -> bool, now: Instant) {
+        let before = self.in_flight.len();
+        self.in_flight.retain(|it| now < it.deadline + STUCK && is_unsettled(it.first));
+        self.has_changed |= before >= PIPELINE && self.in_flight.len() < before;
     }
 
     pub fn holds(&self, lane: Lane) -> bool {
@@ -72,42 +98,44 @@ impl Batching {
             return true;
         }
         let is_tick =
-            std::mem::take(&mut self.has_new_events) || self.due.is_none_or(|due| due <= now);
+            std::mem::take(&mut self.has_changed) || self.due.is_none_or(|due| due <= now);
         if !is_tick && load != Load::Urgent {
             return false;
         }
-        let count = match load {
-            Load::Live => self.within_budget(now),
+        let waiting = self.queue.len();
+        match load {
+            Load::Live => self.release_within_budget(now),
             Load::Backlog
                 if self.spent_until.is_some_and(|at| now < at + self.max_delay)
-                    && self.overdue(now) == 0 =>
-            {
-                0
-            }
+                    && self.queue.front().is_some_and(|it| now < it.deadline) => {}
             Load::Backlog | Load::Urgent => {
                 self.spent_until = Some(now);
-                self.queue.len()
+                self.queue.clear();
+                self.held.clear();
             }
-        };
-        self.queue.drain(..count).for_each(|(lane, _)| _ = self.held.remove(&lane));
-        self.due = self.queue.front().map(|(_, deadline)| (now + TICK).min(*deadline));
-        count > 0
+        }
+        self.due = self.queue.front().map(|it| (now + TICK).min(it.deadline));
+        self.queue.len() < waiting
     }
 
-    /// How many partitions to release, which are charged to the budget. It never goes into debt.
-    fn within_budget(&mut self, now: Instant) -> usize {
-        let credit =
+    /// The budget never goes into debt.
+    fn release_within_budget(&mut self, now: Instant) {
+        let mut credit =
             self.spent_until.map_or(BURST, |at| now.saturating_duration_since(at).min(BURST));
-        let affordable = usize::try_from(credit.as_micros() / PER_REQUEST.as_micros()).unwrap_or(0);
-        // A deadline that is this close would need a wakeup of its own.
-        let count = affordable.max(self.overdue(now + TICK / 2)).min(self.queue.len());
-        let cost = PER_REQUEST * u32::try_from(count).unwrap_or(u32::MAX);
-        self.spent_until = now.checked_sub(credit.saturating_sub(cost));
-        count
-    }
-
-    fn overdue(&self, at: Instant) -> usize {
-        self.queue.partition_point(|(_, deadline)| *deadline <= at)
+        let Self { queue, held, in_flight, .. } = self;
+        queue.retain(|batch| {
+            let is_busy =
+                || in_flight.len() >= PIPELINE && in_flight.iter().any(|it| it.lane == batch.lane);
+            // A deadline that is this close would need a wakeup of its own.
+            let waits = batch.deadline > now + TICK / 2 && (credit < PER_REQUEST || is_busy());
+            if !waits {
+                credit = credit.saturating_sub(PER_REQUEST);
+                held.remove(&batch.lane);
+                in_flight.push(*batch);
+            }
+            waits
+        });
+        self.spent_until = now.checked_sub(credit);
     }
 }
 
@@ -126,9 +154,10 @@ mod tests {
             let (now, has_events) =
                 (start + Duration::from_millis(ms), ms < 1000 && ms % every_ms == 0);
             for lane in (0..partitions).map(Lane).filter(|_| has_events) {
-                batching.push(lane, now);
+                batching.push(lane, DeliveryId(ms), now);
                 waiting.entry(lane).or_insert(ms);
             }
+            batching.settle(|_| false, now);
             if (has_events || batching.next_due().is_some_and(|due| due <= now))
                 && batching.release(load, now)
             {
@@ -153,6 +182,24 @@ mod tests {
         let (requests, longest) = run(20, 5, 500, Load::Live);
         assert!((budget..budget + 40).contains(&requests), "{requests}");
         assert!(Duration::from_millis(longest) <= PER_REQUEST * 20 + TICK, "{longest}");
+    }
+
+    #[test]
+    fn on_a_full_connection_a_partition_waits_for_its_previous_request() {
+        let (mut batching, now) = (Batching::new(Duration::from_millis(40)), Instant::now());
+        for (id, lane) in (0..).zip([0, 1, 2, 3, 3, 4, 5].map(Lane)) {
+            batching.push(lane, DeliveryId(id), now);
+            assert!(batching.release(Load::Live, now));
+        }
+        batching.push(Lane(0), DeliveryId(7), now);
+        batching.push(Lane(1), DeliveryId(8), now);
+        assert!(!batching.release(Load::Live, now));
+
+        batching.settle(|id| id != DeliveryId(1), now);
+        batching.release(Load::Live, now);
+        assert!(batching.holds(Lane(0)) && !batching.holds(Lane(1)));
+        batching.release(Load::Live, now + batching.max_delay);
+        assert!(!batching.holds(Lane(0)));
     }
 
     #[test]

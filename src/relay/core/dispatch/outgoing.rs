@@ -109,8 +109,8 @@ impl Outgoing {
     pub fn push(&mut self, event: Unsettled, now: Instant) {
         let (lane, is_open) = self.sink.lane(&event.event);
         self.metrics.resent.inc_by(event.refusal.is_some().into());
-        self.batching.iter_mut().for_each(|it| it.push(lane, now));
-        self.order.push(event, lane, is_open, now);
+        let id = self.order.push(event, lane, is_open, now);
+        self.batching.iter_mut().for_each(|it| it.push(lane, id, now));
     }
 
     /// Takes out what is not with the sink and has to wait: what `waits` says it of, and what is for a destination that
@@ -255,7 +255,10 @@ impl Outgoing {
         self.is_limited &= self.is_full;
         // A sink that looks for a rejected event gets one at a time anyway.
         let load = if self.order.pace() == Pace::SlowStart { load } else { Load::Urgent };
-        let is_due = self.batching.as_mut().is_none_or(|it| it.release(load, now));
+        let is_due = self.batching.as_mut().is_none_or(|it| {
+            it.settle(|id| self.order.get(id).is_some(), now);
+            it.release(load, now)
+        });
         if !is_due || self.is_full {
             return;
         }
