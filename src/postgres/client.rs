@@ -33,7 +33,7 @@ pub mod fuzz;
 
 pub use connect::connect;
 pub use dial::dial;
-pub use error::{CANCELED, INTERNAL, LOCKED, failure, from_fields, is_lasting};
+pub use error::{CANCELED, INTERNAL, LIMIT_EXCEEDED, LOCKED, failure, from_fields, is_lasting};
 pub use listener::listen;
 pub use manager::{Managed, Manager};
 pub use renewal::renew_after;

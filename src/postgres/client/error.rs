@@ -13,6 +13,8 @@ use crate::primitives::failure::{Class, Failure};
 pub const INTERNAL: &str = "XX";
 /// The SQLSTATE of `lock_timeout`.
 pub const LOCKED: &str = "55P03";
+/// A configured limit, such as `temp_file_limit`.
+pub const LIMIT_EXCEEDED: &str = "53400";
 /// The SQLSTATE of `statement_timeout` and of a cancel request.
 pub const CANCELED: &str = "57014";
 

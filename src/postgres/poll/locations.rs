@@ -13,9 +13,11 @@ use crate::primitives::failure::Failure;
 /// Rows per scan; their list takes 16 MiB.
 const MOST: usize = 500_000;
 
+// Only `ASC NULLS LAST` and its reverse give the default order.
 const HAS_BTREE: &str = "\
 SELECT FROM pg_index JOIN pg_class AS index ON index.oid = indexrelid JOIN pg_am ON pg_am.oid = index.relam
-WHERE indrelid = $1 AND indkey[0] = $2 AND indisvalid AND indpred IS NULL AND amname = 'btree' LIMIT 1";
+WHERE indrelid = $1 AND indkey[0] = $2 AND indoption[0] IN (0, 3) AND indisvalid AND indpred IS NULL
+  AND amname = 'btree' LIMIT 1";
 
 /// The rows that meet `condition`, ordered by `key`. All texts are SQL.
 pub(super) struct SortedRows<'a> {
@@ -63,7 +65,7 @@ impl SortedRows<'_> {
         match self.session.query_opt(doing, HAS_BTREE, &[&self.table.oid, &column]).await? {
             Some(_) => {
                 self.scan(PageQuery {
-                    follows_index: true,
+                    disables: Some("enable_sort"),
                     ..self.page_query(&self.remaining(after))
                 })
                 .await

@@ -47,6 +47,8 @@ pub(super) struct Poller {
     pub(super) suspended: HashMap<u32, Suspension>,
     pub(super) surveys: Surveys,
     pub(super) round: Option<Round>,
+    /// Backfills get as much time as the last round took, or each of many small tables would wait for a round of all.
+    pub(super) backfill_until: Instant,
     /// Whether a round was completed in this session.
     pub(super) has_polled: bool,
     /// When to look for rows that polling cannot find; `None` until some transaction has ended.
@@ -80,6 +82,7 @@ impl Poller {
             catalog: Arc::new(catalog),
             must_refresh: true,
             suspended: HashMap::new(),
+            backfill_until: Instant::now(),
             has_polled: false,
             audit_at: Some(Instant::now()),
             first_xmax: None,
@@ -153,7 +156,8 @@ impl Poller {
         let mut is_busy = false;
         if self.tend_slot(session).await? {
             is_busy = self.backfill(session).await?;
-            if self.feed.ledger.state.checkpoint.source == Source::Tables {
+            let is_round_due = !is_busy || self.backfill_until <= Instant::now();
+            if is_round_due && self.feed.ledger.state.checkpoint.source == Source::Tables {
                 is_busy |= self.poll(session).await? || self.is_backfilling();
             }
         }

@@ -2,7 +2,11 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::Instant;
+
+use super::feed::TURN;
 use super::places::NewRows;
 use super::poller::{Poller, SHORTEST};
 use super::probe::probe;
@@ -50,6 +54,7 @@ impl Poller {
     }
 
     async fn begin(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+        let began = Some(Instant::now());
         let (owner, doing) = (&self.feed.ledger.owner, "checking for new transactions");
         let sql = format!(
             "SELECT {}, pg_current_snapshot()::text, now()::text",
@@ -67,7 +72,7 @@ impl Poller {
         }
         self.audit(session, is_active).await?;
         let tables = self.candidates(session, &to, is_active).await?;
-        self.round = Some(Round { to, at: row.get(2), tables, ..Round::default() });
+        self.round = Some(Round { to, at: row.get(2), tables, began, ..Round::default() });
         Ok(true)
     }
 
@@ -105,7 +110,9 @@ impl Poller {
         Ok(tables.keys().copied().filter(|oid| found.get(oid) != Some(&false)).collect())
     }
 
-    fn end(&mut self, Round { to, at, has_events, .. }: Round) {
+    fn end(&mut self, Round { to, at, has_events, began, .. }: Round) {
+        self.backfill_until =
+            Instant::now() + began.map_or(Duration::ZERO, |it| it.elapsed().min(TURN));
         let progress = Progress::polled(to);
         // A resumed round has skipped tables.
         let is_whole = at.is_some();
@@ -220,7 +227,8 @@ impl Poller {
             text_array(ledger.in_flight(table.oid)),
             limits.rows
         );
-        PageQuery::new(rows)
+        // Sorting stays allowed: it is cheaper than an index that also has the delivered rows.
+        PageQuery { disables: Some("enable_bitmapscan"), ..PageQuery::new(rows) }
             .read(session, table, Some(&ledger.owner.holder.incarnation), limits)
             .await
     }

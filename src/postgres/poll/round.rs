@@ -5,6 +5,8 @@
 
 use std::collections::VecDeque;
 
+use tokio::time::Instant;
+
 use super::places::RowPlaces;
 use crate::postgres::store::state::{RoundCursor, State};
 use crate::postgres::table::{Catalog, PgSnapshot};
@@ -20,6 +22,7 @@ pub(super) struct Round {
     pub(super) after: Option<i64>,
     pub(super) places: RowPlaces,
     pub(super) has_events: bool,
+    pub(super) began: Option<Instant>,
 }
 
 impl Round {

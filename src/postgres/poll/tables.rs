@@ -10,7 +10,7 @@ use super::marks::mark_where;
 use super::poller::Poller;
 use super::{is_of_table, is_unsendable};
 use crate::config::SourceMode;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
 use crate::postgres::shards;
 use crate::postgres::store::state::{Repair, Source};
 use crate::postgres::store::{Stored, relays};
@@ -168,7 +168,9 @@ impl Poller {
                 return Ok(());
             }
             Err(failure) if !is_of_table(&failure) => return Err(failure),
-            Err(failure) if table.may_select() => {
+            Err(failure) if failure.peer_code() == Some(LIMIT_EXCEEDED) => {
+ failure.fix("raise `work_mem` or `temp_file_limit` for the relay's role, then restart the relay") }
+ Err(failure) if table.may_select() => {
                 self.feed.ledger.state.with_condition_fix(oid, failure)
             }
             Err(failure) => failure.fix(table.select_fix(&self.polling.settings.user)),

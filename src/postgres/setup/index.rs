@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::postgres::client::{CANCELED, LOCKED, Settings, SqlSession, connect};
+use crate::postgres::client::{CANCELED, LIMIT_EXCEEDED, LOCKED, Settings, SqlSession, connect};
 use crate::postgres::table::{Index, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 const DOING: &str = "creating an index";
+const DROP_INVALID: &str = "drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it";
 
 /// The table's indexes that lack a partition's index.
 const INCOMPLETE: &str = "\
@@ -129,9 +130,11 @@ impl IndexBuilder {
         self.session.outside_transaction(DOING, &create).await.map_err(|failure| {
             match failure.peer_code() {
                 Some(CANCELED | LOCKED) if self.is_pooled => failure.fix(
-                    format!("the role's timeouts apply behind a pooler; connect directly with `{INIT} --url ADMIN`, \
-                     then drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it"),
+                    format!("the role's timeouts apply behind a pooler; connect directly with `{INIT} --url ADMIN`, then {DROP_INVALID}"),
                 ),
+                Some(LIMIT_EXCEEDED) => failure.fix(format!(
+                    "raise `maintenance_work_mem` or `temp_file_limit` for this role, run `{INIT}` again, then {DROP_INVALID}"
+                )),
                 _ => failure,
             }
         })

@@ -44,8 +44,8 @@ pub struct PageQuery {
     pub extra: String,
     pub lock_timeout: &'static str,
     pub statement_timeout: &'static str,
-    /// An index has the rows in order. With stale statistics, the planner would sort all remaining rows for every page.
-    pub follows_index: bool,
+    /// A planner setting to turn off. With stale statistics, the planner would sort all remaining rows for every page.
+    pub disables: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,7 +99,7 @@ impl PageQuery {
             extra: "NULL".to_owned(),
             lock_timeout: "100ms",
             statement_timeout: "30s",
-            follows_index: false,
+            disables: None,
         }
     }
 
@@ -111,8 +111,8 @@ impl PageQuery {
         incarnation: Option<&Incarnation>,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
-        let Self { rows, extra, lock_timeout, statement_timeout, follows_index } = self;
-        let plan = if follows_index { "SET LOCAL enable_sort = off;" } else { "" };
+        let Self { rows, extra, lock_timeout, statement_timeout, disables } = self;
+        let plan = disables.map(|it| format!("SET LOCAL {it} = off; ")).unwrap_or_default();
         let doing = format!("polling `{}`", table.name);
         let types: Vec<_> = table
             .columns

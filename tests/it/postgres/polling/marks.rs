@@ -9,7 +9,10 @@ use crate::support::{
 };
 
 quick!(rows_are_marked_once_they_are_delivered);
-on_postgres!(a_table_that_says_nothing_is_refused);
+on_postgres!(
+    a_table_that_says_nothing_is_refused,
+    a_backlog_without_statistics_is_not_sorted_on_disk
+);
 
 /// The table of the article's services, without any column of ours; and one with a status.
 async fn rows_are_marked_once_they_are_delivered(server: Server) {
@@ -77,4 +80,23 @@ async fn a_table_that_says_nothing_is_refused(server: Server) {
     let mut reader = Reader::new(&topics);
     reader.read_count(1);
     assert_eq!(reader.read_to_end()[0].text(), "{\"n\": 2}");
+}
+
+async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
+    let database = Database::create(server, "unsorted").await;
+    let (sql, role) = (database.sql(), database.name());
+    sql.run(&format!(
+        "CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, type text, payload text, processed_at timestamptz)
+             WITH (autovacuum_enabled = off);
+         INSERT INTO outbox SELECT n, 'order', 'a', 't', repeat('x', 200) FROM generate_series(1, 30000) AS n;
+         ALTER ROLE {role} SET temp_file_limit = 0; ALTER ROLE {role} SET work_mem = '2MB'"
+    ))
+    .await;
+    let settings = Settings::stdout(&database)
+        .with("source.postgres.mode", "table")
+        .with("source.postgres.window.events", 500);
+    Relay::init(&settings, &database.admin_url());
+    let _relay = Relay::start(&settings);
+    wait_until("the first page", async || sql.value("SELECT max(processed_at) FROM outbox").await)
+        .await;
 }

@@ -26,8 +26,10 @@ async fn request_backfill(scene: &Scene, rows: u32, condition: &str) {
 async fn a_backfill_scans_its_table_a_few_times(mut scene: Scene) -> Verdict {
     scene.set("window", json!({"events": 20}));
     scene.settings = scene.settings.clone().with("monitor.interval", "10m");
+    // This index cannot give the default order.
+    scene.run("CREATE INDEX ON outbox (seq DESC NULLS LAST)").await;
     request_backfill(&scene, 1000, "true").await;
-    let scans = statistic_after_backfill(&scene, "seq_scan").await?;
+    let scans = statistic_after_backfill(&scene, "seq_scan + idx_scan").await?;
     if scans < 25 { Ok(()) } else { Err(format!("{scans} scans for 50 pages")) }
 }
 
