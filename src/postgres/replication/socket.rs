@@ -65,7 +65,7 @@ pub enum Gathering {
     Nothing,
     /// The rest of a transaction, which is on its way.
     Rest,
-    /// Transactions that come often: those of this time together.
+    /// Transactions that come often: those of this time together. Applies to one read.
     Often(Duration),
     /// A backlog.
     Backlog,
@@ -78,8 +78,6 @@ pub(super) struct Socket {
     pub(super) gathering: Gathering,
     /// The last read took all that was there.
     is_drained: bool,
-    /// Less time passes between transactions than they may wait for each other.
-    comes_often: bool,
     pause: Duration,
     /// Whether the pause follows what gathers in it.
     adapts: bool,
@@ -114,7 +112,6 @@ impl Socket {
             stream,
             gathering: Gathering::Nothing,
             is_drained: false,
-            comes_often: false,
             pause,
             adapts,
             gathered: 0,
@@ -141,8 +138,11 @@ impl Socket {
     fn gather(&mut self) {
         let pause = match self.gathering {
             Gathering::Rest => REST_PAUSE,
-            Gathering::Often(pause) if self.comes_often => pause,
-            Gathering::Nothing | Gathering::Often(_) => return,
+            Gathering::Often(pause) => {
+                self.gathering = Gathering::Nothing;
+                pause
+            }
+            Gathering::Nothing => return,
             Gathering::Backlog => {
                 if self.adapts {
                     self.pause = next_pause(self.pause, self.gathered);
@@ -160,12 +160,7 @@ impl Read for Socket {
         if self.is_drained {
             self.gather();
         }
-        let begun = Instant::now();
-        let read = self.stream.read(buffer);
-        if let Gathering::Often(pause) = self.gathering {
-            self.comes_often = read.is_ok() && begun.elapsed() < pause;
-        }
-        let read = read?;
+        let read = self.stream.read(buffer)?;
         self.gathered = self.gathered.saturating_add(read);
         self.is_drained = read < SHORT_READ.min(buffer.len());
         Ok(read)

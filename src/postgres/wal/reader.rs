@@ -4,6 +4,7 @@
 //! (for bytes, for room in the window, for the relay to take a batch) it wakes for its timer, which
 //! reports the confirmed position and so keeps the connection.
 
+mod commit_rate;
 mod messages;
 
 use std::collections::HashMap;
@@ -16,6 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::info;
 
+use self::commit_rate::CommitRate;
 use super::feedback::{Due, Feedback};
 use super::link::Link;
 use super::relation::Relations;
@@ -70,6 +72,7 @@ pub(super) struct Reader {
     feedback: Feedback,
     /// Commit time of the last transaction, if no keepalive has come since.
     last_commit_micros: Option<i64>,
+    commit_rate: CommitRate,
     /// The server has asked for a report since the last one.
     asked: bool,
     transaction: Option<Open>,
@@ -106,6 +109,7 @@ impl Reader {
         Self {
             relations: Relations::new(Arc::clone(&subscription)),
             logical: LogicalMessages::new(&subscription.source.messages),
+            commit_rate: CommitRate::new(subscription.source.gather),
             progress,
             subscription,
             stream,
@@ -290,7 +294,7 @@ impl Reader {
         let gathering = match self.transaction {
             _ if self.is_behind() => Gathering::Backlog,
             Some(_) => Gathering::Rest,
-            None => Gathering::Often(self.subscription.source.gather),
+            None => self.commit_rate.next_read(),
         };
         self.stream.set_gathering(gathering);
         Ok(())

@@ -207,6 +207,7 @@ impl Reader {
         self.progress.commit(end, self.transaction.is_some_and(|open| open.announced));
         if let Some(open) = self.transaction.take() {
             self.last_commit_micros = Some(open.transaction.commit_time_micros);
+            self.commit_rate.record(open.transaction.commit_time_micros);
         }
         self.changes.push(Change::Commit(Position::from(end)));
     }

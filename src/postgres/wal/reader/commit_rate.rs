@@ -1,0 +1,56 @@
+//! Whether transactions commit often enough that a pause before the next read would batch several.
+
+use std::time::Duration;
+
+use crate::postgres::replication::Gathering;
+
+/// Uses commit times, because the times of reads also reflect keepalives and the pauses themselves.
+#[derive(Debug)]
+pub(super) struct CommitRate {
+    pause: Duration,
+    last_micros: i64,
+    /// Exponential moving average of the time between commits.
+    mean_gap: Duration,
+    has_new_commit: bool,
+}
+
+impl CommitRate {
+    pub(super) fn new(pause: Duration) -> Self {
+        Self { pause, last_micros: 0, mean_gap: pause, has_new_commit: false }
+    }
+
+    pub(super) fn record(&mut self, commit_micros: i64) {
+        // Capped, so that a burst after a long silence is soon batched.
+        let gap =
+            Duration::from_micros(commit_micros.abs_diff(self.last_micros)).min(self.pause * 4);
+        self.mean_gap = (self.mean_gap * 3 + gap) / 4;
+        (self.last_micros, self.has_new_commit) = (commit_micros, true);
+    }
+
+    /// How to read next, between transactions.
+    pub(super) fn next_read(&mut self) -> Gathering {
+        if std::mem::take(&mut self.has_new_commit) && self.mean_gap < self.pause {
+            Gathering::Often(self.pause)
+        } else {
+            Gathering::Nothing
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_frequent_commits_cause_a_pause() {
+        let (mut rate, mut now) = (CommitRate::new(Duration::from_millis(8)), 0);
+        for (gap_ms, pauses) in [(1, true), (10, false), (60_000, false), (2, true), (-1, true)] {
+            for _ in 0..8 {
+                now += gap_ms * 1000;
+                rate.record(now);
+            }
+            assert_eq!(rate.next_read() != Gathering::Nothing, pauses, "{gap_ms} ms");
+            assert_eq!(rate.next_read(), Gathering::Nothing, "after a keepalive");
+        }
+    }
+}
