@@ -221,8 +221,18 @@ impl Config<PostgresConfig> {
 }
 
 impl Config {
-    /// The part of `max_delay` that the reader's pause leaves.
+    /// The part of `max_delay` that the reader's pause and the client's linger leave.
     pub fn max_sink_delay(&self) -> Duration {
+        self.delay_after_reader().saturating_sub(self.client_linger())
+    }
+
+    /// The default `linger.ms`. Without it, the client sends the start of a batch while the relay still enqueues the rest.
+    pub fn client_linger(&self) -> Duration {
+        let micros = if self.source.batches_adaptively() { 500 } else { 0 };
+        self.delay_after_reader().min(Duration::from_micros(micros))
+    }
+
+    fn delay_after_reader(&self) -> Duration {
         self.max_delay.saturating_sub(self.source.postgres().map_or(Duration::ZERO, |it| it.gather))
     }
 

@@ -682,3 +682,20 @@ fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
     assert!(!adapts("gather: 5ms", "") && !adapts("mode: table", ""));
     assert!(!adapts("", "linger.ms: 0") && !adapts("", "queue.buffering.max.ms: 5"));
 }
+
+#[test]
+fn the_reader_the_batcher_and_the_client_share_max_delay() {
+    let micros = |max_delay: &str, gather: &str| {
+        let text = format!(
+            "source: {{postgres: {{url: x, slot: s, gather: {gather}}}}}\n\
+             sinks: {{k: {{kafka: {{brokers: 'b:1'}}}}}}\nmax_delay: {max_delay}"
+        );
+        let config = Config::parse(&text, None, &|_| None).unwrap();
+        let gather = config.source.postgres().unwrap().gather;
+        [gather, config.max_sink_delay(), config.client_linger()].map(|it| it.as_micros())
+    };
+    assert_eq!(micros("40ms", "auto"), [8000, 31_500, 500]);
+    assert_eq!(micros("3ms", "auto"), [3000, 0, 0]);
+    assert_eq!(micros("0ms", "auto"), [0, 0, 0]);
+    assert_eq!(micros("40ms", "0ms")[2], 0);
+}

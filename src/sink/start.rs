@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::{Config, SinkConfig, TargetConfig};
+use crate::config::{Config, Secret, SinkConfig, TargetConfig};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::{Metrics, SinkMetrics};
 use crate::sink::fault::SinkFault;
@@ -32,8 +32,13 @@ pub async fn start(
     let (mailbox, metrics) = (mailbox.clone(), metrics.clone());
     let sink = match sink {
         SinkConfig::Kafka(kafka) => {
+            let mut kafka = kafka.clone();
+            if sink.batches_adaptively() {
+                let millis = config.client_linger().as_secs_f64() * 1000.0;
+                kafka.properties.insert("linger.ms".to_owned(), Secret::new(millis.to_string()));
+            }
             let start = kafka::Start {
-                config: kafka,
+                config: &kafka,
                 name,
                 client_id: &format!("pgoutbox-{}", config.name),
                 window_bytes: config.source.limits().window_bytes,
