@@ -54,15 +54,16 @@ pub(crate) fn new_slot() -> String {
     format!("run_{}", &Uuid::new_v4().simple().to_string()[..8])
 }
 
-/// Drops `slot` as soon as nobody holds it.
+/// Drops `slot` as soon as nobody holds it. A relay that stops right after its backfill has none yet.
 pub(crate) async fn drop_slot(bench: &Bench, slot: &str) {
     let sql = bench.database.sql();
-    let held = format!("SELECT active FROM pg_replication_slots WHERE slot_name = '{slot}'");
+    let found = format!("FROM pg_replication_slots WHERE slot_name = '{slot}'");
+    let held = format!("SELECT EXISTS (SELECT {found} AND active)");
     wait_until("the slot is free", async || {
         (sql.value(&held).await.as_deref() == Some("f")).then_some(())
     })
     .await;
-    sql.run(&format!("SELECT pg_drop_replication_slot('{slot}')")).await;
+    sql.run(&format!("SELECT pg_drop_replication_slot(slot_name) {found}")).await;
 }
 
 /// When the relay's metric has reached `value`.

@@ -14,6 +14,8 @@ use crate::usage::Meter;
 
 const TENANTS: u32 = 1000;
 const WARM_UP: Duration = Duration::from_secs(20);
+/// A shorter run would miss the audit, or give it too much weight.
+const AUDIT_PERIOD_SECONDS: u64 = 300;
 const TICK: Duration = Duration::from_millis(100);
 
 struct Run {
@@ -72,7 +74,7 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     };
     let meters = [role, "walsender"].map(|word| Meter::start(format!("postgres: {word} {role}")));
     let (mut expected_xid, began) = (xid().await, Instant::now());
-    while began.elapsed().as_secs() < variable("BENCH_SECONDS", 60) {
+    while began.elapsed().as_secs() < variable("BENCH_SECONDS", AUDIT_PERIOD_SECONDS) {
         if is_busy {
             sql.run("INSERT INTO unrelated DEFAULT VALUES").await;
             expected_xid += 1.0;

@@ -47,9 +47,9 @@ pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
                 scenario.run(stage, &workload, contender).await;
             }
         }
-        for _ in 0..stage.bench.runs {
+        for round in 0..stage.bench.runs {
             for contender in
-                Contender::chosen().filter(|it| it.publishes() || !scenario.broker.is_remote)
+                Contender::in_round(round).filter(|it| it.publishes() || !scenario.broker.is_remote)
             {
                 let figures = scenario.run(stage, &workload, contender).await;
                 results.add((scenario.name, scenario.title), contender, figures);

@@ -56,6 +56,14 @@ impl Contender {
         chosen.map(|(contender, ..)| contender)
     }
 
+    /// Each round starts with another contender, because a run's cost depends on its position.
+    pub(super) fn in_round(round: usize) -> impl Iterator<Item = Self> {
+        let mut order: Vec<_> = Self::chosen().collect();
+        let first = round % order.len();
+        order.rotate_left(first);
+        order.into_iter()
+    }
+
     pub(super) fn publishes(self) -> bool {
         !matches!(self, Self::NoBroker | Self::Recvlogical)
     }

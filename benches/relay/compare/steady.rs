@@ -31,10 +31,11 @@ const SCENARIOS: [(&str, &str, u64, u64, Broker); 5] = [
 ];
 
 pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
-    // The workers compile other code for live traffic than for a backlog.
-    for contender in Contender::chosen()
-        .filter(|it| matches!(it, Contender::Debezium(_)) && report.wants_some("compare/steady"))
-    {
+    // The workers and the broker compile other code for live traffic than for a backlog.
+    for contender in Contender::chosen().filter(|it| {
+        matches!(it, Contender::Pgoutbox | Contender::Debezium(_))
+            && report.wants_some("compare/steady")
+    }) {
         for _ in 0..2 {
             let job = job(stage, contender, LOCAL).await;
             run(stage, contender, &job, 3000, 1).await;
@@ -42,11 +43,12 @@ pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
         }
     }
     for (name, title, rate, size, broker) in SCENARIOS {
-        for _ in (0..stage.bench.runs).filter(|_| report.wants(&format!("compare/{name}"))) {
+        for round in (0..stage.bench.runs).filter(|_| report.wants(&format!("compare/{name}"))) {
             // The loop cannot sustain a higher rate, or this one with a remote broker.
             let keeps_up =
                 |it: &Contender| *it != Contender::Loop || rate <= 1000 && !broker.is_remote;
-            for contender in Contender::chosen().filter(|it| it.runs_live()).filter(keeps_up) {
+            for contender in Contender::in_round(round).filter(|it| it.runs_live()).filter(keeps_up)
+            {
                 let job = job(stage, contender, broker).await;
                 results.add(
                     (name, title),
