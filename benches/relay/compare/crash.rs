@@ -12,8 +12,9 @@ use super::debezium::Debezium;
 use super::results::{Figures, Results};
 use super::stage::{Job, LOCAL, Stage};
 use super::steady::job;
+use crate::load::PAYLOAD;
 use crate::report::Report;
-use crate::steady::write;
+use crate::steady::write_by;
 
 /// The load lasts this long, and the kill comes just before its end.
 const SECONDS: u64 = 7;
@@ -63,7 +64,14 @@ async fn run(stage: &Stage, contender: Contender, job: &Job) -> Figures {
             Process::Other(Running::Connector(..)) => unreachable!("a shared worker"),
         }
     };
-    let (written, ()) = tokio::join!(write(bench, table, 1000, 1, SECONDS), kill);
+    // The polling loop sends no ID header, and concurrent writers can share a key and a timestamp.
+    let insert = |_| {
+        format!(
+            "INSERT INTO {table} SELECT id, 'bench', (random() * 10000)::int::text, 'Happened',
+               {PAYLOAD} || jsonb_build_object('id', id) FROM gen_random_uuid() AS id, generate_series(1, 1) AS n"
+        )
+    };
+    let (written, ()) = tokio::join!(write_by(bench, 1000, 1, SECONDS, insert), kill);
     match &mut process {
         Process::Worker(worker) => worker.restart().await,
         Process::Other(running) => *running = contender.start(stage, job).await,
@@ -78,7 +86,7 @@ async fn run(stage: &Stage, contender: Contender, job: &Job) -> Figures {
     ]
 }
 
-/// Reads until the topic has all events, which it must. Payloads are unique by their key and write time.
+/// Reads until the topic has all events, which it must. Payloads are unique.
 fn duplicates(stage: &Stage, job: &Job, events: u64) -> u64 {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", stage.bench.kafka.brokers()).set("group.id", "compare");
@@ -90,8 +98,10 @@ fn duplicates(stage: &Stage, job: &Job, events: u64) -> u64 {
     consumer.assign(&partitions).unwrap();
     let mut seen = HashSet::new();
     while (seen.len() as u64) < events {
-        let record = consumer.poll(Duration::from_secs(120)).expect("events are missing").unwrap();
-        seen.insert([record.key().unwrap(), record.payload().unwrap()].concat());
+        let Some(record) = consumer.poll(Duration::from_secs(120)) else {
+            panic!("{} of {events} events arrived, in {} records", seen.len(), stage.records(job));
+        };
+        seen.insert(record.unwrap().payload().unwrap().to_vec());
     }
     stage.records(job) - events
 }
