@@ -224,3 +224,13 @@ fn a_resend_omits_events_whose_route_was_removed() {
         SavePosition, Reconfigure(RemoveRoute(3)), Resend(2),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_resume_position_is_durable_in_the_stream_that_reached_it() {
+    replay(&[Refused("dead_letter"), Receipts], &[
+        Insert(0, 1, Poison), Insert(3, 2, Poison), Commit, Write(Kafka, 3), Insert(3, 2, Valid),
+        Read(4), RunSink(RabbitMq), RunStore, RunSource, RunSink(Kafka), Refresh, Execute(Partial),
+        RunSource, RunStore, Disconnect, Read(4), Stop,
+    ]);
+}

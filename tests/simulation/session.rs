@@ -266,6 +266,10 @@ impl<'a, 'h> Session<'a, 'h> {
         if matches!(end, End::SourceLost(_)) {
             self.world.coverage.mark_if(Reached::CarriedReceipts, !unrecorded.is_empty());
             self.world.store.record(&unrecorded);
+            // The next session starts there, so this stream must justify the position.
+            if self.is_owner() && settled != self.effects.confirm {
+                self.world.check_confirmation(&self.stream, self.effects.confirm, settled)?;
+            }
         }
         let resume = if self.is_owner() { settled } else { self.world.wal.slot };
         let (situation, exit) = match end {
