@@ -234,3 +234,17 @@ fn a_resume_position_is_durable_in_the_stream_that_reached_it() {
         RunSource, RunStore, Disconnect, Read(4), Stop,
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_delivered_row_is_not_loaded_before_its_removal() {
+    replay(&[], &[
+        Insert(1, 1, Valid), Deny(1), RunSink(Kafka), Run, Insert(1, 0, Valid), Insert(1, 0, Valid),
+        RetryAll, Run, Run, Run, Execute(Complete), Answer, RunSink(Kafka), Wait(60000),
+    ]);
+    replay(&[SmallWindow], &[
+        Deny(1), Insert(3, 3, Poison), RunSink(Kafka), Insert(3, 1, Poison), Run,
+        Insert(3, 0, Valid), Insert(3, 0, Valid), Wait(11000), Run, Run, Retry(0), Run, RunStore,
+        Wait(11000),
+    ]);
+}

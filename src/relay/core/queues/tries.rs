@@ -99,7 +99,8 @@ impl Parking {
             self.obstacles.add_queue(queue.obstacle, id);
             return true;
         }
-        let is_busy = !self.loading.is_empty() && tries.load.is_empty();
+        // A load would return delivered events whose removal is not submitted yet.
+        let is_busy = self.has_delivered() || !self.loading.is_empty() && tries.load.is_empty();
         if is_busy || tries.load.len() >= QUEUES || self.sending >= LOADED / 2 {
             return false;
         }
