@@ -248,3 +248,20 @@ fn a_delivered_row_is_not_loaded_before_its_removal() {
         Wait(11000),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_request_does_not_repeat_a_retry_in_flight() {
+    replay(&[Refused("dead_letter"), SmallStore], &[
+        Insert(0, 3, Unsendable), Run, Retry(4), Run, Insert(0, 3, Unsendable), Run, Retry(1),
+        Wait(11000), Run,
+    ]);
+    replay(&[SmallStore, AttemptLimit], &[
+        Insert(4, 3, Poison), Insert(4, 2, Poison), Run, Wait(60000), Run, Skip(0), Wait(3000), Run,
+        Insert(4, 1, Unmatched), RunSink(RabbitMq),
+    ]);
+    replay(&[SmallStore, AttemptLimit, Receipts], &[
+        Insert(4, 2, Unsendable), RunSource, RunSink(Kafka), Insert(4, 1, Valid), Wait(60000),
+        ResetConnection(Kafka), RunStore, Insert(4, 1, Valid), RetryAll, Wait(11000), RunStore,
+    ]);
+}

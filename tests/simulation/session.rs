@@ -427,17 +427,7 @@ impl<'a, 'h> Session<'a, 'h> {
         let Some(answer) = self.worker.answers.pop_front() else { return Ok(()) };
         self.world.coverage.mark_if(Reached::Fenced, matches!(answer, StoreAnswer::Fenced(_)));
         let affected = match &answer {
-            StoreAnswer::Asked(Ok((places, _))) => {
-                // A request stops waiting for slow retries, and has their rows loaded again.
-                self.clients.iter().for_each(|client| client.0.lock().abandon());
-                let unremoved = self
-                    .world
-                    .facts
-                    .iter_mut()
-                    .filter(|it| it.is_written && it.stored_at.is_some());
-                unremoved.for_each(|facts| facts.may_repeat = true);
-                places.iter().map(|it| self.id(it)).collect()
-            }
+            StoreAnswer::Asked(Ok((places, _))) => places.iter().map(|it| self.id(it)).collect(),
             _ => Vec::new(),
         };
         self.effects.reply = None;

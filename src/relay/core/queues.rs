@@ -133,6 +133,12 @@ impl Parking {
             std::mem::replace(self, Self { page, era, last_read, is_abreast, delivered, ..fresh });
         let mut events = Vec::new();
         for (id, awake) in awake {
+            // A queue is not loaded again until its retries in flight have an outcome.
+            if awake.out > 0 {
+                let Awake { out, from, .. } = awake;
+                self.awake.insert(id, Awake { out, from, ..Awake::default() });
+                self.sending += out;
+            }
             let obstacle = queues.get(&id).and_then(|queue| obstacles.all.get(&queue.obstacle));
             let Some(cause) = obstacle.map(|obstacle| obstacle.cause.clone()) else {
                 // Dead ones, which only have to be written.

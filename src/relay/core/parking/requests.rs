@@ -231,6 +231,9 @@ impl Parker {
                     && (it.number.is_none() || self.queues.kept(it.place, &it.event.id).is_some())
             };
             for event in cx.pipeline.dispatch.sink_mut(index).cancel(is_skipped, cx.now.instant) {
+                if let Some(tried) = event.tried {
+                    self.queues.called_back(tried, event.place, event.number.is_some());
+                }
                 if let Some(number) = event.number {
                     self.settle_if_stored(cx, number, event.place, &event.event.id);
                 }

@@ -256,9 +256,6 @@ impl Parking {
 
     /// An event from the table is no longer on its way.
     fn arrived(&mut self, tried: Tried) {
-        if tried.era != self.era {
-            return;
-        }
         self.sending = self.sending.saturating_sub(1);
         if let Some(awake) = self.awake.get_mut(&tried.queue) {
             awake.out = awake.out.saturating_sub(1);
