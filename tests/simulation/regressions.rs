@@ -265,3 +265,24 @@ fn a_request_does_not_repeat_a_retry_in_flight() {
         ResetConnection(Kafka), RunStore, Insert(4, 1, Valid), RetryAll, Wait(11000), RunStore,
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn stored_queues_do_not_take_the_retries_of_a_halted_table_read() {
+    replay(&[Refused("halt")], &[
+        Unavailable(2), Insert(0, 2, Valid), Insert(4, 2, Valid), Insert(4, 2, Valid), RunSource,
+        Insert(4, 2, Valid), Insert(4, 2, Valid), RunSink(RabbitMq), RunSource, RetryAll,
+        Wait(11000), RunStore, Insert(4, 2, Unmatched), RunStore, Allow(2), Write(RabbitMq, 0),
+        Unavailable(2), Run, ReadTable(3), RunSource, Write(RabbitMq, 2),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_table_read_ends_although_a_halted_event_follows_a_stored_one() {
+    replay(&[Refused("halt"), SmallWindow], &[
+        Insert(1, 2, Unsendable), Insert(1, 3, Valid), Insert(3, 3, Unmatched), RunSource, Skip(1),
+        Execute(Partial), ReadTable(3), Run, Skip(2), BrokerDown(RabbitMq), AckOnly(Kafka, 4),
+        Wait(60000), Run, Wait(1000), Retry(0),
+    ]);
+}

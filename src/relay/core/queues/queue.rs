@@ -181,13 +181,14 @@ impl Awake {
         queue.stored > 0 && self.waiting.front().is_some_and(|event| event.place < queue.first)
     }
 
-    /// How many events of a halted queue precede its stored ones. They must be parked despite the halt: stored events
-    /// wait for earlier ones, and events in memory are retried only after the stored ones.
-    pub(super) fn halted_before(&self, queue: &ParkingQueue) -> usize {
-        if !self.is_late(queue) || !matches!(self.stage, ParkingStage::Rests) || !self.halts() {
+    /// How many events of a halted queue must be parked despite the halt. Events in memory are retried only after the
+    /// stored ones. Those wait for earlier events, and for a stalled stream, which any event in memory may hold back.
+    pub(super) fn deadlocked(&self, queue: &ParkingQueue, is_stalled: bool) -> usize {
+        let is_blocking = self.is_late(queue) || is_stalled && queue.stored > 0;
+        if !is_blocking || !matches!(self.stage, ParkingStage::Rests) || !self.halts() {
             return 0;
         }
-        self.waiting.partition_point(|event| event.place < queue.first)
+        self.waiting.partition_point(|event| is_stalled || event.place < queue.first)
     }
 
     pub(super) fn is_idle(&self) -> bool {

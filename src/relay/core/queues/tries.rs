@@ -14,6 +14,8 @@ use crate::routing::{Destination, SinkIndex};
 const LOADED: usize = 1000;
 /// Most queues that are read from the table at once.
 const QUEUES: usize = 100;
+/// The most queues of one obstacle that a step passes over because they wait for the stream.
+const MAX_DEFERRED: usize = 1000;
 
 /// What is tried now.
 #[derive(Debug, Default)]
@@ -46,8 +48,9 @@ impl Parking {
         let due: Vec<u32> = due.map(|(id, _)| *id).collect();
         for id in due {
             let most = self.obstacles.most_tries(id);
-            let (mut tried, all) = (0, self.obstacles.queues(id));
-            while tried < most.min(all)
+            let (mut tried, mut deferred, all) = (0, 0, self.obstacles.queues(id));
+            while tried < most.min(all - deferred)
+                && deferred < MAX_DEFERRED
                 && let Some(queue_id) = self.obstacles.next_queue(id)
             {
                 let queue = self.queues.get(&queue_id).copied();
@@ -56,11 +59,13 @@ impl Parking {
                 if queue.stored > 0 && !self.is_abreast {
                     // It waits for the stream, which may need the room that the queues behind it take in the window.
                     self.obstacles.add_queue(id, queue_id);
-                } else if !self.start(queue_id, queue, &mut tries, most == usize::MAX) {
+                    deferred += 1;
+                } else if self.start(queue_id, queue, &mut tries, most == usize::MAX) {
+                    tried += 1;
+                } else {
                     self.obstacles.return_queue(id, queue_id);
                     break;
                 }
-                tried += 1;
             }
         }
         if !tries.load.is_empty() && tries.rows > 1 {

@@ -52,15 +52,16 @@ impl Parking {
                 continue;
             };
             let is_late = self.queues.get(id).is_some_and(|queue| awake.is_late(queue));
-            let blocking = self.queues.get(id).map_or(0, |queue| awake.halted_before(queue));
             let is_old = now.duration_since(first.since) >= PATIENCE.min(sabotage::max_wait() / 3);
+            let is_stalled = is_old && !self.is_abreast;
+            let blocking = self.queues.get(id).map_or(0, |it| awake.deadlocked(it, is_stalled));
             let is_ripe = match ripe {
                 _ if blocking > 0 => true,
                 _ if is_late && !(awake.halts() && awake.is_copied()) => true,
                 // The store cannot drain until the stream has reached its last event, which needs room in the window.
                 Ripe::All if !self.is_abreast => !awake.halts(),
                 // A table read must be confirmed before the stream can reach that event.
-                Ripe::Old if !self.is_abreast && is_old => !awake.halts(),
+                Ripe::Old if is_stalled => !awake.halts(),
                 _ if is_full => false,
                 // Nothing waits for it but the position.
                 _ if first.fate == Fate::Dead => true,
