@@ -286,3 +286,23 @@ fn a_table_read_ends_although_a_halted_event_follows_a_stored_one() {
         Wait(60000), Run, Wait(1000), Retry(0),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_skip_warns_of_an_attempt_from_before_a_table_read() {
+    replay(&[], &[
+        Insert(4, 1, Valid), Insert(2, 2, Valid), RunSource, ReadTable(6), RunSink(RabbitMq),
+        Deny(2), RunSource, RunSink(RabbitMq), Wait(60000), RunStore, RunStore, Skip(3),
+        Wait(11000), Write(RabbitMq, 2),
+    ]);
+    replay(&[SmallWindow], &[
+        Insert(4, 3, Poison), BrokerDown(RabbitMq), Insert(4, 3, Unmatched), RunSource,
+        RunSink(RabbitMq), Wait(11000), ReadTable(6), Read(1), Wait(3000), Wait(11000), RunStore,
+        Skip(4), Execute(Failed), Wait(11000),
+    ]);
+    replay(&[Refused("drop")], &[
+        Insert(0, 1, Unsendable), Run, Deny(0), Insert(2, 1, Valid), Insert(3, 0, Valid), Run,
+        BrokerDown(Kafka), Insert(2, 0, Valid), ReadTable(1), Run, Run, Wait(1000), Wait(1000),
+        Wait(60000), Allow(0), Run, ReadTable(2), Run, Wait(3000), Run, Skip(0),
+    ]);
+}

@@ -13,7 +13,6 @@ use super::acceptance::Acceptance;
 use super::batching::{Batching, Load};
 use super::blocked::Blocked;
 use super::rate::Rate;
-use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
@@ -52,7 +51,8 @@ pub struct Outgoing {
     batching: Option<Batching>,
     blocked: Blocked,
     acceptance: Acceptance,
-    doubts: Doubts,
+    /// Events that this process has transmitted without learning the outcome.
+    pub(in crate::relay::core) doubts: Doubts,
     /// The deliveries that the next reset does not leave in doubt.
     withdrawn: HashSet<DeliveryId>,
     /// Its events were taken since it was away, and it still is.
@@ -162,16 +162,11 @@ impl Outgoing {
         for id in self.order.find(is_cancelled).into_iter().rev() {
             let Some(delivery) = self.order.settle(id, false, now) else { continue };
             if delivery.is_in_flight() {
-                self.doubts.add(delivery.event.place);
+                self.doubts.add(&delivery.event);
             }
             cancelled.push(delivery.event);
         }
         cancelled
-    }
-
-    /// Whether this process has transmitted the event without learning the outcome.
-    pub fn is_in_doubt(&self, place: Place) -> bool {
-        self.doubts.contains(place)
     }
 
     /// Whether an event is on its way to this destination.

@@ -66,6 +66,7 @@ pub(super) fn parked(
     event: &HeldEvent,
     fate: Fate,
 ) -> ParkedEvent {
+    relocate_doubt(cx, event);
     ParkedEvent {
         place: event.place,
         transaction: event.transaction,
@@ -80,6 +81,13 @@ pub(super) fn parked(
         },
         refusal: event.refusal.clone(),
         fate,
+    }
+}
+
+/// The store names skipped events by place, so a doubt about an earlier read of the row must follow it there.
+pub(super) fn relocate_doubt(cx: &mut Context<'_>, held: &HeldEvent) {
+    for sink in cx.pipeline.dispatch.sinks_mut() {
+        sink.doubts.relocate(&held.event, &held.id, held.place);
     }
 }
 

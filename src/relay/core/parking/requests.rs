@@ -215,7 +215,7 @@ impl Parker {
         let is_in_doubt = |place: &Place| {
             delivered.contains(place)
                 || self.inherited.contains(*place)
-                || cx.pipeline.dispatch.sinks().any(|sink| sink.is_in_doubt(*place))
+                || cx.pipeline.dispatch.sinks().any(|sink| sink.doubts.contains(*place))
         };
         let in_doubt = stored.into_iter().chain(unstored).filter(is_in_doubt).count() as u64;
         ParkedAnswer { events, in_doubt, ..ParkedAnswer::default() }
@@ -258,6 +258,7 @@ impl Parker {
             }
             if skipped.contains(&event_name(&event)) {
                 cx.marks.settle(event.number);
+                convert::relocate_doubt(cx, &event);
                 skipped_in_memory.push(event.place);
             } else {
                 self.queues.hold(queue, event, cause, cx.now.instant);

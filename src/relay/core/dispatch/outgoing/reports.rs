@@ -174,7 +174,7 @@ impl Outgoing {
         let Some(Delivery { event, returns, .. }) = self.order.get(id) else { return };
         self.board.failed(&event.event.destination, &failure);
         if returned::may_be_written(&failure) {
-            self.doubts.add(event.place);
+            self.doubts.add(event);
         }
         let (event, returns) = (event.event.id.clone(), returns.saturating_add(1));
         if sabotage::IS_POSSIBLE && self.sabotage_returned(id, &failure, outcomes, now) {
@@ -240,7 +240,7 @@ impl Outgoing {
     pub(super) fn doubt_in_flight(&mut self) {
         let withdrawn = std::mem::take(&mut self.withdrawn);
         let lost = self.order.out().into_iter().filter(|id| !withdrawn.contains(id));
-        lost.filter_map(|id| self.order.get(id)).for_each(|it| self.doubts.add(it.event.place));
+        lost.filter_map(|id| self.order.get(id)).for_each(|it| self.doubts.add(&it.event));
     }
 
     fn relane(&mut self, lane: Lane, now: Instant) {
