@@ -231,6 +231,7 @@ impl Wal {
             gap: permit.gap.clone(),
             stall: permit.stall(Instant::now(), &report),
             needs_reopen: permit.reopen.is_some(),
+            is_exhausted: false,
             turns: self.link.turns.load(Ordering::Relaxed),
         }
     }

@@ -220,20 +220,19 @@ impl<'a> Core<'a> {
 
     /// Starts or continues the lookahead. Returns whether its outage is over, so that the stream must be read again.
     fn look_ahead(&mut self) -> bool {
-        let Self { cx, intake, parker, .. } = self;
+        let Self { cx, intake, parker, health, .. } = self;
         if !parker.is_outage(cx) {
             parker.set_starved(false);
             return intake.is_looking_ahead();
         }
-        if cx.shutdown.is_running()
-            && cx.pipeline.dispatch.is_any_reachable()
-            && parker.is_window_full(cx)
-            && parker.can_make_room()
-        {
+        let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
+        if may_probe && parker.is_window_full(cx) && parker.can_make_room() {
             intake.start_lookahead(cx);
         }
         let is_starved = intake.tick_lookahead(cx, parker);
-        parker.set_starved(is_starved);
+        // Only the next session can read an event for a healthy destination.
+        let holds_source = may_probe && health.is_exhausted && !intake.is_looking_ahead();
+        parker.set_starved(is_starved || holds_source);
         false
     }
 

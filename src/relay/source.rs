@@ -44,6 +44,8 @@ pub struct Health {
     pub turns: u64,
     /// The next step needs a new session: a backfill starts or ends, or the stored state was migrated.
     pub needs_reopen: bool,
+    /// It reads nothing more until all its events are settled, as at the end of a backfill.
+    pub is_exhausted: bool,
 }
 
 /// The control handle of an open stream. Drop the stream's batches before `finish` or `abort`.

@@ -306,3 +306,13 @@ fn a_skip_warns_of_an_attempt_from_before_a_table_read() {
         Wait(60000), Allow(0), Run, ReadTable(2), Run, Wait(3000), Run, Skip(0),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_failing_destination_at_the_end_of_a_table_read_holds_back_no_other() {
+    let start = [
+        BrokerDown(RabbitMq), Unavailable(0), Insert(0, 0, Valid), Commit, ReadTable(1),
+        Insert(1, 1, Valid),
+    ];
+    replay(&[], &[&start[..], &[Run, Wait(11_000)].repeat(10), &[ExpectConfirmed]].concat());
+}

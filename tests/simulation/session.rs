@@ -333,7 +333,10 @@ impl<'a, 'h> Session<'a, 'h> {
             self.step(Input::Wake)?;
         }
         if duration >= TICK {
-            self.step(Input::Tick(Health::default()))?;
+            let wal = &self.world.wal;
+            let is_exhausted =
+                wal.table_read.is_some() && self.stream.received() == wal.source_end();
+            self.step(Input::Tick(Health { is_exhausted, ..Health::default() }))?;
         }
         Ok(())
     }

@@ -173,6 +173,7 @@ impl Poller {
     }
 
     async fn wind_up(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        self.feed.health.lock().is_exhausted = true;
         if self.feed.ledger.is_settled() && !self.feed.health.lock().needs_reopen {
             self.feed.ledger.write(session).await?;
             self.feed.health.lock().needs_reopen = true;

@@ -185,3 +185,24 @@ async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
     outbox.database.wait_confirmed(outbox.database.wal_end().await).await;
     assert_eq!(server.read(0).len(), 1, "the healthy event was parked without an attempt");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_key_at_the_end_of_a_backfill_holds_back_no_other() {
+    let (server, outbox) = webhook(json!({"path": "/${aggregate_id}"})).await;
+    server.respond_with(|it| if it.destination.contains("failing") { 503 } else { 204 });
+    outbox.database.insert("order", "failing", 0).await;
+    let drop_slot = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+                     WHERE database = current_database()";
+    outbox.database.sql().run(drop_slot).await;
+    let (is_recovered, output) = run(&outbox.settings, "recover", &[]);
+    assert!(is_recovered, "{output}");
+    let relay = Relay::start(&outbox.settings);
+    let has_read = async || relay.log().contains("the backfill has read all rows").then_some(());
+    wait_until("the end of the backfill", has_read).await;
+
+    outbox.database.insert("order", "healthy", 1).await;
+    outbox.settle([0]).await;
+    server.respond_with(|_| 204);
+    outbox.settle([]).await;
+    assert_eq!(Vec::from_iter(server.read(0).iter().map(|it| number(&it.body))), [1, 0]);
+}

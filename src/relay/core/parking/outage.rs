@@ -33,7 +33,7 @@ impl Parker {
         }
     }
 
-    /// Whether the lookahead cannot read unless waiting events release their memory.
+    /// Whether no later event can be read until the waiting ones are stored.
     pub(in crate::relay::core) fn set_starved(&mut self, is_starved: bool) {
         self.is_starved = is_starved;
     }
