@@ -69,7 +69,7 @@ pub struct Facts {
     /// It was dropped by policy, skipped, or sent as a dead letter.
     pub is_disposed: bool,
     pub was_rejected: bool,
-    /// The outcome of an attempt was lost, or an operator's request has raced with one.
+    /// The outcome of an attempt was lost, or a skip has warned of one.
     pub may_repeat: bool,
     /// An operator has skipped it, and was not warned that a broker may have it.
     pub is_retracted: bool,
@@ -237,6 +237,8 @@ impl World<'_> {
     pub fn check_skip(&mut self, ids: &[usize], in_doubt: u64) -> Checked {
         self.coverage.mark_if(Reached::SkippedInDoubt, in_doubt > 0);
         if in_doubt > 0 || self.has_takeover() {
+            // The operator was warned, and may still retry them.
+            ids.iter().for_each(|id| self.facts[*id].may_repeat = true);
             return Ok(());
         }
         for &id in ids {

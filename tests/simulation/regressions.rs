@@ -316,3 +316,12 @@ fn a_failing_destination_at_the_end_of_a_table_read_holds_back_no_other() {
     ];
     replay(&[], &[&start[..], &[Run, Wait(11_000)].repeat(10), &[ExpectConfirmed]].concat());
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_retry_may_repeat_an_event_that_was_skipped_in_flight() {
+    replay(&[], &[
+        Unavailable(3), Insert(3, 3, Valid), Run, Wait(60000), Run, Skip(1), Wait(3000), Run,
+        Retry(3),
+    ]);
+}
