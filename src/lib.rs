@@ -77,6 +77,7 @@ pub mod internals {
     pub mod postgres {
         pub use crate::postgres::client::{Settings, SqlSession, connect};
         pub use crate::postgres::replication::quote;
+        pub use crate::postgres::scan;
         pub use crate::postgres::store::worker as store;
     }
     /// The tracker and the stored state, for the simulation.
@@ -88,8 +89,10 @@ pub mod internals {
         };
         pub use crate::postgres::replication::slot::{SlotInfo, untagged};
         pub use crate::postgres::store::OwnTransactions;
+        pub use crate::postgres::store::receipts::DiscardedReceipts;
         pub use crate::postgres::store::state::{
-            Action, BackfillCursor, Horizon, Phase, Repair, Source, State, Target,
+            Action, BackfillCursor, Exemption, Horizon, LossCause, Phase, ReceiptLoss, Repair,
+            Source, State, Target,
         };
         pub use crate::postgres::table::{
             Catalog, Digests, Incarnation, PgSnapshot, Progress, Table, digest,

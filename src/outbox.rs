@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use change::{Column, LogicalMessage, Transaction};
-pub use created::micros as time_micros;
+pub use created::{micros as time_micros, receipt_column};
 pub use declaration::Declaration;
 pub use logical::{LogicalMessages, fixed_shape};
 pub use place::Place;
@@ -94,6 +94,8 @@ pub struct Shape {
     pub roles: [RoleSource; 5],
     /// The column that says when a row was written.
     pub created_at: Option<usize>,
+    /// The column that tells rows with the same ID apart in their receipts. It never affects a message.
+    pub receipt_time: Option<usize>,
     /// One for each column, or none if the catalog was not consulted.
     pub declarations: Vec<Declaration>,
 }

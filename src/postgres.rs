@@ -8,6 +8,7 @@ pub mod pgoutput;
 pub mod replication;
 pub mod standbys;
 pub mod table;
+pub mod scan;
 pub mod store;
 pub mod shards;
 pub mod progress;

@@ -426,6 +426,27 @@ tests:
       - eval_time: 2m
         alertname: PgoutboxUnaccountedRows
         exp_alerts: []
+  - name: PgoutboxAuditOverdue
+    interval: 1m
+    input_series:
+      - series: 'pgoutbox_audit_lag_seconds{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "90000x70"
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: PgoutboxAuditOverdue
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: the audit is more than a day behind"
+              description: "Receipts do not expire until their rows are audited. `pgoutbox audit` names a table that cannot be read."
+              runbook_url: docs/runbooks/audit-overdue.md
+      - eval_time: 30m
+        alertname: PgoutboxAuditOverdue
+        exp_alerts: []
   - name: PgoutboxUnreadBuckets
     interval: 15s
     input_series:

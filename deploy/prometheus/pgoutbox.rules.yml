@@ -151,6 +151,15 @@ groups:
           summary: "{{ $labels.relay }}: published rows without a receipt: {{ $value }}"
           description: "These rows count as published but may never have been sent. `pgoutbox audit` lists them, and resends or accepts them."
           runbook_url: docs/runbooks/unaccounted-rows.md
+      - alert: PgoutboxAuditOverdue
+        expr: pgoutbox_audit_lag_seconds > 86400
+        for: 60m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: the audit is more than a day behind"
+          description: "Receipts do not expire until their rows are audited. `pgoutbox audit` names a table that cannot be read."
+          runbook_url: docs/runbooks/audit-overdue.md
       - alert: PgoutboxUnreadBuckets
         expr: pgoutbox_unread_buckets > 0
         for: 0s

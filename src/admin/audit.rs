@@ -26,7 +26,7 @@ pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
             .fix(format!("as an administrator: `{INIT} --url ADMIN`")));
     }
     let session = RenewedSession::new(settings, APPLICATION_NAME.to_owned(), renew_after(None));
-    Ok(Audit::new(session, &config.source, false))
+    Ok(Audit::new(session, &config.source))
 }
 
 /// Gives these rows a receipt, so that retention may delete them although they may never have been sent.
@@ -38,7 +38,9 @@ pub async fn accept(
 ) -> Result<(), Failure> {
     let (mut accepted, now) = (Receipts::default(), Timestamp::now());
     let disposition = Disposition::new(FinalOutcome::Accepted, Some(by), Some(reason));
-    rows.iter().for_each(|row| accepted.add_key(("", &row.table), row.key, &disposition, now));
+    rows.iter().for_each(|row| {
+        accepted.add_key(("", &row.table), row.key, row.created_at, &disposition, now)
+    });
     let findings = audit.findings().await?;
     receipts::insert(findings.session, findings.relay, accepted.batches()).await?;
     findings.remove(rows).await

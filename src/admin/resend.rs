@@ -6,7 +6,9 @@ use crate::config::{Config, NameRules, PostgresConfig, SinkConfig, TargetConfig}
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::functions::wal_end;
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::resend::{self, ResendFilter, ResendJob, ResendTable, ResendTotals};
+use crate::postgres::resend::{
+    self, ResendFilter, ResendJob, ResendTable, ResendTotals, SelectedRow,
+};
 use crate::primitives::advice::{INIT, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -18,6 +20,8 @@ use crate::routing::{Destination, ResendTarget, Router};
 /// The events to resend and their destination; see `pgoutbox resend --help`.
 pub struct ResendOptions {
     pub ids: Vec<String>,
+    pub table: Option<String>,
+    pub rows: Option<Vec<SelectedRow>>,
     pub key: Option<String>,
     pub event_type: Option<String>,
     pub aggregate_type: Option<String>,
@@ -147,6 +151,8 @@ async fn plan(
 ) -> Result<Option<Result<ResendJob, Failure>>, Failure> {
     let filter = ResendFilter {
         ids: options.ids.clone(),
+        table: options.table.clone(),
+        rows: options.rows.clone(),
         key: options.key.clone(),
         event_type: options.event_type.clone(),
         aggregate_type: options.aggregate_type.clone(),

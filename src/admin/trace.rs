@@ -6,18 +6,21 @@ mod answer;
 mod rows;
 mod record;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::answer::{EventState, TracedEvent};
 pub use self::record::{StoredRecord, read_record};
 use self::rows::OutboxRow;
 use super::connection;
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::audit::CLOCK_SKEW;
+use crate::outbox::Place;
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::store::receipts::schema::ReceiptAccess;
-use crate::postgres::store::receipts::{Findings, ReceiptFilter, ReceiptSource, UnaccountedRow};
+use crate::postgres::store::receipts::{
+    Findings, ReceiptSource, UnaccountedRow, WantedReceipt, latest_receipts,
+};
 use crate::postgres::store::{View, parked};
+use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
@@ -80,8 +83,8 @@ where
     let rows = rows::find(&session, &shards, &views, target, &selected).await?;
     let tracer = Tracer { session, relay, views, table, locate, audit };
     let mut events = Vec::new();
-    for row in &rows {
-        events.push(tracer.of_row(row).await?);
+    for rows in rows.chunk_by(|a, b| a.table.oid == b.table.oid) {
+        events.extend(tracer.of_rows(rows).await?);
     }
     if let TraceTarget::Id(id) = target {
         events.extend(tracer.without_row(id, &rows).await?);
@@ -90,91 +93,140 @@ where
 }
 
 impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<'_, L> {
-    async fn of_row(&self, row: &OutboxRow) -> Result<TracedEvent, Failure> {
-        let name = row.table.name.to_string();
+    /// The answers for rows of one table, from one pass over its receipts.
+    async fn of_rows(&self, rows: &[OutboxRow]) -> Result<Vec<TracedEvent>, Failure> {
+        let Some(OutboxRow { table, state, .. }) = rows.first() else { return Ok(Vec::new()) };
+        let mut found = Vec::new();
+        for row in rows {
+            let filter = ParkedFilter {
+                ids: vec![row.id.trim_end_matches(' ').to_owned(), row.id.clone()],
+                table: Some(table.name.to_string()),
+                ..ParkedFilter::default()
+            };
+            let in_memory =
+                if row.is_published { None } else { (self.locate)(filter.clone()).await };
+            found.push((
+                row,
+                in_memory,
+                self.parked(&filter, Some(row)).await?.into_values().next(),
+            ));
+        }
+        // Without a creation time, the parked event may be an earlier row with the same ID.
+        let is_open = |row: &OutboxRow, parked: &Option<TracedEvent>| {
+            parked.is_none() || row.created_at.is_none()
+        };
+        let open = found.iter().filter(|(row, _, parked)| is_open(row, parked));
+        let wanted: Vec<_> = open.map(|(row, ..)| row.wanted()).collect();
+        let sources = ReceiptSource::of_table(&self.sources().await?, table, state);
+        let mut receipts = latest_receipts(&self.session, &sources, &wanted).await?.into_iter();
+        let answers = found.into_iter().map(|(row, in_memory, parked)| {
+            let receipt = if is_open(row, &parked) { receipts.next().flatten() } else { None };
+            match parked.filter(|it| !receipt.as_ref().is_some_and(|receipt| it.precedes(receipt)))
+            {
+                Some(parked) => TracedEvent { created_at: row.created_at, has_row: true, ..parked },
+                None => self.of_row(row, in_memory, receipt),
+            }
+        });
+        Ok(answers.collect())
+    }
+
+    fn of_row(
+        &self,
+        row: &OutboxRow,
+        in_memory: Option<ParkedAnswer>,
+        receipt: Option<Receipt>,
+    ) -> TracedEvent {
         let event = TracedEvent {
             created_at: row.created_at,
             has_row: true,
-            ..TracedEvent::new(&row.id, Some(&name))
+            has_other_tables: row.state.registry.tables.len() > 1,
+            ..TracedEvent::new(&row.id, Some(&row.table.name.to_string()))
         };
-        let filter = ParkedFilter {
-            ids: vec![row.id.trim_end_matches(' ').to_owned(), row.id.clone()],
-            table: Some(name),
-            ..ParkedFilter::default()
-        };
-        let in_memory = if row.is_published { None } else { (self.locate)(filter.clone()).await };
-        if let Some(parked) = self.parked(&filter).await?.into_values().next() {
-            return Ok(TracedEvent { created_at: row.created_at, has_row: true, ..parked });
+        if let Some(receipt) = receipt {
+            return event.with_receipt(receipt);
         }
-        if let Some(receipt) = self.receipt_of(row).await? {
-            return Ok(event.with_receipt(receipt));
-        }
-        let listed = self.audit.iter().flat_map(|it| &it.unaccounted);
+        let mut listed = self.audit.iter().flat_map(|it| &it.unaccounted);
         let listed = listed
-            .into_iter()
-            .find(|it| it.key == row.key() && it.may_be_in(&row.table, &row.state));
+            .find(|it| it.key.matches(row.wanted().key) && it.may_be_in(&row.table, &row.state));
         let expired_before = self.audit.as_ref().and_then(|it| it.expired_before);
         let needs_receipt =
             self.audit.is_some() && row.needs_receipt && row.created_at >= expired_before;
-        Ok(match listed {
-            Some(listed) => event.unaccounted(Some(listed.found_at)),
+        match listed {
+            Some(listed) => event.unaccounted(Some(listed)),
             None if !row.is_event => event.excluded(),
             None if !row.is_published => {
                 event.unsettled(in_memory, row.state.pin_of(row.table.oid).map(|pin| &*pin.reason))
             }
             None if needs_receipt => event.unaccounted(None),
+            None if row.is_after_horizon && !row.needs_receipt => event.exempt(),
             None => event.unknown(
                 self.receipts_since(row.state.horizon(row.table.oid, &row.table).map(|it| it.time)),
             ),
-        })
+        }
     }
 
     /// The events with this ID in the tables that have none of the `rows`.
     async fn without_row(&self, id: &str, rows: &[OutboxRow]) -> Result<Vec<TracedEvent>, Failure> {
+        let tables = self.views.iter().flat_map(|view| view.catalog.tables.values());
+        let spellings =
+            rows::spellings(&self.session, id, tables.filter_map(|it| it.id_type()).collect())
+                .await?;
+        let ids: BTreeSet<_> = spellings.values().cloned().chain([id.to_owned()]).collect();
         let filter = ParkedFilter {
-            ids: vec![id.to_owned()],
+            ids: ids.into_iter().collect(),
             table: self.table.clone(),
             ..ParkedFilter::default()
         };
         let in_memory = if rows.is_empty() { (self.locate)(filter.clone()).await } else { None };
-        let mut events = self.parked(&filter).await?;
+        let mut events = self.parked(&filter, None).await?;
         events.retain(|table, _| rows.iter().all(|row| row.table.name.to_string() != *table));
         let mut sources = self.sources().await?;
         for row in rows {
             let searched = ReceiptSource::of_table(&sources, &row.table, &row.state);
             sources.retain(|it| !searched.contains(it));
         }
-        let mut receipts: BTreeMap<String, Vec<Receipt>> = BTreeMap::new();
+        let mut tables: BTreeMap<String, (Vec<String>, Vec<ReceiptSource>)> = BTreeMap::new();
         for source in sources {
             let current = self.views.iter().find_map(|view| view.catalog.get(source.oid));
             let name = current.map_or(source.name.clone(), |table| table.name.to_string());
             let (schema, table) = name.split_once('.').unwrap_or(("", &name));
             if filter.includes_table(schema, table) {
-                let found = source
-                    .find(
-                        &self.session,
-                        ReceiptFilter::default(),
-                        ReceiptKey::new(id.as_bytes(), None),
-                    )
-                    .await?;
-                receipts.entry(name).or_default().extend(found);
+                // The ID type of a former table is unknown.
+                let spelling = |table: &Table| {
+                    table
+                        .id_type()
+                        .and_then(|it| spellings.get(it))
+                        .map_or(id, String::as_str)
+                        .to_owned()
+                };
+                let ids = current.map_or(filter.ids.clone(), |it| vec![spelling(it)]);
+                tables.entry(name).or_insert((ids, Vec::new())).1.push(source);
             }
         }
-        for (table, found) in receipts {
-            if let Some(latest) = found.into_iter().max_by_key(|it| it.at) {
-                let event = TracedEvent::new(id, Some(&table)).with_receipt(latest);
-                events.entry(table).or_insert(event);
+        for (table, (ids, sources)) in tables {
+            let keys = ids.iter().map(|id| ReceiptKey::new(id.as_bytes(), None));
+            let wanted: Vec<_> =
+                keys.map(|key| WantedReceipt { key, created: None, not_before: None }).collect();
+            let found = latest_receipts(&self.session, &sources, &wanted).await?;
+            let found = ids.iter().zip(found).filter_map(|(id, receipt)| Some((id, receipt?)));
+            if let Some((id, latest)) = found.max_by_key(|(_, receipt)| receipt.at)
+                && events.get(&table).is_none_or(|parked| {
+                    parked.state != EventState::Parked && parked.precedes(&latest)
+                })
+            {
+                events
+                    .insert(table.clone(), TracedEvent::new(id, Some(&table)).with_receipt(latest));
             }
         }
         let listed = self
             .audit
             .iter()
             .flat_map(|it| &it.unaccounted)
-            .filter(|it| it.id == id && rows.is_empty());
+            .filter(|it| filter.ids.contains(&it.id) && rows.is_empty());
         for row in listed {
             events
                 .entry(row.table.clone())
-                .or_insert(TracedEvent::new(id, Some(&row.table)).unaccounted(Some(row.found_at)));
+                .or_insert(TracedEvent::new(id, Some(&row.table)).unaccounted(Some(row)));
         }
         if !events.is_empty() || !rows.is_empty() {
             return Ok(events.into_values().collect());
@@ -184,7 +236,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             self.views
                 .iter()
                 .filter_map(|it| it.state.registry.receipts)
-                .map(|it| it.horizon.time)
+                .filter_map(|it| it.expired_before.max(Some(it.horizon.time)))
                 .max(),
         );
         Ok(vec![match in_memory.filter(|it| it.events + it.waiting > 0) {
@@ -193,15 +245,21 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         }])
     }
 
-    /// The selected events in `pgoutbox.parked`, by table.
+    /// The selected events in `pgoutbox.parked`, by table. With a `row`, only its own.
     async fn parked(
         &self,
         filter: &ParkedFilter,
+        row: Option<&OutboxRow>,
     ) -> Result<BTreeMap<String, TracedEvent>, Failure> {
         let mut events = BTreeMap::new();
         for slot in self.views.iter().map(|view| &view.stored.row.slot) {
             let fates = [Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped];
             for line in parked::find(&self.session, slot, filter, &fates, None, MAX_PARKED).await? {
+                if let Some(row) = row
+                    && !self.is_copy(slot, line.place(), row).await?
+                {
+                    continue;
+                }
                 let ahead = parked::ahead_of(&self.session, slot, line.place()).await?;
                 events.insert(
                     qualified_name(&line.schema, &line.table),
@@ -212,36 +270,12 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         Ok(events)
     }
 
-    /// The row's latest receipt.
-    async fn receipt_of(&self, row: &OutboxRow) -> Result<Option<Receipt>, Failure> {
-        let column = row.table.creation_time();
-        let created =
-            row.created_at.filter(|_| column.as_ref().is_some_and(|it| it.is_in_receipts));
-        let earliest = row.created_at.zip(column).map(|(at, column)| {
-            Timestamp::from_micros(at.as_micros().saturating_sub(CLOCK_SKEW + column.lead))
-        });
-        let sources = ReceiptSource::of_table(&self.sources().await?, &row.table, &row.state);
-        for written in [(earliest, None), (None, earliest)]
-            .into_iter()
-            .take(1 + usize::from(earliest.is_some()))
-        {
-            let mut found = Vec::new();
-            for source in &sources {
-                found.extend(
-                    source
-                        .find(
-                            &self.session,
-                            ReceiptFilter { written, created: created.zip(created) },
-                            row.key(),
-                        )
-                        .await?,
-                );
-            }
-            if !found.is_empty() {
-                return Ok(found.into_iter().max_by_key(|it| it.at));
-            }
-        }
-        Ok(None)
+    async fn is_copy(&self, slot: &str, place: Place, row: &OutboxRow) -> Result<bool, Failure> {
+        let (slots, config) = ([slot.to_owned()], &row.table.config);
+        let stored =
+            parked::stored_identities(&self.session, &slots, Some(&[place]), |_| Some(config))
+                .await?;
+        Ok(stored.iter().any(|it| row.wanted().matches(it.key, it.xmin)))
     }
 
     async fn sources(&self) -> Result<Vec<ReceiptSource>, Failure> {

@@ -60,6 +60,9 @@ pub(super) struct AuditArgs {
     /// Resend or accept only the row with this ID (PostgreSQL); can be repeated
     #[arg(long, value_name = "ID", requires = "action", allow_hyphen_values = true)]
     id: Vec<String>,
+    /// Resend or accept only the rows that are listed under this table (PostgreSQL)
+    #[arg(long, requires = "action")]
+    table: Option<String>,
     /// Print the result as JSON
     #[arg(long, conflicts_with = "action")]
     json: bool,
@@ -155,7 +158,11 @@ impl AuditArgs {
         let ids = selected.iter().flat_map(|row| [&*row.id, row.id.trim_end_matches(' ')]);
         let mut ids: Vec<_> = ids.map(str::to_owned).collect();
         ids.dedup();
-        ResendArgs::new(ids, self.only, self.url.clone()).resend(&config.generic()).await?;
+        let rows = audit.locate(&selected).await?;
+        ResendArgs::new(ids, self.only, self.url.clone())
+            .with_rows(rows)
+            .resend(&config.generic())
+            .await?;
         for _ in 0..RECEIPT_CHECKS.0 {
             if audit.resolve().await?.len() <= others {
                 break;
@@ -165,18 +172,27 @@ impl AuditArgs {
         Ok(audit.findings().await?.list().await?.len())
     }
 
-    /// The listed rows that `--id` selects, and the number of the others.
+    /// The listed rows that `--id` and `--table` select, and the number of the others.
     async fn select(&self, audit: &mut Audit) -> Result<(Vec<UnaccountedRow>, usize), Failure> {
         let listed = audit.resolve().await?;
         if listed.len() >= MAX_UNACCOUNTED {
             note(&format!("the list is full; run `{AUDIT}` afterwards to find the remaining rows"));
         }
-        if let Some(id) = self.id.iter().find(|id| listed.iter().all(|row| row.id != **id)) {
-            return Err(Failure::definite(format!("no unaccounted row has the ID `{id}`"))
-                .fix(format!("`{AUDIT}`")));
-        }
-        let (selected, others): (Vec<_>, Vec<_>) =
-            listed.into_iter().partition(|row| self.id.is_empty() || self.id.contains(&row.id));
-        Ok((selected, others.len()))
+        let is_selected = |row: &UnaccountedRow| {
+            let is_named =
+                |name: &String| row.table == *name || row.table.ends_with(&format!(".{name}"));
+            self.table.as_ref().is_none_or(is_named)
+                && (self.id.is_empty() || self.id.contains(&row.id))
+        };
+        let (selected, others): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_selected);
+        let place = self.table.as_ref().map(|it| format!(" in `{it}`")).unwrap_or_default();
+        let message = match self.id.iter().find(|id| selected.iter().all(|row| row.id != **id)) {
+            Some(id) => format!("no unaccounted row{place} has the ID `{id}`"),
+            None if selected.is_empty() && self.table.is_some() => {
+                format!("no unaccounted row is listed{place}")
+            }
+            None => return Ok((selected, others.len())),
+        };
+        Err(Failure::definite(message).fix(format!("`{AUDIT}`")))
     }
 }

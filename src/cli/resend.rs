@@ -15,6 +15,7 @@ use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore};
 use crate::config::{Config, SourceConfig};
+use crate::postgres::resend::SelectedRow;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::control::ParkedRequest;
@@ -59,6 +60,11 @@ pub(super) struct ResendArgs {
     /// Select all events
     #[arg(long, conflicts_with_all = ["id", "key", "event_type", "aggregate_type", "since", "until"])]
     all: bool,
+    /// Limit the selection to this table (PostgreSQL), because IDs and keys can repeat across tables
+    #[arg(long, requires = "wanted")]
+    table: Option<String>,
+    #[arg(skip)]
+    rows: Option<Vec<SelectedRow>>,
     /// Resend only the selected events, not later events with the same key; not allowed for compacted topics
     #[arg(long, requires = "wanted")]
     only: bool,
@@ -101,6 +107,10 @@ impl ResendArgs {
     /// The arguments of a resend that another command starts.
     pub(super) fn new(id: Vec<String>, only: bool, url: Vec<String>) -> Self {
         Self { id, only, url, ..Self::default() }
+    }
+
+    pub(super) fn with_rows(self, rows: Vec<SelectedRow>) -> Self {
+        Self { rows: Some(rows), ..self }
     }
 
     pub(super) async fn resend(&self, config: &Config) -> Result<(), Failure> {
@@ -161,6 +171,8 @@ impl ResendArgs {
     fn options(&self) -> ResendOptions {
         ResendOptions {
             ids: self.id.clone(),
+            table: self.table.clone(),
+            rows: self.rows.clone(),
             key: self.key.clone(),
             event_type: self.event_type.clone(),
             aggregate_type: self.aggregate_type.clone(),

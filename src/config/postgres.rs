@@ -17,7 +17,7 @@ const AUTO_GATHER: Duration = Duration::from_millis(8);
 /// With a shorter one, polling would keep a processor busy.
 pub(super) const LEAST_POLL: Duration = Duration::from_millis(10);
 
-const KEYS: [&str; 18] = [
+const KEYS: [&str; 19] = [
     "url",
     "password",
     "password_command",
@@ -36,6 +36,7 @@ const KEYS: [&str; 18] = [
     "wal_sender_timeout",
     "receipts",
     "receipt_retention",
+    "audit_budget",
 ];
 
 #[derive(Clone, Debug)]
@@ -70,6 +71,8 @@ pub struct PostgresConfig {
     pub receipts: ReceiptMode,
     /// How long receipts are kept at least.
     pub receipt_retention: Duration,
+    /// The table data that the background audit may read, in bytes per hour.
+    pub audit_budget: usize,
     /// A route has converters, so shapes must carry their column declarations.
     pub needs_declarations: bool,
 }
@@ -155,6 +158,7 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
         })?,
         receipt_retention: fields
             .read_or("receipt_retention", "1d", |f| f.duration(Duration::from_secs(1)))?,
+        audit_budget: fields.read_or("audit_budget", "12GiB", |f| f.size(1 << 20, 1 << 50))?,
     };
     if let Some(obstacle) = source.obstacle_to_shards().filter(|_| source.sharding.is_split()) {
         let location = fields.get("shard").unwrap_or(field).key_location;

@@ -1,11 +1,10 @@
 //! When a row says that it was written.
-//!
-//! This is only for the metric of how long events take from there to their acknowledgement: a column
-//! named `created_at` is taken for it, whatever else it is used for.
 
 use time::{Date, Month, Time};
 
 use super::{Column, OutboxEvent, Value, types};
+use crate::config::TableConfig;
+use crate::primitives::timestamp::Timestamp;
 
 const NAME: &str = "created_at";
 
@@ -15,14 +14,35 @@ const TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 
 /// Index of the column that says when a row was written.
 pub(super) fn column(columns: &[Column]) -> Option<usize> {
-    let is_it = |column: &Column| column.name == NAME && TYPES.contains(&column.type_oid);
-    columns.iter().position(is_it)
+    named(columns, NAME)
+}
+
+/// `created_at`, or else the column of `retention`, unless the relay itself sets that.
+pub fn receipt_column(config: &TableConfig, columns: &[Column]) -> Option<usize> {
+    column(columns).or_else(|| {
+        let name = config.retention.as_ref()?.column.as_ref()?;
+        named(columns, name)
+            .filter(|_| config.mark.as_ref().is_none_or(|mark| mark.column != *name))
+    })
+}
+
+fn named(columns: &[Column], name: &str) -> Option<usize> {
+    columns.iter().position(|column| column.name == name && TYPES.contains(&column.type_oid))
 }
 
 impl OutboxEvent {
     /// When the row says that it was written, in microseconds since 1970-01-01T00:00:00Z.
     pub fn created_at_micros(&self) -> Option<i64> {
-        match self.tuple.value(self.shape.created_at?)? {
+        self.time_in(self.shape.created_at?)
+    }
+
+    /// The creation time in the event's receipt.
+    pub fn receipt_time(&self) -> Option<Timestamp> {
+        self.time_in(self.shape.receipt_time?).map(Timestamp::from_micros)
+    }
+
+    fn time_in(&self, column: usize) -> Option<i64> {
+        match self.tuple.value(column)? {
             Value::Text(text) => micros(text),
             Value::Null | Value::Unchanged | Value::Omitted(_) => None,
         }

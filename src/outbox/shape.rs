@@ -34,8 +34,9 @@ impl Shape {
         };
         let roles = Role::ALL.map(source);
         let created_at = super::created::column(&columns);
+        let receipt_time = super::receipt_column(config, &columns);
         let (schema, table) = (config.schema.clone(), config.table.clone());
-        Self { schema, table, columns, roles, created_at, declarations: Vec::new() }
+        Self { schema, table, columns, roles, created_at, receipt_time, declarations: Vec::new() }
     }
 }
 

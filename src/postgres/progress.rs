@@ -36,14 +36,12 @@ pub use self::permit::{BackfillOverlap, Permit, ReopenReason, StreamReport, Urge
 use self::schedule::Schedule;
 pub use self::stream::StreamState;
 pub use self::survey::{Goal, Outcome, Survey, SurveyRequest, SurveyStep, Writer};
+pub use super::store::CANNOT_CONNECT_NOW;
 use super::store::state::State;
 use super::store::{OwnTransactions, Owner};
 use super::table::{Catalog, PgSnapshot};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
-
-/// SQLSTATE of a server that is starting up or shutting down.
-pub const CANNOT_CONNECT_NOW: &str = "57P03";
 
 /// The steps of a clean stop. Its last write has to be confirmed too: `pg_upgrade` refuses a slot with pending changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,8 @@ mod rows;
 mod delivered;
 pub mod worker;
 
-pub use super::store::resend_job::{ResendFilter, ResendJob, ask_all, cancel, note, read};
+pub use super::store::resend_job::{
+    ResendFilter, ResendJob, SelectedRow, ask_all, cancel, note, read,
+};
 pub use delivered::has_pending_rows;
 pub use rows::{KEYS, ResendKey, ResendRow, ResendTable, ResendTotals};

@@ -28,7 +28,7 @@ pub use format::StateFormat;
 pub use inactive::LeftBehind;
 pub use own_transactions::OwnTransactions;
 pub use owner::Owner;
-pub use session::RenewedSession;
+pub use session::{CANNOT_CONNECT_NOW, RenewedSession};
 pub use stored::Stored;
 pub use unsent::{Unsent, count_rows, made_after_slot, tables_with_event};
 pub use view::{View, no_relay};

@@ -195,6 +195,9 @@ impl Wal {
     /// stored state passes on no row.
     pub fn watch(&mut self, session: SqlSession, owned: Option<(Owner, Catalog, Digests)>) {
         self.epoch = owned.as_ref().map(|(owner, ..)| owner.holder.epoch);
+        if let Some((owner, ..)) = &owned {
+            self.link.discarded.get_or_init(|| owner.discarded.clone());
+        }
         let (subscription, link) = (Arc::clone(&self.subscription), Arc::clone(&self.link));
         let guard = Guard::new(subscription, link, self.confirmed.subscribe(), owned);
         let (close, closing) = oneshot::channel();

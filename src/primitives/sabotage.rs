@@ -58,8 +58,12 @@ pub enum Fault {
     ConfirmBeforeReceipt,
     /// Removes delivered events from the store before their receipts are stored.
     RemoveBeforeReceipt,
-    /// Keeps the receipt horizon after a failover, although the slot may be ahead of the receipts.
+    /// Exempts no rows after a failover, although the slot may be ahead of the receipts.
     KeepHorizon,
+    /// Stores progress past discarded receipts without their exemption.
+    OmitExemption,
+    /// Ignores a slot position which says that the previous process discarded receipts.
+    IgnoreReceiptTag,
     /// Confirms a transaction before its events are acknowledged.
     ConfirmEarly,
     /// Takes a failed delivery for an acknowledged one.

@@ -27,6 +27,11 @@ impl Timestamp {
         self.0
     }
 
+    #[must_use]
+    pub const fn plus_micros(self, micros: i64) -> Self {
+        Self(self.0.saturating_add(micros))
+    }
+
     /// Seconds from `earlier` to `self`; zero if `earlier` is not earlier, as it can be when two
     /// machines' clocks differ.
     pub fn seconds_since(self, earlier: Self) -> f64 {

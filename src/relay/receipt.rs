@@ -97,7 +97,7 @@ pub struct Receipts {
 
 impl<'a> EventIdentity<'a> {
     pub fn of(event: &'a OutboxEvent) -> Self {
-        let created = event.created_at_micros().map(Timestamp::from_micros);
+        let created = event.receipt_time();
         Self { shape: &event.shape, id: event.text(Role::Id).unwrap_or_default(), created }
     }
 }
@@ -191,16 +191,17 @@ impl Receipts {
         self.push(batch, ReceiptKey::new(id, created), created, disposition, at, record);
     }
 
-    /// Adds a receipt for an event of which only the key is known.
+    /// Adds a receipt for an event of which only the key and the creation time are known.
     pub fn add_key(
         &mut self,
         (schema, table): (&str, &str),
         key: ReceiptKey,
+        created: Option<Timestamp>,
         disposition: &Disposition,
         at: Timestamp,
     ) {
         let batch = self.open_batch(schema, table, at);
-        self.push(batch, key, None, disposition, at, None);
+        self.push(batch, key, created, disposition, at, None);
     }
 
     pub fn batches(&self) -> &[ReceiptBatch] {

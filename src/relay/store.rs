@@ -52,7 +52,7 @@ pub enum StoreAnswer {
     /// The events that the request affected, and the store's content afterwards. After an error, the request may or may
     /// not have been applied.
     Asked(Result<(Vec<Place>, StoreContent), Failure>),
-    /// The receipts are stored, or the store has given up and no longer expects receipts for the events so far.
+    /// The receipts are stored, or the store has discarded them and exempts their events.
     Recorded,
     /// The session must end: another process owns the stream, or the outcome of a write cannot be determined.
     Fenced(Failure),

@@ -14,6 +14,7 @@ source:
     wal_sender_timeout: 30s
     receipts: auto
     receipt_retention: 1d
+    audit_budget: 12GiB
     tables:
       - table: public.outbox
         columns: &columns {id: a, aggregate_type: {value: b}, aggregate_id: {value: c}, event_type: {value: d}, payload: e}
@@ -161,6 +162,7 @@ alerts:
     - table_gaps: {above: 0}
     - manual_table_gaps: {above: 0}
     - unaccounted_rows: {above: 0}
+    - audit_lag_seconds: {above: 1d}
     - holding_transaction_seconds: {above: 1m}
     - monitor_up: {above: 0}
 ---

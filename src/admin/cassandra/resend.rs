@@ -93,7 +93,10 @@ impl ResendStore for GroupResends {
         options: &ResendOptions,
     ) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
         let ResendOptions { ids, key, aggregate_type: topic, since, until, .. } = options;
-        refuse_options([("--type", options.event_type.is_some())])?;
+        refuse_options([
+            ("--type", options.event_type.is_some()),
+            ("--table", options.table.is_some()),
+        ])?;
         if !options.all
             && ids.is_empty()
             && [key, topic, since, until].iter().all(|it| it.is_none())

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::StoredRecord;
+use crate::postgres::store::receipts::UnaccountedRow;
 use crate::primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, WAIT};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
@@ -54,6 +55,9 @@ pub struct TracedEvent {
     pub expired_before: Option<Timestamp>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record: Option<StoredRecord>,
+    /// The ID alone could select rows of other tables in the next step.
+    #[serde(skip)]
+    pub(super) has_other_tables: bool,
 }
 
 impl TracedEvent {
@@ -148,8 +152,15 @@ impl TracedEvent {
         }
     }
 
-    pub(super) fn unaccounted(self, found_at: Option<Timestamp>) -> Self {
-        let resend = AUDIT.with(["--resend", "--id", &self.id]);
+    /// Whether this stored event was followed by the delivery of an event with its ID.
+    pub(super) fn precedes(&self, receipt: &Receipt) -> bool {
+        receipt.disposition.outcome == FinalOutcome::Delivered && Some(receipt.at) > self.at
+    }
+
+    pub(super) fn unaccounted(self, listed: Option<&UnaccountedRow>) -> Self {
+        let found_at = listed.map(|it| it.found_at);
+        let selection = self.selection(listed.map(|it| &it.table).or(self.table.as_ref()));
+        let resend = AUDIT.with(["--resend"].into_iter().chain(selection));
         let next_step = match found_at {
             Some(_) if self.has_row => format!("`{resend}`"),
             Some(_) => format!("its row is gone; `{AUDIT} --accept --reason WHY`"),
@@ -159,6 +170,13 @@ impl TracedEvent {
         event.described(
             EventState::Unaccounted,
             "unaccounted for: it counts as published, but has no receipt",
+        )
+    }
+
+    pub(super) fn exempt(self) -> Self {
+        Self { next_step: self.resend_step(), ..self }.described(
+            EventState::Unknown,
+            "unknown: its row counts as published, and is exempt because receipts were lost at that time",
         )
     }
 
@@ -189,8 +207,14 @@ impl TracedEvent {
             .described(EventState::Unknown, &what)
     }
 
+    /// The options that select this event.
+    fn selection<'a>(&'a self, table: Option<&'a String>) -> Vec<&'a str> {
+        let table = table.filter(|_| self.has_other_tables).map(|it| ["--table", it]);
+        ["--id", &self.id].into_iter().chain(table.into_iter().flatten()).collect()
+    }
+
     fn resend_step(&self) -> Option<String> {
-        let resend = RESEND.with(["--id", &self.id]);
+        let resend = RESEND.with(self.selection(self.table.as_ref()));
         self.has_row.then(|| format!("to send it with the current routes: `{resend}`"))
     }
 

@@ -1,15 +1,19 @@
 //! Finds the outbox rows to trace, and what the stored state says about them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
+use tokio_postgres::SimpleQueryRow;
 
 use super::TraceTarget;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::time_micros;
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
 use crate::postgres::resend::{ResendFilter, ResendTable};
 use crate::postgres::store::View;
+use crate::postgres::store::receipts::WantedReceipt;
 use crate::postgres::store::state::State;
 use crate::postgres::table::Table;
 use crate::postgres::table::page::LONG_READ;
@@ -35,16 +39,37 @@ pub(super) struct OutboxRow {
     pub(super) is_event: bool,
     pub(super) is_published: bool,
     /// It follows the table's horizon.
+    pub(super) is_after_horizon: bool,
+    /// It is not exempt either.
     pub(super) needs_receipt: bool,
+    xmin: Option<u32>,
 }
 
 impl OutboxRow {
-    pub(super) fn key(&self) -> ReceiptKey {
-        ReceiptKey::new(
-            self.id.as_bytes(),
-            self.created_at.filter(|_| self.table.shape.created_at.is_some()),
-        )
+    pub(super) fn wanted(&self) -> WantedReceipt {
+        let key = ReceiptKey::new(self.id.as_bytes(), self.created_at);
+        // A published row may have been updated after its receipt.
+        WantedReceipt {
+            key,
+            created: self.created_at,
+            not_before: self.xmin.filter(|_| !self.is_published),
+        }
     }
+}
+
+/// `id` as each of these types prints it. A type of which it is no value is omitted.
+pub(super) async fn spellings(
+    session: &SqlSession,
+    id: &str,
+    types: BTreeSet<&'static str>,
+) -> Result<BTreeMap<&'static str, String>, Failure> {
+    let mut found = BTreeMap::new();
+    for name in types {
+        let rows =
+            query(session, "converting the ID", &format!("SELECT {}::{name}", literal(id))).await?;
+        found.extend(rows.first().and_then(|row| Some((name, row.get(0)?.to_owned()))));
+    }
+    Ok(found)
 }
 
 /// `views` belong to `shards`. Each table's rows are in the order of their inserts.
@@ -100,26 +125,21 @@ async fn read(
     let created = table.creation_time().map(|it| it.sql);
     let sql = format!(
         "{LONG_READ}SET LOCAL lock_timeout = '5s';
-         SELECT concat({}), {}, {} IS TRUE, {}, {} FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
+         SELECT concat({}), {}, {} IS TRUE, {}, {}, {}, xmin FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
          ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS}",
         escape_identifier(&table.id),
         created.as_deref().unwrap_or("NULL"),
         state.events(table),
         state.published(table),
         state.horizon(table.oid, table).map_or("false".to_owned(), |it| it.later_rows(table)),
+        state.needs_receipt(table.oid, table),
         table.name.sql(),
         table.order_sql().or(created.clone()).unwrap_or("1".to_owned())
     );
-    let found = match session.texts(&format!("looking for events in `{}`", table.name), &sql).await
-    {
-        Err(failure) if failure.peer_code().is_some_and(|code| code.starts_with(INVALID_VALUE)) => {
-            Vec::new()
-        }
-        found => found?,
-    };
-    let row = |row: &tokio_postgres::SimpleQueryRow| {
-        let [is_event, is_published, needs_receipt] =
-            [2, 3, 4].map(|column| row.get(column) == Some("t"));
+    let found = query(session, &format!("looking for events in `{}`", table.name), &sql).await?;
+    let row = |row: &SimpleQueryRow| {
+        let [is_event, is_published, is_after_horizon, needs_receipt] =
+            [2, 3, 4, 5].map(|column| row.get(column) == Some("t"));
         OutboxRow {
             table: Arc::clone(table),
             state: state.clone(),
@@ -130,8 +150,24 @@ async fn read(
                 .map(Timestamp::from_micros),
             is_event,
             is_published,
+            is_after_horizon,
             needs_receipt,
+            xmin: row.get(6).and_then(|it| it.parse().ok()),
         }
     };
     Ok(found.iter().rev().map(row).collect())
+}
+
+/// An ID that is invalid for its type selects no row.
+async fn query(
+    session: &SqlSession,
+    doing: &str,
+    sql: &str,
+) -> Result<Vec<SimpleQueryRow>, Failure> {
+    match session.texts(doing, sql).await {
+        Err(failure) if failure.peer_code().is_some_and(|code| code.starts_with(INVALID_VALUE)) => {
+            Ok(Vec::new())
+        }
+        found => found,
+    }
 }

@@ -1,14 +1,10 @@
 //! The rows of the outbox tables, with what the relay says of them.
-//!
-//! A table is read as it lies on the disk, some blocks at a time: that takes no index, keeps no snapshot that would hold VACUUM
-//! back, and leaves large payloads alone.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
-use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
 
 use super::compared::Doing;
@@ -16,7 +12,7 @@ use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::rows::block_count;
+use crate::postgres::scan::{BlockScan, Condition, Expression, ScanLimits, TableFile};
 use crate::postgres::store::{View, parked};
 use crate::postgres::table::page::PINNED as READING;
 use crate::postgres::table::{Progress, Table};
@@ -25,10 +21,11 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::Router;
 
-/// Blocks of the first statement, and most of one. Further ones have as many as are read in this time.
-const BLOCKS: u64 = 64;
-const MOST_BLOCKS: u64 = 1 << 16;
-const STATEMENT: Duration = Duration::from_millis(200);
+const LIMITS: ScanLimits = ScanLimits {
+    lock_timeout: Duration::from_secs(10),
+    statement_timeout: Duration::from_secs(30),
+    max_blocks: 1 << 16,
+};
 
 /// What `pgoutbox.relay` and `pgoutbox.parked` say.
 #[derive(Debug)]
@@ -39,7 +36,7 @@ pub(super) struct RelayNotes {
     kept: HashMap<(String, String, String), Doing>,
 }
 
-/// A table, and how its rows are asked for. All texts are SQL.
+/// A table, and how its rows are asked for.
 #[derive(Debug)]
 pub(super) struct ComparedTable {
     table: Arc<Table>,
@@ -49,8 +46,8 @@ pub(super) struct ComparedTable {
     pub(super) has_time: bool,
     /// The columns that are read, by their indexes.
     columns: Vec<usize>,
-    values: String,
-    condition: String,
+    values: Vec<Expression>,
+    condition: Condition,
     /// Whether rows are found by their ids without reading all.
     has_id_index: bool,
 }
@@ -169,23 +166,24 @@ impl ComparedTable {
             _ => "false".to_owned(),
         };
         let others = [doing.to_owned(), order_sql.unwrap_or("NULL".to_owned()), is_blank];
-        let values: Vec<_> = others.into_iter().chain(columns.iter().map(|it| name(*it))).collect();
+        let values = others.into_iter().chain(columns.iter().map(|it| name(*it)));
+        let values = values.map(Expression::from_sql).collect();
         let time = shape.created_at.map(name);
         let bound = |moment: Option<Timestamp>, comparison: &str| {
             let (time, moment) = (time.as_ref()?, moment?);
-            Some(format!(" AND {time} {comparison} {}", literal(&moment.to_string())))
+            Some(Condition::from_sql(format!(
+                "{time} {comparison} {}",
+                literal(&moment.to_string())
+            )))
         };
         let bounds = [bound(since, ">="), bound(until, "<")];
         Self {
             has_order: order.is_some() || time.is_some(),
             has_time: time.is_some(),
             columns,
-            values: values.join(", "),
-            condition: format!(
-                " AND {}{}",
-                are_events,
-                bounds.into_iter().flatten().collect::<String>()
-            ),
+            values,
+            condition: Condition::from_sql(are_events)
+                .and(&Condition::all(bounds.into_iter().flatten())),
             has_id_index,
             table,
         }
@@ -204,30 +202,17 @@ impl ComparedTable {
         tell: &mut dyn FnMut(f64),
         mut take: impl FnMut(ComparedRow) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
-        let (doing, name) = (format!("reading `{}`", self.table.name), self.table.name.sql());
-        let end =
-            session.query_one(&doing, &block_count(&self.table.name), &[]).await?.get::<_, i64>(0);
-        let end = u64::try_from(end).unwrap_or_default();
-        let (mut block, mut step, mut goes_on) = (0, BLOCKS, true);
-        while block < end && goes_on {
-            let (Self { values, condition, .. }, began) = (self, Instant::now());
-            let next = block + step;
-            let sql = format!(
-                "{READING}SET LOCAL transaction_read_only = on;
-                 SELECT {values} FROM {name} WHERE ctid >= '({block},0)' AND ctid < '({next},0)'{condition}"
-            );
+        let files = TableFile::all(session, &self.table, self.table.oid).await?;
+        let mut scan = BlockScan::new(&self.table, files, self.condition.clone(), LIMITS);
+        let mut wants_more = true;
+        while wants_more && !scan.is_done() {
             let row = |row: &SimpleQueryRow| {
-                if goes_on {
-                    goes_on = take(self.row(row, notes))?;
-                }
+                wants_more = wants_more && take(self.row(row, notes))?;
                 Ok(())
             };
-            session.each_text(&doing, &sql, row).await?;
-            block = next;
-            step = if began.elapsed() < STATEMENT { step * 2 } else { step / 2 };
-            step = step.clamp(1, MOST_BLOCKS);
-            #[expect(clippy::cast_precision_loss, reason = "only shown")]
-            tell((block as f64 / end as f64).min(1.0));
+            scan.read(session, &self.values, row).await?;
+            scan.advance(session).await?;
+            tell(scan.fraction_done());
         }
         Ok(())
     }
@@ -275,7 +260,8 @@ impl ComparedTable {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        let (name, values, ids) = (&self.table.name, &self.values, ids.join(", "));
+        let (name, values, ids) =
+            (&self.table.name, Expression::list(&self.values), ids.join(", "));
         let id = escape_identifier(&id);
         let sql = format!("{READING}SELECT {values} FROM {} WHERE {id} IN ({ids})", name.sql());
         let found = session.texts(&format!("looking up event IDs in `{name}`"), &sql).await?;

@@ -19,6 +19,9 @@ impl AuditArgs {
         if !self.id.is_empty() {
             return Err(Failure::configuration("`--id` needs PostgreSQL"));
         }
+        if self.table.is_some() {
+            return Err(Failure::configuration("`--table` needs PostgreSQL"));
+        }
         let mut audit = GroupAudit::run(config, source).await?;
         self.show_buckets(&audit)?;
         if self.accept {

@@ -71,6 +71,8 @@ pub enum AlertMetric {
     ManualTableGaps,
     /// Published rows without a receipt.
     UnaccountedRows,
+    /// How far the audit is behind the published rows.
+    AuditLagSeconds,
     /// Age of the oldest transaction that holds the slot back.
     HoldingTransactionSeconds,
     /// 1 while the slot monitor can query the server.
@@ -101,7 +103,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 43] = {
+const METRICS: [(AlertMetric, &str, Unit); 44] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -143,6 +145,7 @@ const METRICS: [(AlertMetric, &str, Unit); 43] = {
         (M::TableGaps, "table_gaps", Unit::Count),
         (M::ManualTableGaps, "manual_table_gaps", Unit::Count),
         (M::UnaccountedRows, "unaccounted_rows", Unit::Count),
+        (M::AuditLagSeconds, "audit_lag_seconds", Unit::Seconds),
         (M::HoldingTransactionSeconds, "holding_transaction_seconds", Unit::Seconds),
         (M::MonitorUp, "monitor_up", Unit::Flag),
         (M::InactiveShards, "inactive_shards", Unit::Count),
@@ -179,6 +182,7 @@ impl AlertMetric {
                     | Self::Resharding
                     | Self::ManualTableGaps
                     | Self::UnaccountedRows
+                    | Self::AuditLagSeconds
                     | Self::HoldingTransactionSeconds
             );
         if is_cassandra {

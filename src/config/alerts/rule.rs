@@ -36,7 +36,7 @@ type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u6
 
 /// `deploy/prometheus` has the same rules.
 #[rustfmt::skip]
-const DEFAULTS: [DefaultRule; 36] = {
+const DEFAULTS: [DefaultRule; 37] = {
     use Bound::{Above, Below};
     use Severity::{Critical, Warning};
     [
@@ -69,6 +69,7 @@ const DEFAULTS: [DefaultRule; 36] = {
         ("PgoutboxPublicationGap", "publication-gap", Critical, M::PublicationGap, Above, 0.0, 0.0, 0),
         ("PgoutboxTableGap", "table-gap", Critical, M::ManualTableGaps, Above, 0.0, 0.0, 15),
         ("PgoutboxUnaccountedRows", "unaccounted-rows", Critical, M::UnaccountedRows, Above, 0.0, 0.0, 0),
+        ("PgoutboxAuditOverdue", "audit-overdue", Warning, M::AuditLagSeconds, Above, 24.0 * HOUR, 24.0 * HOUR, 3600),
         ("PgoutboxUnreadBuckets", "unread-buckets", Critical, M::UnreadBuckets, Above, 0.0, 0.0, 0),
         ("PgoutboxTransactionHoldsSlot", "transaction-holds-slot", Warning, M::HoldingTransactionSeconds, Above, 30.0 * MINUTE, MINUTE, 0),
         ("PgoutboxMonitorDown", "monitor-down", Warning, M::MonitorUp, Below, 1.0, 1.0, 120),

@@ -26,6 +26,7 @@ fn what_is_shown_has_the_defaults() {
         gather: auto
         receipts: auto
         receipt_retention: 1d
+        audit_budget: 12GiB
     sinks:
       stdout:
         stdout: {}

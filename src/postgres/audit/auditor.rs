@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tracing::debug;
 
 use super::Audit;
+use super::round::{AuditRounds, INTERVAL};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Settings, SqlSession, renew_after};
 use crate::postgres::store::receipts::current_horizon;
@@ -16,11 +17,8 @@ use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 
-/// Before the first audit, and after a failed one.
+/// Before the first round.
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
-/// The least and the most time between two audits. Within these, audits take at most a tenth of the time.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(300), Duration::from_secs(1800));
-const DUTY: u32 = 10;
 
 /// Ends the task when it is dropped.
 #[derive(Debug)]
@@ -37,8 +35,8 @@ impl Auditor {
         let (source, mut task) = (config.source.clone(), JoinSet::new());
         let (name, max_age) =
             (format!("pgoutbox:{} audit", config.name), renew_after(source.wal_sender_timeout));
-        let mut audit =
-            Audit::new(RenewedSession::new(settings.clone(), name, max_age), &source, true);
+        let session = RenewedSession::new(settings.clone(), name, max_age);
+        let mut rounds = AuditRounds::new(Audit::new(session, &source));
         task.spawn(async move {
             let Some(slot) = &source.slot else { return };
             let mut pause = FIRST_PAUSE;
@@ -47,15 +45,11 @@ impl Auditor {
                 if stands_by() {
                     continue;
                 }
-                let began = Instant::now();
-                pause = match round(&mut audit, &source, slot).await {
-                    Ok(()) => (began.elapsed() * DUTY).clamp(PAUSES.0, PAUSES.1),
-                    Err(failure) => {
-                        debug!(%failure, "audit postponed");
-                        FIRST_PAUSE
-                    }
-                };
-                audit.session().close();
+                if let Err(failure) = round(&mut rounds, &source, slot).await {
+                    debug!(%failure, "audit postponed");
+                }
+                rounds.audit.session.close();
+                pause = INTERVAL;
             }
         });
         Self { _task: task }
@@ -63,8 +57,12 @@ impl Auditor {
 }
 
 /// Receipts also expire after they were turned off.
-async fn round(audit: &mut Audit, source: &PostgresConfig, slot: &str) -> Result<(), Failure> {
-    let session = audit.session().get().await?;
+async fn round(
+    rounds: &mut AuditRounds,
+    source: &PostgresConfig,
+    slot: &str,
+) -> Result<(), Failure> {
+    let session = rounds.audit.session.get().await?;
     if ReceiptAccess::read(session, None).await? != ReceiptAccess::Ready {
         return Ok(());
     }
@@ -72,8 +70,7 @@ async fn round(audit: &mut Audit, source: &PostgresConfig, slot: &str) -> Result
     if source.sharding.own.index != 0 {
         return Ok(());
     }
-    audit.run().await?;
-    audit.expire().await
+    rounds.run().await
 }
 
 /// A table loses its horizon when its row filter or its columns change.

@@ -1,46 +1,35 @@
 //! One scan of a table for rows without a receipt, in steps of bounded time and memory.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
-use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::Expectation;
 use super::search::{ReceiptSearch, WantedKeys};
 use crate::outbox::time_micros;
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::receipts::{MAX_UNACCOUNTED, UnaccountedRow};
-use crate::postgres::table::Table;
+use crate::postgres::scan::{BlockScan, Condition, Expression, ScanLimits, TableFile};
+use crate::postgres::store::Stored;
+use crate::postgres::store::receipts::{Findings, MAX_UNACCOUNTED, UnaccountedRow};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
-/// Blocks per step, over all partitions.
-const BLOCKS: usize = 1024;
+const LIMITS: ScanLimits = ScanLimits {
+    lock_timeout: Duration::from_millis(200),
+    statement_timeout: Duration::from_secs(30),
+    max_blocks: 1024,
+};
 /// Rows whose receipts are searched together.
 const BATCH: usize = 50_000;
 
-// Only a scan by location reads just these blocks.
-const PINNED: &str = "\
-SET LOCAL lock_timeout = '200ms'; SET LOCAL statement_timeout = '30s'; SET LOCAL row_security = off;
-SET LOCAL enable_seqscan = off; SET LOCAL enable_indexscan = off; SET LOCAL enable_bitmapscan = off;";
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TableSize {
-    pub bytes: u64,
-    /// Of the largest partition.
-    blocks: u64,
-    /// Changes when a rewrite moves the rows.
-    files: String,
-}
-
 #[derive(Debug)]
 pub struct Comparison {
-    expected: Expectation,
-    /// `SELECT … WHERE …`, without the location.
-    sql: String,
-    size: TableSize,
-    next_block: u64,
+    pub(super) expected: Expectation,
+    pub(super) scan: BlockScan,
+    columns: [Expression; 3],
     /// The IDs of `batch`, concatenated.
     ids: String,
     batch: Vec<(ReceiptKey, Option<Timestamp>, Range<usize>)>,
@@ -50,99 +39,95 @@ pub struct Comparison {
     pub compared: u64,
     /// The other rows without a receipt. The scan ends early once these would fill the list.
     pub found: Vec<UnaccountedRow>,
-}
-
-impl TableSize {
-    pub async fn read(session: &SqlSession, table: &Table) -> Result<Self, Failure> {
-        let sql = format!(
-            "{PINNED} SELECT sum(size), max(size) / current_setting('block_size')::bigint, string_agg(pg_relation_filenode(member)::text, ',' ORDER BY member)
-             FROM unnest(ARRAY{:?}::oid[]) AS member, pg_relation_size(member) AS size",
-            table.members
-        );
-        let rows = session.texts(&format!("reading the size of `{}`", table.name), &sql).await?;
-        let text = |column| rows.first().and_then(|row| row.get(column)).unwrap_or_default();
-        let [bytes, blocks] = [0, 1].map(|column| text(column).parse().unwrap_or(0));
-        Ok(Self { bytes, blocks, files: text(2).to_owned() })
-    }
+    /// The partitions with rows that cannot be compared until they are published, and the oldest creation time of those.
+    pub(super) unpublished: BTreeMap<u32, Timestamp>,
 }
 
 impl Comparison {
-    /// Compares the expected rows for which the SQL `condition` holds, except those that are `listed`.
-    pub fn new(
+    /// Compares the expected rows that `select` chooses in each of the table's `files`, except those that are `listed`.
+    pub async fn begin(
+        session: &SqlSession,
         expected: Expectation,
-        condition: &str,
-        size: TableSize,
+        files: &[TableFile],
+        select: impl Fn(&TableFile) -> Option<Condition>,
         listed: &[UnaccountedRow],
-    ) -> Self {
+    ) -> Result<Self, Failure> {
         let table = &expected.table;
-        let sql = format!(
-            "{PINNED} SELECT concat({}), {} FROM {} WHERE ({condition}) AND {}",
-            escape_identifier(&table.id),
-            table.creation_time().map_or("NULL".to_owned(), |it| it.sql),
-            table.name.sql(),
-            expected.rows()
-        );
+        let scan =
+            BlockScan::by_partition(session, table, files, select, &expected.events(), LIMITS)
+                .await?;
+        let columns = [
+            Expression::column(&table.id),
+            Expression::from_sql(table.creation_time().map_or("NULL".to_owned(), |it| it.sql)),
+            Expression::from_sql(format!("CASE WHEN NOT {} THEN tableoid END", expected.rows())),
+        ];
         let listed = listed.iter().filter(|row| row.may_be_in(table, &expected.state));
-        Self {
+        Ok(Self {
             listed: listed.map(|row| row.key).collect(),
             expected,
-            sql,
-            size,
-            next_block: 0,
+            scan,
+            columns,
             ids: String::new(),
             batch: Vec::new(),
             search: ReceiptSearch::default(),
             compared: 0,
             found: Vec::new(),
-        }
+            unpublished: BTreeMap::new(),
+        })
     }
 
     pub fn relay(&self) -> &str {
         &self.expected.relay
     }
 
-    /// Returns whether more steps remain. Fails if the table was rewritten meanwhile.
+    /// Returns whether more steps remain. Fails if the table was rewritten meanwhile; after any other failure, it can be retried.
     pub async fn step(&mut self, session: &SqlSession) -> Result<bool, Failure> {
-        self.read_blocks(session).await?;
-        let is_last = self.next_block >= self.size.blocks;
-        if is_last || self.batch.len() >= BATCH {
+        if !self.scan.is_done() && self.batch.len() < BATCH {
+            self.read_blocks(session).await?;
+        }
+        if self.scan.is_done() || self.batch.len() >= BATCH {
             self.look_up(session).await?;
         }
-        let table = &self.expected.table;
-        if is_last && TableSize::read(session, table).await?.files != self.size.files {
-            return Err(Failure::transient(format!(
-                "table `{}` was rewritten during its comparison with the receipts",
-                table.name
-            )));
+        Ok(!self.scan.is_done() && self.found.len() < MAX_UNACCOUNTED)
+    }
+
+    /// Lists the rows that were found, except those whose receipts have expired or were discarded during the scan.
+    pub async fn list_found(&self, session: &SqlSession) -> Result<(), Failure> {
+        if self.found.is_empty() {
+            return Ok(());
         }
-        Ok(!is_last && self.found.len() < MAX_UNACCOUNTED)
+        let (relays, mut rows) = (Stored::all(session).await?, self.found.clone());
+        for state in relays.iter().filter(|it| it.set() == self.relay()).filter_map(Stored::current)
+        {
+            rows.retain(|row| {
+                !row.created_at.is_some_and(|it| self.expected.is_released(state, it))
+            });
+        }
+        Findings { session, relay: self.relay() }.add(&rows).await
     }
 
     async fn read_blocks(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        let Self { expected: Expectation { table, .. }, ids, batch, next_block, .. } = self;
-        let end = *next_block + (BLOCKS / table.members.len().max(1)).max(8) as u64;
-        let sql = format!("{} AND ctid >= '({next_block},0)' AND ctid < '({end},0)'", self.sql);
-        let is_in_key = table.creation_time().is_some_and(|it| it.is_in_receipts);
+        let Self { scan, columns, ids, batch, unpublished, .. } = self;
         let take = |row: &SimpleQueryRow| {
             let (id, start) = (row.get(0).unwrap_or_default(), ids.len());
             let created =
                 row.get(1).and_then(|it| time_micros(it.as_bytes())).map(Timestamp::from_micros);
-            ids.push_str(id);
-            batch.push((
-                ReceiptKey::new(id.as_bytes(), created.filter(|_| is_in_key)),
-                created,
-                start..ids.len(),
-            ));
+            if let Some(partition) = row.get(2).and_then(|it| it.parse().ok()) {
+                let created = created.unwrap_or(Timestamp::from_micros(i64::MAX));
+                let oldest = unpublished.entry(partition).or_insert(created);
+                *oldest = created.min(*oldest);
+            } else {
+                ids.push_str(id);
+                batch.push((ReceiptKey::new(id.as_bytes(), created), created, start..ids.len()));
+            }
             Ok(())
         };
-        session
-            .each_text(&format!("comparing `{}` with the receipts", table.name), &sql, take)
-            .await?;
-        *next_block = end;
-        Ok(())
+        scan.read(session, columns, take).await?;
+        scan.advance(session).await
     }
 
-    async fn look_up(&mut self, session: &SqlSession) -> Result<(), Failure> {
+    /// Compares the rows that were read so far, and frees their memory.
+    pub(super) async fn look_up(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let mut wanted = WantedKeys::default();
         self.batch.iter().for_each(|(key, created, _)| wanted.insert(*key, *created));
         self.listed.iter().for_each(|key| _ = wanted.remove_matches(*key));
@@ -160,7 +145,7 @@ impl Comparison {
             found_at,
             key,
         }));
-        self.ids.clear();
+        (self.ids, self.batch) = Default::default();
         Ok(())
     }
 }

@@ -5,14 +5,12 @@ use smallvec::SmallVec;
 
 use super::Expectation;
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::parked::stored_keys;
+use crate::postgres::store::parked::stored_identities;
 use crate::postgres::store::receipts::{ReceiptFilter, ReceiptSource, may_be_table};
+use crate::postgres::store::state::CLOCK_SKEW;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
-
-/// How long before a row's creation time its receipt is looked for at first, in microseconds.
-pub const CLOCK_SKEW: i64 = 60_000_000;
 
 /// Keys that have no known receipt yet.
 #[derive(Debug, Default)]
@@ -66,7 +64,7 @@ impl ReceiptSearch {
     ) -> Result<(), Failure> {
         let Expectation { relay, table, state, slots, .. } = expected;
         let Some(column) = table.creation_time() else { return Ok(()) };
-        let created = wanted.created.filter(|_| column.is_in_receipts && !wanted.lacks_time);
+        let created = wanted.created.filter(|_| !wanted.lacks_time);
         let earliest = |(oldest, _): (Timestamp, _)| {
             Timestamp::from_micros(oldest.as_micros().saturating_sub(CLOCK_SKEW + column.lead))
         };
@@ -82,9 +80,9 @@ impl ReceiptSearch {
             return Ok(());
         }
         // A parked row is removed only after its receipt is stored, so this order misses no event.
-        for (name, key) in stored_keys(session, slots).await? {
-            if may_be_table(0, &name.to_string(), table, state) {
-                wanted.remove_matches(key);
+        for event in stored_identities(session, slots, None, |_| Some(&table.config)).await? {
+            if may_be_table(0, &event.table.to_string(), table, state) {
+                wanted.remove_matches(event.key);
             }
         }
         for source in

@@ -4,17 +4,20 @@ use tracing::{info, warn};
 
 use crate::config::{Origin, PostgresConfig};
 use crate::postgres::client::{self, Settings, SqlSession, functions};
-use crate::postgres::store::receipts::{self, MissingReceipts, ReceiptWriter, schema};
-use crate::postgres::store::state::Source;
+use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
+use crate::postgres::store::receipts::{self, DiscardedReceipts, FailingSince, ReceiptWriter};
+use crate::postgres::store::state::{LossCause, ReceiptLoss, Source};
 use crate::postgres::store::{Owner, View};
 use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptBatch;
 
 #[derive(Debug, Default)]
 pub(super) struct SessionReceipts {
     /// What a lost session had settled but not stored.
     pub(super) unrecorded: Vec<ReceiptBatch>,
-    missing: MissingReceipts,
+    pub(super) discarded: DiscardedReceipts,
+    failing_since: FailingSince,
     /// For the session that is starting.
     is_enabled: bool,
 }
@@ -32,8 +35,9 @@ impl SessionReceipts {
         let session = client::connect(settings, "pgoutbox check").await?;
         let relay = source.sharding.set.as_deref().unwrap_or_default();
         if let Err(failure) = receipts::insert(&session, relay, &self.unrecorded).await {
-            warn!(%failure, "cannot store the receipts of the previous session; earlier rows need none");
-            self.missing.set(true);
+            warn!(%failure, "cannot store the receipts of the previous session; their rows are exempt from the audit");
+            self.discarded
+                .add(ReceiptLoss::at(LossCause::WriteFailure, Timestamp::now()), &self.unrecorded);
         }
         self.unrecorded.clear();
         Ok(())
@@ -47,11 +51,19 @@ impl SessionReceipts {
         view: &mut View,
     ) -> Result<(), Failure> {
         let View { state, catalog, .. } = view;
-        self.is_enabled = schema::is_enabled(session, source, None).await?;
+        self.is_enabled = schema::is_wanted(source)
+            && match ReceiptAccess::read(session, None).await? {
+                ReceiptAccess::Ready => true,
+                ReceiptAccess::Missing => false,
+                // A revoked privilege is a failure to store receipts, which leaves earlier rows protected.
+                ReceiptAccess::Denied | ReceiptAccess::ReadOnly => {
+                    state.registry.receipts.is_some()
+                }
+            };
         // The slot omits replicated rows, and nothing in the table tells which they are.
         let is_audited = self.is_enabled && source.origin == Origin::Any;
         let before = state.registry.receipts;
-        if self.missing.get() || !is_audited {
+        if !is_audited {
             state.expect_no_receipts();
         }
         if is_audited {
@@ -70,9 +82,13 @@ impl SessionReceipts {
 
     /// The writer of the session that has stored the prepared state.
     pub(super) fn writer(&self, source: &PostgresConfig, owner: &Owner) -> Option<ReceiptWriter> {
-        self.missing.set(false);
-        let (holder, period) = (owner.holder.clone(), owner.state().registry.receipts);
-        self.is_enabled
-            .then(|| ReceiptWriter::new(source.clone(), holder, period, self.missing.clone()))
+        self.is_enabled.then(|| {
+            ReceiptWriter::new(
+                source.clone(),
+                owner.holder.clone(),
+                self.discarded.clone(),
+                self.failing_since.clone(),
+            )
+        })
     }
 }

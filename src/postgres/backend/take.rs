@@ -70,7 +70,9 @@ impl Postgres {
         self.receipts.prepare(session, source, &mut view).await?;
         report(context, &view);
         let lease = if walsender.is_some() { Duration::ZERO } else { LEASE };
-        let mut owner = Owner::take(edit, view.state, &view.catalog, lease).await?;
+        let mut owner =
+            Owner::take(edit, view.state, &view.catalog, lease, self.receipts.discarded.clone())
+                .await?;
         if walsender.is_none() {
             owner.renew_in_background(
                 &self.settings,

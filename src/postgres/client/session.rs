@@ -166,6 +166,10 @@ impl SqlSession {
         settings.accept(field(0), field(1))
     }
 
+    pub fn is_closed(&self) -> bool {
+        self.closed.borrow().is_some()
+    }
+
     /// Waits until the connection ends and gives the reason: 57P01 and the like by their SQLSTATE, if
     /// the server sent one by itself. Safe to drop and call again.
     pub async fn closed(&self) -> Failure {

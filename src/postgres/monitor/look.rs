@@ -25,13 +25,14 @@ SET statement_timeout = '5s';
 SET lock_timeout = '1s'";
 
 // A position may be past that of the WAL, which was read a moment earlier. Transactions without an xid do
-// not hold a slot back, and those of a moment are not worth naming. A tagged position stands for the next byte.
+// not hold a slot back, and those of a moment are not worth naming. A tagged position stands for the next aligned one.
 const LOOK: &str = "\
 WITH wal AS MATERIALIZED (
     SELECT CASE WHEN pg_is_in_recovery() THEN coalesce(pg_last_wal_replay_lsn(), '0/0')
                 ELSE pg_current_wal_lsn() END AS at
 ), slot AS MATERIALIZED (
-    SELECT *, confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::integer AS confirmed FROM pg_replication_slots
+    SELECT *, confirmed_flush_lsn + CASE (confirmed_flush_lsn - '0/0') % 8 WHEN 7 THEN 1 WHEN 6 THEN 2 ELSE 0 END AS confirmed
+    FROM pg_replication_slots
 ), shown AS MATERIALIZED (
     SELECT
         slot.slot_name AS name,

@@ -94,9 +94,9 @@ impl TableMonitor {
         else {
             return self.receipts = None;
         };
-        if let Ok(status) = (Findings { session, relay: stored.set() }).status(state).await {
-            self.receipts = Some(status);
-        }
+        let status = Findings { session, relay: stored.set() }.status(state).await;
+        let previous = self.receipts.take().unwrap_or_default();
+        self.receipts = Some(status.unwrap_or_else(|_| previous.with_state(state)));
     }
 }
 

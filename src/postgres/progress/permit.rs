@@ -134,12 +134,13 @@ impl Permit {
     }
 
     /// The position that stands for `confirmed` in the slot; `None` until the tracker has stored it (rule 7).
-    pub(super) fn slot_position(&self, confirmed: Lsn) -> Option<Lsn> {
+    pub(super) fn slot_position(&self, confirmed: Lsn, lacks_receipts: bool) -> Option<Lsn> {
         if confirmed <= self.stored {
             return Some(confirmed);
         }
         let is_free =
             confirmed >= self.barrier || self.is_unwritable || sabotage::active(Fault::SkipBarrier);
-        is_free.then(|| slot::tagged(confirmed))
+        let tag = if lacks_receipts { slot::tagged_without_receipts } else { slot::tagged };
+        is_free.then(|| tag(confirmed))
     }
 }

@@ -159,11 +159,13 @@ impl StreamState {
 
     /// The position to report to the slot if the relay has confirmed `confirmed`. It never goes back, and never passes
     /// what this connection has received, since the server would believe it and skip events.
-    pub fn flush_position(&mut self, confirmed: Lsn) -> Lsn {
+    /// `lacks_receipts` while the state does not record some discarded receipts.
+    pub fn flush_position(&mut self, confirmed: Lsn, lacks_receipts: bool) -> Lsn {
         if self.permit.gap.is_some() {
             return self.flushed;
         }
-        let allowed = self.permit.slot_position(confirmed.min(self.report.received));
+        let allowed =
+            self.permit.slot_position(confirmed.min(self.report.received), lacks_receipts);
         if allowed.is_none() {
             self.request_check(Urgency::Routine);
         }
@@ -199,7 +201,8 @@ mod tests {
 
     #[test]
     fn a_reported_position_is_stored_or_tagged_and_never_goes_back() {
-        let flush = |stream: &mut StreamState, at| stream.flush_position(Lsn::new(at)).as_u64();
+        let flush =
+            |stream: &mut StreamState, at| stream.flush_position(Lsn::new(at), false).as_u64();
         let stream = &mut stream();
         stream.keepalive(Lsn::new(50), true);
         permit(stream).barrier = Lsn::new(48);

@@ -214,13 +214,22 @@ pub fn tagged(position: Lsn) -> Lsn {
     Lsn::new((position.as_u64() & !7).saturating_sub(1))
 }
 
+/// The same, but it also tells the next process that receipts were discarded, and that the state does not say so yet.
+pub fn tagged_without_receipts(position: Lsn) -> Lsn {
+    Lsn::new((position.as_u64() & !7).saturating_sub(2))
+}
+
+pub fn lacks_receipts(position: Lsn) -> bool {
+    position.as_u64() % 8 == 6
+}
+
 pub fn is_tagged(position: Lsn) -> bool {
-    position.as_u64() % 8 == 7
+    position.as_u64() % 8 >= 6
 }
 
 /// The position that a slot's confirmed position stands for.
 pub fn untagged(position: Lsn) -> Lsn {
-    position.plus(is_tagged(position).into())
+    position.plus(u64::from(is_tagged(position)) + u64::from(lacks_receipts(position)))
 }
 
 /// Counts the events that the slot would stream, or the first of them. `prefixes` selects logical messages.

@@ -9,7 +9,7 @@ use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::ResendFilter;
+use super::{ResendFilter, SelectedRow};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
@@ -308,7 +308,12 @@ fn condition(
     time: Option<&str>,
 ) -> String {
     let (shape, mut conditions) = (&*table.shape, vec![are_events.to_owned()]);
-    let ResendFilter { ids, key, event_type, aggregate_type, since, until } = filter;
+    let ResendFilter { ids, key, event_type, aggregate_type, since, until, table: name, rows } =
+        filter;
+    if name.as_ref().is_some_and(|it| *it != table.name.table && *it != table.name.to_string()) {
+        return "false".to_owned();
+    }
+    conditions.extend(rows.as_ref().map(|rows| SelectedRow::condition(rows, table)));
     if !ids.is_empty() {
         // As texts: of several tables, one may have other ids.
         let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();

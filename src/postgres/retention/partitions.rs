@@ -8,6 +8,7 @@ use serde::Deserialize;
 use super::table::may_drop;
 use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::scan::Condition;
 use crate::primitives::advice::CLEAN;
 use crate::primitives::failure::Failure;
 
@@ -33,7 +34,7 @@ WITH leaf AS (
     WHERE inhparent = to_regclass($1))";
 
 const PAST: &str = "\
-SELECT oid, name, is_rest, since::text, until::text, blocks FROM leaf
+SELECT oid, name, is_rest, since::text, until::text FROM leaf
 WHERE is_rest OR until <= now() - $2 * interval '1 second'
 ORDER BY leaf.until";
 
@@ -45,14 +46,13 @@ WHERE NOT EXISTS (SELECT FROM leaf WHERE since <= day AND until > day)";
 /// What is past its time, or has rows of any time.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Leaf {
-    oid: i64,
+    pub(super) oid: u32,
     /// As SQL.
     pub(super) name: String,
     /// The default partition, which stays.
     pub(super) is_rest: bool,
     since: Option<String>,
     until: Option<String>,
-    pub(super) blocks: i64,
 }
 
 impl Leaf {
@@ -66,12 +66,14 @@ impl Leaf {
     }
 
     /// A condition in SQL for its rows, by which the server need not look at other partitions.
-    pub(super) fn condition(&self, time: &str) -> String {
+    pub(super) fn condition(&self, time: &str) -> Condition {
         match (&self.since, &self.until) {
-            (Some(since), Some(until)) => {
-                format!("{time} >= {} AND {time} < {}", literal(since), literal(until))
-            }
-            _ => format!("tableoid = {}::oid", self.oid),
+            (Some(since), Some(until)) => Condition::from_sql(format!(
+                "{time} >= {} AND {time} < {}",
+                literal(since),
+                literal(until)
+            )),
+            _ => Condition::in_table(self.oid),
         }
     }
 }

@@ -6,9 +6,10 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::readers::TableReader;
 use super::table::CleanedTable;
-use crate::postgres::audit::{Comparison, Expectation, TableSize};
+use crate::postgres::audit::{Comparison, Expectation};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{literal, text_array};
+use crate::postgres::scan::{Condition, TableFile};
 use crate::postgres::store::receipts::schema::{ReceiptAccess, require_unused};
 use crate::postgres::store::receipts::{self, Findings, MAX_UNACCOUNTED};
 use crate::postgres::table::Progress;
@@ -28,24 +29,24 @@ pub(super) struct ReceiptProof {
     /// More rows may lack one, or those IDs no longer identify their rows.
     is_incomplete: bool,
     /// SQL conditions for rows that need a receipt, but that the comparisons do not cover.
-    uncompared: Vec<String>,
+    uncompared: Vec<Condition>,
 }
 
 /// SQL conditions for the rows that must stay. Never NULL.
 #[derive(Clone, Debug)]
 pub(super) struct KeptRows {
-    pub(super) unaccounted: String,
+    pub(super) unaccounted: Condition,
     /// The next pass compares them.
-    pub(super) uncompared: String,
+    pub(super) uncompared: Condition,
 }
 
 impl ReceiptProof {
-    /// `parts` is an SQL condition for the rows that this pass may delete.
+    /// This pass may delete rows from the tables or partitions with the OIDs in `parts`.
     pub(super) async fn begin(
         session: &SqlSession,
         table: &CleanedTable,
         readers: &[TableReader],
-        parts: &str,
+        parts: &[u32],
     ) -> Result<Self, Failure> {
         let (access, expectations) =
             (ReceiptAccess::read(session, None).await?, TableReader::expectations(readers));
@@ -63,9 +64,13 @@ impl ReceiptProof {
             format!("{} < {}::timestamptz", table.time, literal(&expired_at.to_string()));
         // The rows that every later query sees, as they are now.
         let is_settled = format!("NOT {}", Progress::now(session).await?.is_recent());
-        let is_member = format!("tableoid = ANY (ARRAY{:?}::oid[])", table.table.members);
+        let members: Vec<_> =
+            parts.iter().filter(|oid| table.table.members.contains(oid)).collect();
+        let is_member = format!("tableoid = ANY (ARRAY{members:?}::oid[])");
         for mut expected in expectations {
             let findings = Findings { session, relay: &expected.relay.clone() };
+            // The audit lists a row before its receipt expires, so the list is read last.
+            expected.exempt_before(findings.progress().await?.expired_before);
             let listed = findings.list().await?;
             proof.is_incomplete |= listed.len() >= MAX_UNACCOUNTED;
             let own = listed.iter().filter(|row| row.may_be_in(&table.table, &expected.state));
@@ -77,15 +82,18 @@ impl ReceiptProof {
             if expected.since.is_none() {
                 continue;
             }
-            expected.exempt_before(findings.progress().await?.expired_before);
-            proof.uncompared.push(format!(
+            proof.uncompared.push(Condition::from_sql(format!(
                 "NOT {is_member} OR ({is_expired} AND {is_settled}) IS NOT TRUE AND {}",
                 expected.rows()
-            ));
+            )));
             if may_have_expired_rows(table, &expected, expired_at) {
-                let size = TableSize::read(session, &table.table).await?;
-                let rows = format!("({parts}) AND {is_expired}");
-                proof.comparisons.push_back(Comparison::new(expected, &rows, size, &listed));
+                let files = TableFile::all(session, &table.table, table.table.oid).await?;
+                let select = |file: &TableFile| {
+                    parts.contains(&file.oid).then(|| Condition::from_sql(&is_expired))
+                };
+                proof.comparisons.push_back(
+                    Comparison::begin(session, expected, &files, select, &listed).await?,
+                );
             }
         }
         Ok(proof)
@@ -102,7 +110,7 @@ impl ReceiptProof {
             return Ok(true);
         }
         if self.may_list && !is_dry {
-            Findings { session, relay: comparison.relay() }.add(&comparison.found).await?;
+            comparison.list_found(session).await?;
         }
         if !comparison.found.is_empty() {
             self.relays.insert(comparison.relay().to_owned());
@@ -119,7 +127,7 @@ impl ReceiptProof {
         &self,
         session: &SqlSession,
         table: &CleanedTable,
-        rows: &str,
+        rows: &Condition,
     ) -> Result<bool, Failure> {
         if self.uncompared.is_empty() {
             return Ok(false);
@@ -140,10 +148,9 @@ impl ReceiptProof {
                 text_array(ids)
             ),
         };
-        let uncompared = self.uncompared.iter().map(String::as_str).chain(["false"]);
         KeptRows {
-            unaccounted,
-            uncompared: format!("({})", uncompared.collect::<Vec<_>>().join(" OR ")),
+            unaccounted: Condition::from_sql(unaccounted),
+            uncompared: Condition::any(self.uncompared.clone()),
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
-use tokio::time::Instant;
+use tokio_postgres::SimpleQueryRow;
 
 use super::proof::KeptRows;
 use super::readers::TableReader;
@@ -13,25 +13,20 @@ use super::table::CleanedTable;
 use crate::postgres::client::{CANCELED, LOCKED, SqlSession};
 use crate::postgres::replication::quote::{dollar_quote, literal};
 use crate::postgres::replication::rows::TRIGGER_PATH;
+use crate::postgres::scan::{BlockScan, Condition, REWRITTEN, ScanLimits, TableFile};
 use crate::postgres::store::parked::needed_rows;
 use crate::primitives::failure::Failure;
 
 const DELETING: &str = "deleting expired rows";
 
-/// Blocks that are looked at at once: as many as take a moment.
-const BLOCKS: (i64, i64) = (8, 8192);
-const MOMENT: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(200));
+const LIMITS: ScanLimits = ScanLimits {
+    lock_timeout: Duration::from_millis(200),
+    statement_timeout: Duration::from_secs(5),
+    max_blocks: 8192,
+};
 
-// Only a scan by place reads just these blocks. What is lost of a DELETE in a crash is deleted again.
-const PINNED: &str = "\
-SET LOCAL lock_timeout = '200ms';
-SET LOCAL statement_timeout = '5s';
-SET LOCAL synchronous_commit = off;
-SET LOCAL row_security = off;
-SET LOCAL enable_seqscan = off;
-SET LOCAL enable_indexscan = off;
-SET LOCAL enable_bitmapscan = off;
-";
+// A DELETE that a crash undoes is repeated by the next pass.
+const ASYNCHRONOUS: &str = "SET LOCAL synchronous_commit = off;";
 
 /// Most rows of one DELETE, unless the fewest blocks have more.
 const ROWS: u64 = 5000;
@@ -45,19 +40,20 @@ const IN_THE_WAY: [&str; 3] = [CANCELED, LOCKED, "40P01"];
 /// A table's rows, or those of one partition.
 #[derive(Debug)]
 pub(super) struct Sweep {
-    /// `FROM` and `WHERE` of the rows that are old enough, but for their place.
-    old: String,
+    /// Selects the expired rows.
+    scan: BlockScan,
+    /// The quoted name.
+    table: String,
+    is_expired: Condition,
     /// Every relay has published it.
-    is_published: String,
+    is_published: Condition,
     /// A relay has not, or a parked event needs it: in the order of the readers, and then the events.
-    needed: Vec<String>,
+    needed: Vec<Condition>,
     /// Its status is neither `unsent` nor `sent`.
-    has_other_status: String,
+    has_other_status: Condition,
     kept: KeptRows,
     lock: String,
-    next: i64,
-    end: i64,
-    blocks: i64,
+    was_rewritten: bool,
     /// Some blocks were not examined.
     pub(super) has_skipped: bool,
 }
@@ -95,53 +91,55 @@ impl OldRows {
 /// What came of some blocks.
 enum Swept {
     Found(OldRows),
-    /// There are too many rows for one DELETE.
-    Many(u64),
+    /// The range had too many rows for one DELETE, and is shorter now.
+    Shrunk,
     /// Somebody else cleans the table.
     Busy,
 }
 
 impl Sweep {
-    /// `part` is one more condition in SQL, and `end` the number of blocks.
+    /// `part` selects the rows in `files`.
     pub(super) fn new(
         table: &CleanedTable,
         readers: &[TableReader],
         kept: KeptRows,
-        part: &str,
-        end: i64,
+        part: &Condition,
+        files: Vec<TableFile>,
     ) -> Self {
-        let (rows, name) = (&*table.table, table.table.name.sql());
-        let published: Vec<_> = readers.iter().map(|reader| &*reader.published).collect();
-        let is_parked =
-            format!("concat({}) IN ({})", escape_identifier(&rows.id), needed_rows(rows));
-        let unpublished = published.iter().map(|it| format!("NOT {it}"));
-        let has_other_status = TableReader::other_status(readers, rows)
-            .map_or("false".to_owned(), |it| it.condition());
+        let (rows, name) = (&table.table, table.table.name.sql());
+        let published = || readers.iter().map(|reader| Condition::from_sql(&reader.published));
+        let is_parked = Condition::from_sql(format!(
+            "concat({}) IN ({})",
+            escape_identifier(&rows.id),
+            needed_rows(rows)
+        ));
+        let other_status = TableReader::other_status(readers, rows);
+        let has_other_status =
+            Condition::any(other_status.map(|it| Condition::from_sql(it.condition())));
         let lock = literal(&format!("pgoutbox clean {name}"));
+        let is_old =
+            format!("{} < now() - interval '{} seconds'", table.time, table.keep.as_secs());
+        let is_expired = part.and(&Condition::from_sql(is_old));
         Self {
-            old: format!(
-                "FROM {name} WHERE ({part}) AND {} < now() - interval '{} seconds'",
-                table.time,
-                table.keep.as_secs()
-            ),
-            needed: unpublished.chain([is_parked]).collect(),
-            is_published: format!("{} AND NOT ({has_other_status})", published.join(" AND ")),
+            scan: BlockScan::new(rows, files, is_expired.clone(), LIMITS),
+            table: name,
+            is_expired,
+            needed: published().map(|it| it.negated()).chain([is_parked]).collect(),
+            is_published: Condition::all(published()).and(&has_other_status.negated()),
             has_other_status,
             kept,
             lock: format!("pg_try_advisory_xact_lock(hashtextextended({lock}, 0))"),
-            next: 0,
-            end,
-            blocks: 64,
+            was_rewritten: false,
             has_skipped: false,
         }
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.next >= self.end
+        self.was_rewritten || self.scan.is_done()
     }
 
     pub(super) fn share(&self) -> f64 {
-        (self.next as f64 / self.end.max(1) as f64).min(1.0)
+        self.scan.fraction_done()
     }
 
     /// Looks at the next blocks, and deletes what is free there as long as the SQL condition `deletes` holds. `None` if it
@@ -151,19 +149,12 @@ impl Sweep {
         session: &SqlSession,
         deletes: Option<&str>,
     ) -> Result<Option<OldRows>, Failure> {
-        let (began, to, (least, most)) = (Instant::now(), self.next + self.blocks, BLOCKS);
         let nothing = OldRows::default();
-        let found = match self.sweep(session, deletes, to).await {
+        let found = match self.sweep(session, deletes).await {
             Ok(Swept::Found(found)) => found,
             Ok(Swept::Busy) => return Ok(None),
-            // The same again, with fewer blocks.
-            Ok(Swept::Many(rows)) => {
-                let fitting = self.blocks.unsigned_abs() * ROWS / rows;
-                self.blocks = fitting.cast_signed().max(least);
-                return Ok(Some(nothing));
-            }
-            Err(failure) if failure.peer_code() == Some(CANCELED) && self.blocks > least => {
-                self.blocks = (self.blocks / 8).max(least);
+            Ok(Swept::Shrunk) => return Ok(Some(nothing)),
+            Err(failure) if failure.peer_code() == Some(CANCELED) && self.scan.shrink(8) => {
                 return Ok(Some(nothing));
             }
             // Those that cannot be had now are there the next time.
@@ -173,40 +164,38 @@ impl Sweep {
             }
             Err(failure) => return Err(failure),
         };
-        let (took, (short, long)) = (began.elapsed(), MOMENT);
-        self.next = to;
-        if took > long {
-            self.blocks = (self.blocks / 2).max(least);
-        } else if took < short {
-            self.blocks = (self.blocks * 2).min(most);
+        match self.scan.advance(session).await {
+            Err(failure) if failure.peer_code() == Some(REWRITTEN) => {
+                (self.was_rewritten, self.has_skipped) = (true, true);
+            }
+            advanced => advanced?,
         }
         Ok(Some(found))
     }
 
     async fn sweep(
-        &self,
+        &mut self,
         session: &SqlSession,
         deletes: Option<&str>,
-        to: i64,
     ) -> Result<Swept, Failure> {
-        let there = format!("{} AND ctid >= '({},0)' AND ctid < '({to},0)'", self.old, self.next);
-        let found = self.look(session, &there).await?;
+        let found = self.look(session).await?;
         let Some(is_current) = deletes.filter(|_| found.free > 0) else {
             return Ok(Swept::Found(found));
         };
-        if found.free > ROWS && to - self.next > BLOCKS.0 {
-            return Ok(Swept::Many(found.free));
+        if found.free > ROWS && self.scan.shrink(found.free.div_ceil(ROWS)) {
+            return Ok(Swept::Shrunk);
         }
-        let Self { lock, .. } = self;
+        let Self { lock, table, scan, .. } = &*self;
         let sql = format!(
-            "{TRIGGER_PATH}{PINNED}SELECT {lock} AND {is_current};
-             WITH gone AS (DELETE {there} AND {} AND (SELECT {lock} AND {is_current}) RETURNING 1)
+            "{TRIGGER_PATH}{ASYNCHRONOUS}{} SELECT {lock} AND {is_current};
+             WITH gone AS (DELETE FROM {table} WHERE {} AND (SELECT {lock} AND {is_current}) RETURNING 1)
              SELECT count(*) FROM gone",
-            self.is_free()
+            scan.settings(),
+            scan.current_rows().and(&self.is_free())
         );
         let answer = match session.texts(DELETING, &sql).await {
             Err(failure) if is_rejection(&failure) => {
-                let (free, rejected) = self.delete_singly(session, &there, is_current).await?;
+                let (free, rejected) = self.delete_singly(session, is_current).await?;
                 let rejection = Some(failure.to_string());
                 return Ok(Swept::Found(OldRows { free, rejected, rejection, ..found }));
             }
@@ -221,14 +210,16 @@ impl Sweep {
 
     /// Deletes each free row in a subtransaction, and returns how many were deleted and how many remain.
     async fn delete_singly(
-        &self,
+        &mut self,
         session: &SqlSession,
-        there: &str,
         is_current: &str,
     ) -> Result<(u64, u64), Failure> {
-        let (lock, is_free) = (&self.lock, self.is_free());
+        let Self { lock, table, scan, is_expired, .. } = &*self;
+        let (settings, range, is_free) = (scan.settings(), scan.current_rows(), self.is_free());
         // Newest first, because an event may reference an earlier one.
-        let sql = format!("{PINNED}SELECT tableoid, ctid {there} AND {is_free} ORDER BY ctid DESC");
+        let sql = format!(
+            "{settings} SELECT tableoid, ctid FROM {table} WHERE {range} AND {is_free} ORDER BY ctid DESC"
+        );
         let rows = session.texts(DELETING, &sql).await?;
         for chunk in rows.chunks(SUBTRANSACTIONS) {
             let values = chunk.iter().filter_map(|row| {
@@ -238,39 +229,42 @@ impl Sweep {
                 "DECLARE pgoutbox_row record;
                  BEGIN FOR pgoutbox_row IN SELECT * FROM (VALUES {}) AS found (part, location) WHERE {lock} AND {is_current} LOOP
                      BEGIN
-                         DELETE {} AND ctid = pgoutbox_row.location AND tableoid = pgoutbox_row.part AND {is_free};
+                         DELETE FROM {table} WHERE {is_expired} AND ctid = pgoutbox_row.location AND tableoid = pgoutbox_row.part AND {is_free};
                      EXCEPTION WHEN integrity_constraint_violation OR plpgsql_error THEN NULL;
                      END;
                  END LOOP; END",
-                values.collect::<Vec<_>>().join(", "),
-                self.old
+                values.collect::<Vec<_>>().join(", ")
             );
             let quote = dollar_quote(&body);
             let sql = format!(
-                "{TRIGGER_PATH}{PINNED}SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"
+                "{TRIGGER_PATH}{ASYNCHRONOUS}{settings} SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"
             );
             session.batch(DELETING, &sql).await?;
         }
-        let left = self.look(session, there).await?.free;
+        let left = self.look(session).await?.free;
         Ok(((rows.len() as u64).saturating_sub(left), left))
     }
 
-    async fn look(&self, session: &SqlSession, there: &str) -> Result<OldRows, Failure> {
-        let count = |condition: &String| format!("count(*) FILTER (WHERE {condition})");
-        let counts: Vec<_> = self.needed.iter().map(count).collect();
-        let sql = format!(
-            "{PINNED}SELECT {}, {}, {}, {}, {}, {} {there}",
-            count(&self.is_free()),
-            count(&format!("NOT ({})", self.is_published)),
-            count(&self.has_other_status),
-            count(&format!("{} AND {}", self.kept.unaccounted, self.is_published)),
-            count(&self.kept.uncompared),
-            counts.join(", ")
-        );
-        let answer = session.texts("counting expired rows", &sql).await?;
-        let number = |column| answer.first()?.get(column)?.parse().ok();
-        let number = |column: usize| number(column).unwrap_or(0);
-        let needed = (5..counts.len() + 5).map(number).collect();
+    async fn look(&mut self, session: &SqlSession) -> Result<OldRows, Failure> {
+        let kinds = [
+            &self.is_free(),
+            &self.is_published.negated(),
+            &self.has_other_status,
+            &self.kept.unaccounted.and(&self.is_published),
+            &self.kept.uncompared,
+        ];
+        let columns: Vec<_> = kinds.into_iter().chain(&self.needed).map(Condition::count).collect();
+        let mut counts: Vec<u64> = Vec::new();
+        let take = |row: &SimpleQueryRow| {
+            counts.extend(
+                (0..row.len())
+                    .map(|at| row.get(at).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0)),
+            );
+            Ok(())
+        };
+        self.scan.read(session, &columns, take).await?;
+        let number = |column: usize| counts.get(column).copied().unwrap_or(0);
+        let needed = (5..columns.len()).map(number).collect();
         let [free, unpublished, with_other_status, unaccounted, uncompared] =
             [0, 1, 2, 3, 4].map(number);
         Ok(OldRows {
@@ -284,13 +278,10 @@ impl Sweep {
         })
     }
 
-    fn is_free(&self) -> String {
-        let is_parked = self.needed.last().map_or("false", String::as_str);
+    fn is_free(&self) -> Condition {
         let KeptRows { unaccounted, uncompared } = &self.kept;
-        format!(
-            "{} AND NOT ({is_parked}) AND NOT {unaccounted} AND NOT {uncompared}",
-            self.is_published
-        )
+        let reasons = self.needed.last().into_iter().chain([unaccounted, uncompared]);
+        self.is_published.and(&Condition::any(reasons.cloned()).negated())
     }
 }
 

@@ -12,7 +12,7 @@ use super::table::{CleanedTable, CleaningWay};
 use crate::config::PostgresConfig;
 use crate::postgres::client::{LOCKED, SqlSession};
 use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::rows::block_count;
+use crate::postgres::scan::{Condition, TableFile};
 use crate::postgres::store::parked::needed_rows;
 use crate::postgres::store::relays;
 use crate::postgres::table::Incarnation;
@@ -42,9 +42,8 @@ pub struct Cleaning {
 /// Rows that are deleted, or the partition that goes with all of its rows.
 #[derive(Debug)]
 struct PlannedPart {
-    /// An SQL condition.
-    rows: String,
-    blocks: i64,
+    rows: Condition,
+    files: Vec<TableFile>,
     leaf: Option<Leaf>,
 }
 
@@ -62,6 +61,14 @@ pub enum CleaningStep {
     /// Another one cleans the table now.
     Busy,
     Done,
+}
+
+impl PlannedPart {
+    /// Deletes the partition's rows.
+    async fn of(session: &SqlSession, table: &CleanedTable, leaf: &Leaf) -> Result<Self, Failure> {
+        let files = TableFile::all(session, &table.table, leaf.oid).await?;
+        Ok(Self { rows: leaf.condition(&table.time), files, leaf: None })
+    }
 }
 
 impl Cleaning {
@@ -83,21 +90,20 @@ impl Cleaning {
             CleaningWay::Partman => Vec::new(),
             CleaningWay::Days => {
                 let leaves = Leaf::past(session, name, table.keep.as_secs().cast_signed()).await?;
-                let part = |leaf: Leaf| PlannedPart {
-                    rows: leaf.condition(&table.time),
-                    blocks: leaf.blocks.max(1),
-                    leaf: Some(leaf).filter(|it| !it.is_rest),
-                };
-                leaves.into_iter().map(part).collect()
+                let mut parts = Vec::new();
+                for leaf in leaves {
+                    let part = PlannedPart::of(session, &table, &leaf).await?;
+                    parts.push(PlannedPart { leaf: Some(leaf).filter(|it| !it.is_rest), ..part });
+                }
+                parts
             }
             CleaningWay::Delete => {
-                let size =
-                    session.query_one("reading the table size", &block_count(name), &[]).await?;
-                vec![PlannedPart { rows: "true".to_owned(), blocks: size.get(0), leaf: None }]
+                let files = TableFile::all(session, &table.table, table.table.oid).await?;
+                vec![PlannedPart { rows: Condition::all([]), files, leaf: None }]
             }
         };
-        let rows: Vec<_> = planned.iter().map(|it| &*it.rows).chain(["false"]).collect();
-        let proof = ReceiptProof::begin(session, &table, &readers, &rows.join(" OR ")).await?;
+        let files: Vec<_> = planned.iter().flat_map(|it| &it.files).map(|it| it.oid).collect();
+        let proof = ReceiptProof::begin(session, &table, &readers, &files).await?;
         let report = CleaningReport { table: name.to_string(), ..CleaningReport::default() };
         Ok(Self {
             source: source.clone(),
@@ -149,8 +155,8 @@ impl Cleaning {
                 match self.drop(session, &leaf).await {
                     Err(failure) if failure.peer_code() == Some(HAS_DEPENDENTS) => {
                         debug!(%failure, "deleting the rows of a partition that cannot be dropped");
-                        let (rows, blocks) = (leaf.condition(&self.table.time), leaf.blocks.max(1));
-                        self.planned.push_front(PlannedPart { rows, blocks, leaf: None });
+                        self.planned
+                            .push_front(PlannedPart::of(session, &self.table, &leaf).await?);
                     }
                     dropped => dropped?,
                 }
@@ -160,14 +166,9 @@ impl Cleaning {
     }
 
     fn next_part(&mut self) -> Option<CleaningPart> {
-        let PlannedPart { rows, blocks, leaf } = self.planned.pop_front()?;
-        let sweep = Sweep::new(
-            &self.table,
-            &self.readers,
-            self.proof.kept_rows(&self.table),
-            &rows,
-            blocks,
-        );
+        let PlannedPart { rows, files, leaf } = self.planned.pop_front()?;
+        let sweep =
+            Sweep::new(&self.table, &self.readers, self.proof.kept_rows(&self.table), &rows, files);
         Some(CleaningPart { sweep, leaf, found: OldRows::default() })
     }
 

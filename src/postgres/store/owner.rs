@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::lease::LeaseRenewal;
 use super::parked::{OTHER_HOLDER, ParkingHolder};
+use super::receipts::{DiscardedReceipts, current_horizon};
 use super::state::State;
 use super::write::{Save, WRITING};
 use super::{Edit, OwnTransactions, Stored};
@@ -19,6 +20,8 @@ pub struct Owner {
     pub holder: ParkingHolder,
     /// How long each write holds the lease; zero while the slot keeps other processes out.
     pub lease: Duration,
+    /// Every write exempts their rows.
+    pub discarded: DiscardedReceipts,
     state: State,
     /// The transaction that wrote `state`.
     writer: i64,
@@ -33,12 +36,13 @@ impl Owner {
         mut state: State,
         catalog: &Catalog,
         lease: Duration,
+        discarded: DiscardedReceipts,
     ) -> Result<Self, Failure> {
         let holder = edit.take(&mut state, catalog).await?;
         let writer = edit.commit_with_lease(&state, lease).await?;
         let mut transactions = OwnTransactions::default();
         transactions.remember(writer.unsigned_abs());
-        Ok(Self { holder, lease, state, writer, transactions, renewal: None })
+        Ok(Self { holder, lease, discarded, state, writer, transactions, renewal: None })
     }
 
     /// Keeps the lease from expiring between writes, for as long as the owner exists.
@@ -61,6 +65,10 @@ impl Owner {
         loop {
             let mut state = self.state.clone();
             change(&mut state);
+            let exemptions = self.discarded.pending();
+            if exemptions.affects(&state) {
+                exemptions.apply(&self.state, &mut state, current_horizon(session).await?);
+            }
             let ParkingHolder { slot, epoch, incarnation, .. } = &self.holder;
             let has_new_registry = state.registry != self.state.registry;
             let save = Save {
@@ -76,6 +84,7 @@ impl Owner {
                 Some(writer) => {
                     self.renewal.iter().for_each(|renewal| renewal.renewed(began));
                     (self.state, self.writer) = (state, writer);
+                    self.discarded.remove(&exemptions);
                     self.transactions.remember(writer.unsigned_abs());
                     return Ok(());
                 }

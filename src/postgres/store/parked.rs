@@ -18,7 +18,7 @@ mod operator;
 
 pub use holder::{OTHER_HOLDER, ParkingHolder};
 pub use inquiry::{ahead_of, undelivered_before};
-pub use keys::{last_skipped_keys, stored_keys};
+pub use keys::{StoredIdentity, stored_identities};
 pub use operator::{check_unambiguous, find, revive, show, skip};
 pub use own_row::{needed_rows, parked_ids};
 pub use read::{kept, kept_since, load, totals, units};

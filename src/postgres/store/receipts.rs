@@ -5,10 +5,16 @@
 pub mod schema;
 mod write;
 mod read;
+mod latest;
 mod findings;
+mod status;
+mod discarded;
 mod writer;
 
-pub use findings::{AuditProgress, Findings, MAX_UNACCOUNTED, ReceiptStatus, UnaccountedRow};
-pub use read::{ReceiptFilter, ReceiptSource, may_be_table};
+pub use discarded::DiscardedReceipts;
+pub use findings::{AuditProgress, Findings, MAX_UNACCOUNTED, UnaccountedRow};
+pub use latest::{WantedReceipt, latest_receipts};
+pub use read::{ReceiptFilter, ReceiptSource, is_foreign, may_be_table};
+pub use status::ReceiptStatus;
 pub use write::{current_horizon, expire, insert};
-pub use writer::{MissingReceipts, ReceiptWriter};
+pub use writer::{FailingSince, ReceiptWriter};

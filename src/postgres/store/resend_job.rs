@@ -1,9 +1,12 @@
 //! A `resend` request and its progress, stored in the relay's row.
 
+use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
 use crate::postgres::store::parked::ParkingHolder;
+use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -23,6 +26,20 @@ pub struct ResendFilter {
     /// Written at this time or later, and before that one.
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
+    /// With or without its schema.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table: Option<String>,
+    /// Narrows `ids`, which is all that earlier releases read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rows: Option<Vec<SelectedRow>>,
+}
+
+/// One row, among others with the same ID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SelectedRow {
+    pub table: String,
+    pub id: String,
+    pub created_at: Option<Timestamp>,
 }
 
 /// A request as it is kept.
@@ -44,6 +61,27 @@ pub struct ResendJob {
     pub is_canceled: bool,
     #[serde(flatten)]
     pub progress: ResendProgress,
+}
+
+impl SelectedRow {
+    /// An SQL condition for those of `rows` that are in `table`.
+    pub fn condition(rows: &[Self], table: &Table) -> String {
+        let (name, column) = (table.name.to_string(), table.creation_time());
+        let own = rows.iter().filter(|it| it.table == name);
+        let time = |row: &Self| row.created_at.map_or("NULL".to_owned(), |it| format!("'{it}'"));
+        let values: Vec<_> =
+            own.map(|it| format!("({}, {}::timestamptz)", literal(&it.id), time(it))).collect();
+        if values.is_empty() {
+            return "false".to_owned();
+        }
+        // An unknown time on either side makes the comparison NULL.
+        format!(
+            "((concat({}), {}::timestamptz) IN (VALUES {})) IS NOT FALSE",
+            escape_identifier(&table.id),
+            column.map_or("NULL".to_owned(), |it| it.sql),
+            values.join(", ")
+        )
+    }
 }
 
 impl ResendJob {

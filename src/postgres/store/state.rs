@@ -4,6 +4,7 @@
 mod checkpoint;
 mod registry;
 mod horizon;
+mod exemption;
 mod predicate;
 mod observe;
 mod action;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 pub use self::action::Action;
 pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Source};
+pub use self::exemption::{CLOCK_SKEW, CreatedRange, Exemption, LossCause, ReceiptLoss};
 pub use self::horizon::{Horizon, ReceiptPeriod, TableHorizon};
 pub use self::registry::{
     Entry, Inherited, Membership, Pin, Registry, Repair, ReplacedSet, Selection, Target,

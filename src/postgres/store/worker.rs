@@ -1,11 +1,11 @@
 //! Reads and writes `pgoutbox.parked` and stores receipts for the relay, one job after the other, so that the relay never waits for it.
 //!
-//! The connection is opened when there is something to do, and does not stay: a server in smart shutdown waits for it.
+//! The connection is opened by the first job. With receipts it stays open, because a full server would not provide another.
 
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, warn};
 
 use super::parked::{self, ParkedWrite, ParkingHolder};
@@ -18,13 +18,12 @@ use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedRequest;
 use crate::relay::parked::{ParkedEvent, Refusal};
-use crate::relay::receipt::{Disposition, FinalOutcome, Receipts};
+use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::store::{ParkReceipt, Store, StoreAnswer, StoreContent, StoreJob};
 
-/// How long the connection stays without a job.
+/// How long the connection stays without a job, unless receipts are stored.
 const IDLE: Duration = Duration::from_secs(5);
 /// Before a removal is tried again.
 const RETRY: Pauses =
@@ -76,23 +75,26 @@ struct Work {
 
 impl Work {
     async fn run(mut self, mut jobs: mpsc::Receiver<StoreJob>, answers: mpsc::Sender<StoreAnswer>) {
-        loop {
-            let job = match timeout(IDLE, jobs.recv()).await {
-                Ok(Some(job)) => job,
-                Ok(None) => return,
-                Err(_) => {
-                    self.session.close();
-                    match jobs.recv().await {
-                        Some(job) => job,
-                        None => return,
-                    }
-                }
-            };
+        while let Some(job) = self.next_job(&mut jobs).await {
             let Some(answer) = self.work(job).await else { continue };
             if answers.send(answer).await.is_err() {
                 return;
             }
         }
+    }
+
+    async fn next_job(&mut self, jobs: &mut mpsc::Receiver<StoreJob>) -> Option<StoreJob> {
+        while let Some(renew_at) = self.session.renew_at() {
+            let stays_open = self.receipts.is_some();
+            match timeout_at(if stays_open { renew_at } else { Instant::now() + IDLE }, jobs.recv())
+                .await
+            {
+                Ok(job) => return job,
+                Err(_) if stays_open => drop(self.session.get().await),
+                Err(_) => self.session.close(),
+            }
+        }
+        jobs.recv().await
     }
 
     async fn work(&mut self, job: StoreJob) -> Option<StoreAnswer> {
@@ -179,6 +181,9 @@ impl Work {
             let holder = self.holder.clone();
             let removed = async {
                 let session = self.session.get().await?;
+                if let Some(writer) = &self.receipts {
+                    writer.before_removal(session, places).await?;
+                }
                 // First, since only what is still parked is removed.
                 for (place, refusal) in dead {
                     parked::bury(session, &holder, *place, refusal).await?;
@@ -188,6 +193,7 @@ impl Work {
             match removed.await {
                 Ok(position) => {
                     sabotage::die_at(Fault::DieAfterReturn);
+                    self.receipts.iter_mut().for_each(ReceiptWriter::after_removal);
                     return StoreAnswer::Removed { events: gone, barrier: Some(position.into()) };
                 }
                 Err(failure) if is_superseded(&failure) => {
@@ -213,31 +219,14 @@ impl Work {
             ParkedRequest::Retry(filter) => parked::revive(session, &holder, &filter).await?,
             ParkedRequest::Skip { filter, reason, by } => {
                 let places = parked::skip(session, &holder, &filter, &reason, &by).await?;
-                if !places.is_empty() {
-                    self.record_skipped(&Disposition::new(
-                        FinalOutcome::Skipped,
-                        Some(by),
-                        Some(reason),
-                    ))
-                    .await?;
+                if let Some(writer) = self.receipts.as_mut().filter(|_| !places.is_empty()) {
+                    let skipped = Disposition::new(FinalOutcome::Skipped, Some(by), Some(reason));
+                    writer.write_skipped(&mut self.session, &places, &skipped).await?;
                 }
                 places
             }
         };
         Ok((places, content(self.session.get().await?, &holder, position).await?))
-    }
-
-    /// An operator may delete the rows of skipped events, so these get receipts too.
-    async fn record_skipped(&mut self, disposition: &Disposition) -> Result<(), Failure> {
-        let Some(writer) = &mut self.receipts else { return Ok(()) };
-        let (mut receipts, now) = (Receipts::default(), Timestamp::now());
-        for (table, key) in
-            parked::last_skipped_keys(self.session.get().await?, &self.holder.slot).await?
-        {
-            receipts.add_key((&table.schema, &table.table), key, disposition, now);
-        }
-        writer.write(&mut self.session, receipts.batches()).await;
-        Ok(())
     }
 }
 

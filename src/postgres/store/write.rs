@@ -228,9 +228,9 @@ pub async fn amend(
     let edit = Edit::begin(session, slot).await?;
     let stored = Stored::read(session, slot).await?;
     let stored = stored.filter(|it| it.is_trusted && it.row.epoch == epoch);
-    let mut state = stored
-        .and_then(|it| it.current().cloned())
-        .ok_or_else(|| Failure::transient("another session has taken over the relay"))?;
+    let mut state = stored.and_then(|it| it.current().cloned()).ok_or_else(|| {
+        Failure::transient("another session has taken over the relay").code(parked::OTHER_HOLDER)
+    })?;
     change(&mut state);
     edit.commit(&state).await
 }

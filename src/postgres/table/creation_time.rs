@@ -15,8 +15,6 @@ const LARGEST_OFFSET: i64 = 14 * 3_600_000_000;
 #[derive(Clone, Debug)]
 pub struct CreationTime {
     pub sql: String,
-    /// It is `created_at`, which is part of a receipt's key.
-    pub is_in_receipts: bool,
     /// How far its values can be ahead of the real time, in microseconds.
     pub lead: i64,
 }
@@ -26,7 +24,6 @@ impl Table {
         let column = self.creation_column()?;
         Some(CreationTime {
             sql: escape_identifier(&column.name),
-            is_in_receipts: self.shape.created_at.is_some(),
             lead: if column.type_oid == types::TIMESTAMP { LARGEST_OFFSET } else { 0 },
         })
     }
@@ -51,14 +48,18 @@ impl Table {
         format!("{}:{widest}", self.id)
     }
 
-    /// `created_at`, or else the column of `retention`, unless the relay itself sets that.
-    fn creation_column(&self) -> Option<&TableColumn> {
-        if let Some(index) = self.shape.created_at {
-            return self.columns.get(index);
+    /// The type that converts another spelling of an ID, such as an uppercase UUID, to the one in its receipt.
+    pub fn id_type(&self) -> Option<&'static str> {
+        match self.column(&self.id)?.type_oid {
+            types::UUID => Some("uuid"),
+            types::INT2 | types::INT4 | types::INT8 | types::NUMERIC => Some("numeric"),
+            types::BYTEA => Some("bytea"),
+            _ => None,
         }
-        let name = self.config.retention.as_ref()?.column.as_ref()?;
-        let is_mark = self.config.mark.as_ref().is_some_and(|mark| mark.column == *name);
-        self.column(name).filter(|it| TIMES.contains(&it.type_oid) && !is_mark)
+    }
+
+    fn creation_column(&self) -> Option<&TableColumn> {
+        self.columns.get(self.shape.receipt_time?)
     }
 }
 

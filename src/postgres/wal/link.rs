@@ -8,6 +8,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use crate::postgres::progress::{Permit, StreamReport, StreamState, Urgency};
+use crate::postgres::store::receipts::DiscardedReceipts;
 use crate::primitives::lsn::Lsn;
 
 #[derive(Debug, Default)]
@@ -26,6 +27,8 @@ pub(super) struct Link {
     pub(super) stopping: watch::Sender<Option<Instant>>,
     /// More rows may count as published.
     pub(super) published: Arc<Notify>,
+    /// From the store, once the session owns the state.
+    pub(super) discarded: OnceLock<DiscardedReceipts>,
 }
 
 impl Link {

@@ -379,7 +379,9 @@ impl Reader {
     fn confirmable(&mut self) -> Lsn {
         let confirmed = self.channels.confirmed.borrow().lsn();
         self.take_permit();
-        self.progress.flush_position(confirmed)
+        // Read after the position, which passes an event only once its receipt is stored or noted as discarded.
+        let lacks_receipts = self.channels.link.discarded.get().is_some_and(|it| !it.is_empty());
+        self.progress.flush_position(confirmed, lacks_receipts)
     }
 
     fn is_behind(&self) -> bool {

@@ -64,6 +64,7 @@ impl Recorder {
         };
         sink.clone_into(disposition.sink.get_or_insert_default());
         str::clone_into(name, disposition.destination.get_or_insert_default());
+        let created = created.or_else(|| event.event.receipt_time());
         let identity = EventIdentity { shape: &event.event.shape, id: &event.id, created };
         self.pending.add_event(identity, disposition, at, record);
     }

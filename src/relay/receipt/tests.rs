@@ -27,7 +27,7 @@ fn a_batch_has_one_table_and_a_bounded_size() {
     let (mut receipts, accepted) =
         (Receipts::default(), Disposition::new(FinalOutcome::Accepted, None, None));
     for table in std::iter::repeat_n("a", BATCH_EVENTS).chain(["b", "a"]) {
-        receipts.add_key(("public", table), ReceiptKey::new(b"1", None), &accepted, time(0));
+        receipts.add_key(("public", table), ReceiptKey::new(b"1", None), None, &accepted, time(0));
     }
     let sizes: Vec<_> =
         receipts.batches().iter().map(|it| (&*it.table, it.receipts().count())).collect();

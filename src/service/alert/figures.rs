@@ -7,6 +7,7 @@ use super::readings::Readings;
 use crate::config::{AlertMetric as M, WAL_STATUSES};
 use crate::postgres::danger::{limit_wal, retain_more_wal};
 use crate::postgres::monitor::SlotFigures;
+use crate::primitives::advice::AUDIT;
 use crate::primitives::advice::CHECK;
 use crate::primitives::unit::show_bytes;
 use crate::relay::report::state::{PublicationGap, SinkStatus, State};
@@ -84,6 +85,9 @@ impl Readings {
             M::ManualTableGaps => Some(RankedGaps::manual(&monitor?.gaps).count() as f64),
             M::UnaccountedRows => {
                 Some(monitor?.receipts.as_ref().map_or(0, |it| it.unaccounted_rows) as f64)
+            }
+            M::AuditLagSeconds => {
+                Some(monitor?.receipts.as_ref().map_or(0, |it| it.audit_lag_seconds) as f64)
             }
             M::SlotConfirmedLagBytes => confirmed_lag(relay, report).map(|bytes| bytes as f64),
             M::SlotRetainedWalBytes => slot?.retained_wal_bytes.map(|bytes| bytes as f64),
@@ -308,6 +312,13 @@ impl Readings {
                 let (headline, fix) = report.receipts.as_ref()?.problem()?;
                 (headline, Vec::new(), Some(fix))
             }
+            M::AuditLagSeconds => (
+                format!("the audit is {shown} behind the published rows"),
+                Vec::new(),
+                Some(format!(
+                    "`{AUDIT}` names a table that cannot be read; otherwise raise `audit_budget`"
+                )),
+            ),
             M::UnreadBuckets => {
                 let (headline, fix) = report.lag.unread.as_ref()?.problem()?;
                 (headline, Vec::new(), Some(fix))

@@ -6,6 +6,7 @@ use prometheus::{Error, GaugeVec, Opts};
 use super::{RankedGaps, confirmed_lag, oldest_age};
 use crate::config::WAL_STATUSES;
 use crate::postgres::monitor::{SlotFigures, SlotReport};
+use crate::postgres::store::state::LossCause;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{ParkedStatus, RelayStatus, SinkStatus, State};
 
@@ -233,8 +234,25 @@ fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
     let receipts = monitor.receipts.as_ref();
     let rows = number(receipts.map(|it| it.unaccounted_rows));
     let until = receipts.and_then(|it| it.accounted_until.max(it.horizon));
+    let exemptions = |cause: LossCause| {
+        Some(receipts?.exemptions.iter().filter(|it| it.cause == cause).count() as f64)
+    };
     vec![
         one("unaccounted_rows", "Published rows without a receipt", rows),
+        one(
+            "audit_lag_seconds",
+            "How far the audit is behind the published rows",
+            number(receipts.map(|it| it.audit_lag_seconds)),
+        ),
+        each(
+            "receipt_exemptions",
+            "Losses of receipts whose rows are exempt from the audit",
+            "cause",
+            [
+                ("write_failure", exemptions(LossCause::WriteFailure)),
+                ("failover", exemptions(LossCause::Failover)),
+            ],
+        ),
         one(
             "accounted_age_seconds",
             "Age of the newest commit that the audit has accounted for",

@@ -110,10 +110,11 @@ fn gaps(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
     lines
 }
 
-fn receipts(status: &ReceiptStatus) -> Option<StatusLine> {
-    status
-        .summary()
-        .filter(|_| status.problem().is_none())
+fn receipts(status: &ReceiptStatus) -> impl Iterator<Item = StatusLine> {
+    let summary = status.summary().filter(|_| status.problem().is_none());
+    summary
+        .into_iter()
+        .chain(status.exemption_summary())
         .map(|text| StatusLine::new("receipts", text))
 }
 

@@ -32,6 +32,7 @@ pub enum ProblemKind {
     UnreadRows,
     Parked,
     Resharding,
+    ReceiptsDiscarded,
     Retention,
     /// A firing alert that no other problem explains.
     Alert,

@@ -1,6 +1,9 @@
 //! Delivery receipts, and `audit`, `trace` and `wait` (docs/receipts.md).
 
 mod audit;
+mod background;
+mod exemptions;
+mod identity;
 mod lifecycle;
 mod trace;
 
@@ -101,6 +104,32 @@ impl Outbox {
             (self.value(&query).await == "t").then_some(())
         })
         .await;
+    }
+
+    async fn wait_value(&self, query: &str, expected: &str) {
+        wait_until(&format!("`{query}` to return {expected}"), async || {
+            (self.value(query).await == expected).then_some(())
+        })
+        .await;
+    }
+
+    /// Inserts a row that counts as published, but that no relay reads. A polled `table` must have a published row.
+    async fn insert_missed(&self, table: &str, id: u32) {
+        self.run(&format!(
+            "INSERT INTO {table} (id, payload, xid) SELECT {id}, '{id}', min(xid) FROM {table}"
+        ))
+        .await;
+    }
+
+    /// The IDs that `pgoutbox audit` lists.
+    fn unaccounted(&self) -> Vec<String> {
+        let audit = self.json("audit");
+        audit["unaccounted"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it["id"].as_str().unwrap().to_owned())
+            .collect()
     }
 
     /// Cleans until only the rows with these IDs remain.

@@ -267,6 +267,7 @@ pub(crate) fn routed(destination: Destination, id: &str, body: impl Into<Bytes>)
                 columns: Vec::new(),
                 roles: [missing(), missing(), missing(), missing(), missing()],
                 created_at: None,
+                receipt_time: None,
             }),
             tuple: Tuple::from_values([]),
         },

@@ -116,10 +116,15 @@ impl Backfill {
     /// Stores the state after the last settled page.
     pub fn flush(&mut self, world: &mut World<'_>, process: &mut Process) {
         self.has_failed |= !self.fence.holds(&world.server);
-        while let Some((_, state, digests)) =
+        while let Some((_, mut state, digests)) =
             self.pages.pop_front_if(|(end, ..)| *end <= self.confirmed && !self.has_failed)
         {
             process.overlap.extend(digests);
+            // The poller applies its changes to the stored state.
+            for (oid, stored) in &world.server.data.state.registry.tables {
+                state.edit(*oid, |entry| entry.exemptions.clone_from(&stored.exemptions));
+            }
+            world.add_exemptions(&mut state);
             self.is_complete = state.action(self.config.source.postgres().unwrap(), &self.catalog)
                 != Action::Backfill;
             world.server.execute(server::Change::State(state, self.fence.epoch));

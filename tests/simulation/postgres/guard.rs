@@ -166,6 +166,7 @@ impl Guard {
                 let (legacy, mut state) = (TableId::Legacy.oid(), server.data.state.clone());
                 let was_pinned = state.pin_of(legacy).is_some();
                 change.apply(&mut state);
+                world.add_exemptions(&mut state);
                 world
                     .coverage
                     .mark_if(Reached::Rejoined, was_pinned && state.pin_of(legacy).is_none());

@@ -2,11 +2,12 @@
 
 use std::rc::Rc;
 
-use pgoutbox::internals::progress::{Horizon, Source, State};
+use pgoutbox::internals::parked::Place;
+use pgoutbox::internals::progress::{Exemption, Horizon, LossCause, ReceiptLoss, Source, State};
 use pgoutbox::internals::relay::ReceiptBatch;
 use pgoutbox::internals::timestamp::Timestamp;
 
-use super::checks::Reached;
+use super::checks::{Reached, row_id};
 use super::server::{Change, RowId};
 use super::world::World;
 use crate::checks::{Checked, ensure};
@@ -18,13 +19,12 @@ impl World<'_> {
         if !self.stores_receipts {
             return state.expect_no_receipts();
         }
-        let server = &self.server;
-        let now = Horizon {
-            xid: server.progress().snapshot.xmax,
-            time: Timestamp::from_micros(server.rows.len() as i64),
-        };
-        let timeline = (state.checkpoint.source == Source::Slot).then_some(server.timeline);
-        state.expect_receipts(now, timeline, &self.catalog(state));
+        let timeline = (state.checkpoint.source == Source::Slot).then_some(self.server.timeline);
+        state.expect_receipts(self.horizon(), timeline, &self.catalog(state));
+    }
+
+    fn horizon(&self) -> Horizon {
+        Horizon { xid: self.server.progress().snapshot.xmax, time: created(self.server.rows.len()) }
     }
 
     pub fn store_receipts(&mut self, batches: &[ReceiptBatch]) -> Checked {
@@ -40,33 +40,67 @@ impl World<'_> {
                 "an undelivered row has a receipt"
             );
         }
+        if std::mem::take(&mut self.fails_receipts) {
+            self.discarded.add(ReceiptLoss::at(LossCause::WriteFailure, self.now.wall), batches);
+            self.has_discarded = true;
+            self.coverage.mark(Reached::DiscardedReceipts);
+            return Ok(());
+        }
         let mut store = MemoryStore::clone(&self.server.data.parked);
         store.record(batches);
         self.server.execute(Change::Parked(Rc::new(store)));
         Ok(())
     }
 
-    /// The writer has discarded receipts, and can store them again.
-    pub fn restart_receipts(&mut self) {
-        let mut state = self.server.data.state.clone();
-        let timeline = state.registry.receipts.and_then(|it| it.timeline);
-        state.expect_no_receipts();
-        self.prepare_receipts(&mut state);
-        state.registry_mut().receipts.iter_mut().for_each(|it| it.timeline = timeline);
-        self.server.execute(Change::State(state, self.server.data.epoch));
-        self.coverage.mark(Reached::DiscardedReceipts);
+    /// `Owner::update`: completes the state that is about to be written.
+    pub fn add_exemptions(&self, next: &mut State) {
+        let (pending, stored) = (self.discarded.pending(), &self.server.data.state);
+        pending.apply(stored, next, self.horizon());
+        self.discarded.remove(&pending);
     }
 
-    /// `Horizon::later_rows`, which is SQL, for a row without a receipt.
+    /// `ReceiptWriter::before_removal`.
+    pub fn exempt_parked(&mut self, places: &[Place]) {
+        if !self.has_discarded {
+            return;
+        }
+        let (mut state, loss) = (
+            self.server.data.state.clone(),
+            ReceiptLoss::at(LossCause::WriteFailure, self.now.wall),
+        );
+        for id in places.iter().filter_map(|it| self.server.data.parked.rows.get(it)).map(row_id) {
+            state.exempt_parked(
+                self.server.rows[id].table.oid(),
+                loss,
+                self.horizon(),
+                &[created(id)],
+            );
+        }
+        self.server.execute(Change::State(state, self.server.data.epoch));
+    }
+
+    /// `State::needs_receipt`, which is SQL, for a row without a receipt.
     pub fn lacks_receipt(&self, state: &State, (id, xmin): (RowId, u64)) -> bool {
         let (server, table) = (&self.server, self.server.rows[id].table);
         let is_later = |horizon: Horizon| {
-            id as i64 >= horizon.time.as_micros()
+            created(id) >= horizon.time
                 && (xmin >= horizon.xid || server.progress().snapshot.xmax < horizon.xid)
+        };
+        let exempts = |it: &Exemption| {
+            !it.after.as_ref().is_some_and(|after| server.is_published(after, (id, xmin)))
+                && !it.before.is_some_and(is_later)
+                && it.created.as_ref().is_none_or(|ranges| {
+                    ranges.iter().any(|(a, b)| (*a..=*b).contains(&created(id)))
+                })
         };
         !server.data.parked.has_receipt(id)
             && state
                 .horizon(table.oid(), &table.describe(server.data.tables[table as usize]))
                 .is_some_and(is_later)
+            && !state.entry(table.oid()).unwrap().exemptions.iter().any(exempts)
     }
+}
+
+fn created(id: RowId) -> Timestamp {
+    Timestamp::from_micros(id as i64)
 }

@@ -1,7 +1,7 @@
 //! Each disabled rule of `docs/internals.md`, and each reverted fix, fails the simulation.
 //!
 //! `Published` means that an unsent row counts as published, but that its missing receipt protects it from retention.
-//! `Deleted` means that a failover has also moved the receipt horizon past the row.
+//! `Deleted` means that a failover has also exempted the row.
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
@@ -169,7 +169,22 @@ fn rule_13_backfilled_events_are_parked_before_streamed_ones() {
 }
 
 #[test]
-fn a_failover_moves_the_receipt_horizon() {
+fn progress_passes_discarded_receipts_only_with_their_exemption() {
+    is_caught(Fault::OmitExemption, Receipt, &[&[Run, Action::FailReceipts, ORDER, Run]]);
+}
+
+#[test]
+fn the_slot_tells_the_next_process_of_discarded_receipts() {
+    let confirmed = [ORDER, Read(50), Check, Read(50), RunSink, RunStore, Flush];
+    is_caught(
+        Fault::IgnoreReceiptTag,
+        Receipt,
+        &[&[Run, Action::FailReceipts], &confirmed, &[Action::Crash]],
+    );
+}
+
+#[test]
+fn a_failover_exempts_the_unpublished_rows() {
     let unreplicated_receipt = [ORDER, Read(50), Check, Read(50), RunSink, RunStore, Flush];
     is_caught(Fault::KeepHorizon, Receipt, &[&[Run], &unreplicated_receipt, &[Failover(1, true)]]);
 }

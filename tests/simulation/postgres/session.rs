@@ -248,15 +248,12 @@ impl Session<'_, '_> {
     fn run_store(&mut self) -> Checked {
         for job in std::mem::take(&mut self.jobs) {
             let answer = if let StoreJob::Record(batches) = &job {
-                // The model of a backfill overwrites the state, whereas the poller merges such a change.
-                let may_fail = self.fence.holds(&self.world.server)
-                    && matches!(self.source, Source::Stream(_));
-                match may_fail && std::mem::take(&mut self.world.fails_receipts) {
-                    true => self.world.restart_receipts(),
-                    false => self.world.store_receipts(batches)?,
-                }
+                self.world.store_receipts(batches)?;
                 Some(StoreAnswer::Recorded)
             } else if self.fence.holds(&self.world.server) {
+                if let StoreJob::Remove(places, _) = &job {
+                    self.world.exempt_parked(places);
+                }
                 let mut store = MemoryStore::clone(&self.world.server.data.parked);
                 let answer = store.execute(
                     self.lease,

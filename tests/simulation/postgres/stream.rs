@@ -104,7 +104,8 @@ impl Stream {
     /// Sends a standby status update.
     pub fn flush(&mut self, world: &mut World<'_>) {
         self.progress.set_permit(Arc::clone(&self.guard.permit));
-        let position = self.progress.flush_position(self.guard.confirmed);
+        let position =
+            self.progress.flush_position(self.guard.confirmed, !world.discarded.is_empty());
         self.progress.set_flushed(position);
         self.publish();
         if self.is_connected(world) && world.server.slot.last().is_some_and(|slot| *slot < position)

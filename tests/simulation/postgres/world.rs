@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::progress::{Catalog, Incarnation, Repair, Source, State};
+use pgoutbox::internals::progress::{
+    Catalog, DiscardedReceipts, Incarnation, Repair, Source, State,
+};
 use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
 use pgoutbox::internals::sink::Sink;
 use pgoutbox::internals::timestamp::Timestamp;
@@ -43,6 +45,9 @@ pub struct World<'h> {
     pub was_slot_disturbed: bool,
     pub stores_receipts: bool,
     pub fails_receipts: bool,
+    /// Those of the current process.
+    pub discarded: DiscardedReceipts,
+    pub has_discarded: bool,
     pub coverage: Coverage<Reached>,
     /// The position up to which the slot must be drained before it is dropped.
     polls_from: Lsn,
@@ -102,6 +107,8 @@ impl<'h> World<'h> {
             was_slot_disturbed: false,
             stores_receipts: true,
             fails_receipts: false,
+            discarded: DiscardedReceipts::default(),
+            has_discarded: false,
             coverage: Coverage::default(),
             polls_from: Lsn::ZERO,
             history,
@@ -127,6 +134,7 @@ impl<'h> World<'h> {
 
     /// Plays the supervisor's part, until the process ends or the history has drained.
     fn run_process(&mut self) -> Checked<Exit> {
+        (self.discarded, self.has_discarded) = Default::default();
         let (config, journal, metrics) =
             (self.settings.config(), Journal::default(), METRICS.with(Arc::clone));
         let client = SharedClient::new(Broker::RabbitMq, self.conditions);

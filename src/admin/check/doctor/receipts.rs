@@ -1,7 +1,7 @@
 //! Whether receipts are stored, which tables they do not protect, and what the audit has found.
 
 use crate::config::Origin;
-use crate::postgres::audit::{TableSize, omission, postponement};
+use crate::postgres::audit::{omission, postponement};
 use crate::postgres::preflight::Context;
 use crate::postgres::store::Stored;
 use crate::postgres::store::receipts::Findings;
@@ -15,15 +15,26 @@ use crate::report::finding::Finding;
 const SUBJECT: &str = "receipts";
 /// Further tables are only counted.
 const MAX_NAMED: usize = 5;
-/// Further tables are not measured.
-const MAX_MEASURED: usize = 100;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let (session, source) = (context.session, &context.config.source);
     let Some(slot) = source.slot.as_ref().filter(|_| schema::is_wanted(source)) else {
         return Ok(Vec::new());
     };
-    if ReceiptAccess::read(session, None).await? != ReceiptAccess::Ready {
+    // Another check reports an unreadable state.
+    let stored = Stored::read(session, slot).await.unwrap_or_default();
+    let are_expected =
+        stored.iter().filter_map(Stored::current).any(|it| it.registry.receipts.is_some());
+    let access = ReceiptAccess::read(session, None).await?;
+    if are_expected && matches!(access, ReceiptAccess::Denied | ReceiptAccess::ReadOnly) {
+        let role = &context.settings.user;
+        let problem =
+            format!("role `{role}` lacks privileges on their tables, so new rows are not audited");
+        return Ok(vec![
+            Finding::warning(SUBJECT, problem).fix(format!("`{}`", schema::grant_sql(role))),
+        ]);
+    }
+    if access != ReceiptAccess::Ready {
         let why = match schema::obstructing_publication(session, source).await? {
             Some(name) => format!(
                 "a subscriber of publication `{name}` would stop at the new tables; see `receipts: on`"
@@ -32,8 +43,6 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         };
         return Ok(vec![Finding::ok(SUBJECT, format!("are not stored: {why}"))]);
     }
-    // Another check reports an unreadable state.
-    let stored = Stored::read(session, slot).await.unwrap_or_default();
     let Some((stored, state)) = stored.as_ref().and_then(|it| Some((it, it.current()?))) else {
         return Ok(Vec::new());
     };
@@ -50,19 +59,14 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         };
         return Ok(vec![Finding::ok(SUBJECT, why)]);
     };
-    let mut omitted = Vec::new();
-    for (index, table) in
-        Catalog::read(session, source, Vec::new()).await?.tables.values().enumerate()
-    {
-        // The table may be locked.
-        let size =
-            if index < MAX_MEASURED { TableSize::read(session, table).await.ok() } else { None };
-        omitted
-            .extend(omission(state, table, size.as_ref()).or_else(|| postponement(state, table)));
-    }
+    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    let tables = catalog.tables.values();
+    let mut omitted: Vec<_> =
+        tables.filter_map(|it| omission(state, it).or_else(|| postponement(state, it))).collect();
     if omitted.len() > MAX_NAMED {
         let more = omitted.split_off(MAX_NAMED).len() as u64;
         omitted.push(format!("{} not audited either", counted(more, "more table")));
     }
-    Ok([summary].into_iter().chain(omitted).map(|message| Finding::ok(SUBJECT, message)).collect())
+    let messages = [summary].into_iter().chain(status.exemption_summary()).chain(omitted);
+    Ok(messages.map(|message| Finding::ok(SUBJECT, message)).collect())
 }

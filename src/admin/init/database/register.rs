@@ -101,7 +101,10 @@ impl Init<'_> {
             }
         }
         let removed = state.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid));
-        removed.for_each(|oid| state.forget(oid));
+        for oid in removed {
+            state.retire(oid);
+            state.forget(oid);
+        }
         Ok(())
     }
 

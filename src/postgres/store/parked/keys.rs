@@ -1,46 +1,71 @@
-//! The receipt keys of stored events, whose rows account for them.
+//! Identifies stored events as receipts do, because their rows account for them.
+
+use tokio_postgres::SimpleQueryRow;
 
 use super::stored::text_of;
+use crate::config::TableConfig;
+use crate::outbox::{Column, Place, receipt_column, time_micros, types};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
-/// Those of all events that these relays have stored.
-pub async fn stored_keys(
+const DOING: &str = "reading `pgoutbox.parked`";
+
+#[derive(Clone, Debug)]
+pub struct StoredIdentity {
+    pub table: TableName,
+    pub key: ReceiptKey,
+    pub created: Option<Timestamp>,
+    /// The transaction that last wrote the stored row.
+    pub xmin: u32,
+}
+
+/// Those of the events that these relays have stored, at `places` or anywhere. `config` names a table's time column.
+pub async fn stored_identities<'a>(
     session: &SqlSession,
     slots: &[String],
-) -> Result<Vec<(TableName, ReceiptKey)>, Failure> {
-    keys(session, &format!("slot = ANY ({})", text_array(slots))).await
-}
-
-/// Those of the events that the latest skip has selected.
-pub async fn last_skipped_keys(
-    session: &SqlSession,
-    slot: &str,
-) -> Result<Vec<(TableName, ReceiptKey)>, Failure> {
-    let is_own = format!("slot = {}", literal(slot));
-    keys(
-        session,
-        &format!(
-            "{is_own} AND skipped_at = (SELECT max(skipped_at) FROM pgoutbox.parked WHERE {is_own})"
-        ),
-    )
-    .await
-}
-
-async fn keys(
-    session: &SqlSession,
-    condition: &str,
-) -> Result<Vec<(TableName, ReceiptKey)>, Failure> {
-    let sql = format!("SELECT table_schema, table_name, id FROM pgoutbox.parked WHERE {condition}");
-    let mut keys = Vec::new();
-    let take = |row: &tokio_postgres::SimpleQueryRow| {
-        let [schema, table, id] =
-            [0, 1, 2].map(|column| text_of(row.get(column).unwrap_or_default()));
-        keys.push((TableName { schema, table }, ReceiptKey::new(id.as_bytes(), None)));
+    places: Option<&[Place]>,
+    config: impl Fn(&TableName) -> Option<&'a TableConfig>,
+) -> Result<Vec<StoredIdentity>, Failure> {
+    let at_places = places.map(|places| {
+        let (positions, ordinals) = super::write::columns(places);
+        let positions = literal(&format!("{{{}}}", positions.join(",")));
+        format!("AND (commit_lsn, ordinal) IN (SELECT * FROM unnest({positions}::pg_lsn[], ARRAY{ordinals:?}::bigint[]))")
+    });
+    let sql = format!(
+        "SELECT table_schema, table_name, id, xmin,
+                to_json(ARRAY(SELECT json_build_array(name, type, column_values[n])
+                              FROM unnest(column_names, column_types) WITH ORDINALITY AS stored (name, type, n)
+                              WHERE type IN ({}, {})))
+         FROM pgoutbox.parked WHERE slot = ANY ({}) {}",
+        types::TIMESTAMP,
+        types::TIMESTAMPTZ,
+        text_array(slots),
+        at_places.unwrap_or_default()
+    );
+    let mut found = Vec::new();
+    let take = |row: &SimpleQueryRow| {
+        let [schema, table, id, xmin] =
+            [0, 1, 2, 3].map(|column| text_of(row.get(column).unwrap_or_default()));
+        let table = TableName { schema, table };
+        let created = config(&table).and_then(|config| creation_time(config, row.get(4)?));
+        let key = ReceiptKey::new(id.as_bytes(), created);
+        found.push(StoredIdentity { table, key, created, xmin: xmin.parse().unwrap_or_default() });
         Ok(())
     };
-    session.each_text("reading `pgoutbox.parked`", &sql, take).await?;
-    Ok(keys)
+    session.each_text(DOING, &sql, take).await?;
+    Ok(found)
+}
+
+/// `times` is a JSON array with the name, type and value of each timestamp column.
+fn creation_time(config: &TableConfig, times: &str) -> Option<Timestamp> {
+    let times: Vec<(String, u32, Option<String>)> = serde_json::from_str(times).ok()?;
+    let (columns, values): (Vec<_>, Vec<_>) = times
+        .into_iter()
+        .map(|(name, type_oid, value)| (Column { name: text_of(&name), type_oid }, value))
+        .unzip();
+    let value = values.get(receipt_column(config, &columns)?)?.as_ref()?;
+    time_micros(value.as_bytes()).map(Timestamp::from_micros)
 }

@@ -305,7 +305,15 @@ fn shape(
         Some(config) => Shape::of(&config, columns),
         None => {
             let roles = [const { RoleSource::Missing }; 5];
-            Shape { schema, table, columns, roles, created_at: None, declarations: Vec::new() }
+            Shape {
+                schema,
+                table,
+                columns,
+                roles,
+                created_at: None,
+                receipt_time: None,
+                declarations: Vec::new(),
+            }
         }
     });
     shapes.push(Arc::clone(&shape));

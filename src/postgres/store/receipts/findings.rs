@@ -2,19 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ReceiptStatus;
 use super::read::may_be_table;
 use super::write::{SHORT_WRITE, time_literal};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::state::State;
 use crate::postgres::table::Table;
-use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
 use crate::relay::receipt::ReceiptKey;
 
-/// With this many listed rows, a relay's retention and the expiry of its receipts stop.
+/// With this many listed rows, a relay's retention stops, and a table with further ones keeps its receipts.
 pub const MAX_UNACCOUNTED: usize = 10_000;
 
 const READING: &str = "reading the audit results";
@@ -28,20 +27,6 @@ FROM (SELECT) AS always LEFT JOIN pgoutbox.audit ON relay = $1";
 const LIST: &str = "\
 SELECT table_oid, table_name AS table, id, id_column, created_at::text, found_at, encode(key, 'hex') AS key
 FROM pgoutbox.unaccounted WHERE relay = $1 ORDER BY table_name, unaccounted.created_at, id";
-
-/// What `status` shows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(default)]
-pub struct ReceiptStatus {
-    /// Rows created before this time need no receipt. `None` while none does.
-    pub horizon: Option<Timestamp>,
-    /// The audit has compared the rows committed before this time.
-    pub accounted_until: Option<Timestamp>,
-    pub expired_before: Option<Timestamp>,
-    pub unaccounted_rows: u64,
-    /// The table and ID of the oldest of them.
-    pub examples: Vec<(String, String)>,
-}
 
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct AuditProgress {
@@ -84,39 +69,6 @@ pub struct Findings<'a> {
     pub relay: &'a str,
 }
 
-impl ReceiptStatus {
-    /// How far the audit has come.
-    pub fn summary(&self) -> Option<String> {
-        let (horizon, now) = (self.horizon?, Timestamp::now());
-        Some(match self.accounted_until.filter(|until| *until > horizon) {
-            Some(until) => format!(
-                "all audited rows are accounted for from {} to {}",
-                horizon.clock(now),
-                until.clock(now)
-            ),
-            None => format!("expected since {}; no row has been audited yet", horizon.clock(now)),
-        })
-    }
-
-    /// The unaccounted rows in words, and the fix.
-    pub fn problem(&self) -> Option<(String, String)> {
-        let examples: Vec<_> =
-            self.examples.iter().map(|(table, id)| format!("`{id}` in `{table}`")).collect();
-        let (rows, more) = (self.unaccounted_rows, self.unaccounted_rows > examples.len() as u64);
-        let text = format!(
-            "{}{} without a receipt may be undelivered: {}{}",
-            if rows >= MAX_UNACCOUNTED as u64 { "at least " } else { "" },
-            counted(rows, "published row"),
-            examples.join(", "),
-            if more { " and others" } else { "" }
-        );
-        let fix = format!(
-            "list them with `{AUDIT}`; then `{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`"
-        );
-        (rows > 0).then_some((text, fix))
-    }
-}
-
 impl UnaccountedRow {
     /// Whether it was found in `table` before the ID column was converted or replaced.
     pub fn has_other_id_column(&self, table: &Table) -> bool {
@@ -134,13 +86,7 @@ impl Findings<'_> {
     pub async fn status(self, state: &State) -> Result<ReceiptStatus, Failure> {
         let status: ReceiptStatus =
             self.session.read(READING, STATUS, &[&self.relay]).await?.pop().unwrap_or_default();
-        let tables = state.registry.tables.values().filter_map(|it| it.horizon.as_ref());
-        let latest = tables.map(|it| it.horizon.time).max();
-        let horizon = state.registry.receipts.map(|it| it.horizon.time);
-        Ok(ReceiptStatus {
-            horizon: horizon.and(horizon.max(latest).max(status.expired_before)),
-            ..status
-        })
+        Ok(status.with_state(state))
     }
 
     pub async fn progress(self) -> Result<AuditProgress, Failure> {

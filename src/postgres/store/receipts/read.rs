@@ -6,19 +6,15 @@ use tokio_postgres::Row;
 use super::write::time_literal;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
-use crate::postgres::store::state::State;
+use crate::postgres::store::state::{Registry, State};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{Receipt, ReceiptBatch, ReceiptKey};
 
-const DOING: &str = "reading `pgoutbox.receipts`";
+pub(super) const DOING: &str = "reading `pgoutbox.receipts`";
 
 /// Stored rows per query, each with at most 40 KiB of keys.
 const PAGE: usize = 64;
-
-/// The most stored rows that a search for one ID returns.
-const MATCHES: usize = 1000;
 
 // One index lookup per table.
 const SOURCES: &str = "\
@@ -89,35 +85,6 @@ impl ReceiptSource {
         Ok(session.query(DOING, &sql, &[]).await?.iter().map(page).collect())
     }
 
-    /// The receipts that match `key`.
-    pub async fn find(
-        &self,
-        session: &SqlSession,
-        filter: ReceiptFilter,
-        key: ReceiptKey,
-    ) -> Result<Vec<Receipt>, Failure> {
-        let sql = format!(
-            "SELECT {}, outcomes, details, keys FROM pgoutbox.receipts
-             WHERE {} AND position(decode('{:016x}', 'hex') IN keys) > 0 ORDER BY written_at DESC LIMIT {MATCHES}",
-            micros("settled_from"),
-            self.condition(filter),
-            key.id
-        );
-        let mut found = Vec::new();
-        for row in session.query(DOING, &sql, &[]).await? {
-            let batch = ReceiptBatch {
-                settled_from: Timestamp::from_micros(row.get(0)),
-                dispositions: serde_json::from_slice(row.get(1))
-                    .map_err(|error| Failure::definite(DOING).cause(error))?,
-                details: row.get(2),
-                keys: row.get(3),
-                ..ReceiptBatch::default()
-            };
-            found.extend(batch.receipts().filter(|it| it.key.matches(key)));
-        }
-        Ok(found)
-    }
-
     pub async fn has_expired(
         &self,
         session: &SqlSession,
@@ -139,7 +106,7 @@ impl ReceiptSource {
         )
     }
 
-    fn condition(
+    pub(super) fn condition(
         &self,
         ReceiptFilter { written: (from, until), created }: ReceiptFilter,
     ) -> String {
@@ -162,18 +129,26 @@ impl ReceiptSource {
 }
 
 /// Whether a table that had this OID and name can be `table` or part of it. A rename changes the name, and a restore the
-/// OID; both can change, so only the relay's other tables are ruled out. Tenants repeat serial IDs.
+/// OID; both can change, so only the relay's other tables, present or past, are ruled out. Tenants repeat serial IDs.
 pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool {
-    let is_other = state.registry.tables.iter().any(|(other, entry)| {
-        !table.members.contains(other) && (*other == oid || entry.name.to_string() == name)
-    });
+    let is_other = || {
+        state.registry.tables.iter().any(|(other, entry)| {
+            !table.members.contains(other) && (*other == oid || entry.name.to_string() == name)
+        })
+    };
     // Without an entry of its own, the table is read through its parent.
     table.members.contains(&oid)
-        || name == table.name.to_string()
-        || !is_other
         || state.entry(table.oid).is_none()
+        || name == table.name.to_string() && !state.registry.retired.contains_key(&oid)
+        || !(is_foreign(oid, name, state) || is_other())
 }
 
-fn micros(column: &str) -> String {
+/// Whether this OID or name is that of a retired table or of logical messages.
+pub fn is_foreign(oid: u32, name: &str, state: &State) -> bool {
+    let Registry { retired, prefixes, .. } = &*state.registry;
+    retired.contains_key(&oid) || retired.values().chain(prefixes).any(|it| it == name)
+}
+
+pub(super) fn micros(column: &str) -> String {
     format!("(extract(epoch FROM {column}) * 1000000)::bigint")
 }

@@ -1,102 +1,124 @@
-//! Stores a session's receipts. If that fails, the relay must still confirm, because only that frees WAL. It then stops
-//! expecting receipts, and sets a new horizon once they can be stored again.
+//! Stores a session's receipts. If that keeps failing, the relay must still confirm, because only that frees WAL. The writer
+//! then discards receipts, and their rows become exempt.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
-use tracing::{debug, info, warn};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
 
+use super::discarded::{DiscardedReceipts, entries_named};
 use super::write::{current_horizon, insert};
 use crate::config::PostgresConfig;
+use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::parked::ParkingHolder;
+use crate::postgres::store::parked::{ParkingHolder, StoredIdentity, stored_identities};
 use crate::postgres::store::session::RenewedSession;
-use crate::postgres::store::state::{ReceiptPeriod, State};
+use crate::postgres::store::state::{LossCause, ReceiptLoss};
 use crate::postgres::store::write::amend;
-use crate::postgres::table::Catalog;
 use crate::primitives::advice::CHECK;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
-use crate::relay::receipt::ReceiptBatch;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::receipt::{Disposition, ReceiptBatch, Receipts};
 
-/// How long a write is retried. Longer than a session takes to notice a lost server, which keeps the receipts.
-const PATIENCE: Duration = Duration::from_secs(15);
-const RETRY: Duration = Duration::from_millis(250);
-/// After a failed write, receipts are discarded for this long.
-const SUSPENSION: Duration = Duration::from_secs(60);
+/// How long a write is retried before receipts are discarded.
+const RETRY_PERIOD: Duration = Duration::from_secs(60);
+const BACKOFF: Pauses =
+    Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
+/// Between two attempts while receipts are discarded.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// A parked event is removed by one of the next two removals after its receipt: the first may already be queued.
+const AFFECTED_REMOVALS: u8 = 2;
 
-/// Set while the stored state expects receipts that this process has discarded. It outlives sessions.
+/// Since when no write has succeeded. It outlives sessions, so that each new one does not hold the position back again.
 #[derive(Clone, Debug, Default)]
-pub struct MissingReceipts(Arc<AtomicBool>);
+pub struct FailingSince(Arc<Mutex<Option<(Timestamp, Instant)>>>);
 
 #[derive(Debug)]
 pub struct ReceiptWriter {
     source: PostgresConfig,
     holder: ParkingHolder,
-    /// The period at the start of the session; `None` if no row needs a receipt.
-    period: Option<ReceiptPeriod>,
-    missing: MissingReceipts,
-    /// When to try again after a failure.
-    resume_at: Option<Instant>,
-}
-
-impl MissingReceipts {
-    pub fn get(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    pub fn set(&self, are_missing: bool) {
-        self.0.store(are_missing, Ordering::Relaxed);
-    }
+    discarded: DiscardedReceipts,
+    failing_since: FailingSince,
+    /// While receipts are discarded: the time of the next attempt.
+    probe_at: Option<Instant>,
+    /// The latest loss, and how many more removals of parked events it can concern.
+    recent_loss: Option<(ReceiptLoss, u8)>,
 }
 
 impl ReceiptWriter {
     pub fn new(
         source: PostgresConfig,
         holder: ParkingHolder,
-        period: Option<ReceiptPeriod>,
-        missing: MissingReceipts,
+        discarded: DiscardedReceipts,
+        failing_since: FailingSince,
     ) -> Self {
-        Self { source, holder, period, missing, resume_at: None }
+        Self { source, holder, discarded, failing_since, probe_at: None, recent_loss: None }
     }
 
-    pub(in crate::postgres::store) async fn write(
+    /// Returns the loss if the receipts were discarded.
+    pub async fn write(
         &mut self,
         session: &mut RenewedSession,
         batches: &[ReceiptBatch],
-    ) {
-        if self.resume_at.is_some_and(|at| Instant::now() < at) {
-            return;
-        }
-        let was_suspended = self.resume_at.is_some();
-        let written = match self.insert_with_retries(session, batches).await {
-            Ok(()) if was_suspended => async { self.resume(session.get().await?).await }.await,
-            written => written,
-        };
-        let Err(failure) = written else { return };
-        session.close();
-        if !was_suspended {
-            warn!(%failure, fix = format!("`{CHECK}`"), "cannot store receipts; delivery continues, but the audit is suspended");
-            self.missing.set(true);
-        }
-        self.resume_at = Some(Instant::now() + SUSPENSION.min(sabotage::max_wait()));
-        if self.missing.get() {
-            let suspended = async {
-                amend(
-                    session.get().await?,
-                    &self.holder.slot,
-                    self.holder.epoch,
-                    State::expect_no_receipts,
-                )
-                .await
-            };
-            match timeout_at(Instant::now() + PATIENCE, suspended).await {
-                Ok(Ok(())) => self.missing.set(false),
-                Ok(Err(_)) | Err(_) => session.close(),
+    ) -> Option<ReceiptLoss> {
+        if self.probe_at.is_none_or(|at| Instant::now() >= at) {
+            let result = self.insert_with_retries(session, batches).await;
+            match (&result, self.probe_at) {
+                (Ok(()), Some(_)) => info!("receipts are stored again"),
+                (Err(failure), None) => {
+                    warn!(%failure, fix = format!("`{CHECK}`"), "cannot store receipts; delivery continues, and these rows are exempt from the audit");
+                }
+                _ => {}
             }
+            let probe_at = Instant::now() + PROBE_INTERVAL.min(sabotage::max_wait());
+            self.probe_at = result.is_err().then_some(probe_at);
         }
+        let (since, _) = (*self.failing_since.0.lock())?;
+        let loss = ReceiptLoss { cause: LossCause::WriteFailure, since, until: Timestamp::now() };
+        self.discarded.add(loss, batches);
+        self.recent_loss = Some((loss, AFFECTED_REMOVALS));
+        Some(loss)
+    }
+
+    /// An operator may delete the stored rows of skipped events, so these get receipts too.
+    pub async fn write_skipped(
+        &mut self,
+        session: &mut RenewedSession,
+        places: &[Place],
+        disposition: &Disposition,
+    ) -> Result<(), Failure> {
+        let (mut receipts, now) = (Receipts::default(), Timestamp::now());
+        for StoredIdentity { table, key, created, .. } in
+            self.identities(session.get().await?, places).await?
+        {
+            receipts.add_key((&table.schema, &table.table), key, created, disposition, now);
+        }
+        match self.write(session, receipts.batches()).await {
+            Some(loss) => self.exempt_parked(session.get().await?, loss, places).await,
+            None => Ok(()),
+        }
+    }
+
+    /// A parked row stands in for its event's receipt. If that may have been discarded, an exemption must replace the row.
+    pub async fn before_removal(
+        &self,
+        session: &SqlSession,
+        places: &[Place],
+    ) -> Result<(), Failure> {
+        match self.recent_loss {
+            Some((loss, _)) => self.exempt_parked(session, loss, places).await,
+            None => Ok(()),
+        }
+    }
+
+    pub fn after_removal(&mut self) {
+        self.recent_loss =
+            self.recent_loss.filter(|(_, left)| *left > 1).map(|(loss, left)| (loss, left - 1));
     }
 
     async fn insert_with_retries(
@@ -105,36 +127,64 @@ impl ReceiptWriter {
         batches: &[ReceiptBatch],
     ) -> Result<(), Failure> {
         let relay = self.source.sharding.set.as_deref().unwrap_or_default();
-        let deadline = Instant::now() + PATIENCE.min(sabotage::max_wait());
+        let mut attempts = 0;
         loop {
-            match async { insert(session.get().await?, relay, batches).await }.await {
-                Err(failure)
-                    if failure.class() == Class::Transient
-                        && Instant::now() < deadline
-                        && self.resume_at.is_none() =>
-                {
-                    debug!(%failure, "cannot store receipts; retrying");
-                    session.close();
-                    sleep(RETRY).await;
-                }
-                result => return result,
+            let Err(failure) = async { insert(session.get().await?, relay, batches).await }.await
+            else {
+                *self.failing_since.0.lock() = None;
+                return Ok(());
+            };
+            session.renew_soon();
+            let (_, since) =
+                *self.failing_since.0.lock().get_or_insert((Timestamp::now(), Instant::now()));
+            if since.elapsed() >= RETRY_PERIOD.min(sabotage::max_wait()) {
+                return Err(failure);
             }
+            // The first failure is usually a lost connection, which the session reports.
+            if attempts == 2 {
+                warn!(%failure, fix = format!("`{CHECK}`"), "retrying a write of receipts; the position waits for up to 60 s");
+            }
+            sleep(BACKOFF.after(attempts)).await;
+            attempts += 1;
         }
     }
 
-    async fn resume(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        if let Some(period) = self.period {
-            let catalog = Catalog::read(session, &self.source, Vec::new()).await?;
-            let now = current_horizon(session).await?;
-            amend(session, &self.holder.slot, self.holder.epoch, |state| {
-                state.expect_no_receipts();
-                state.expect_receipts(now, period.timeline, &catalog);
-            })
-            .await?;
+    async fn exempt_parked(
+        &self,
+        session: &SqlSession,
+        loss: ReceiptLoss,
+        places: &[Place],
+    ) -> Result<(), Failure> {
+        let mut tables: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for event in self.identities(session, places).await? {
+            // A row without a creation time needs no receipt.
+            if let Some(time) = event.created {
+                tables.entry(event.table).or_default().push(time);
+            }
         }
-        info!("receipts are stored again; earlier rows need none");
-        self.missing.set(false);
-        self.resume_at = None;
-        Ok(())
+        if tables.is_empty() {
+            return Ok(());
+        }
+        let now = current_horizon(session).await?;
+        amend(session, &self.holder.slot, self.holder.epoch, |state| {
+            for (name, times) in &tables {
+                for oid in entries_named(state, name) {
+                    state.exempt_parked(oid, loss, now, times);
+                }
+            }
+        })
+        .await
+    }
+
+    async fn identities(
+        &self,
+        session: &SqlSession,
+        places: &[Place],
+    ) -> Result<Vec<StoredIdentity>, Failure> {
+        let slots = std::slice::from_ref(&self.holder.slot);
+        stored_identities(session, slots, Some(places), |it| {
+            self.source.kind(&it.schema, &it.table)
+        })
+        .await
     }
 }

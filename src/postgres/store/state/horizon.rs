@@ -4,7 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, State};
+use super::{Entry, LossCause, ReceiptLoss, State};
+use crate::outbox::time_micros;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::table::{Catalog, Progress, Table};
 use crate::primitives::sabotage::{self, Fault};
@@ -26,6 +27,9 @@ pub struct ReceiptPeriod {
     pub horizon: Horizon,
     /// The timeline on which the slot was last confirmed; `None` without a slot.
     pub timeline: Option<u32>,
+    /// The latest time to which expiry has moved a horizon, only for reporting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expired_before: Option<Timestamp>,
 }
 
 /// A table's horizon, which holds while its events are identified and selected in the same way.
@@ -46,24 +50,65 @@ impl Horizon {
 
 impl State {
     /// A session that stores receipts starts. After a failover, the slot may have passed events whose receipts the
-    /// promoted standby never received, so a new period begins.
+    /// promoted standby never received. It has those of the rows that its state calls published.
     pub fn expect_receipts(&mut self, now: Horizon, timeline: Option<u32>, catalog: &Catalog) {
         let has_failed_over = |period: &ReceiptPeriod| {
             period.timeline.zip(timeline).is_some_and(|(before, now)| before != now)
                 && !sabotage::active(Fault::KeepHorizon)
         };
         if self.registry.receipts.as_ref().is_some_and(has_failed_over) {
-            self.expect_no_receipts();
+            self.exempt_unpublished(ReceiptLoss::at(LossCause::Failover, now.time));
         }
-        let horizon = self.registry.receipts.map_or(now, |period| period.horizon);
-        self.registry_mut().receipts = Some(ReceiptPeriod { horizon, timeline });
+        self.close_exemptions(now);
+        let period = ReceiptPeriod { horizon: now, timeline, expired_before: None };
+        self.registry_mut().receipts.get_or_insert(period).timeline = timeline;
         self.set_missing_horizons(now, catalog);
     }
 
     pub fn expect_no_receipts(&mut self) {
         let registry = self.registry_mut();
         registry.receipts = None;
-        registry.tables.values_mut().for_each(|entry| entry.horizon = None);
+        for entry in registry.tables.values_mut() {
+            (entry.horizon, entry.exemptions) = (None, Vec::new());
+        }
+    }
+
+    /// The table's rows from before `time` no longer need their receipts.
+    pub fn expire_receipts(&mut self, oid: u32, time: Timestamp) {
+        self.edit(oid, |entry| {
+            entry.horizon.iter_mut().for_each(|it| it.horizon.time = it.horizon.time.max(time));
+            entry.exemptions.retain(|it| !it.precedes(time));
+        });
+        if let Some(period) = &mut self.registry_mut().receipts {
+            period.expired_before = period.expired_before.max(Some(time));
+        }
+    }
+
+    /// Call this before a table's entry is removed, so that no other table accepts its receipts.
+    pub fn retire(&mut self, oid: u32) {
+        if let Some((entry, _)) = self.entry(oid).zip(self.registry.receipts) {
+            let name = entry.name.to_string();
+            self.registry_mut().retired.insert(oid, name);
+        }
+    }
+
+    /// An SQL condition for the rows of `table` that need a receipt, by the entry `oid`. Never NULL.
+    pub fn needs_receipt(&self, oid: u32, table: &Table) -> String {
+        let Some((entry, horizon)) = self.entry(oid).zip(self.horizon(oid, table)) else {
+            return "false".to_owned();
+        };
+        let not_exempt: String =
+            entry.exemptions.iter().map(|it| format!(" AND NOT {}", it.rows(table))).collect();
+        format!("({}{not_exempt})", horizon.later_rows(table))
+    }
+
+    /// The time before which every committed row counts as published. `None` if no table has a horizon.
+    pub fn published_until(&self) -> Option<Timestamp> {
+        let entries = || self.registry.tables.values();
+        let is_known =
+            entries().any(|it| it.horizon.is_some()) && entries().all(|it| it.pin.is_none());
+        time_micros(self.checkpoint.at.as_ref().filter(|_| is_known)?.as_bytes())
+            .map(Timestamp::from_micros)
     }
 
     /// Gives `now` to every table that can have a horizon, but has none.
@@ -95,7 +140,10 @@ impl State {
         let periods: Option<Vec<_>> = old.iter().map(|it| it.registry.receipts).collect();
         let horizon = periods.into_iter().flatten().map(|it| it.horizon).reduce(Horizon::max);
         let registry = self.registry_mut();
-        registry.receipts = horizon.map(|horizon| ReceiptPeriod { horizon, timeline: None });
+        let expired_before = old.iter().filter_map(|it| it.registry.receipts?.expired_before).max();
+        registry.receipts =
+            horizon.map(|horizon| ReceiptPeriod { horizon, timeline: None, expired_before });
+        registry.retired.extend(old.iter().flat_map(|it| it.registry.retired.clone()));
         for (oid, entry) in &mut registry.tables {
             let each: Option<Vec<_>> =
                 old.iter().map(|it| it.entry(*oid)?.horizon.clone()).collect();
@@ -105,6 +153,9 @@ impl State {
             };
             let inherited = each.into_iter().flatten().reduce(latest);
             entry.horizon = inherited.map(|it| TableHorizon { filter: entry.filter.clone(), ..it });
+            let exemptions =
+                old.iter().filter_map(|it| it.entry(*oid)).flat_map(|it| &it.exemptions);
+            exemptions.for_each(|it| entry.exempt(it.clone()));
         }
     }
 
@@ -113,6 +164,10 @@ impl State {
         let registry = self.registry_mut();
         let tables = registry.tables.values_mut().filter_map(|entry| entry.horizon.as_mut());
         tables.for_each(|it| it.horizon.xid = 0);
+        for exemption in registry.tables.values_mut().flat_map(|entry| &mut entry.exemptions) {
+            exemption.after.iter_mut().for_each(|it| *it = Progress::default());
+            exemption.before.iter_mut().for_each(|it| it.xid = 0);
+        }
         if let Some(period) = &mut registry.receipts {
             (period.horizon.xid, period.timeline) = (0, None);
         }

@@ -1,6 +1,8 @@
 //! Pins every table for which the configuration, the catalog or the slot leaves a doubt.
 
-use super::{Checkpoint, Entry, Inherited, Membership, Pin, Repair, Source, State};
+use super::{
+    Checkpoint, Entry, Inherited, LossCause, Membership, Pin, ReceiptLoss, Repair, Source, State,
+};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::{self, SlotInfo};
@@ -28,6 +30,7 @@ impl State {
     /// Registers new tables, and pins those that a process with this configuration cannot prove anything about.
     pub fn observe(&mut self, source: &PostgresConfig, catalog: &Catalog) {
         self.remember(source);
+        catalog.dropped.iter().for_each(|oid| self.retire(*oid));
         let registry = self.registry_mut();
         if source.mode == SourceMode::Wal {
             registry.prefixes = source.messages.iter().map(|it| it.prefix().to_owned()).collect();
@@ -49,7 +52,8 @@ impl State {
 
     /// Hands a table that has become a partition or child over to its root, whose backfill then omits the published rows.
     fn merge(&mut self, member: &Table, root: &Table) {
-        let Some(Entry { pin, key, leftovers, .. }) = self.entry(member.oid).cloned() else {
+        let Some(Entry { pin, key, leftovers, exemptions, .. }) = self.entry(member.oid).cloned()
+        else {
             return;
         };
         let has_same_rows = key.as_ref().map(|it| (&it.column, &it.function))
@@ -73,6 +77,7 @@ impl State {
         let inherited = self.horizon(member.oid, root).zip(self.horizon(root.oid, root));
         self.edit(root.oid, |entry| {
             entry.leftovers.extend(leftovers);
+            exemptions.into_iter().for_each(|it| entry.exempt(it));
             entry.horizon =
                 inherited.and_then(|(member, own)| entry.horizon_at(own.max(member), root));
         });
@@ -131,6 +136,12 @@ impl State {
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
             self.checkpoint.replaced_at = Some(now);
+        }
+        if confirmed > self.checkpoint.position
+            && slot::lacks_receipts(confirmed)
+            && !sabotage::active(Fault::IgnoreReceiptTag)
+        {
+            self.exempt_unpublished(ReceiptLoss::at(LossCause::WriteFailure, now));
         }
         self.checkpoint.position = self.checkpoint.position.max(slot::untagged(confirmed));
     }

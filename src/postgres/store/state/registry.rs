@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-use super::{ReceiptPeriod, TableHorizon};
+use super::{Exemption, ReceiptPeriod, TableHorizon};
 use crate::config::{PostgresConfig, Shard};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Leftovers, Mark, Progress, ShardKey, Table};
@@ -28,6 +28,9 @@ pub struct Registry {
     /// `None` while no row needs a receipt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptPeriod>,
+    /// The OIDs and names of dropped and pruned tables, until their receipts have expired.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retired: BTreeMap<u32, String>,
 }
 
 /// A relay's place in a set of shards.
@@ -75,6 +78,8 @@ pub struct Entry {
     /// `None` while none of its rows needs a receipt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub horizon: Option<TableHorizon>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exemptions: Vec<Exemption>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -180,6 +185,7 @@ impl Entry {
             mark: None,
             leftovers: Vec::new(),
             horizon: None,
+            exemptions: Vec::new(),
         }
     }
 }

@@ -20,6 +20,7 @@ fn event(id: &str) -> OutboxEvent {
             RoleSource::Column(1),
         ],
         created_at: None,
+        receipt_time: None,
     };
     let values = [Value::Text(id.as_bytes()), Value::Text(b"secret")];
     OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(values) }

@@ -80,6 +80,7 @@ fn relations(metric: M) -> (Vec<Kind>, &'static str) {
         M::TableGaps => (&[Kind::Gap, Kind::Backfill], DELAYED),
         M::ManualTableGaps => (&[Kind::Gap], DELAYED),
         M::UnaccountedRows => (&[Kind::UnaccountedRows], DELAYED),
+        M::AuditLagSeconds => (&[], "delivery is unaffected, but receipts accumulate"),
         M::UnreadBuckets => (&[Kind::UnreadRows], DELAYED),
         M::InactiveShards => (&[Kind::ShardStopped], DELAYED),
         M::Resharding => (&[Kind::Resharding], "unused slots may retain WAL"),

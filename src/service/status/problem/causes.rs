@@ -182,7 +182,7 @@ fn retention(status: &StatusAnswer) -> Option<Problem> {
         .then(|| problem.with_fix(format!("`{CLEAN}` names the cause and the fix")))
 }
 
-fn of_database(monitor: &SlotReport) -> [Option<Problem>; 4] {
+fn of_database(monitor: &SlotReport) -> [Option<Problem>; 5] {
     let (shards, receipts, unread) =
         (monitor.shards.as_ref(), monitor.receipts.as_ref(), monitor.lag.unread.as_ref());
     [
@@ -203,6 +203,12 @@ fn of_database(monitor: &SlotReport) -> [Option<Problem>; 4] {
             Critical,
             receipts.and_then(ReceiptStatus::problem),
             "these rows may not have been delivered; retention keeps them",
+        ),
+        (
+            Kind::ReceiptsDiscarded,
+            Warning,
+            receipts.and_then(ReceiptStatus::write_problem),
+            "delivery is unaffected, but the audit cannot check the rows of that time",
         ),
         (
             Kind::UnreadRows,

@@ -1,11 +1,10 @@
-//! Receipts from `init` to `drop`: turned off, unwritable, expired, and beside a subscriber.
+//! Receipts from `init` to `drop`: turned off, expired, and beside a subscriber.
 
 use super::Outbox;
 use crate::support::{Database, Relay, Server, wait_until};
 
 on_postgres!(
     a_period_without_receipts_raises_no_alarm,
-    delivery_continues_while_receipts_cannot_be_stored,
     receipts_expire_after_their_audit,
     a_latin1_database_is_relayed_traced_and_cleaned,
     init_spares_a_subscriber_of_all_tables,
@@ -32,30 +31,6 @@ async fn a_period_without_receipts_raises_no_alarm(server: Server) {
         &["receipts of"],
     );
     assert_eq!(outbox.value("SELECT to_regnamespace('pgoutbox')").await, "");
-}
-
-async fn delivery_continues_while_receipts_cannot_be_stored(server: Server) {
-    let outbox = Outbox::new(server).await;
-    let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
-    let locker = outbox.database.connect().await;
-    locker.run("BEGIN; LOCK TABLE pgoutbox.receipts IN SHARE MODE").await;
-    outbox.insert(1, "order", "a").await;
-    relay.wait_for_log(&["cannot store receipts"]).await;
-    outbox.says("wait", 0, &[]);
-    locker.run("COMMIT").await;
-    outbox.wait_published().await;
-    outbox.says("audit", 0, &[]);
-    let mut id = 1;
-    wait_until("receipts to be stored again", async || {
-        id += 1;
-        outbox.insert(id, "order", "a").await;
-        relay.log().contains("receipts are stored again").then_some(())
-    })
-    .await;
-    outbox.insert(id + 1, "order", "a").await;
-    outbox.wait_published().await;
-    let audit = outbox.json("audit");
-    assert!(audit["compared"].as_u64() > Some(0) && audit["unaccounted"][0].is_null(), "{audit}");
 }
 
 async fn receipts_expire_after_their_audit(server: Server) {

@@ -1,0 +1,203 @@
+//! Reads a table by ranges of blocks, for retention, the audit and `verify`.
+//!
+//! This needs no index, and each statement is short, so no snapshot holds VACUUM back. A rewrite moves rows between blocks, so
+//! it fails the scan.
+
+mod sql;
+mod files;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_postgres::SimpleQueryRow;
+
+pub use self::files::{FileVersion, REWRITTEN, TableFile};
+pub use self::sql::{Condition, Expression};
+use super::client::SqlSession;
+use super::table::Table;
+use crate::primitives::failure::Failure;
+
+const MIN_BLOCKS: u64 = 8;
+const FIRST_BLOCKS: u64 = 64;
+/// The range grows after a shorter step, and shrinks after a longer one.
+const STEP_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(200));
+
+// Only a TID range scan reads just the requested blocks.
+const PLAN: &str = "\
+SET LOCAL row_security = off; SET LOCAL enable_tidscan = on; SET LOCAL enable_partition_pruning = on;
+SET LOCAL enable_seqscan = off; SET LOCAL enable_indexscan = off; SET LOCAL enable_bitmapscan = off;";
+
+/// The limits of each statement.
+#[derive(Clone, Copy, Debug)]
+pub struct ScanLimits {
+    pub lock_timeout: Duration,
+    pub statement_timeout: Duration,
+    /// Over all partitions.
+    pub max_blocks: u64,
+}
+
+/// Call [`BlockScan::read`] and [`BlockScan::advance`] until [`BlockScan::is_done`].
+#[derive(Debug)]
+pub struct BlockScan {
+    table: Arc<Table>,
+    limits: ScanLimits,
+    /// The first one is in progress.
+    segments: VecDeque<ScanSegment>,
+    /// The current range of blocks.
+    start: u64,
+    length: u64,
+    step_began: Option<Instant>,
+    total_bytes: u64,
+}
+
+/// Files that are read together, because each statement covers the same blocks of all of them.
+#[derive(Debug)]
+struct ScanSegment {
+    files: Vec<TableFile>,
+    rows: Condition,
+}
+
+impl BlockScan {
+    /// Scans the `rows` of `table`, which must all be in `files`.
+    pub fn new(
+        table: &Arc<Table>,
+        files: Vec<TableFile>,
+        rows: Condition,
+        limits: ScanLimits,
+    ) -> Self {
+        Self::of(table, vec![ScanSegment { files, rows }], limits)
+    }
+
+    /// Scans the files for which `select` returns a condition, one partition after the other. `filter` applies to all.
+    ///
+    /// The role may have privileges only on the root, so a partition is selected by its constraint. Hash partitions and
+    /// inheritance children have none that the planner could use, and are read together.
+    pub async fn by_partition(
+        session: &SqlSession,
+        table: &Arc<Table>,
+        files: &[TableFile],
+        select: impl Fn(&TableFile) -> Option<Condition>,
+        filter: &Condition,
+        limits: ScanLimits,
+    ) -> Result<Self, Failure> {
+        let rows_of = |file: &TableFile| Some(Condition::in_table(file.oid).and(&select(file)?));
+        let selected: Vec<_> = files
+            .iter()
+            .filter(|it| it.bytes > 0)
+            .filter_map(|it| Some((it, rows_of(it)?)))
+            .collect();
+        let oids: Vec<_> = selected.iter().map(|(file, _)| file.oid).collect();
+        let segments = match files::constraints(session, table, &oids).await? {
+            Some(constraints) => selected
+                .into_iter()
+                .zip(constraints)
+                .map(|((file, rows), constraint)| ScanSegment {
+                    files: vec![file.clone()],
+                    rows: constraint.and(&rows).and(filter),
+                })
+                .collect(),
+            None => {
+                let rows = Condition::any(selected.into_iter().map(|(_, rows)| rows)).and(filter);
+                vec![ScanSegment { files: files.to_vec(), rows }]
+            }
+        };
+        Ok(Self::of(table, segments, limits))
+    }
+
+    fn of(table: &Arc<Table>, segments: Vec<ScanSegment>, limits: ScanLimits) -> Self {
+        let total_bytes = segments.iter().flat_map(|it| &it.files).map(|it| it.bytes).sum();
+        let (table, segments) = (Arc::clone(table), segments.into());
+        let mut scan =
+            Self { table, limits, segments, start: 0, length: 0, step_began: None, total_bytes };
+        scan.set_length(FIRST_BLOCKS);
+        scan
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.segments.is_empty()
+    }
+
+    pub fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
+    pub fn remaining_bytes(&self) -> u64 {
+        let starts = std::iter::once(self.start).chain(std::iter::repeat(0));
+        let segments = self.segments.iter().zip(starts);
+        segments
+            .flat_map(|(it, start)| it.files.iter().map(move |file| file.bytes_from(start)))
+            .sum()
+    }
+
+    /// From 0 to 1.
+    pub fn fraction_done(&self) -> f64 {
+        1.0 - self.remaining_bytes() as f64 / self.total_bytes.max(1) as f64
+    }
+
+    /// The statements that must precede one that uses [`BlockScan::current_rows`].
+    pub fn settings(&self) -> String {
+        let ScanLimits { lock_timeout, statement_timeout, .. } = self.limits;
+        format!(
+            "{PLAN} SET LOCAL lock_timeout = '{}ms'; SET LOCAL statement_timeout = '{}s';",
+            lock_timeout.as_millis(),
+            statement_timeout.as_secs()
+        )
+    }
+
+    /// The selected rows of the current range.
+    pub fn current_rows(&self) -> Condition {
+        let (start, end) = (self.start, self.start + self.length);
+        let range = Condition::from_sql(format!("ctid >= '({start},0)' AND ctid < '({end},0)'"));
+        Condition::any(self.segments.front().map(|it| range.and(&it.rows)))
+    }
+
+    /// Evaluates `columns` for the current range.
+    pub async fn read(
+        &mut self,
+        session: &SqlSession,
+        columns: &[Expression],
+        take: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.step_began.get_or_insert_with(Instant::now);
+        let (name, columns) = (&self.table.name, Expression::list(columns));
+        let sql = format!(
+            "{} SELECT {columns} FROM {} WHERE {}",
+            self.settings(),
+            name.sql(),
+            self.current_rows()
+        );
+        session.each_text(&format!("reading `{name}`"), &sql, take).await
+    }
+
+    /// Shortens the current range by this factor. Returns false if it is already the shortest.
+    pub fn shrink(&mut self, factor: u64) -> bool {
+        let before = self.length;
+        self.set_length(before / factor.max(2));
+        self.length < before
+    }
+
+    /// Moves to the next range. Fails with [`REWRITTEN`] if rows may have been missed.
+    pub async fn advance(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        let Some(ScanSegment { files, .. }) = self.segments.front() else { return Ok(()) };
+        let took = self.step_began.take().map(|it| it.elapsed()).unwrap_or_default();
+        self.start += self.length;
+        if files.iter().all(|it| it.bytes_from(self.start) == 0) {
+            files::check_unmoved(session, &self.table, files).await?;
+            self.segments.pop_front();
+            self.start = 0;
+        } else if took < STEP_TIME.0 {
+            self.set_length(self.length * 2);
+        } else if took > STEP_TIME.1 {
+            self.set_length(self.length / 2);
+        }
+        Ok(())
+    }
+
+    fn set_length(&mut self, blocks: u64) {
+        let files = self.segments.front().map_or(0, |it| it.files.len() as u64).max(1);
+        self.length = blocks.min(self.limits.max_blocks / files).max(MIN_BLOCKS);
+        self.step_began = None;
+    }
+}

@@ -1,0 +1,84 @@
+//! The SQL fragments of a scan. Each is parenthesized, so it keeps its meaning wherever it is inserted.
+
+use std::fmt;
+
+use postgres_protocol::escape::escape_identifier;
+
+/// A boolean expression over a row of the scanned table.
+#[derive(Clone, Debug)]
+pub struct Condition(String);
+
+/// An item of a select list.
+#[derive(Clone, Debug)]
+pub struct Expression(String);
+
+impl Condition {
+    /// The names and values in `sql` must be quoted.
+    pub fn from_sql(sql: impl fmt::Display) -> Self {
+        Self(format!("({sql})"))
+    }
+
+    /// The rows stored in one partition, child or plain table.
+    pub fn in_table(oid: u32) -> Self {
+        Self::from_sql(format!("tableoid = {oid}::oid"))
+    }
+
+    /// True if there are none.
+    pub fn all(conditions: impl IntoIterator<Item = Self>) -> Self {
+        Self::join(conditions, " AND ", true)
+    }
+
+    /// False if there are none.
+    pub fn any(conditions: impl IntoIterator<Item = Self>) -> Self {
+        Self::join(conditions, " OR ", false)
+    }
+
+    pub fn and(&self, other: &Self) -> Self {
+        Self::from_sql(format!("{self} AND {other}"))
+    }
+
+    pub fn or(&self, other: &Self) -> Self {
+        Self::from_sql(format!("{self} OR {other}"))
+    }
+
+    pub fn negated(&self) -> Self {
+        Self::from_sql(format!("NOT {self}"))
+    }
+
+    /// The number of rows for which it holds.
+    pub fn count(&self) -> Expression {
+        Expression::from_sql(format!("count(*) FILTER (WHERE {self})"))
+    }
+
+    fn join(conditions: impl IntoIterator<Item = Self>, operator: &str, empty: bool) -> Self {
+        let terms: Vec<_> = conditions.into_iter().map(|it| it.0).collect();
+        Self::from_sql(if terms.is_empty() { empty.to_string() } else { terms.join(operator) })
+    }
+}
+
+impl Expression {
+    /// The names and values in `sql` must be quoted.
+    pub fn from_sql(sql: impl fmt::Display) -> Self {
+        Self(format!("({sql})"))
+    }
+
+    pub fn column(name: &str) -> Self {
+        Self(escape_identifier(name))
+    }
+
+    pub fn list(expressions: &[Self]) -> String {
+        expressions.iter().map(|it| it.0.as_str()).collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl From<Condition> for Expression {
+    fn from(condition: Condition) -> Self {
+        Self(condition.0)
+    }
+}
+
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}

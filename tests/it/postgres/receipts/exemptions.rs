@@ -1,0 +1,109 @@
+//! A failure to store receipts exempts the rows that settle meanwhile, and no others.
+
+use serde_json::json;
+
+use super::{Outbox, payloads};
+use crate::support::{Relay, Server, wait_until};
+
+on_postgres!(
+    a_locked_receipt_table_exempts_only_its_span,
+    a_full_connection_pool_loses_no_receipt,
+    parked_and_backfilled_events_are_exempt_after_a_revoked_grant,
+    a_relay_killed_with_unwritable_state_raises_no_alarm,
+);
+
+async fn a_locked_receipt_table_exempts_only_its_span(server: Server) {
+    let outbox = Outbox::new(server).await;
+    let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.wait_published().await;
+    let locker = outbox.database.connect().await;
+    locker.run("BEGIN; LOCK TABLE pgoutbox.receipts IN SHARE MODE").await;
+    outbox.insert(2, "order", "a").await;
+    outbox.says("wait", 0, &[]);
+    locker.run("COMMIT").await;
+    relay.wait_status("the problem", |it| it["problems"][0]["kind"] == "receipts_discarded").await;
+    outbox.says("status", 0, &["receipts could not be stored", "exempt from the audit"]);
+    assert_eq!(
+        relay.metric("pgoutbox_receipt_exemptions", &[r#"cause="write_failure""#]).await,
+        Some(1.0)
+    );
+    let mut id = 2;
+    wait_until("receipts to be stored again", async || {
+        id += 1;
+        outbox.insert(id, "order", "a").await;
+        outbox.says("wait", 0, &[]);
+        (outbox.state(id) == "delivered").then_some(())
+    })
+    .await;
+    outbox.wait_published().await;
+    outbox.run("UPDATE outbox SET payload = 'erased'").await;
+    outbox.says("audit", 0, &[]);
+    outbox.says("trace 2", 0, &["is exempt"]);
+    outbox.run("DELETE FROM pgoutbox.receipts").await;
+    assert_eq!(outbox.unaccounted(), ["1".to_owned(), id.to_string()]);
+}
+
+async fn a_full_connection_pool_loses_no_receipt(server: Server) {
+    let mut outbox = Outbox::new(server).await;
+    // Connections are renewed after this time.
+    outbox.set("wal_sender_timeout", "5s");
+    let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.wait_published().await;
+    outbox.run("ALTER ROLE $name CONNECTION LIMIT 0").await;
+    outbox.wait_value("SELECT now() > created_at + interval '7 s' FROM outbox", "t").await;
+    outbox.insert(2, "order", "a").await;
+    outbox.wait_published().await;
+    outbox.run("ALTER ROLE $name CONNECTION LIMIT -1").await;
+    assert_eq!(outbox.state(2), "delivered");
+}
+
+async fn parked_and_backfilled_events_are_exempt_after_a_revoked_grant(server: Server) {
+    let outbox = Outbox::new(server).await;
+    let settings = outbox.settings.clone().with_short_waits();
+    let mut relay = Relay::streaming(&settings).await;
+    for (id, event_type, key) in [(1, "unrouted", "a"), (2, "order", "b"), (3, "unrouted", "a")] {
+        outbox.insert(id, event_type, key).await;
+    }
+    outbox.wait_published().await;
+    relay.terminate().await;
+    outbox.run("REVOKE INSERT ON pgoutbox.receipts FROM $name; ALTER PUBLICATION $name DROP TABLE outbox").await;
+    outbox.insert(4, "order", "b").await;
+    outbox.run("ALTER PUBLICATION $name ADD TABLE outbox").await;
+    let relay = Relay::streaming(&settings.with("routes", json!([{"sink": "out"}]))).await;
+    outbox.wait_value("SELECT count(*) FROM pgoutbox.parked", "0").await;
+    outbox.wait_published().await;
+    assert!(["1", "3", "4"].iter().all(|it| payloads(&relay).contains(&(*it).to_owned())));
+    let advice = outbox.command("check").1;
+    outbox
+        .run(
+            advice
+                .split('`')
+                .find(|it| it.starts_with("GRANT") && it.contains("pgoutbox.receipts"))
+                .unwrap(),
+        )
+        .await;
+    assert_eq!(outbox.json("audit"), json!({"compared": 1, "omitted": [], "unaccounted": []}));
+}
+
+async fn a_relay_killed_with_unwritable_state_raises_no_alarm(server: Server) {
+    let outbox = Outbox::new(server).await;
+    let relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.wait_published().await;
+    outbox.run("REVOKE INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay FROM $name").await;
+    outbox.insert(2, "order", "a").await;
+    let end = outbox.value("SELECT pg_current_wal_insert_lsn() - 2").await;
+    let is_confirmed = format!(
+        "SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots WHERE database = current_database()"
+    );
+    outbox.wait_value(&is_confirmed, "t").await;
+    drop(relay);
+    outbox.run("GRANT INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay TO $name").await;
+    let relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert(3, "order", "a").await;
+    outbox.wait_published().await;
+    assert_eq!(payloads(&relay), ["3"]);
+    assert_eq!(outbox.json("audit"), json!({"compared": 2, "omitted": [], "unaccounted": []}));
+}
