@@ -70,6 +70,8 @@ mod support {
     pub(crate) use wait::{wait_until, wait_while_moving};
 }
 
+#[path = "relay/audit.rs"]
+mod audit;
 #[path = "relay/backfill.rs"]
 mod backfill;
 #[path = "relay/bare_kafka.rs"]
@@ -168,6 +170,7 @@ fn main() {
         backfill::all(&bench, &mut report).await;
         gap::all(&bench, &mut report).await;
         receipts::all(&bench, &mut report).await;
+        audit::all(&bench, &mut report).await;
         polling::all(&bench, &mut report).await;
         tenants::all(&bench, &mut report).await;
         many_tables::all(&bench, &mut report).await;

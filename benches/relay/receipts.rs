@@ -37,7 +37,7 @@ fn compare<T>(report: &mut Report, name: &str, unit: &str, runs: &Pair<T>, of: i
     report.figure(&format!("receipts/{name}"), with, unit, Some(without));
 }
 
-async fn number(bench: &Bench, query: &str) -> f64 {
+pub(crate) async fn number(bench: &Bench, query: &str) -> f64 {
     bench.database.sql().value(query).await.unwrap().parse().unwrap()
 }
 
