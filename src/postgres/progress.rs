@@ -21,6 +21,7 @@ mod change;
 mod check;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -38,10 +39,13 @@ pub use self::stream::StreamState;
 pub use self::survey::{Goal, Outcome, Survey, SurveyRequest, SurveyStep, Writer};
 pub use super::store::CANNOT_CONNECT_NOW;
 use super::store::state::State;
-use super::store::{OwnTransactions, Owner};
+use super::store::{OwnTransactions, Owner, state_failure};
 use super::table::{Catalog, PgSnapshot};
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
+
+/// A lock or a shortage of connections is reported as a problem only after this time.
+const TRANSIENT_GRACE: Duration = Duration::from_secs(60);
 
 /// The steps of a clean stop. Its last write has to be confirmed too: `pg_upgrade` refuses a slot with pending changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +88,7 @@ pub struct Tracker {
     closing: Option<Closing>,
     /// Since the last complete check.
     failures: u32,
+    failing_since: Option<Instant>,
 }
 
 impl Tracker {
@@ -115,6 +120,7 @@ impl Tracker {
             check: None,
             closing: None,
             failures: 0,
+            failing_since: None,
         }
     }
 
@@ -135,7 +141,7 @@ impl Tracker {
                 self.begin_check(now, effects);
             }
             Input::Response(response) => self.on_response(now, response, effects),
-            Input::Failed(failure) => self.on_failure(failure, effects),
+            Input::Failed(failure) => self.on_failure(now, failure, effects),
         }
         if may_change_permit {
             effects.permit = Some(Arc::new(self.permit.clone()));
@@ -176,7 +182,7 @@ impl Tracker {
         }
     }
 
-    fn on_failure(&mut self, failure: Failure, effects: &mut Effects) {
+    fn on_failure(&mut self, now: Instant, failure: Failure, effects: &mut Effects) {
         (self.check, self.schedule, effects.query) = (None, Schedule::default(), None);
         if Owner::is_fenced(&failure) {
             self.permit.fenced = Some(failure);
@@ -184,10 +190,15 @@ impl Tracker {
         }
         debug!(%failure, "the source health check failed");
         self.failures += 1;
+        let since = *self.failing_since.get_or_insert(now);
+        let failure = state_failure(failure, &self.config.role);
         let is_stopping = failure.peer_code() == Some(CANNOT_CONNECT_NOW);
-        if self.failures == 2 && self.permit.has_state && !is_stopping {
-            warn!(%failure, "cannot write `pgoutbox.relay`; delivery continues, but its rows stay unpublished");
+        let is_recurring = self.failures > 1 && self.permit.has_state && !is_stopping;
+        if is_recurring && self.failures == 2 {
+            warn!(%failure, fix = failure.known_fix(), "cannot write `pgoutbox.relay`; rows stay unpublished, and delivery may stop");
         }
+        let is_lasting = failure.class() != Class::Transient || now >= since + TRANSIENT_GRACE;
+        self.permit.state_error = (is_recurring && is_lasting).then(|| failure.clone());
         (self.permit.is_unwritable, self.permit.failure) = (self.failures > 1, Some(failure));
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod format;
 pub mod state;
+mod access;
 mod import;
 mod stored;
 pub mod parked;
@@ -23,6 +24,7 @@ mod session;
 pub mod receipts;
 pub mod worker;
 
+pub use access::state_failure;
 pub use decision::{Decision, judge};
 pub use format::StateFormat;
 pub use inactive::LeftBehind;

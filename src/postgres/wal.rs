@@ -233,6 +233,7 @@ impl Wal {
             heard: report.received.into(),
             gap: permit.gap.clone(),
             stall: permit.stall(Instant::now(), &report),
+            state_error: permit.state_error.clone(),
             needs_reopen: permit.reopen.is_some(),
             is_exhausted: false,
             turns: self.link.turns.load(Ordering::Relaxed),

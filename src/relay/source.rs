@@ -40,6 +40,8 @@ pub struct Health {
     pub gap: Option<Failure>,
     /// A recurring error or a long wait that delays reading. The source keeps retrying.
     pub stall: Option<Failure>,
+    /// A lasting failure to read or write its stored state. Unless it stalls, the source keeps reading.
+    pub state_error: Option<Failure>,
     /// How often its reader has turned: several times a second while it is alive.
     pub turns: u64,
     /// The next step needs a new session: a backfill starts or ends, or the stored state was migrated.

@@ -122,12 +122,7 @@ pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failur
     let written = store::check_writable(session).await;
     let role = escape_identifier(&context.settings.user);
     if let Err(failure) = written {
-        let fix = format!(
-            "`GRANT USAGE ON SCHEMA pgoutbox TO {role}`, `GRANT SELECT, INSERT, UPDATE ON \
-             pgoutbox.relay TO {role}`"
-        );
-        let is_denied = failure.peer_code() == Some("42501");
-        let failure = if is_denied { failure.fix(fix) } else { failure };
+        let failure = store::state_failure(failure, &context.settings.user);
         return Ok(Some(Finding::from_failure("table `pgoutbox.relay`", &failure)));
     }
     let doing = "checking privileges";

@@ -33,6 +33,8 @@ const STATELESS_STAGES: [Stage; 2] = [Stage::Coverage, Stage::Format];
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
+    /// Precedes the other stages while checks fail, because it needs no state.
+    EarlyCoverage,
     Statistics,
     Snapshot,
     Catalog,
@@ -59,6 +61,7 @@ pub(super) struct Check {
     pub(super) settled: Option<Lsn>,
     pub(super) transactions: u64,
     pub(super) snapshot: WalSnapshot,
+    has_read_catalog: bool,
     has_written: bool,
 }
 
@@ -71,6 +74,9 @@ impl Tracker {
             stages.swap(0, 1);
         }
         stages.reverse();
+        if self.permit.has_state && self.permit.is_unwritable && self.config.drain.is_none() {
+            stages.push(Stage::EarlyCoverage);
+        }
         self.schedule = Schedule::default();
         self.check = Some(Check {
             stages,
@@ -79,6 +85,7 @@ impl Tracker {
             settled: Some(self.report.settled(self.confirmed)),
             transactions: self.report.transactions,
             snapshot: WalSnapshot::default(),
+            has_read_catalog: false,
             has_written: false,
         });
         self.advance(now, effects);
@@ -95,6 +102,7 @@ impl Tracker {
             }
         }
         (self.failures, self.permit.is_unwritable, self.permit.failure) = (0, false, None);
+        (self.failing_since, self.permit.state_error) = (None, None);
         self.schedule.checked(now);
         match self.closing {
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
@@ -107,6 +115,7 @@ impl Tracker {
 
     fn run_stage(&mut self, now: Instant, stage: Stage, check: &mut Check) -> Option<Query> {
         match stage {
+            Stage::EarlyCoverage => Some(Query::Coverage),
             Stage::Statistics => self.checkpoints.wants_statistics(now).then(|| {
                 let members = self.catalog.tables.values().flat_map(|table| &table.members);
                 Query::Statistics(members.copied().collect())
@@ -120,6 +129,7 @@ impl Tracker {
                     known: self.state.oids(),
                 }),
             Stage::Gate => {
+                check.has_read_catalog = true;
                 self.catalog_snapshot = check.snapshot.progress.snapshot.clone();
                 self.permit.catalog_check = Some((self.catalog_snapshot.clone(), check.began));
                 self.permit.catalog = Some(Arc::clone(&self.catalog));
@@ -176,7 +186,7 @@ impl Tracker {
                     None => self.permit.covered = self.permit.covered.max(check.idle),
                     Some(_) => check.settled = None,
                 }
-                let is_cached = gap.is_none() && self.permit.has_state;
+                let is_cached = gap.is_none() && check.has_read_catalog;
                 self.covered_signature = is_cached.then(|| self.catalog.signature.clone());
                 log_gap(self.permit.gap.as_ref(), gap.as_ref());
                 self.permit.gap = gap;

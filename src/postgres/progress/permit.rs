@@ -63,6 +63,8 @@ pub struct Permit {
     pub(super) delay: Option<Failure>,
     /// Why the last check did not complete.
     pub(super) failure: Option<Failure>,
+    /// The same, once it has proved to be lasting.
+    pub state_error: Option<Failure>,
     pub(super) overlap: Option<Arc<BackfillOverlap>>,
     pub reopen: Option<ReopenReason>,
     /// The session has lost its epoch or its server.

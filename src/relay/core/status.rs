@@ -6,10 +6,12 @@ use super::context::Context;
 use super::dispatch::Outgoing;
 use super::parking::Parker;
 use super::shutdown::Drain;
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Class, Failure};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::snapshot::SessionSnapshot;
-use crate::relay::report::state::{HoldsBack, PublicationGap, SinkStatus, State, combine};
+use crate::relay::report::state::{
+    HoldsBack, PublicationGap, SinkStatus, State, StateError, combine,
+};
 use crate::relay::source::Health;
 
 pub(super) struct StatusView<'a> {
@@ -22,8 +24,11 @@ pub(super) struct StatusView<'a> {
 impl StatusView<'_> {
     pub(super) fn state(&self) -> State {
         let setback = self.cx.pipeline.setback.as_ref().map(|setback| &setback.failure);
-        let halts = [self.source_halt, setback, self.health.gap.as_ref()].into_iter().flatten();
-        let stall = self.health.stall.as_ref().map(|failure| State::Blocked {
+        let Health { gap, stall, state_error, .. } = self.health;
+        let lost_state =
+            state_error.as_ref().filter(|it| stall.is_some() && it.class() == Class::Definite);
+        let halts = [self.source_halt, setback, gap.as_ref(), lost_state].into_iter().flatten();
+        let stall = stall.as_ref().map(|failure| State::Blocked {
             reason: failure
                 .known_fix()
                 .map_or(failure.to_string(), |fix| format!("{failure}: {fix}")),
@@ -70,6 +75,11 @@ impl StatusView<'_> {
             parked: queues.report(|sink| pipeline.dispatch.name(sink).unwrap_or_default()),
             halted_events: queues.halted_events(),
             publication_gap: self.health.gap.as_ref().map(gap),
+            state_error: self.health.state_error.as_ref().map(|failure| StateError {
+                reason: failure.to_string(),
+                fix: failure.known_fix().map(str::to_owned),
+                stops_delivery: self.health.stall.is_some(),
+            }),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::state::{
     HaltedEvent, HoldsBack, ParkedStatus, PublicationGap, RelayStatus, SinkStatus, State,
+    StateError,
 };
 use crate::outbox::Position;
 
@@ -19,6 +20,7 @@ pub struct SessionSnapshot {
     pub parked: ParkedStatus,
     pub halted_events: Vec<HaltedEvent>,
     pub publication_gap: Option<PublicationGap>,
+    pub state_error: Option<StateError>,
 }
 
 impl SessionSnapshot {
@@ -35,5 +37,6 @@ impl SessionSnapshot {
         status.parked = self.parked;
         status.halted_events = self.halted_events;
         status.publication_gap = self.publication_gap;
+        status.state_error = self.state_error;
     }
 }

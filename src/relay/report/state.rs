@@ -166,6 +166,9 @@ pub struct RelayStatus {
     pub halted_events: Vec<HaltedEvent>,
     /// What the publication leaves out: while it does, idle positions are not confirmed.
     pub publication_gap: Option<PublicationGap>,
+    /// Why the stored state cannot be read or written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state_error: Option<StateError>,
     /// What last went wrong; it stays when that is over.
     pub last_error: Option<LastError>,
     /// When it began with the configuration in force.
@@ -209,7 +212,7 @@ impl RelayStatus {
 
     /// Removes what only a running session keeps current.
     pub fn clear_session(&mut self) {
-        self.window_full = false;
+        (self.window_full, self.state_error) = (false, None);
         self.blocked_by
             .iter_mut()
             .for_each(|it| it.reason = Some("the relay is not reading".to_owned()));
@@ -319,6 +322,14 @@ impl PublicationGap {
     pub fn new(reason: String, fix: Option<String>) -> Self {
         Self { reason, hint: fix.clone(), fix }
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct StateError {
+    pub reason: String,
+    pub fix: Option<String>,
+    /// The source reads no events until it is resolved.
+    pub stops_delivery: bool,
 }
 
 /// An undeliverable event that holds back the confirmed position.

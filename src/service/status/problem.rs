@@ -24,6 +24,7 @@ pub enum ProblemKind {
     Halted,
     SourceUnreachable,
     SinkDown,
+    StateUnavailable,
     Blocked,
     NotStreaming,
     ShardStopped,

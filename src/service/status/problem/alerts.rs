@@ -12,6 +12,7 @@ const DELAYS: &[Kind] = &[
     Kind::SinkDown,
     Kind::Blocked,
     Kind::NotStreaming,
+    Kind::StateUnavailable,
     Kind::Backfill,
 ];
 const REJECTIONS: &[Kind] = &[Kind::Parked, Kind::SinkDown, Kind::Blocked, Kind::Halted];

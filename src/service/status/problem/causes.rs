@@ -23,6 +23,7 @@ pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
     let sinks = relay.sinks.iter().map(|sink| of_sink(relay, sink));
     let own = [
         lost_slot(relay, current).or(state),
+        unavailable_state(relay),
         gap(current),
         backfill(relay, current),
         parked(relay),
@@ -87,6 +88,17 @@ fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
                 .with_fix(NO_ACTION.to_owned())
         }
     })
+}
+
+fn unavailable_state(relay: &RelayStatus) -> Option<Problem> {
+    let error = relay.state_error.as_ref()?;
+    let (severity, effect) = match error.stops_delivery {
+        true => (Critical, STOPPED),
+        false => (Warning, "rows stay unpublished, and delivery can stop at any time"),
+    };
+    let cause = "the relay cannot read or write its state in `pgoutbox.relay`";
+    let problem = Problem::new(Kind::StateUnavailable, severity, cause, effect);
+    Some(Problem { detail: Some(error.reason.clone()), ..problem.with_fix(error.fix.clone()) })
 }
 
 /// A poller that cannot connect is blocked, and stays in its session at first.
