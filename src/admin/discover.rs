@@ -8,10 +8,10 @@ use crate::config::SourceMode;
 use crate::outbox::Role;
 use crate::postgres::client::{self, Settings, SqlSession};
 use crate::postgres::discovery::{self, FoundOutbox, FoundServer};
-use crate::postgres::preflight::suitable_server;
+use crate::postgres::preflight::{large_object, suitable_server};
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
-use crate::report::finding::Level;
+use crate::report::finding::{Finding, Level};
 
 /// The roles that the default route needs.
 pub const STANDARD: [Role; 4] = [Role::Id, Role::AggregateType, Role::AggregateId, Role::Payload];
@@ -55,4 +55,16 @@ impl Catalog {
     pub async fn publication(&self, table: &TableName) -> Result<Option<String>, Failure> {
         discovery::publication(&self.session, table).await
     }
+}
+
+/// The warning for a table whose payload is a reference to a large object.
+pub fn large_object_payload(table: &FoundOutbox) -> Option<Finding> {
+    let guess = Guess::of(table);
+    let payload =
+        guess.as_ref().and_then(|it| it.column(Role::Payload)).unwrap_or(Role::Payload.name());
+    table
+        .oid_columns
+        .iter()
+        .find(|it| *it == payload)
+        .map(|it| large_object::warning(&table.name, it))
 }

@@ -28,6 +28,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape_lines;
 use crate::primitives::unit::counted;
 use crate::relay::report::state::{RelayStatus, State};
+use crate::report::finding::Finding;
 
 /// However many events are sent, their number is told at this pace.
 const BETWEEN_COUNTS: Duration = Duration::from_secs(1);
@@ -83,6 +84,7 @@ pub(super) struct Direct {
     /// For a file: a name that no slot has.
     slot: String,
     layout: Layout,
+    payload_warning: Option<Finding>,
 }
 
 impl DirectArgs {
@@ -121,6 +123,7 @@ impl Direct {
             columns: Vec::new(),
             publication: "pgoutbox".to_owned(),
             layout: Layout::Missing,
+            payload_warning: None,
         };
         direct.find_table(&catalog, creates_table).await?;
         Ok(direct)
@@ -141,6 +144,13 @@ impl Direct {
         }
         self.accept_table(creates_table)?;
         self.config()
+    }
+
+    /// For `init --example`. A relay logs this warning itself.
+    pub(super) fn warn_about_payload(&self) {
+        if let Some(Finding { subject, message, fix: Some(fix), .. }) = &self.payload_warning {
+            say("warning", &format!("{subject} {message}; {fix}"));
+        }
     }
 
     /// What there is to know once events flow.

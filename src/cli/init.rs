@@ -138,6 +138,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     }
     if let (true, Some(url)) = (example, &setup.url) {
         let found = runtime()?.block_on(Direct::find(direct, url, setup.create_table))?;
+        found.warn_about_payload();
         write(&mut out, &found.file())?;
         return Ok(ExitCode::SUCCESS);
     }

@@ -12,11 +12,12 @@ SELECT current_setting('server_version'), current_setting('wal_level'),
 
 // The usual table comes first.
 const TABLES: &str = "\
-SELECT schema.nspname AS schema, class.relname AS table, columns.names AS columns
+SELECT schema.nspname AS schema, class.relname AS table, columns.names AS columns, columns.oid_columns
 FROM pg_class AS class
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 CROSS JOIN LATERAL (
-    SELECT coalesce(array_agg(attname::text ORDER BY attnum), '{}') AS names
+    SELECT coalesce(array_agg(attname::text ORDER BY attnum), '{}') AS names,
+           coalesce(array_agg(attname::text) FILTER (WHERE atttypid = 'oid'::regtype), '{}') AS oid_columns
     FROM pg_attribute
     WHERE attrelid = class.oid AND attnum > 0 AND NOT attisdropped) AS columns
 WHERE class.relkind IN ('r', 'p')
@@ -60,6 +61,8 @@ pub struct FoundOutbox {
     #[serde(flatten)]
     pub name: TableName,
     pub columns: Vec<String>,
+    /// Those of type `oid`.
+    pub oid_columns: Vec<String>,
 }
 
 impl FoundOutbox {

@@ -2,6 +2,7 @@
 
 pub mod server;
 pub mod table;
+pub mod large_object;
 mod slot;
 pub mod polling;
 
@@ -14,6 +15,7 @@ use std::collections::HashMap;
 use super::shards;
 use super::store::members::{Member, Members};
 use super::store::{Decision, StateFormat, View, lease};
+use super::table::Catalog;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{self, Managed, Settings, SqlSession};
 use crate::postgres::replication::publication::Coverage;
@@ -102,6 +104,7 @@ impl Preflight {
         }
         if mode == SourceMode::Table {
             polling::ask(context, router, self).await?;
+            self.ask_payloads(context).await?;
             return self.ask_state(context, reading).await;
         }
         table::ask(context, router, reading, self).await?;
@@ -109,7 +112,17 @@ impl Preflight {
             slot::ask(context, name, self).await?;
         }
         self.findings.extend(server::settings(context, self.slot.as_ref()).await?);
+        self.ask_payloads(context).await?;
         self.ask_state(context, reading).await
+    }
+
+    async fn ask_payloads(&mut self, context: &Context<'_>) -> Result<(), Failure> {
+        let catalog = match &self.view {
+            Some(view) => &view.catalog,
+            None => &Catalog::read(context.session, &context.config.source, Vec::new()).await?,
+        };
+        self.findings.extend(large_object::payloads(catalog));
+        Ok(())
     }
 
     async fn ask_state(&mut self, context: &Context<'_>, reading: Reading) -> Result<(), Failure> {

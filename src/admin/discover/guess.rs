@@ -129,7 +129,11 @@ mod tests {
 
     fn table(name: &str, columns: &str) -> FoundOutbox {
         let name = TableName { schema: "public".to_owned(), table: name.to_owned() };
-        FoundOutbox { name, columns: columns.split(' ').map(str::to_owned).collect() }
+        FoundOutbox {
+            name,
+            oid_columns: Vec::new(),
+            columns: columns.split(' ').map(str::to_owned).collect(),
+        }
     }
 
     fn chosen(tables: &[&FoundOutbox]) -> Vec<String> {

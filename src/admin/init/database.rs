@@ -170,6 +170,10 @@ impl Init<'_> {
             };
             self.say("created", &format!("table {name}{how}"))?;
         }
+        // Under `run --init`, the relay logs these warnings.
+        if self.options.is_manual {
+            preflight::large_object::payloads(&catalog).iter().try_for_each(|it| self.warn(it))?;
+        }
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::sink::DirectSink;
 use super::{Direct, asked, mapping, say};
-use crate::admin::discover::{Catalog, Guess, STANDARD, has_default_columns};
+use crate::admin::discover::{Catalog, Guess, STANDARD, has_default_columns, large_object_payload};
 use crate::outbox::Role;
 use crate::postgres::discovery::FoundOutbox;
 use crate::postgres::replication::quote::TableName;
@@ -70,6 +70,7 @@ impl Direct {
 
     fn choose(&mut self, table: &FoundOutbox) {
         (self.table, self.columns) = (configured(&table.name), table.columns.clone());
+        self.payload_warning = large_object_payload(table);
         // RabbitMQ's default route has no key.
         let is_needed = |role: &Role| {
             self.sink.as_ref().is_none_or(DirectSink::has_keys) || *role != Role::AggregateId

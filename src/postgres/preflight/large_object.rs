@@ -1,0 +1,31 @@
+//! Warns about a payload column that holds references to large objects. Logical decoding does not provide their content.
+
+use postgres_protocol::escape::escape_identifier;
+
+use crate::outbox::{Role, RoleSource, types};
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::table::{Catalog, Table};
+use crate::report::finding::Finding;
+
+pub fn payloads(catalog: &Catalog) -> Vec<Finding> {
+    let of_table = |table: &Table| {
+        let RoleSource::Column(index) = table.shape.role(Role::Payload) else { return None };
+        let column = table.shape.columns.get(*index).filter(|it| it.type_oid == types::OID)?;
+        Some(warning(&table.name, &column.name))
+    };
+    catalog.tables.values().filter_map(|table| of_table(table)).collect()
+}
+
+pub fn warning(table: &TableName, column: &str) -> Finding {
+    let message = format!(
+        "has payload column `{column}` of type `oid`: consumers receive the number of a large \
+         object instead of its content"
+    );
+    let column = escape_identifier(column);
+    Finding::warning(format!("table `{table}`"), message).fix(format!(
+        "map the field as text (in JPA, replace @Lob with @Column(columnDefinition = \"text\")), and \
+         deploy that with `ALTER TABLE {} ALTER {column} TYPE text USING \
+         convert_from(lo_get({column}), 'UTF8')` (this rewrites the table under an exclusive lock)",
+        table.sql()
+    ))
+}
