@@ -14,6 +14,7 @@ use super::connection::administrator;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::Settings;
 use crate::postgres::setup::script::{ScriptOptions, script};
+pub use crate::postgres::store::SkipNotice;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
@@ -44,6 +45,11 @@ pub struct InitOptions {
 pub trait InitObserver {
     /// Reports one step, such as `created` and `publication orders`.
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure>;
+
+    /// Reports existing rows that now count as published.
+    fn skipped(&mut self, notice: &SkipNotice) -> Result<(), Failure> {
+        self.report("skipped", &notice.to_string())
+    }
 
     /// Decides whether to backfill the existing rows that `rows` describes.
     fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure>;

@@ -10,11 +10,15 @@ use crate::postgres::client::{Settings, SqlSession, functions};
 use crate::postgres::preflight::wrong_kind;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot;
+use crate::postgres::setup::live;
 use crate::postgres::shards;
 use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::state::{Repair, Selection, Source, State};
-use crate::postgres::store::{Edit, StateFormat, Unsent, View, tables_with_event};
+use crate::postgres::store::{
+    Edit, SkipNotice, SkippedRows, StateFormat, Unsent, View, tables_with_event,
+};
 use crate::postgres::table::{Progress, Table};
+use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 
 const REQUESTED: &str = "`recover` requested a backfill";
@@ -24,6 +28,12 @@ pub struct RecoverOptions {
     pub url: Option<Secret>,
     /// Backfills the rows that are not visible in this `pg_snapshot`.
     pub from: Option<String>,
+    /// Backfills the published rows too.
+    pub all: bool,
+    /// An SQL condition that limits `all`.
+    pub condition: Option<String>,
+    /// Limits `from` and `all` to these tables, unless it is empty.
+    pub tables: Vec<String>,
     /// Treats all existing rows as sent, and discards the slot.
     pub skip: bool,
     /// Trusts state that appears to come from a dump.
@@ -41,6 +51,8 @@ pub struct RecoverPlan<'a> {
     pub unsent: Unsent,
     /// The tables among them whose order is unknown.
     pub unordered: Vec<TableName>,
+    /// The unpublished rows that become published.
+    pub skipped: Option<SkipNotice>,
     pub fate: SlotFate,
 }
 
@@ -61,8 +73,10 @@ pub enum RecoveryStart {
 
 struct Request {
     options: RecoverOptions,
-    /// Replaces the progress of every configured table.
+    /// Replaces the progress of every selected table.
     from: Option<Progress>,
+    /// The rows that `options.condition` applies to.
+    now: Progress,
     /// The table and ID of each event to exclude.
     excluded: Vec<(u32, String)>,
 }
@@ -92,8 +106,10 @@ pub async fn plan(
         wrong_kind(name, &slot, &settings.dbname).map_or(Ok(()), Err)?;
     }
     own_reader(&view)?;
-    let mut request =
-        Request { from: start(&session, &options).await?, options, excluded: Vec::new() };
+    options.validate(&session, &view).await?;
+    let (now, before) = (Progress::now(&session).await?, view.state.clone());
+    let from = start(&session, &options, &now).await?;
+    let mut request = Request { from, now, options, excluded: Vec::new() };
     let mut unfiltered = view.clone();
     request.apply_to(config, &mut unfiltered);
     for id in &request.options.without {
@@ -111,12 +127,16 @@ pub async fn plan(
     let unordered =
         pinned.iter().filter(|it| it.order.is_none()).map(|it| it.name.clone()).collect();
     let unsent = Unsent::count_in(&session, source, state, pinned).await;
+    let RecoverOptions { skip, accept, from, .. } = &request.options;
+    let advanced = catalog.tables.values().filter(|_| *skip || *accept || from.is_some());
+    let skipped: Vec<_> = advanced.map(|it| SkippedRows::between(it, &before, state)).collect();
+    let skipped = SkipNotice::count(&session, source, catalog, &skipped, "").await;
     let fate = match (state.checkpoint.source, source.mode) {
         (Source::Slot, _) => SlotFate::Kept,
         (Source::Tables, SourceMode::Wal) => SlotFate::Created,
         (Source::Tables, SourceMode::Table) => SlotFate::None,
     };
-    Ok(RecoverPlan { session, config, request, slot: name, unsent, unordered, fate })
+    Ok(RecoverPlan { session, config, request, slot: name, unsent, unordered, skipped, fate })
 }
 
 /// Applies the request to the state as it is now, and fences the running session.
@@ -148,6 +168,35 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     Ok(RecoveryStart::Now)
 }
 
+impl RecoverOptions {
+    fn selects(&self, table: &Table) -> bool {
+        self.tables.is_empty() || self.tables.contains(&table.name.to_string())
+    }
+
+    async fn validate(&self, session: &SqlSession, view: &View) -> Result<(), Failure> {
+        let tables = || view.catalog.tables.values();
+        if let Some(name) =
+            self.tables.iter().find(|name| tables().all(|it| it.name.to_string() != **name))
+        {
+            return Err(Failure::configuration(format!("the relay reads no table `{name}`"))
+                .fix("name a configured table as `schema.table`"));
+        }
+        for table in tables().filter(|it| self.all && self.selects(it)) {
+            if view.state.mark(table).is_some() {
+                let message = format!(
+                    "table `{}` is polled by its status column, so a backfill omits its marked rows",
+                    table.name
+                );
+                return Err(Failure::fixable(message).fix(format!("`{RESEND} --all`")));
+            }
+            if let Some(condition) = &self.condition {
+                live::count_rows(session, table, condition).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Request {
     fn apply_to(&self, config: &Config<PostgresConfig>, view: &mut View) {
         if self.options.accept {
@@ -167,17 +216,22 @@ impl Request {
     }
 
     fn apply_to_table(&self, state: &mut State, table: &Table) {
-        let oid = table.oid;
+        let (oid, from) = (table.oid, self.from.as_ref().filter(|_| self.options.selects(table)));
+        // The condition never excludes an unpublished row.
+        let selection = self.options.condition.as_ref().map(|condition| Selection {
+            condition: format!("({condition}\n) OR {}", state.unsent(table)),
+            scope: Some(self.now.clone()),
+        });
         let without: Vec<_> =
             self.excluded.iter().filter(|it| it.0 == oid).map(|(_, id)| id).collect();
-        if self.from.is_some() || !without.is_empty() && state.pin_of(oid).is_none() {
+        if from.is_some() || !without.is_empty() && state.pin_of(oid).is_none() {
             state.pin(oid, Repair::Requested, REQUESTED);
         }
         // The rows that the operator excludes need no receipt.
-        if self.from.is_some() || self.options.accept || !without.is_empty() {
+        if from.is_some() || self.options.accept || !without.is_empty() {
             state.edit(oid, |entry| entry.horizon = None);
         }
-        if let Some(from) = &self.from {
+        if let Some(from) = from {
             // A kept slot still delivers the rows before a later snapshot, and they must not be overtaken.
             let stored = state.progress(oid);
             let is_later = !stored.snapshot.covers(&from.snapshot) && !stored.snapshot.is_empty();
@@ -186,7 +240,8 @@ impl Request {
             // A polling relay then marks what this covers.
             state.edit(oid, |entry| (entry.progress, entry.mark) = (from.clone(), None));
             state.edit_pin(oid, |pin| {
-                (pin.selections, pin.inherited, pin.error) = (Vec::new(), Vec::new(), None);
+                (pin.selections, pin.inherited, pin.error) =
+                    (Vec::from_iter(selection), Vec::new(), None);
             });
         }
         // A backfill under way continues from its cursor.
@@ -202,9 +257,12 @@ impl Request {
 async fn start(
     session: &SqlSession,
     options: &RecoverOptions,
+    now: &Progress,
 ) -> Result<Option<Progress>, Failure> {
-    let now = Progress::now(session).await?;
-    let Some(from) = &options.from else { return Ok(options.skip.then_some(now)) };
+    if options.all {
+        return Ok(Some(Progress::default()));
+    }
+    let Some(from) = &options.from else { return Ok(options.skip.then(|| now.clone())) };
     let from = Progress::of(
         functions::snapshot(session, Some(from)).await?.parse().map_err(Failure::definite)?,
     );

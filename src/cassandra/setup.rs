@@ -2,20 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use super::client::{Client, identifier};
 use super::offset::{Cursor, Offset, ago, minute_of};
-use super::outbox::Outbox;
+use super::outbox::{Outbox, Projection};
 use super::preflight::{first_error, sampled};
-use super::scan::first_minute;
+use super::scan::{Scan, first_minute, whole};
 use super::schema::{self, TableSpec};
 use super::store::handover::Handover;
 use super::store::lease::LeaseRow;
 use super::store::locks::{Lock, LockTable};
 use super::store::registry::{Group, Registry, Start};
 use crate::config::CassandraConfig;
+use crate::primitives::advice::{RESEND, WAIT};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::counted;
+
+/// For counting the skipped rows of one topic.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SetupOptions {
@@ -85,6 +93,15 @@ pub async fn init(
         };
         registry.add_topic(&group, topic, start).await?;
         report("added", &format!("topic {topic}, {from}"))?;
+        if options.skip_existing
+            && let Some(rows) = skipped_rows(&outbox, topic, start).await
+        {
+            let resend = RESEND.with(["--aggregate-type", topic]);
+            let fix = format!(
+                "to send them, followed by the later rows, start the relay and run `{WAIT}`, `{resend}`"
+            );
+            report("skipped", &format!("{rows} of topic {topic}: treated as already sent; {fix}"))?;
+        }
     }
     for relay in registry.relays(&group) {
         LeaseRow::create(&relay).await?;
@@ -155,6 +172,24 @@ pub async fn starts(
         starts.insert(topic.clone(), (start, from));
     }
     Ok(starts)
+}
+
+/// The number of rows that precede the topic's start, in words; `None` if there are none.
+async fn skipped_rows(outbox: &Arc<Outbox>, topic: &str, start: &Start) -> Option<String> {
+    let (mut rows, end) = (0, Cursor::at(start.floors.values().max()?.time()));
+    let partitions = whole(0..outbox.config.partitions);
+    let mut scan = Scan::new(outbox, topic, partitions, Projection::Offsets, Cursor::start(0));
+    let count = async {
+        while scan.cursor() < end {
+            rows += scan.next(end).await?.rows.len() as u64;
+        }
+        Ok::<_, Failure>(())
+    };
+    match (timeout(COUNT_TIMEOUT, Box::pin(count)).await, rows) {
+        (Ok(Ok(())), _) => (rows > 0).then(|| counted(rows, "row")),
+        (_, 0) => Some("an unknown number of rows".to_owned()),
+        _ => Some(format!("at least {}", counted(rows, "row"))),
+    }
 }
 
 fn is_created(table: &TableSpec, create_table: bool) -> bool {

@@ -113,7 +113,7 @@ impl SetupArgs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Existing {
+pub(super) enum Existing {
     /// Backfill them in insertion order before new events
     Send,
     /// Treat them as already sent
@@ -147,7 +147,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     if print {
         write(&mut out, &script(&config, &options)?)?;
     } else {
-        runtime()?.block_on(init(&config, &options, &mut out))?;
+        runtime()?.block_on(init(&config, &options, &mut Console(&mut out)))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -162,20 +162,19 @@ fn script(config: &Config, options: &InitOptions) -> Result<String, Failure> {
     }
 }
 
-/// Plans and applies the setup, with one line on `out` for each step.
+/// Plans and applies the setup.
 pub(super) async fn init(
     config: &Config,
     options: &InitOptions,
-    out: &mut dyn Write,
+    observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
     match &config.source {
         SourceConfig::Postgres(source) => {
-            init::apply(&init::plan(&config.for_postgres(source), options)?, &mut Console(out))
-                .await
+            init::apply(&init::plan(&config.for_postgres(source), options)?, observer).await
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
-            crate::admin::cassandra::init(source, options, &mut Console(out)).await
+            crate::admin::cassandra::init(source, options, observer).await
         }
     }
 }

@@ -23,6 +23,7 @@ and otherwise at the next `pgoutbox run`.
 Examples:
   pgoutbox recover -c orders.yaml --dry-run    # count the rows to backfill
   pgoutbox recover -c orders.yaml
+  pgoutbox recover -c orders.yaml --all        # send every row, such as those that `init` skipped
   pgoutbox recover -c orders.yaml --skip       # skip unpublished rows and send only new events";
 
 #[derive(Clone, Debug, Args)]
@@ -34,8 +35,17 @@ pub(super) struct RecoverArgs {
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
     url: Option<Secret>,
     /// Backfill all rows not visible in this `pg_snapshot`, instead of those not known to be published
-    #[arg(long, value_name = "SNAPSHOT", conflicts_with = "skip")]
+    #[arg(long, value_name = "SNAPSHOT", group = "start", conflicts_with = "skip")]
     from: Option<String>,
+    /// Backfill all rows, including those that were delivered or skipped
+    #[arg(long, group = "start", conflicts_with = "skip")]
+    all: bool,
+    /// With `--all`, backfill a published row only if it meets this SQL condition
+    #[arg(long = "where", value_name = "CONDITION", requires = "all", conflicts_with_all = ["from", "skip"])]
+    condition: Option<String>,
+    /// Apply `--all` or `--from` only to this table, as `schema.table`; can be repeated
+    #[arg(long = "table", value_name = "TABLE", requires = "start", conflicts_with = "skip")]
+    tables: Vec<String>,
     /// Treat all existing rows as sent, and discard the slot's backlog
     #[arg(long)]
     skip: bool,
@@ -68,13 +78,14 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
 
 impl RecoverArgs {
     async fn recover(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
-        let Self { url, from, skip, accept, without, dry_run, .. } = self;
-        let options = RecoverOptions { url, from, skip, accept, without };
+        let Self { url, from, all, condition, tables, skip, accept, without, dry_run, .. } = self;
+        let options = RecoverOptions { url, from, all, condition, tables, skip, accept, without };
         let plan = recover::plan(config, options).await?;
         let (name, unsent) = (plan.slot, &plan.unsent);
         let mut lines =
             Vec::from_iter(config.source.sharding.own.label().map(|index| ("shard", index)));
         lines.push(("send", unsent.to_string()));
+        lines.extend(plan.skipped.as_ref().map(|notice| ("skip", notice.to_string())));
         for table in plan.unordered.iter().filter(|_| !unsent.is_none()) {
             lines.push((
                 "warning",

@@ -10,8 +10,9 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::direct::{self, Direct, DirectArgs};
-use super::{ConfigArgs, init, runtime};
-use crate::admin::init::InitOptions;
+use super::init::{self, Console, Existing};
+use super::{ConfigArgs, runtime};
+use crate::admin::init::{InitObserver, InitOptions, SkipNotice};
 use crate::config::{Config, Secret};
 use crate::primitives::advice;
 use crate::primitives::failure::{Class, Failure};
@@ -38,7 +39,7 @@ Examples:
   pgoutbox run --url postgres://me@localhost/shop
   pgoutbox run --url postgres://me@localhost/shop --kafka localhost:9092
   pgoutbox run -c orders.yaml
-  pgoutbox run -c orders.yaml --init";
+  pgoutbox run -c orders.yaml --init --existing send";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, group = ArgGroup::new("prepared").args(["init", "url"]).multiple(true))]
@@ -56,6 +57,9 @@ pub(super) struct RunArgs {
     /// With `--init` or `--url`, also create the outbox table if it does not exist
     #[arg(long, requires = "prepared")]
     create_table: bool,
+    /// With `--init` or `--url`, whether to `send` or `skip` the rows that exist before the relay first reads a table
+    #[arg(long, value_name = "WHAT", requires = "prepared", hide_possible_values = true)]
+    existing: Option<Existing>,
     /// Skip this event if it is undeliverable; repeatable. Deprecated: use `pgoutbox parked skip`
     #[arg(long, value_name = "ID")]
     skip: Vec<String>,
@@ -69,7 +73,8 @@ impl RunArgs {
 }
 
 pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
-    let RunArgs { config, url, direct, init, create_table, skip } = arguments;
+    let RunArgs { config, url, direct, init, create_table, existing, skip } = arguments;
+    let backfill = existing.map(|it| it == Existing::Send);
     let options = Options { skip, ..Options::default() };
     let Some(url) = url else {
         // Operators read a relay's fixes in other working directories.
@@ -78,7 +83,8 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
         );
         let config = config.load()?;
         config.require_shard_index()?;
-        let setup = InitOptions { create_table, timeout: INIT_TIMEOUT, ..InitOptions::default() };
+        let setup =
+            InitOptions { create_table, backfill, timeout: INIT_TIMEOUT, ..InitOptions::default() };
         return start(config, options, init.then_some(setup), None);
     };
     let mut direct = runtime()?.block_on(Direct::find(direct, &url, create_table))?;
@@ -87,6 +93,7 @@ pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
     let setup = InitOptions {
         create_table: create_table || direct.lacks_table(),
         share_publication: true,
+        backfill,
         is_brief: true,
         timeout: INIT_TIMEOUT,
         ..InitOptions::default()
@@ -103,6 +110,11 @@ fn start(
     init: Option<InitOptions>,
     direct: Option<&Direct>,
 ) -> Result<ExitCode, Failure> {
+    let backfills = init.as_ref().is_some_and(|it| it.backfill == Some(true));
+    if backfills && config.postgres().is_some_and(|it| it.source.slot.is_none()) {
+        return Err(Failure::configuration("`--existing send` requires a persistent slot")
+            .fix("set `source.postgres.slot`, or `--slot` with `--url`"));
+    }
     let runtime = runtime()?;
     let outcome = runtime.block_on(run_relay(&mut config, options, init, direct));
     // Nothing that is still running holds the exit up.
@@ -126,7 +138,7 @@ async fn run_relay(
     let service = Service::start(&relay, bound).await?;
     let mut asked = signals::listen(config.file.is_some())?;
     if let Some(setup) = init {
-        let mut init = pin!(init_when_possible(config, &setup));
+        let mut init = pin!(init_when_possible(config, &setup, InitLog { direct }));
         loop {
             tokio::select! {
                 ask = asked.recv() => if ask == Some(SignalAsk::Stop) {
@@ -143,14 +155,46 @@ async fn run_relay(
 }
 
 /// Does what `init` does, once the server is there.
-async fn init_when_possible(config: &Config, setup: &InitOptions) -> Result<(), Failure> {
+async fn init_when_possible(
+    config: &Config,
+    setup: &InitOptions,
+    mut log: InitLog<'_>,
+) -> Result<(), Failure> {
     loop {
-        match init::init(config, setup, &mut io::stderr()).await {
+        match init::init(config, setup, &mut log).await {
             Err(failure) if failure.class() == Class::Transient => {
                 warn!(%failure, "cannot start yet; retrying");
             }
             done => return done,
         }
         sleep(INIT_PAUSE).await;
+    }
+}
+
+/// Prints the steps of `--init`, and logs what needs attention as a warning.
+struct InitLog<'a> {
+    direct: Option<&'a Direct>,
+}
+
+impl InitObserver for InitLog<'_> {
+    fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
+        match verb {
+            "warning" => warn!("{what}"),
+            "skipped" => warn!("skipped {what}"),
+            _ => Console(&mut io::stderr()).report(verb, what)?,
+        }
+        Ok(())
+    }
+
+    fn skipped(&mut self, SkipNotice { message, fix }: &SkipNotice) -> Result<(), Failure> {
+        let file = self.direct.map(|it| {
+            format!("create a configuration file with `{}`; then, ", it.example_command())
+        });
+        warn!(fix = file.unwrap_or_default() + fix, "skipped {message}");
+        Ok(())
+    }
+
+    fn confirm_backfill(&mut self, _rows: &str) -> Result<bool, Failure> {
+        Ok(false)
     }
 }

@@ -4,9 +4,12 @@ mod source;
 mod lost;
 mod receipts;
 mod standby;
+mod first_start;
 mod take;
 mod streaming;
 mod polling;
+
+use tracing::warn;
 
 use self::lost::Lost;
 use self::receipts::SessionReceipts;
@@ -24,6 +27,7 @@ use crate::postgres::{resend, store};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled, Storage};
+use crate::relay::report::journal::Tone;
 use crate::relay::resend::Resender;
 use crate::relay::store::{Store, StoreContent};
 use crate::report::finding::Finding;
@@ -64,6 +68,8 @@ impl Backend for Postgres {
         self.setback.take_if(|_| !context.has_setback);
         let mut report = self.checked_and_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
+        let skipped =
+            Box::pin(first_start::skipped_rows(&self.settings, &self.source, &report)).await?;
         let opened = match report
             .view
             .as_mut()
@@ -77,6 +83,10 @@ impl Backend for Postgres {
         };
         if matches!(opened, Opened::Stream(_)) {
             (self.lost, self.standby) = (None, Standby::default());
+            if let Some(notice) = skipped {
+                warn!(fix = notice.fix, "skipped {}", notice.message);
+                context.journal.note(Tone::Warning, format!("skipped {notice}"));
+            }
         }
         Ok(opened)
     }

@@ -154,7 +154,7 @@ impl Direct {
     }
 
     /// The command that writes these options to a configuration file.
-    pub(super) fn example_command(&self) -> String {
+    pub(in crate::cli) fn example_command(&self) -> String {
         self.command(&["init", "--example"], &[]) + " > pgoutbox.yaml"
     }
 

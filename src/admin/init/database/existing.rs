@@ -8,6 +8,7 @@ use crate::config::SourceMode;
 use crate::postgres::client::functions;
 use crate::postgres::setup::live;
 use crate::postgres::store::state::{Entry, Pin, Repair, Selection, State};
+use crate::postgres::store::{SkipNotice, SkippedRows};
 use crate::postgres::table::{Baseline, Catalog, Leftovers, Mark, OtherStatus, Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
@@ -181,19 +182,41 @@ impl Init<'_> {
             None => self.options.is_manual && self.observer.confirm_backfill(&rows)?,
         };
         self.answer.set(Some(sends));
-        let source = &self.context.config.source;
+        if sends {
+            self.say("backfill", &format!("{rows}: the relay sends them first"))?;
+        }
+        Ok(sends)
+    }
+
+    /// Reports the rows that the stored choice skips. A relay that starts at a new slot also skips those that were
+    /// committed while the slot was created.
+    pub(super) async fn report_skipped(
+        &mut self,
+        existing: &Existing,
+        has_new_slot: bool,
+    ) -> Result<(), Failure> {
+        let (source, session) = (&self.context.config.source, self.context.session);
+        let (is_skipped, reason) = match (existing.sends, &self.options.existing_where) {
+            (false, _) => ("true".to_owned(), " without `--existing send`"),
+            (true, Some(it)) => {
+                (format!("({it}\n) IS NOT TRUE"), ", because `--existing-where` excludes them")
+            }
+            (true, None) => return Ok(()),
+        };
+        let mut rows = Vec::new();
+        for (table, _) in existing.tables.iter().filter(|(_, condition)| condition.is_some()) {
+            let condition = match has_new_slot && !existing.sends {
+                true => is_skipped.clone(),
+                false => format!("{is_skipped} AND NOT {}", existing.now.unpublished(table)),
+            };
+            rows.push(SkippedRows::existing(table, &condition));
+        }
         let is_marked =
             source.mode == SourceMode::Wal && source.kinds().any(|table| table.mark.is_some());
         let mark = if is_marked { ", and `run` updates their status column" } else { "" };
-        match sends {
-            true => self.say("backfill", &format!("{rows}: the relay sends them first"))?,
-            false => self.say(
-                "skipped",
-                &format!(
-                    "{rows}: treated as already sent{mark} (`--existing send` would backfill them)"
-                ),
-            )?,
-        }
-        Ok(sends)
+        let catalog = Catalog::read(session, source, Vec::new()).await?;
+        let notice =
+            SkipNotice::count(session, source, &catalog, &rows, &format!("{reason}{mark}")).await;
+        notice.map_or(Ok(()), |it| self.observer.skipped(&it))
     }
 }

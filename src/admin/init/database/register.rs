@@ -10,9 +10,11 @@ use crate::postgres::preflight::{self, Context};
 use crate::postgres::replication::slot;
 use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::state::{Membership, Source, State};
-use crate::postgres::store::{self, Decision, Edit, StateFormat, Stored, View, relays};
+use crate::postgres::store::{
+    self, Decision, Edit, SkipNotice, StateFormat, Stored, Unsent, View, relays,
+};
 use crate::postgres::table::{Catalog, Progress};
-use crate::primitives::advice::RESEND;
+use crate::primitives::advice::{INIT, RECOVER};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -46,10 +48,12 @@ impl Init<'_> {
             .values()
             .filter(|it| known.entry(it.oid).is_none() && !known.registry.matches(&it.name));
         let added: Vec<_> = added.map(Arc::clone).collect();
+        // `run --init` has the same options at every start.
         if added.is_empty()
+            && self.options.is_manual
             && (self.options.backfill == Some(true) || self.options.existing_where.is_some())
         {
-            self.say("warning", &format!("`--existing` has no effect, because the relay already reads these tables; `{RESEND}` sends earlier rows"))?;
+            self.say("warning", &format!("`--existing` has no effect, because the relay already reads these tables; `{RECOVER} --all` sends all their rows"))?;
         }
         let mut remembered = known.clone();
         remembered.remember(source);
@@ -62,6 +66,7 @@ impl Init<'_> {
         // Like plain `run`, `run --init` sends an added table from its first row.
         let backfill = self.options.backfill.or((!self.options.is_manual).then_some(true));
         let existing = self.existing(added, backfill).await?;
+        let removed = self.removed_tables(&known, &catalog).await;
         let mut edit = Edit::begin(session, name).await?;
         let View { stored, catalog, .. } = View::require(session, source).await?;
         let mut state = stored.state(&catalog, Some(source));
@@ -75,29 +80,37 @@ impl Init<'_> {
         state.remember(source);
         existing.register(&mut state, true);
         state.set_missing_horizons(current_horizon(session).await?, &catalog);
-        edit.commit(&state).await
+        edit.commit(&state).await?;
+        removed.iter().try_for_each(|it| self.say("removed", it))?;
+        self.report_skipped(&existing, false).await
+    }
+
+    /// Describes the tables that `--prune` removes. Counting may fail, so it precedes the transaction.
+    async fn removed_tables(&self, state: &State, catalog: &Catalog) -> Vec<String> {
+        let (Context { config, session, .. }, mut lines) = (self.context, Vec::new());
+        let is_removed = |oid: &u32| self.options.prune && !catalog.tables.contains_key(oid);
+        for (oid, entry) in state.registry.tables.iter().filter(|(oid, _)| is_removed(oid)) {
+            let table = Vec::from_iter(catalog.others.get(oid).cloned());
+            let unsent = Unsent::count_in(session, &config.source, state, table).await;
+            let mut line = format!("table {} from the relay state", entry.name);
+            if !unsent.is_none() {
+                line += &format!(
+                    ", which leaves {} unsent; to send all its rows, configure it again and run `{INIT} --existing send`",
+                    unsent.rows()
+                );
+            }
+            lines.push(line);
+        }
+        lines
     }
 
     fn prune(&mut self, state: &mut State, catalog: &Catalog) -> Result<(), Failure> {
         let registry = state.registry_mut();
         (registry.names, registry.patterns) = Default::default();
         for (oid, entry) in &mut registry.tables {
-            match catalog.tables.get(oid) {
-                None => self.say(
-                    "removed",
-                    &format!(
-                        "table {} from the relay state; its unpublished rows are not sent",
-                        entry.name
-                    ),
-                )?,
-                Some(table)
-                    if table.filter.is_none()
-                        && entry.key.is_none()
-                        && entry.filter.take().is_some() =>
-                {
-                    self.say("removed", &format!("the stored row filter of table {}", entry.name))?;
-                }
-                Some(_) => {}
+            let is_unfiltered = catalog.tables.get(oid).is_some_and(|it| it.filter.is_none());
+            if is_unfiltered && entry.key.is_none() && entry.filter.take().is_some() {
+                self.say("removed", &format!("the stored row filter of table {}", entry.name))?;
             }
         }
         let removed = state.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid));
@@ -188,7 +201,7 @@ impl Init<'_> {
         Ok(created.position)
     }
 
-    /// Stores a new relay with its choice of existing rows, in one transaction.
+    /// Stores a new relay with its choice of existing rows, in one transaction, and reports the rows that it skips.
     pub(super) async fn create_state(
         &mut self,
         name: &str,
@@ -197,10 +210,17 @@ impl Init<'_> {
     ) -> Result<(), Failure> {
         let mut edit = Edit::begin(self.context.session, name).await?;
         self.write_state(&mut edit, name, existing, start).await?;
-        edit.end().await
+        edit.end().await?;
+        if matches!(start, Start::AdoptedSlot(_)) && !existing.sends {
+            let Context { config, session, .. } = self.context;
+            let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+            let notice = SkipNotice::of_adopted_slot(session, &config.source, &catalog).await;
+            return notice.map_or(Ok(()), |it| self.observer.skipped(&it));
+        }
+        self.report_skipped(existing, matches!(start, Start::NewSlot(_))).await
     }
 
-    /// The same within the caller's transaction.
+    /// Stores it within the caller's transaction.
     pub(super) async fn write_state(
         &self,
         edit: &mut Edit<'_>,

@@ -39,13 +39,21 @@ impl Init<'_> {
                 .await?;
         }
         transaction.end().await?;
+        let mut created = Ok(());
         for (shard, existing) in &new {
             self.say("created", &format!("relay state for shard {}", name(shard)))?;
             // The relay takes over a slot that exists, and backfills what precedes it.
-            if streams && slot::describe(session, name(shard)).await?.is_none() {
-                self.for_shard(shard).first_slot(name(shard), existing).await?;
+            let needs_slot =
+                created.is_ok() && streams && slot::describe(session, name(shard)).await?.is_none();
+            let mut init = self.for_shard(shard);
+            if needs_slot {
+                created = init.first_slot(name(shard), existing).await;
             }
+            // Also after a failure: the choice is stored, so the next `init` would not report it.
+            let reported = init.report_skipped(existing, needs_slot && created.is_ok()).await;
+            created = created.and(reported);
         }
+        created?;
         for shard in known {
             let mut init = self.for_shard(shard);
             if streams {
