@@ -1,46 +1,64 @@
 //! `pgoutbox wait`: tells from the stored state whether everything committed before a moment is delivered.
 
+mod diagnosis;
+
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
+pub use self::diagnosis::diagnose;
 use super::connection;
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, functions, renew_after};
 use crate::postgres::replication::slot;
-use crate::postgres::resend::has_pending_rows;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{Findings, current_horizon};
 use crate::postgres::store::state::Source;
-use crate::postgres::store::{RenewedSession, View, parked};
+use crate::postgres::store::{CommittedRows, RenewedSession, View, parked};
 use crate::postgres::table::Progress;
-use crate::primitives::advice::{PARKED_LIST, RECOVER, STATUS};
+use crate::primitives::advice::{PARKED_LIST, RECOVER};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_bytes, show_duration};
+use crate::primitives::unit::{counted, show_bytes};
 
 const APPLICATION_NAME: &str = "pgoutbox wait";
 /// Between two checks, plus the time that the last one took.
 const PAUSE: Duration = Duration::from_millis(50);
 
+pub enum Waited {
+    Delivered,
+    TimedOut {
+        /// What is not delivered.
+        obstacle: String,
+        /// The index of the lagging relay among the selected shards.
+        shard: usize,
+    },
+}
+
 /// The events to wait for.
 pub(super) trait DeliveryTarget {
     /// Why some are not delivered yet. Fails if waiting would not help.
     async fn obstacle(&mut self) -> Result<Option<String>, Failure>;
+
+    /// The selected shard that the last obstacle refers to.
+    fn lagging_shard(&self) -> usize {
+        0
+    }
 }
 
 /// Everything that PostgreSQL had committed at one moment.
 struct Committed {
     session: RenewedSession,
-    shards: Vec<PostgresConfig>,
+    shards: Vec<(PostgresConfig, CommittedRows)>,
+    lagging_shard: usize,
     progress: Progress,
     time: Timestamp,
     /// `None` until a shard needs it: polling calls no WAL function.
     wal_end: Option<Lsn>,
 }
 
-pub async fn wait(config: &Config, limit: Duration) -> Result<(), Failure> {
+pub async fn wait(config: &Config, limit: Duration) -> Result<Waited, Failure> {
     match &config.source {
         SourceConfig::Postgres(source) => {
             until_delivered(Committed::until_now(&config.for_postgres(source)).await?, limit).await
@@ -61,7 +79,10 @@ pub(super) fn undeliverable(count: u64, first: &str, reason: Option<&str>) -> Fa
         .fix(format!("`{PARKED_LIST}`"))
 }
 
-async fn until_delivered(mut target: impl DeliveryTarget, limit: Duration) -> Result<(), Failure> {
+async fn until_delivered(
+    mut target: impl DeliveryTarget,
+    limit: Duration,
+) -> Result<Waited, Failure> {
     // Even a limit of zero gets one answer.
     let (deadline, mut latest) = (Instant::now() + limit, None);
     while let began = Instant::now()
@@ -70,7 +91,7 @@ async fn until_delivered(mut target: impl DeliveryTarget, limit: Duration) -> Re
         let patience =
             if latest.is_some() { deadline } else { deadline.max(began + Duration::from_secs(10)) };
         latest = Some(match timeout_at(patience, target.obstacle()).await {
-            Ok(Ok(None)) => return Ok(()),
+            Ok(Ok(None)) => return Ok(Waited::Delivered),
             Ok(Ok(Some(obstacle))) => obstacle,
             Ok(Err(failure)) if failure.class() == Class::Transient => failure.to_string(),
             Ok(Err(failure)) => return Err(failure),
@@ -79,9 +100,7 @@ async fn until_delivered(mut target: impl DeliveryTarget, limit: Duration) -> Re
         sleep((PAUSE + began.elapsed()).min(deadline.saturating_duration_since(Instant::now())))
             .await;
     }
-    let message =
-        format!("timed out after {}: {}", show_duration(limit), latest.unwrap_or_default());
-    Err(Failure::transient(message).fix(format!("`{STATUS}` shows the cause")))
+    Ok(Waited::TimedOut { obstacle: latest.unwrap_or_default(), shard: target.lagging_shard() })
 }
 
 impl Committed {
@@ -91,26 +110,34 @@ impl Committed {
         }
         let settings = Settings::of(config)?;
         let session = connection::to_state(config, &settings, APPLICATION_NAME).await?;
+        let progress = Progress::now(&session).await?;
+        let shards = config.selected_shards().into_iter();
         Ok(Self {
-            progress: Progress::now(&session).await?,
+            shards: shards.map(|it| (it.source, CommittedRows::new(progress.clone()))).collect(),
+            lagging_shard: 0,
+            progress,
             time: current_horizon(&session).await?.time,
             wal_end: match config.source.mode {
                 SourceMode::Wal => Some(flushed_wal_end(&session).await?),
                 SourceMode::Table => None,
             },
-            shards: config.selected_shards().into_iter().map(|it| it.source).collect(),
             session: RenewedSession::new(settings, APPLICATION_NAME.to_owned(), renew_after(None)),
         })
     }
 
     async fn check(&mut self) -> Result<Option<String>, Failure> {
         let (session, mut obstacle) = (self.session.get().await?, None);
-        for source in &self.shards {
+        for (index, (source, rows)) in self.shards.iter_mut().enumerate() {
             let view = View::require(session, source).await?;
             if view.state.checkpoint.source == Source::Slot && self.wal_end.is_none() {
                 self.wal_end = Some(flushed_wal_end(session).await?);
             }
-            obstacle = obstacle.or(unsettled(session, &view, &self.progress, self.wal_end).await?);
+            // A renamed table may have unsent rows.
+            let missing = view.catalog.require_named(source).err().map(|it| it.to_string());
+            let found = unsettled(session, &view, rows, self.wal_end).await?.or(missing);
+            if obstacle.is_none() {
+                (obstacle, self.lagging_shard) = (found, index);
+            }
             // After the progress, which covers an event only once it is delivered or stored.
             let (slot, xmax) = (&view.stored.row.slot, self.progress.snapshot.xmax);
             if let Some((count, first, reason)) =
@@ -134,13 +161,17 @@ impl DeliveryTarget for Committed {
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
         self.check().await.inspect_err(|_| self.session.close())
     }
+
+    fn lagging_shard(&self) -> usize {
+        self.lagging_shard
+    }
 }
 
-/// Why one relay has not settled everything that was committed by `then`.
+/// Why one relay has not settled everything that was committed before the call.
 async fn unsettled(
     session: &SqlSession,
     view: &View,
-    then: &Progress,
+    rows: &mut CommittedRows,
     wal_end: Option<Lsn>,
 ) -> Result<Option<String>, Failure> {
     let View { stored, state, catalog, slot: found } = view;
@@ -163,7 +194,7 @@ async fn unsettled(
         }
     }
     for table in catalog.tables.values().filter(|it| !streams || state.pin_of(it.oid).is_some()) {
-        if has_pending_rows(session, state, table, then).await? {
+        if rows.has_pending(session, state, table).await? {
             let why =
                 state.pin_of(table.oid).map(|pin| format!(" ({})", pin.reason)).unwrap_or_default();
             return Ok(Some(format!(

@@ -4,18 +4,38 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use tokio::time::timeout;
 
+use super::endpoint::{ask, configured};
 use super::screen::print;
 use super::{ConfigArgs, duration, runtime, unwritable};
-use crate::admin::wait::wait;
+use crate::admin::wait::{Waited, diagnose, wait};
+use crate::config::Config;
+use crate::primitives::advice::STATUS;
 use crate::primitives::failure::Failure;
+use crate::primitives::unit::show_duration;
+use crate::service::status::{ProblemKind, StatusAnswer};
 
 /// Keeps a deadline representable.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The problems that can delay a relay's events. One that is merely not streaming may not know the cause yet.
+const DELAYS: [ProblemKind; 9] = [
+    ProblemKind::SlotLost,
+    ProblemKind::Halted,
+    ProblemKind::SourceUnreachable,
+    ProblemKind::SinkDown,
+    ProblemKind::StateUnavailable,
+    ProblemKind::Blocked,
+    ProblemKind::Gap,
+    ProblemKind::Parked,
+    ProblemKind::Backfill,
+];
 
 const EXAMPLES: &str = "\
 Reads the relay's progress from the database, for all shards. Events that a route drops or an operator has skipped count
-as delivered.
+as delivered. After a timeout, it takes up to 4 s more to find the cause.
 
 Exit codes: 0 once everything committed before the call is delivered; 1 on a timeout, or if one of those events is parked,
 dead-lettered in the database or listed as unaccounted for; 2 if the configuration is invalid.
@@ -36,8 +56,51 @@ pub(super) struct WaitArgs {
 
 pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
-    let waited = runtime()?.block_on(wait(&config, arguments.timeout.min(LONGEST)));
-    waited?;
+    let (runtime, limit) = (runtime()?, arguments.timeout.min(LONGEST));
+    if let Waited::TimedOut { obstacle, shard } = runtime.block_on(wait(&config, limit))? {
+        let shards = config.selected_shards();
+        let causes = runtime.block_on(causes(shards.get(shard).unwrap_or(&config)));
+        // A broker's client may still be connecting.
+        runtime.shutdown_background();
+        return Err(timed_out(&config, limit, obstacle, &causes));
+    }
     print("delivered   everything committed before the call\n").map_err(unwritable)?;
     Ok(ExitCode::SUCCESS)
+}
+
+async fn causes(config: &Config) -> Vec<Failure> {
+    let answer = timeout(STATUS_TIMEOUT, async { ask(&configured(config)?).await }).await;
+    let status = answer.ok().and_then(Result::ok).map(|(_, status)| status);
+    let status = status.filter(|it| it.name == config.name);
+    if let Some(problem) = status.as_ref().and_then(worst_problem) {
+        return vec![problem];
+    }
+    let mut causes = diagnose(config).await;
+    causes.extend(status.and_then(|it| it.relay.blocked_by).map(|it| {
+        let reason =
+            it.reason.unwrap_or_else(|| format!("sink `{}` has not acknowledged it", it.sink));
+        Failure::transient(format!("the relay waits for event `{}`: {reason}", it.event))
+    }));
+    causes
+}
+
+fn worst_problem(status: &StatusAnswer) -> Option<Failure> {
+    let problem = status.problems.iter().find(|it| DELAYS.contains(&it.kind))?;
+    let detail = problem.detail.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
+    Some(Failure::transient(format!("{}{detail}", problem.cause)).fix(&problem.fix))
+}
+
+fn timed_out(config: &Config, limit: Duration, obstacle: String, causes: &[Failure]) -> Failure {
+    let mut reasons: Vec<_> = causes.iter().map(Failure::to_string).collect();
+    if !reasons.iter().any(|it| it.contains(&obstacle)) {
+        reasons.push(obstacle);
+    }
+    let fixes: Vec<_> = causes.iter().filter_map(Failure::known_fix).collect();
+    let fix = match (fixes.is_empty(), config.http_listen) {
+        (false, _) => fixes.join("; "),
+        (true, Some(_)) => format!("raise `--timeout`, or check `{STATUS}`"),
+        (true, None) => "raise `--timeout`, or check the relay's log".to_owned(),
+    };
+    Failure::transient(format!("timed out after {}: {}", show_duration(limit), reasons.join("; ")))
+        .fix(fix)
 }

@@ -10,5 +10,4 @@ pub mod worker;
 pub use super::store::resend_job::{
     ResendFilter, ResendJob, SelectedRow, ask_all, cancel, note, read,
 };
-pub use delivered::has_pending_rows;
 pub use rows::{KEYS, ResendKey, ResendRow, ResendTable, ResendTotals};

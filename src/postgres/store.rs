@@ -15,6 +15,7 @@ mod owner;
 mod view;
 mod unsent;
 mod skipped;
+mod committed;
 mod gaps;
 mod decision;
 mod inactive;
@@ -26,6 +27,7 @@ pub mod receipts;
 pub mod worker;
 
 pub use access::state_failure;
+pub use committed::CommittedRows;
 pub use decision::{Decision, judge};
 pub use format::StateFormat;
 pub use inactive::LeftBehind;
