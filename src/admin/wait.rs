@@ -139,7 +139,11 @@ impl Committed {
                 (obstacle, self.lagging_shard) = (found, index);
             }
             // After the progress, which covers an event only once it is delivered or stored.
-            let (slot, xmax) = (&view.stored.row.slot, self.progress.snapshot.xmax);
+            let slot = &view.stored.row.slot;
+            let xmax = match has_undated_events(&view) {
+                true => Progress::now(session).await?.snapshot.xmax,
+                false => self.progress.snapshot.xmax,
+            };
             if let Some((count, first, reason)) =
                 parked::undelivered_before(session, slot, self.time, xmax).await?
             {
@@ -204,6 +208,12 @@ async fn unsettled(
         }
     }
     Ok(None)
+}
+
+/// Whether a parked event may be dated only by its row's last update, so that any of them can precede the call.
+fn has_undated_events(View { state, catalog, .. }: &View) -> bool {
+    state.checkpoint.source == Source::Tables
+        && catalog.tables.values().any(|it| it.xid.is_none() && it.created_at_sql().is_none())
 }
 
 /// The slot reaches only flushed WAL. A later commit makes the server flush it.

@@ -31,7 +31,7 @@ async fn of_database(config: &Config<PostgresConfig>) -> Option<Failure> {
     if !report.members.get(source.sharding.own)?.is_running {
         let shard =
             source.sharding.own.label().into_iter().flat_map(|it| ["--shard".to_owned(), it]);
-        let fix = format!("start one with `{}`, or check its log", RUN.with(shard));
+        let fix = format!("check the relay's log, or start it with `{}`", RUN.with(shard));
         return Some(Failure::fixable("no relay is active").fix(fix));
     }
     let View { state, catalog, .. } = report.view?;
