@@ -101,10 +101,11 @@ fn unavailable_state(relay: &RelayStatus) -> Option<Problem> {
     Some(Problem { detail: Some(error.reason.clone()), ..problem.with_fix(error.fix.clone()) })
 }
 
-/// A poller that cannot connect is blocked, and stays in its session at first.
+/// A poller that cannot connect is blocked, and stays in its session at first. A blocked stream still has its replication
+/// connection, so the server is at most out of ordinary ones.
 fn lacks_database(relay: &RelayStatus, monitor: &SlotReport) -> bool {
     let has_other_cause = matches!(relay.state, State::Blocked { .. })
-        && (is_total_outage(relay) || !relay.parked.obstacles.is_empty());
+        && (relay.slot.is_some() || is_total_outage(relay) || !relay.parked.obstacles.is_empty());
     monitor.lag.failure.is_some() && !has_other_cause
 }
 

@@ -64,3 +64,10 @@ fn a_problem_keeps_its_start_until_it_is_resolved() {
         [Some(1), Some(1), None, Some(4)]
     );
 }
+
+#[test]
+fn a_stream_that_briefly_waits_for_a_connection_is_not_critical() {
+    let document =
+        json!({"state": "blocked", "reason": "", "slot": "a", "monitor": {"failure": "full"}});
+    assert_eq!(ranked(&status(document, &[])), ["Warning Blocked "]);
+}
