@@ -202,3 +202,24 @@ impl Tracker {
         (self.permit.is_unwritable, self.permit.failure) = (self.failures > 1, Some(failure));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    #[test]
+    fn a_transient_failure_is_reported_only_once_it_lasts() {
+        let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders}}";
+        let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
+        let config =
+            TrackerConfig { source, role: String::new(), interval: Duration::ZERO, drain: None };
+        let (mut tracker, start) = (Tracker::new(config, Some(OwnedState::none())), Instant::now());
+        let is_reported = |seconds| {
+            let input = Input::Failed(Failure::transient("too many connections"));
+            tracker.step(start + Duration::from_secs(seconds), input, &mut Effects::default());
+            tracker.permit.state_error.is_some()
+        };
+        assert_eq!([0, 1, 59, 60].map(is_reported), [false, false, false, true]);
+    }
+}

@@ -14,6 +14,7 @@ quick!(a_healthy_relay_to_kafka_hears_nothing, a_healthy_relay_to_rabbitmq_hears
 mod failover;
 mod kafka;
 mod local_time;
+mod large_object;
 mod managed;
 mod origin;
 mod partitions;

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::scene::{Scene, fails, first_numbers, has_words, number, succeeds};
-use crate::support::{OutboxRow, Relay};
+use crate::support::{OutboxRow, Relay, typed};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_existing_offset_is_adopted_and_handed_back() {
@@ -97,4 +97,17 @@ async fn rows_of_an_added_partition_are_found_behind_the_cursor() {
     fails(&scene.settings, "audit", &["partition 5"]);
     let _relay = Relay::streaming(&scene.with("partitions", 6)).await;
     scene.delivers(&[1, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn skipped_rows_are_counted_and_can_be_resent() {
+    let mut scene = Scene::without_group().await;
+    scene.keyspace.insert(OutboxRow::aged(1, 0, 300)).await;
+    let output = succeeds(&scene.settings, "init --existing skip");
+    has_words(&output, &["1 row of topic orders"]);
+    let _relay = Relay::streaming(&scene.settings).await;
+    for command in typed(&output) {
+        Relay::follow(&scene.settings, &command);
+    }
+    scene.delivers(&[1]);
 }

@@ -32,3 +32,6 @@ mod maintenance;
 mod conversion;
 mod large_tables;
 mod other_status;
+mod skipped;
+mod missing_state;
+mod wait;

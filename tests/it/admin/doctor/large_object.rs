@@ -1,0 +1,25 @@
+//! A payload column that refers to large objects.
+
+use crate::support::{Database, Relay, Server, Settings, typed};
+
+on_postgres!(an_oid_payload_is_reported_with_its_conversion);
+
+async fn an_oid_payload_is_reported_with_its_conversion(server: Server) {
+    let database = Database::create(server, "lob").await;
+    let (sql, url, settings) = (database.sql(), database.admin_url(), Settings::stdout(&database));
+    sql.run(
+        "CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, payload oid);
+         INSERT INTO outbox (payload) VALUES (lo_from_bytea(0, 'content'))",
+    )
+    .await;
+    let init = Relay::follow(&settings, &format!("pgoutbox init --url {url}"));
+    let warning = init.lines().find(|it| it.contains("large object")).expect(&init);
+    let mut example = Relay::typed(&format!("pgoutbox init --example --url '{url}'"));
+    example.wait_exit().await;
+    assert!(example.whole_log().contains(warning));
+    let warns = || Relay::follow(&settings, "pgoutbox check").contains("`oid`");
+    assert!(warns());
+    sql.run(&typed(warning).pop().unwrap()).await;
+    assert_eq!(sql.value("SELECT payload FROM outbox").await.unwrap(), "content");
+    assert!(!warns());
+}
