@@ -44,7 +44,7 @@ enum Selector {
 }
 
 #[derive(Default)]
-struct Measurement {
+struct SkipCount {
     /// `None` if the rows could not be counted.
     rows: Option<u64>,
     first_order: Option<String>,
@@ -145,7 +145,7 @@ impl<'a> SkippedRows<'a> {
     }
 
     /// `None` after a timeout, or without the privilege.
-    async fn measure(&self, session: &SqlSession) -> Option<Measurement> {
+    async fn measure(&self, session: &SqlSession) -> Option<SkipCount> {
         let Self { table, condition, .. } = self;
         // A NULL sorts first, and no lower bound includes it.
         let first = |column: Option<String>| {
@@ -160,7 +160,7 @@ impl<'a> SkippedRows<'a> {
             table.name.sql()
         );
         let row = session.texts("counting skipped rows", &sql).await.ok()?.pop()?;
-        Some(Measurement {
+        Some(SkipCount {
             rows: row.get(0)?.parse().ok(),
             first_order: row.get(1).map(str::to_owned),
             first_time: row.get(2).map(str::to_owned),
@@ -168,7 +168,7 @@ impl<'a> SkippedRows<'a> {
     }
 
     /// `None` if `recover` cannot send the rows.
-    fn recover_arguments(&self, found: &Measurement) -> Option<Vec<String>> {
+    fn recover_arguments(&self, found: &SkipCount) -> Option<Vec<String>> {
         let condition = match &self.selector {
             Selector::Resend => return None,
             Selector::NotVisibleIn(snapshot) => {
