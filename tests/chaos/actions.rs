@@ -7,8 +7,10 @@ mod outage;
 mod parking;
 mod processes;
 mod releases;
+mod serial_ids;
 mod servers;
 mod shards;
+mod state;
 mod tables;
 mod writes;
 
@@ -64,6 +66,12 @@ pub static ACTIONS: &[Action] = actions![
     parking::skip 50,
     parking::retry 20,
     outage::sink_outage 7,
+    state::fill_connections 3,
+    state::rotate_password 3,
+    state::lock_state 4,
+    state::revoke_state 4,
+    serial_ids::restart_identity 8,
+    serial_ids::replace_tenant 12,
     tables::add_table 10,
     tables::add_tenant 18,
     tables::lock_table 25,

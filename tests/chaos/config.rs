@@ -78,6 +78,10 @@ impl Walk<'_> {
             if self.scenario.retention {
                 config["retention"] = json!({"keep": "1m"});
             }
+            if table.shape.time_column != "created_at" {
+                let keep = if self.scenario.retention { "1m" } else { "1h" };
+                config["retention"] = json!({"keep": keep, "column": table.shape.time_column});
+            }
             configs.insert(name, config);
         }
         configs.into_values().collect()

@@ -74,7 +74,7 @@ impl Walk<'_> {
     }
 
     /// Delivered events may be redelivered until the relay has stored that they are published.
-    fn await_stored_progress(&mut self) -> Result {
+    pub fn await_stored_progress(&mut self) -> Result {
         let xid = self.sql.rows("SELECT pg_current_xact_id()")?.concat().concat();
         let slots: Vec<_> = self.live_relays().into_iter().flat_map(|it| self.slots(it)).collect();
         let behind = format!(

@@ -151,6 +151,16 @@ impl Server {
         self.connect()
     }
 
+    /// Sets the method in `pg_hba.conf` for the relay's role.
+    pub fn authenticate_relay_by(&self, method: &str) -> Result {
+        let rules = format!(
+            "host all relay 127.0.0.1/32 {method}\nhost all,replication all 127.0.0.1/32 trust\n\
+             local all all trust\n"
+        );
+        self.cluster.write("data/pg_hba.conf", &rules);
+        self.connect()?.execute("SELECT pg_reload_conf()")
+    }
+
     /// `INT` is a fast shutdown; `QUIT` exits without a checkpoint.
     pub fn stop(&mut self, signal: Signal) {
         if let Some(mut process) = self.process.take() {

@@ -1,4 +1,4 @@
-//! Compares `audit`, `trace` and `wait` with the ledger at a settle point, when no event is owed.
+//! Compares `audit`, `trace` and `wait` with the ledger.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -8,48 +8,19 @@ use serde_json::Value;
 use crate::Result;
 use crate::ledger::{Event, Outcome};
 use crate::operator::UNINTERRUPTED;
+use crate::table::Ids;
 use crate::walk::Walk;
 
 /// Events traced per relay and settle point.
 const SAMPLES: usize = 3;
 
 impl Walk<'_> {
+    /// For a settle point, when no event is owed.
     pub fn check_receipts(&mut self) -> Result {
         for relay in self.live_relays() {
-            let waited = self.cli(relay, &["wait", "--timeout", "25s"], UNINTERRUPTED)?;
-            // An earlier release has no receipts.
-            if waited.text.contains("unrecognized subcommand") {
-                return Ok(());
-            }
-            if waited.code != Some(0) {
-                return Err(format!(
-                    "stuck: `wait` fails although nothing is owed (r{relay})\n{}",
-                    waited.text
-                )
-                .into());
-            }
-            // An upgraded relay stores receipts only after `init` and its next start. Nor does `init` enable them beside another
-            // publication of all tables.
-            if (self.options.old_binary.is_some() || self.scenario.database.all_tables)
-                && self
-                    .cli(relay, &["audit"], UNINTERRUPTED)?
-                    .text
-                    .contains("receipts are not enabled")
-            {
+            if !self.check_audit(relay)? {
                 continue;
             }
-            let audit = self.json(relay, &["audit", "--json"])?;
-            if audit["unaccounted"] != Value::Array(Vec::new()) {
-                return Err(format!(
-                    "false alarm: delivered rows are unaccounted for (r{relay})\n{audit}"
-                )
-                .into());
-            }
-            self.totals.add(
-                "receipts",
-                "rows audited",
-                audit["compared"].as_u64().unwrap_or(0).try_into()?,
-            );
             let is_settled = |event: &&Event| {
                 let duty = event.duties.get(&relay);
                 event.outcome == Outcome::Committed
@@ -70,24 +41,89 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// An earlier event may lack its receipt because of a failover or a rollback.
+    /// Requires `wait` to succeed and `audit` to list nothing. Returns false if the relay has no receipts.
+    pub fn check_audit(&mut self, relay: usize) -> Result<bool> {
+        let waited = self.cli(relay, &["wait", "--timeout", "25s"], UNINTERRUPTED)?;
+        // An earlier release has no receipts.
+        if waited.text.contains("unrecognized subcommand") {
+            return Ok(false);
+        }
+        if waited.code != Some(0) {
+            return Err(format!(
+                "stuck: `wait` fails although nothing is owed (r{relay})\n{}",
+                waited.text
+            )
+            .into());
+        }
+        // An upgraded relay stores receipts only after `init` and its next start. Nor does `init` enable them beside another
+        // publication of all tables.
+        if (self.options.old_binary.is_some() || self.scenario.database.all_tables)
+            && self.cli(relay, &["audit"], UNINTERRUPTED)?.text.contains("receipts are not enabled")
+        {
+            return Ok(false);
+        }
+        let audit = self.json(relay, &["audit", "--json"])?;
+        if audit["unaccounted"] != Value::Array(Vec::new()) {
+            return Err(format!(
+                "false alarm: delivered rows are unaccounted for (r{relay})\n{audit}"
+            )
+            .into());
+        }
+        self.totals.add(
+            "receipts",
+            "rows audited",
+            audit["compared"].as_u64().unwrap_or(0).try_into()?,
+        );
+        Ok(true)
+    }
+
+    /// Whether an event's row would be reported if it had not been sent. The relay must be stopped, because this hides its
+    /// receipts for a moment.
+    pub fn needs_receipt(&mut self, relay: usize, number: usize) -> Result<bool> {
+        if self.sql.rows("SELECT to_regclass('pgoutbox.receipts')")?.concat().concat().is_empty() {
+            return Ok(false);
+        }
+        let update = "UPDATE pgoutbox.receipts SET relay";
+        self.sql.execute(&format!("{update} = 'hidden' WHERE relay = 'r{relay}'"))?;
+        let traced = self.trace_row(relay, number)?;
+        self.sql.execute(&format!("{update} = 'r{relay}' WHERE relay = 'hidden'"))?;
+        Ok(states(&traced).contains(&"unaccounted"))
+    }
+
+    /// For a row that was written after the relay had stopped.
+    pub fn check_unread(&mut self, relay: usize, number: usize) -> Result {
+        let traced = self.trace_row(relay, number)?;
+        if states(&traced) == ["not_read"] {
+            self.totals.add("receipts", "traced as not_read", 1);
+            return Ok(());
+        }
+        self.reject(&format!("mistraced: an unsent row is {traced}"), &[(relay, number)])
+    }
+
+    /// An earlier event may lack its receipt because of a failover, a rollback or a failure to store it.
     fn check_trace(&mut self, relay: usize, number: usize, is_recent: bool) -> Result {
         let id = self.events[number].id.clone();
-        let traced = self.json(relay, &["trace", "--json", &id])?;
-        let states: Vec<_> = traced["events"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|it| it["state"].as_str())
-            .collect();
+        let is_serial_row = match self.events[number].source {
+            Some(table) if self.tables[table].shape.ids == Ids::Serial => {
+                self.present(table)?.contains(&number)
+            }
+            _ => false,
+        };
+        let traced = if is_serial_row {
+            self.trace_row(relay, number)?
+        } else {
+            self.json(relay, &["trace", "--json", &id])?
+        };
+        let states = states(&traced);
         let duty = &self.events[number].duties[&relay];
         let is_recorded = |state: &&str| match *state {
             "delivered" => !duty.deliveries.is_empty(),
             "skipped" => duty.skipped,
             _ => false,
         };
-        // IDs repeat in tables with a composite key.
-        let is_ambiguous = self.events.iter().filter(|it| it.id == id).count() > 1;
+        // A composite ID repeats within its table, and so does the serial ID of a deleted row.
+        let is_ambiguous = (!is_serial_row || traced["events"][0]["has_row"] == false)
+            && self.events.iter().filter(|it| it.id == id).count() > 1;
         if states.iter().any(is_recorded) || states == ["unknown"] && !is_recent || is_ambiguous {
             self.totals.add(
                 "receipts",
@@ -97,6 +133,13 @@ impl Walk<'_> {
             return Ok(());
         }
         self.reject(&format!("mistraced: `trace` answers {traced}"), &[(relay, number)])
+    }
+
+    fn trace_row(&mut self, relay: usize, number: usize) -> Result<Value> {
+        let event = &self.events[number];
+        let table = event.source.ok_or("a logical message has no row")?;
+        let (id, table) = (event.id.clone(), self.tables[table].name.clone());
+        self.json(relay, &["trace", "--json", &id, "--table", &table])
     }
 
     /// The JSON object that a command prints, between any log lines.
@@ -110,4 +153,9 @@ impl Walk<'_> {
             .next()
             .ok_or("no JSON")??)
     }
+}
+
+fn states(traced: &Value) -> Vec<&str> {
+    let events = traced["events"].as_array().into_iter().flatten();
+    events.filter_map(|it| it["state"].as_str()).collect()
 }

@@ -1,6 +1,8 @@
 //! Relays, their processes and their commands.
 
 use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use rand::Rng;
@@ -18,6 +20,9 @@ use crate::ledger::{Exposure, Source};
 use crate::walk::Walk;
 
 pub const MAX_SHARDS: u16 = 4;
+
+/// The limit for retries, backoffs and pauses between audits with [`Relay::has_short_waits`].
+pub const SHORT_WAIT_MILLISECONDS: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq)]
 pub struct Shard {
@@ -46,6 +51,8 @@ pub struct Relay {
     pub has_only_polled: bool,
     /// `window.events`, if it is not the default.
     pub window: Option<usize>,
+    /// Applies to new instances.
+    pub has_short_waits: bool,
     pub has_standby: bool,
     pub dropped: bool,
     pub instances: Vec<Instance>,
@@ -138,6 +145,10 @@ impl Walk<'_> {
         let binary = Binary { program, config: self.logs.join(format!("{name}.yaml")) };
         configure(&binary, &config, port);
         let mut command = binary.command_in(launcher(), args);
+        command.env("PGPASSFILE", self.logs.join("pgpass"));
+        if self.relays[relay].has_short_waits && args[0] == "run" {
+            command.env("PGOUTBOX_MAX_WAIT_MS", SHORT_WAIT_MILLISECONDS.to_string());
+        }
         if ["init", "drop", "reshard"].contains(&args[0]) {
             command.args(["--url", &self.server.url()]);
         }
@@ -145,6 +156,12 @@ impl Walk<'_> {
         let process = Process::start(command, &binary.config.with_extension("log"));
         let shard = Shard { index: 0, of: self.relays[relay].shards };
         Ok(Instance { process, config, frozen: false, shard, port, binary })
+    }
+
+    pub fn write_password_file(&self, password: &str) -> Result {
+        let path = self.logs.join("pgpass");
+        fs::write(&path, format!("*:*:*:relay:{password}\n"))?;
+        Ok(fs::set_permissions(path, Permissions::from_mode(0o600))?)
     }
 
     /// Runs a command, and kills it after `milliseconds`.

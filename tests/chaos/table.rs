@@ -20,13 +20,23 @@ pub enum Mark {
     Status,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Ids {
+    Uuid,
+    /// Unique only within an aggregate.
+    Composite,
+    /// Counted from 1 in each table, and again after a truncation.
+    Serial,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     pub xid: bool,
     pub seq: bool,
     pub mark: Mark,
-    /// IDs are unique only within an aggregate.
-    pub composite: bool,
+    pub ids: Ids,
+    /// Any name but `created_at` is configured as `retention.column`.
+    pub time_column: &'static str,
     /// Rows that predate `init` have NULL in `xid` and `seq`.
     pub nulls: bool,
     pub layout: Layout,
@@ -39,12 +49,16 @@ impl Shape {
         let mark = [Mark::None, Mark::None, Mark::None, Mark::Timestamp, Mark::Status]
             [rng.random_range(0..5)];
         let by_snapshot = polled && mark == Mark::None;
+        let ids = [Ids::Uuid, Ids::Composite, Ids::Serial, Ids::Serial][rng.random_range(0..4)];
+        let nulls = rng.random_bool(0.25) && !for_old_binary;
         Self {
             xid: rng.random_bool(0.6) || by_snapshot,
             seq: rng.random_bool(0.8) || by_snapshot,
             mark,
-            composite: rng.random_bool(0.25) && !for_old_binary,
-            nulls: rng.random_bool(0.25) && !for_old_binary,
+            ids: if for_old_binary { Ids::Uuid } else { ids },
+            // Only `created_at` keeps updated rows with a NULL `xid` from being sent again.
+            time_column: if rng.random() && !nulls { "inserted_at" } else { "created_at" },
+            nulls,
             layout: layouts[rng.random_range(0..4 - usize::from(for_old_binary))],
         }
     }
@@ -54,7 +68,7 @@ impl Shape {
     }
 
     fn primary_key(self) -> String {
-        let aggregate = if self.composite { "aggregate_id, " } else { "" };
+        let aggregate = if self.ids == Ids::Composite { "aggregate_id, " } else { "" };
         let part = if self.layout == Layout::Partitioned { ", part" } else { "" };
         format!("PRIMARY KEY ({aggregate}id{part})")
     }
@@ -68,6 +82,8 @@ pub struct Table {
     /// Partitions or children, not counting the default partition.
     pub children: usize,
     pub has_cached_sequence: bool,
+    /// The length of the ledger when the table was created or last truncated.
+    pub first_event: usize,
 }
 
 impl Table {
@@ -77,13 +93,14 @@ impl Table {
 
     pub fn create_sql(&self, is_backdated: bool) -> String {
         let Self { name, shape, .. } = self;
-        let id = if shape.composite { "bigint" } else { "uuid" };
+        let id = if shape.ids == Ids::Uuid { "uuid" } else { "bigint" };
+        let time = shape.time_column;
         // Only their delivery protects backdated rows from retention. They precede the horizon, and so need no receipt.
         let age = if is_backdated { "10 min" } else { "0" };
         let mut sql = format!(
             "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \
              aggregate_id text, event_type text NOT NULL, payload text, part int, note int, \
-             created_at timestamptz NOT NULL DEFAULT clock_timestamp() - interval '{age}', "
+             {time} timestamptz NOT NULL DEFAULT clock_timestamp() - interval '{age}', "
         );
         if shape.xid {
             let constraint = if shape.nulls { "" } else { "NOT NULL" };

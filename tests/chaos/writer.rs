@@ -9,7 +9,7 @@ use crate::Result;
 use crate::faults::{Fault, POSTGRES_LINK};
 use crate::ledger::{Duty, Event, Kind, Outcome, Source};
 use crate::postgres::LOCK_TIMEOUT;
-use crate::table::Layout;
+use crate::table::{Ids, Layout};
 use crate::walk::Walk;
 
 const KEYS_PER_SOURCE: usize = 4;
@@ -34,9 +34,12 @@ impl Walk<'_> {
             return;
         }
         let table = source.map(|table| &self.tables[table]);
-        let composite = table.is_some_and(|table| table.shape.composite);
+        let composite = table.is_some_and(|table| table.shape.ids == Ids::Composite);
         let id = if composite {
             self.events.iter().filter(|event| event.key == key).count().to_string()
+        } else if let Some(table) = table.filter(|table| table.shape.ids == Ids::Serial) {
+            let earlier = self.events[table.first_event..].iter().filter(|it| it.source == source);
+            (earlier.count() + 1).to_string()
         } else {
             uuid::Uuid::from_u128(self.rng.random()).to_string()
         };

@@ -24,9 +24,17 @@ impl Walk<'_> {
         } else {
             format!("public.outbox_{index}")
         };
+        let table = self.build_table(index, name, shape)?;
+        self.tables.push(table);
+        Ok(index)
+    }
+
+    /// Creates a table in the database, without adding it to the walk.
+    pub fn build_table(&mut self, index: usize, name: String, shape: Shape) -> Result<Table> {
         self.note(format!("t{index} is {name} {shape:?}"));
         let has_cached_sequence = shape.seq && self.scenario.database.sequence_cache;
-        let mut table = Table { index, name, shape, children: 0, has_cached_sequence };
+        let first_event = self.events.len();
+        let mut table = Table { index, name, shape, children: 0, has_cached_sequence, first_event };
         let mut sql = table.create_sql(self.scenario.retention);
         if shape.layout != Layout::Plain {
             sql += &format!("; {}", table.next_child_sql());
@@ -35,9 +43,7 @@ impl Walk<'_> {
         if has_cached_sequence {
             sql += &format!("; ALTER SEQUENCE {}_seq_seq CACHE 20", table.name);
         }
-        self.sql.execute(&sql)?;
-        self.tables.push(table);
-        Ok(index)
+        self.sql.execute(&sql).map(|()| table)
     }
 
     /// Fills a table that no relay reads yet.
@@ -77,7 +83,7 @@ impl Walk<'_> {
     }
 
     /// Publishes a new tenant or child before its first rows, after them, or not at all.
-    fn publish_sometime(&mut self, table: usize, name: &str, gap: Exposure) -> Result<bool> {
+    pub fn publish_sometime(&mut self, table: usize, name: &str, gap: Exposure) -> Result<bool> {
         let is_late = self.rng.random();
         let mut listing = Vec::new();
         for relay in self.live_relays() {

@@ -1,0 +1,55 @@
+//! New rows that repeat the serial IDs of delivered ones.
+
+use crate::Result;
+use crate::ledger::{Exposure, Kind};
+use crate::table::{Ids, Layout, Table};
+use crate::walk::Walk;
+
+pub fn restart_identity(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let Some(table) = walk.pick_table(|it| it.shape.ids == Ids::Serial) else { return Ok(false) };
+    repeat_ids(walk, relay, table, |walk| {
+        if !walk.alter(&format!("TRUNCATE {} RESTART IDENTITY", walk.tables[table].name))? {
+            return Ok(false);
+        }
+        walk.tables[table].first_event = walk.events.len();
+        walk.write_to(Some(table), Kind::Plain, 3)
+    })
+}
+
+/// Drops a tenant and creates another.
+pub fn replace_tenant(walk: &mut Walk, relay: usize) -> Result<bool> {
+    // After a crash, the slot could repeat rows of a dropped child, which halts the relay.
+    let suits = |it: &Table| {
+        it.is_tenant() && it.shape.ids == Ids::Serial && it.shape.layout == Layout::Plain
+    };
+    let Some(table) = walk.pick_table(suits) else { return Ok(false) };
+    repeat_ids(walk, relay, table, |walk| {
+        let old = walk.tables[table].name.trim_end_matches(".outbox");
+        let new = format!("tenant_{table}_{}", walk.step);
+        if !walk.alter(&format!("DROP SCHEMA {old} CASCADE; CREATE SCHEMA {new}"))? {
+            return Ok(false);
+        }
+        let name = format!("{new}.outbox");
+        walk.tables[table] = walk.build_table(table, name.clone(), walk.tables[table].shape)?;
+        walk.publish_sometime(table, &name, Exposure::Gap)
+    })
+}
+
+/// Drains the table and stops the relay. `refill` then writes rows, none of which `trace` may take for an earlier event.
+fn repeat_ids(
+    walk: &mut Walk,
+    relay: usize,
+    table: usize,
+    refill: impl FnOnce(&mut Walk) -> Result<bool>,
+) -> Result<bool> {
+    walk.settle()?;
+    walk.begin_step(&format!("{} t{table}", walk.action));
+    walk.stop(relay);
+    let is_refilled = refill(walk)?;
+    if is_refilled {
+        for number in walk.present(table)?.into_iter().take(3) {
+            walk.check_unread(relay, number)?;
+        }
+    }
+    walk.supervise(relay).map(|()| is_refilled)
+}

@@ -1,0 +1,144 @@
+//! Faults that keep a relay from storing its receipts, progress, parked events or audit results.
+
+use rand::Rng;
+
+use crate::Result;
+use crate::common::blocking::pause;
+use crate::ledger::Kind;
+use crate::relay::SHORT_WAIT_MILLISECONDS;
+use crate::walk::Walk;
+
+/// Spares the walk two waits: an idle store worker disconnects after 5 s, and a blocked statement times out.
+const TIME_OUT: &str = "\
+SELECT CASE WHEN wait_event_type = 'Lock' THEN pg_cancel_backend(pid) ELSE pg_terminate_backend(pid) END
+FROM pg_stat_activity
+WHERE usename = 'relay' AND (wait_event = 'relation' OR state = 'idle' AND application_name LIKE '% parking')";
+
+/// Existing connections stay, and new ones get the same SQLSTATE as at `max_connections`.
+pub fn fill_connections(walk: &mut Walk, relay: usize) -> Result<bool> {
+    walk.with_state_fault(relay, |walk| {
+        walk.alter("ALTER ROLE relay CONNECTION LIMIT 0")?;
+        write_during_fault(walk)?;
+        walk.alter("ALTER ROLE relay CONNECTION LIMIT -1")
+    })
+}
+
+/// The password file gets the new password later than the server.
+pub fn rotate_password(walk: &mut Walk, relay: usize) -> Result<bool> {
+    // PgBouncer has no password.
+    if walk.pooler.is_some() && walk.relays.iter().any(|it| !it.dropped && it.has_only_polled) {
+        return Ok(false);
+    }
+    let password = format!("password{}", walk.step);
+    let rotated = walk.with_state_fault(relay, |walk| {
+        walk.write_password_file("expired")?;
+        walk.alter(&format!("ALTER ROLE relay PASSWORD '{password}'"))?;
+        walk.server.authenticate_relay_by("scram-sha-256")?;
+        write_during_fault(walk)?;
+        walk.write_password_file(&password).map(|()| true)
+    })?;
+    walk.server.authenticate_relay_by("trust").map(|()| rotated)
+}
+
+pub fn lock_state(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let Some(tables) = pick_state_tables(walk)? else { return Ok(false) };
+    let mode = if walk.rng.random() { "SHARE" } else { "ACCESS EXCLUSIVE" };
+    walk.with_state_fault(relay, |walk| {
+        let (session, lock) = (walk.server.connect()?, format!("LOCK {tables} IN {mode} MODE"));
+        if !session.attempt(&format!("BEGIN; {lock}"))? {
+            return Ok(false);
+        }
+        walk.note(lock);
+        write_during_fault(walk)?;
+        kill_sometimes(walk, relay, &tables);
+        session.execute("COMMIT").map(|()| true)
+    })
+}
+
+pub fn revoke_state(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let Some(tables) = pick_state_tables(walk)? else { return Ok(false) };
+    walk.with_state_fault(relay, |walk| {
+        let writes = format!("INSERT, UPDATE, DELETE ON {tables}");
+        walk.alter(&format!("REVOKE pg_write_all_data FROM relay; REVOKE {writes} FROM relay"))?;
+        write_during_fault(walk)?;
+        kill_sometimes(walk, relay, &tables);
+        walk.alter(&format!("GRANT pg_write_all_data TO relay; GRANT {writes} TO relay"))
+    })
+}
+
+impl Walk<'_> {
+    /// Runs `fault` from a settle point. Afterwards no delivered row may be listed, an earlier row must still need its
+    /// receipt, and the table's history must not have been redelivered.
+    fn with_state_fault(
+        &mut self,
+        relay: usize,
+        fault: impl FnOnce(&mut Self) -> Result<bool>,
+    ) -> Result<bool> {
+        self.end_all_faults()?;
+        let Some(table) = self.pick_table(|_| true) else { return Ok(false) };
+        let (action, outlasts_retries) = (self.action, self.rng.random_bool(0.8));
+        self.settle()?;
+        let rows = self.present(table)?;
+        self.await_stored_progress()?;
+        self.begin_step(&format!("{action} r{relay} (outlasts the retries: {outlasts_retries})"));
+        self.stop(relay);
+        let protected = match rows.last() {
+            Some(&number) if self.needs_receipt(relay, number)? => Some(number),
+            _ => None,
+        };
+        self.relays[relay].has_short_waits = outlasts_retries;
+        self.supervise(relay)?;
+        self.await_delivery()?;
+        let history = self.delivery_counts(rows);
+
+        let has_run = fault(self)?;
+        self.clear_obstacles()?;
+        self.await_delivery()?;
+        self.check_audit(relay)?;
+        self.reject_mass_redelivery(action, &history)?;
+
+        self.stop(relay);
+        self.relays[relay].has_short_waits = false;
+        if let Some(number) = protected {
+            self.totals.add("receipts", "earlier rows checked after a state fault", 1);
+            if !self.needs_receipt(relay, number)? {
+                let what = format!("unprotected: an earlier row needs no receipt after `{action}`");
+                self.reject(&what, &[(relay, number)])?;
+            }
+        }
+        self.supervise(relay).map(|()| has_run)
+    }
+}
+
+/// Outlasts a short wait, and ends quietly, so that no later event makes the relay record what it has missed.
+fn write_during_fault(walk: &mut Walk) -> Result {
+    for round in 0..10 {
+        walk.sql.execute(TIME_OUT)?;
+        if round < 6 {
+            walk.write()?;
+        }
+        if round == 3 && walk.rng.random_bool(0.3) {
+            walk.write_to(Some(0), Kind::Unrouted(walk.generation), 1)?;
+        }
+        pause(SHORT_WAIT_MILLISECONDS / 4);
+    }
+    Ok(())
+}
+
+/// Unless `pgoutbox.relay` is unwritable: then only the process knows which receipts it has discarded.
+fn kill_sometimes(walk: &mut Walk, relay: usize, unwritable: &str) {
+    if walk.rng.random_bool(0.3) && !unwritable.contains("pgoutbox.relay") {
+        walk.note("kill all instances");
+        walk.relays[relay].instances.clear();
+    }
+}
+
+/// A list for SQL, usually with the receipts.
+fn pick_state_tables(walk: &mut Walk) -> Result<Option<String>> {
+    let all =
+        "SELECT 'pgoutbox.' || tablename FROM pg_tables WHERE schemaname = 'pgoutbox' ORDER BY 1";
+    let mut tables = walk.sql.rows(all)?.concat();
+    tables
+        .retain(|name| walk.rng.random_bool(if name == "pgoutbox.receipts" { 0.75 } else { 0.3 }));
+    Ok((!tables.is_empty()).then(|| tables.join(", ")))
+}
