@@ -198,6 +198,17 @@ pub(super) fn succeed(settings: &Settings, command: &str, arguments: &[&str]) {
     assert!(output.status.success(), "{command}: {output:?}");
 }
 
+/// The output of a command with `--json`, whatever its exit code.
+pub(super) fn json_of(settings: &Settings, command: &str, arguments: &[&str]) -> Value {
+    let arguments = [arguments, &["--json"]].concat();
+    let output = block_in_place(|| Relay::command(settings, command, &arguments));
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{command}: {output:?}"))
+}
+
+pub(super) fn traced_state(settings: &Settings, id: &str) -> Value {
+    json_of(settings, "trace", &[id])["events"][0]["state"].take()
+}
+
 fn is_resent(record: &Record) -> bool {
     record.header("pgoutbox-resent").is_some()
 }

@@ -6,7 +6,7 @@
 //! - `${before_seed}` and `${after_seed}` are snapshots that see none or all of the seeded events.
 //! - `${before_seed_xid}` and `${after_seed_xid}` are the same as transaction IDs.
 //! - `${writer}` is the transaction that loads the state. Format 2 stores it to detect a restore.
-//! - `${yesterday}` replaces every date.
+//! - `${yesterday}` replaces every date, except the creation time of the seeded events if receipts contain its digest.
 //! - The others are names, OIDs and transaction IDs: see [`identifiers`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +24,9 @@ use crate::support::{Database, Server, run_to_end};
 const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.\n";
 const STATE: &str = "\n-- State\n";
 const RESENT: &str = "\n-- Already resent: ";
+
+/// The creation time in [`SEED`].
+const SEEDED_AT: &str = "now() - interval '2 days'";
 
 /// The WAL starts above this. Smaller values are a polling relay's counters, which no server determines.
 const FIRST_LSN: u64 = 1 << 24;
@@ -45,7 +48,9 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     let (sql, name) = (deployment.database.sql(), deployment.database.name());
     sql.run(&schema.replace("${name}", name)).await;
     let before = sql.value("SELECT pg_current_snapshot()").await.unwrap();
-    sql.run(SEED).await;
+    let seeded_at = regex(r#""oldest_created": "(.+?)""#).captures(state);
+    let seeded_at = seeded_at.map_or(SEEDED_AT.to_owned(), |found| format!("'{}'", &found[1]));
+    sql.run(&SEED.replace(SEEDED_AT, &seeded_at)).await;
     let after = sql.value("SELECT pg_current_snapshot()").await.unwrap();
     if deployment.mode == Mode::Wal {
         sql.run(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
@@ -85,7 +90,7 @@ async fn dump_state(database: &Database) -> String {
         let query = format!("SELECT coalesce(jsonb_pretty(jsonb_agg(t)), '[]') FROM {table} t");
         let rows = database.sql().value(&query).await.unwrap();
         state += &format!(
-            "INSERT INTO {table} SELECT * FROM jsonb_populate_recordset(NULL::{table}, $rows${rows}$rows$);\n"
+            "INSERT INTO {table} OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::{table}, $rows${rows}$rows$);\n"
         );
     }
     state
@@ -105,10 +110,21 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
         let is_after = found[2].parse::<u64>().unwrap() > seed.parse().unwrap();
         format!("{}${{{}_seed_xid}}", &found[1], if is_after { "after" } else { "before" })
     };
-    state = regex(r#"("horizon\\?": ?)(\d+)"#).replace_all(&state, horizon).into_owned();
+    state = regex(r#"("horizon\\?": ?(?:\{\s*"xid": )?)(\d+)"#)
+        .replace_all(&state, horizon)
+        .into_owned();
     state =
         regex(r#"(/state",\s+"epoch": )\d+"#).replace_all(&state, "${1}$${writer}").into_owned();
-    state = regex(r"\b\d{4}-\d\d-\d\d([T ])").replace_all(&state, "$${yesterday}$1").into_owned();
+    let seeded_on = database
+        .sql()
+        .value("SELECT (created_at AT TIME ZONE 'UTC')::date FROM outbox LIMIT 1")
+        .await;
+    let kept = seeded_on.filter(|_| deployment.release.has_receipts());
+    let date = |found: &Captures<'_>| match kept.as_deref() == Some(&found[1]) {
+        true => found[0].to_owned(),
+        false => format!("${{yesterday}}{}", &found[2]),
+    };
+    state = regex(r"\b(\d{4}-\d\d-\d\d)([T ])").replace_all(&state, date).into_owned();
     // The polling lease names the recording machine and its boot ID.
     let other_machine = format!(" on example, process {}", Uuid::nil());
     state = regex(r" on \S+, process [0-9a-f-]+").replace_all(&state, other_machine).into_owned();

@@ -19,6 +19,7 @@ macro_rules! scenarios {
 }
 
 mod backfill;
+mod receipts;
 mod takeover;
 
 use super::deployment::{Deployment, SHIPMENTS, stop};
@@ -42,7 +43,7 @@ async fn polling_relays_survive_upgrade_and_rollback() {
     }
 }
 
-/// The rows that the release has delivered have no receipts, and must raise no alarm.
+/// The rows that the release has delivered must raise no alarm, with or without receipts.
 fn assert_accounted_for(deployment: &Deployment) {
     let audit = Relay::command(&deployment.current, "audit", &["--json"]);
     assert!(audit.status.success(), "{audit:?}");

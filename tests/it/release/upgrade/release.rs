@@ -28,6 +28,10 @@ impl Release {
         self != Self::FIRST
     }
 
+    pub(super) fn has_receipts(self) -> bool {
+        self.supports_format(2) && self.0 != "c3383a2"
+    }
+
     pub(super) fn supports_format(self, format: u32) -> bool {
         format <= self.format()
     }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::deployment::{Deployment, SHIPMENTS, stop};
+use super::deployment::{Deployment, SHIPMENTS, stop, succeed, traced_state};
 use super::fixture;
 use super::release::{Mode, Release};
 use crate::support::{Database, Relay, Server, wait_until};
@@ -79,7 +79,9 @@ async fn advance_slot(database: &Database) {
 }
 
 async fn resume(server: Server, release: Release, mode: Mode) {
-    let deployment = Deployment::new(server, release, mode).await;
+    let mut deployment = Deployment::new(server, release, mode).await;
+    // The recorded receipts date from yesterday.
+    deployment.current = deployment.current.with("source.postgres.receipt_retention", "7d");
     let resent_before = fixture::load(&deployment).await;
     let write = async || Deployment::workload(5).run(&deployment.database).await;
 
@@ -105,6 +107,12 @@ async fn resume(server: Server, release: Release, mode: Mode) {
     let relay = deployment.start_current().await;
     deployment.assert_delivered(&history);
     assert_eq!(stop_with_init_warnings(relay).await, [""; 0]);
+    if release.has_receipts() {
+        // Only the release has delivered this order.
+        let order = format!("00000000-0000-0000-0000-{:012}", SHIPMENTS + 1);
+        assert_eq!(traced_state(&deployment.current, &order), "delivered");
+        succeed(&deployment.current, "audit", &[]);
+    }
 }
 
 /// Stops the relay, and returns its warnings that name `pgoutbox init`.
