@@ -90,9 +90,13 @@ impl Baseline {
     /// An SQL condition for the rows that are published. It may be NULL.
     pub(super) fn covers(&self, table: &Table) -> Option<String> {
         let was_copied = precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.members));
-        // Without a timestamp, or with an `xid` that this server will assign too, only a rewrite is told from an insert.
+        let xid = Columns::of(table)?.xid;
+        // This server will assign a foreign `xid` too, but never to a row version from an earlier transaction. Without a
+        // timestamp, only a rewrite is told from an insert.
         let is_old = match self.created_at {
-            Some(_) => format!("({} IS NULL OR {was_copied})", Columns::of(table)?.xid),
+            Some(_) => {
+                format!("({xid} IS NULL OR {xid}::text::numeric > {} OR {was_copied})", full_xmin())
+            }
             None => was_copied,
         };
         Some(format!("{} AND {is_old}", self.bounds(table)?))
@@ -139,4 +143,10 @@ impl Columns {
         let is_past = created_at.as_ref().map(|it| format!(" AND {it} < now()"));
         format!("({xid} IS NULL OR {xid} >= '{xmax}'){}", is_past.unwrap_or_default())
     }
+}
+
+/// An SQL expression for a row's `xmin` with its epoch. After a wraparound it can be too high, but never too low.
+fn full_xmin() -> String {
+    let next = "(SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint)";
+    format!("({next} - (({next} - xmin::text::bigint) & {}))", u32::MAX)
 }

@@ -14,6 +14,7 @@ scenarios!(
     a_vanished_child_halts_with_a_fix_that_works,
     skipped_rows_stay_skipped_when_they_change,
     skipped_rows_of_another_server_stay_skipped_after_a_rewrite,
+    an_update_of_restored_rows_is_told_from_an_insert,
     a_restarted_sequence_hides_no_row_without_an_xid,
 );
 
@@ -150,6 +151,19 @@ async fn skipped_rows_of_another_server_stay_skipped_after_a_rewrite(mut scene: 
     scene.run(&advance_xid(2001)).await;
     scene.insert(3).await;
     delivers(&scene.start().await, &[3]).await
+}
+
+/// Event 3 is within every bound of the baseline, but this server has assigned its `xid`.
+async fn an_update_of_restored_rows_is_told_from_an_insert(mut scene: Scene) -> Verdict {
+    scene.run("ALTER TABLE outbox ALTER created_at SET DEFAULT '2020-01-01'").await;
+    skip_rows(&mut scene, "(1900 + 100 * seq)::text::xid8").await;
+    scene.run("UPDATE outbox SET type = 'changed'; ALTER SEQUENCE outbox_seq_seq RESTART").await;
+    scene.run(&advance_xid(2001)).await;
+    scene.insert(3).await;
+    scene.run(&advance_xid(2101)).await;
+    scene.run("ALTER SEQUENCE outbox_seq_seq RESTART 10").await;
+    scene.insert(4).await;
+    delivers(&scene.start().await, &[3, 4]).await
 }
 
 async fn a_restarted_sequence_hides_no_row_without_an_xid(mut scene: Scene) -> Verdict {
