@@ -20,6 +20,7 @@ mod wakeup;
 mod poller;
 mod tables;
 mod round;
+mod partitions;
 mod audit;
 mod reading;
 mod backfill;

@@ -67,6 +67,8 @@ pub struct Table {
     key: Option<Vec<String>>,
     /// The OIDs of the table and of its partitions or inheritance children.
     pub members: Vec<u32>,
+    /// The partitions that a pattern would match if they were detached.
+    pub matching_partitions: Vec<u32>,
     pub is_partitioned: bool,
     /// The session's role has the privileges to read it.
     is_granted: bool,
@@ -122,6 +124,11 @@ impl Table {
     /// Identifies the order column: unlike its name, this changes when the column is dropped and added again.
     pub fn order_number(&self) -> Option<i16> {
         Some(self.column(self.order.as_ref()?)?.number)
+    }
+
+    /// The same for the `xid` column; 0 without one.
+    pub fn xid_number(&self) -> i16 {
+        self.xid.as_deref().and_then(|xid| self.column(xid)).map_or(0, |it| it.number)
     }
 
     pub fn created_at_sql(&self) -> Option<String> {
@@ -190,12 +197,18 @@ impl Table {
             changes.extend((!self.has_column("xid")).then_some("ADD COLUMN xid xid8"));
             changes.push("ALTER COLUMN xid SET DEFAULT pg_current_xact_id()");
         }
+        let duplicates = match self.xid.is_none() && !self.has_column("xid") {
+            true => {
+                " (a relay that has polled the table before then sends its delivered rows again)"
+            }
+            false => "",
+        };
         Failure::fixable(format!(
             "table `{name}` cannot be polled: it needs an identity column plus an `xid8` column, or \
              a status column such as `processed_at`"
         ))
         .fix(format!(
-            "`ALTER TABLE {table} {}`, `{INIT}`; or configure a \
+            "`ALTER TABLE {table} {}`, `{INIT}`{duplicates}; or configure a \
              status column with `mark: processed_at` for `{name}`",
             changes.join(", ")
         ))

@@ -24,6 +24,9 @@ const MOST_UNMARKED: usize = 50_000;
 impl Poller {
     /// Takes one step. Returns whether there may be more to do at once.
     pub(super) async fn poll(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+        if self.round.as_ref().is_some_and(|round| round.tables.is_empty()) {
+            self.record_partitions(session).await?;
+        }
         let Some(mut round) = self.round.take() else { return self.begin(session).await };
         let Some(oid) = round.tables.front() else {
             self.end(round);

@@ -6,6 +6,7 @@ mod registry;
 mod horizon;
 mod exemption;
 mod predicate;
+mod partitions;
 mod observe;
 mod action;
 #[cfg(test)]
@@ -18,7 +19,7 @@ pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Sourc
 pub use self::exemption::{CLOCK_SKEW, CreatedRange, Exemption, LossCause, ReceiptLoss};
 pub use self::horizon::{Horizon, ReceiptPeriod, TableHorizon};
 pub use self::registry::{
-    Entry, Inherited, Membership, Pin, Registry, Repair, ReplacedSet, Selection, Target,
+    Entry, Inherited, Membership, Partitions, Pin, Registry, Repair, ReplacedSet, Selection, Target,
 };
 use crate::postgres::table::Progress;
 use crate::primitives::advice::CHECK;
@@ -131,7 +132,10 @@ impl State {
 
     /// A pinned table has been read up to `progress`, and the source delivers everything after that.
     pub fn rejoin(&mut self, oid: u32, progress: &Progress) {
-        self.edit(oid, |entry| (entry.progress, entry.pin) = (entry.progress.max(progress), None));
+        self.edit(oid, |entry| {
+            (entry.progress, entry.pin) = (entry.progress.max(progress), None);
+            entry.partitions.clear();
+        });
     }
 
     /// The backfill of a table up to `progress` is settled.
@@ -140,6 +144,7 @@ impl State {
         self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
         self.edit(oid, |entry| {
             (entry.progress, entry.mark) = (entry.progress.max(progress), None);
+            entry.partitions.clear();
             // Every row that a partition's baseline could match is published now.
             for Inherited { progress, .. } in entry.pin.iter().flat_map(|pin| &pin.inherited) {
                 let baseline =

@@ -20,6 +20,13 @@ WITH wanted AS MATERIALIZED (
 SELECT class.oid::bigint, wanted.is_configured,
        json_build_object('schema', schema.nspname, 'table', class.relname) AS name,
        tree.members::bigint[], class.relkind = 'p' AS is_partitioned,
+       ARRAY(
+           SELECT member::bigint FROM unnest(tree.members) AS member
+           CROSS JOIN LATERAL (SELECT relname, (SELECT nspname FROM pg_namespace WHERE oid = relnamespace) AS nspname
+                               FROM pg_class WHERE oid = member OFFSET 0) AS own
+           WHERE cardinality(@3@::text[]) > 0 AND class.relkind = 'p' AND member <> class.oid
+             AND EXISTS (SELECT FROM unnest(@3@::text[], @4@::text[]) AS pattern (schema, name)
+                         WHERE own.nspname ~ pattern.schema AND own.relname ~ pattern.name)) AS matching_partitions,
        coalesce(has_schema_privilege(schema.oid, 'USAGE') AND has_table_privilege(class.oid, 'SELECT'), false) AS is_granted,
        row_security_active(class.oid) AS hides_rows,
        ARRAY(

@@ -30,6 +30,7 @@ mod parked;
 mod defaults;
 mod maintenance;
 mod conversion;
+mod detached;
 mod large_tables;
 mod other_status;
 mod skipped;

@@ -36,7 +36,14 @@ impl State {
             registry.prefixes = source.messages.iter().map(|it| it.prefix().to_owned()).collect();
         }
         registry.publication.clone_from(&source.publication);
-        registry.tables.retain(|oid, _| !catalog.dropped.contains(oid));
+        for table in catalog.tables.values() {
+            if self.entry(table.oid).is_none()
+                && let Some(entry) = self.entry_of_detached(table)
+            {
+                self.registry_mut().tables.insert(table.oid, entry);
+            }
+        }
+        self.registry_mut().tables.retain(|oid, _| !catalog.dropped.contains(oid));
         catalog.tables.values().for_each(|table| self.observe_table(table));
         for member in catalog.others.values() {
             if let Some(root) = catalog.tables.values().find(|it| it.members.contains(&member.oid))
@@ -102,14 +109,18 @@ impl State {
         };
         let is_continuous = table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
         let may_have_cursor = entry.pin.is_some() || self.checkpoint.source == Source::Tables;
-        if may_have_cursor && entry.order != table.order_number() {
+        let is_polled_by_xid = self.checkpoint.source == Source::Tables && entry.mark.is_none();
+        if is_polled_by_xid && entry.xid_column.is_some_and(|it| it != table.xid_number()) {
+            // The waiting rows have a NULL `xid`, so a round would send later rows first.
+            self.pin(table.oid, Repair::Backfill, "its transaction ID column changed");
+        } else if may_have_cursor && entry.order != table.order_number() {
             self.pin(table.oid, Repair::Poll, "its order column changed");
         }
         if self.checkpoint.source == Source::Slot && !is_continuous {
             self.pin(table.oid, Repair::Backfill, "its publication changed");
         }
         self.edit(table.oid, |entry| {
-            entry.order = table.order_number();
+            (entry.order, entry.xid_column) = (table.order_number(), Some(table.xid_number()));
             entry.fingerprint.clone_from(&table.fingerprint);
             let key = table.valid_shard_key();
             let agrees =
@@ -182,8 +193,9 @@ impl State {
         let entry = |table: &Table| {
             let known = self.registry.tables.values().find(|entry| entry.name == table.name);
             let pin = Some(Pin::new(Repair::Requested, "the database was restored"));
-            let entry =
+            let mut entry =
                 known.cloned().unwrap_or_else(|| Entry::new(table, Progress::default(), None));
+            entry.partitions.clear();
             let key = entry.key.as_ref().map(|key| key.in_copy(table));
             let leftovers = entry.leftovers.iter().map(Leftovers::in_copy).collect();
             (table.oid, Entry { progress: Progress::default(), pin, key, leftovers, ..entry })

@@ -64,6 +64,16 @@ pub struct Entry {
     pub fingerprint: Option<String>,
     /// The number of the order column, to which cursors and targets refer.
     pub order: Option<i16>,
+    /// See [`Table::xid_number`]. `None` if an earlier release wrote the entry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub xid_column: Option<i16>,
+    /// The partitions that polling has read and a pattern matches. Any other read that advances `progress` clears them,
+    /// because it may have missed one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub partitions: Partitions,
+    /// The OID and name of the table whose partition it was.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub detached_from: Option<(u32, TableName)>,
     /// The row filter in SQL. It outlives the publication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
@@ -95,6 +105,9 @@ pub struct Pin {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<Inherited>,
 }
+
+/// By OID: the progress of a partition that is being detached, or `None` while that of its table holds.
+pub type Partitions = BTreeMap<u32, Option<Progress>>;
 
 /// The progress of a table that has become a partition or child of another.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -180,6 +193,9 @@ impl Entry {
             pin,
             fingerprint,
             order: table.order_number(),
+            xid_column: Some(table.xid_number()),
+            partitions: Partitions::new(),
+            detached_from: None,
             filter,
             key: table.valid_shard_key().cloned(),
             mark: None,

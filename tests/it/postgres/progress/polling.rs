@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::scene::{Scene, Verdict, delivers, equal, event, numbers};
-use crate::support::{Relay, run_to_end, wait_until};
+use crate::support::{Refusal, Relay, run_to_end, typed, wait_until};
 
 scenarios!(
     a_commit_is_flushed_before_its_event_is_sent unless "skip_flush",
@@ -14,6 +14,8 @@ scenarios!(
     a_failing_mark_is_reported_and_repeats_no_event,
     a_transaction_keeps_its_order_with_random_ids,
     a_row_filter_outlives_its_publication,
+    waiting_rows_go_first_after_the_advised_repair,
+    waiting_rows_go_first_after_the_xid_column_is_replaced,
 );
 
 /// Nothing else flushes the WAL here, so a relay that waited for the open transaction's WAL would hang.
@@ -148,4 +150,27 @@ async fn an_excluded_row_stays_excluded(mut scene: Scene) -> Verdict {
     scene.wait_for_state("NOT registry @? '$.tables.*.pin'").await;
     scene.insert(2).await;
     delivers(&relay, &[2]).await
+}
+
+async fn waiting_rows_go_first_after_the_advised_repair(mut scene: Scene) -> Verdict {
+    scene.set("mode", "table");
+    scene.admin(&["init"]);
+    scene.run("ALTER TABLE outbox DROP seq, DROP xid").await;
+    scene.insert(1).await;
+    let refusal = Refusal::of(&scene.settings, &[]).await.says(1, &["cannot be polled"]);
+    scene.run(typed(&refusal.fix).first().unwrap()).await;
+    scene.insert(2).await;
+    delivers(&scene.start().await, &[1, 2]).await?;
+    equal(&refusal.fix.contains("sends its delivered rows again"), &true)
+}
+
+async fn waiting_rows_go_first_after_the_xid_column_is_replaced(mut scene: Scene) -> Verdict {
+    scene.set("mode", "table");
+    scene.admin(&["init"]);
+    let relay = scene.start().await;
+    scene.insert(1).await;
+    scene.wait_published().await;
+    let replace = "ALTER TABLE outbox DROP xid, ADD xid xid8; ALTER TABLE outbox ALTER xid SET DEFAULT pg_current_xact_id()";
+    scene.run(&[&event("outbox", 2), replace, &event("outbox", 3)].join(";")).await;
+    delivers(&relay, &[1, 2, 3]).await
 }

@@ -1,0 +1,44 @@
+//! Records which partitions a round has read, if a pattern would match them once they are detached.
+
+use std::collections::BTreeSet;
+
+use super::poller::Poller;
+use crate::postgres::client::SqlSession;
+use crate::primitives::failure::Failure;
+
+impl Poller {
+    /// Must run after a round's last read, and before its progress is recorded.
+    pub(super) async fn record_partitions(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        let (roots, members): (Vec<u32>, Vec<u32>) = (self.catalog.tables.values())
+            .flat_map(|table| table.matching_partitions.iter().map(|&member| (table.oid, member)))
+            .unzip();
+        let attached = attached(session, &roots, &members).await?;
+        let ledger = &mut self.feed.ledger;
+        for (&oid, table) in &self.catalog.tables {
+            if let Some(partitions) = ledger.state.changed_partitions(table, &attached) {
+                ledger.record(move |state| {
+                    state.edit(oid, |entry| entry.partitions.clone_from(&partitions));
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The `members` that still belong to their `roots`. Takes no lock. Like a query of the root, it omits a partition from the start
+/// of `DETACH CONCURRENTLY`.
+async fn attached(
+    session: &SqlSession,
+    roots: &[u32],
+    members: &[u32],
+) -> Result<BTreeSet<u32>, Failure> {
+    if members.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let sql = format!(
+        "SELECT member FROM unnest(ARRAY{roots:?}::oid[], ARRAY{members:?}::oid[]) AS known (root, member)
+         WHERE root IN (SELECT relid::oid FROM pg_partition_ancestors(member))"
+    );
+    let rows = session.query("checking for detached partitions", &sql, &[]).await?;
+    Ok(rows.iter().map(|row| row.get(0)).collect())
+}
