@@ -7,9 +7,9 @@ use rand::Rng;
 use crate::Result;
 use crate::common::blocking::pause;
 use crate::common::process::Process;
-use crate::ledger::{Exposure, Kind};
+use crate::ledger::{Event, Exposure, Kind};
 use crate::postgres::{Session, Version};
-use crate::table::Layout;
+use crate::table::{Layout, Mark, Table};
 use crate::walk::Walk;
 use crate::writer::Batch;
 
@@ -157,4 +157,38 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
         }
         Ok(true)
     })
+}
+
+/// Detaches a polled partition whose name matches the pattern of the tenants, and then drops it.
+pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
+    const PARTITION: &str = "tenant_detached.outbox";
+    let is_polled = walk.relays.iter().all(|it| it.dropped || it.has_only_polled);
+    let suits = |it: &Table| {
+        let is_partitioned = it.shape.layout == Layout::Partitioned && it.children > 0;
+        is_polled && it.is_tenant() && is_partitioned && it.shape.mark == Mark::None
+    };
+    let Some(table) = walk.pick_table(suits) else { return Ok(false) };
+    let (name, child) =
+        (walk.tables[table].name.clone(), walk.tables[table].child(walk.tables[table].children));
+    if !walk.alter(&format!(
+        "CREATE SCHEMA tenant_detached; ALTER TABLE {child} RENAME TO outbox; \
+         ALTER TABLE outbox SET SCHEMA tenant_detached"
+    ))? {
+        return Ok(false);
+    }
+    let (migration, mut history) = (walk.server.connect_as_application()?, Vec::new());
+    walk.harmless(table, |walk| {
+        let rows = walk.sql.rows(&format!("SELECT event_type FROM {PARTITION}"))?;
+        history = walk.delivery_counts(rows.iter().filter_map(|row| Event::number_in(&row[0])));
+        walk.tables[table].children -= 1;
+        migration
+            .execute(&format!("ALTER TABLE {name} DETACH PARTITION {PARTITION}"))
+            .map(|()| true)
+    })?;
+    for relay in walk.live_relays() {
+        walk.check_audit(relay)?;
+    }
+    walk.consume(true)?;
+    walk.reject_mass_redelivery("detach_partition", &history)?;
+    migration.execute("DROP SCHEMA tenant_detached CASCADE").map(|()| true)
 }

@@ -216,6 +216,17 @@ pub fn alter_table(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.alter(&sql)
 }
 
+/// Leaves the existing rows with a NULL `xid`. Later rows must not overtake those that wait.
+pub fn replace_xid(walk: &mut Walk, _: usize) -> Result<bool> {
+    let Some(table) = walk.pick_table(|it| it.shape.xid) else { return Ok(false) };
+    let name = &walk.tables[table].name;
+    let replaced = walk.alter(&format!(
+        "ALTER TABLE {name} DROP xid; ALTER TABLE {name} ADD xid xid8; \
+         ALTER TABLE {name} ALTER xid SET DEFAULT pg_current_xact_id()"
+    ))?;
+    walk.write_to(Some(table), Kind::Plain, 3).map(|_| replaced)
+}
+
 fn extend(walk: &mut Walk, layout: Layout) -> Result<Option<usize>> {
     let Some(table) = walk.pick_table(|it| it.shape.layout == layout) else { return Ok(None) };
     let created = walk.alter(&walk.tables[table].next_child_sql())?;
