@@ -17,7 +17,7 @@ use super::prefilter::Prefilter;
 use super::round::Round;
 use super::tables::Suspension;
 use super::wakeup::Wakeup;
-use crate::postgres::client::{SqlSession, connect};
+use crate::postgres::client::{LOCKED, SqlSession, connect};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::Owner;
 use crate::postgres::store::state::{Action, Source};
@@ -135,7 +135,8 @@ impl Poller {
             }
             debug!(%failure, "resuming polling on a new connection");
             failures += 1;
-            if failures == REPORTED {
+            // A lock timeout has already taken 10 s.
+            if failures == REPORTED || failure.peer_code() == Some(LOCKED) {
                 warn!(%failure, "polling keeps failing; retrying");
                 self.feed.health.lock().stall = Some(failure);
             }

@@ -57,6 +57,8 @@ async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Serve
     )
     .await;
     outbox.says("wait", 0, &[]);
+    // A receipt without a creation time is kept an hour longer.
+    outbox.run("UPDATE pgoutbox.receipts SET written_at = written_at - interval '1 h' WHERE oldest_created IS NULL").await;
     outbox.wait_value(WITH_RECEIPTS, "public.outbox").await;
     outbox.run(&row("small", 2, "order", "a")).await;
     relay.wait_status("the alert", |it| it["alerts"][0]["metric"] == "audit_lag_seconds").await;
