@@ -4,9 +4,14 @@
 //! a [`Failure`]: one sentence that names the thing, a fix that can be typed, and a [`Class`] that says what
 //! the relay does.
 
+mod delivery;
+
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
+
+use self::delivery::Classification;
+pub use self::delivery::{BEHIND, FailureKind, FailureScope};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
@@ -40,7 +45,7 @@ struct Parts {
     message: String,
     code: Option<String>,
     fix: Option<String>,
-    is_ambiguous: bool,
+    delivery: Classification,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
@@ -63,7 +68,7 @@ impl Failure {
                 message,
                 code: None,
                 fix: None,
-                is_ambiguous: false,
+                delivery: Classification::default(),
                 source: None,
             }),
         }
@@ -115,24 +120,6 @@ impl Failure {
 
     pub fn class(&self) -> Class {
         self.parts.class
-    }
-
-    /// Whether it is the event's own, and says nothing about its destination. A time that a Kafka topic refuses today may pass
-    /// tomorrow, so that one is no poison.
-    pub fn is_of_event(&self) -> bool {
-        self.class() == Class::Poison || self.peer_code() == Some("INVALID_TIMESTAMP")
-    }
-
-    /// Marks a delivery failure that either the event or its destination may have caused.
-    #[must_use]
-    pub fn ambiguous(mut self) -> Self {
-        self.parts.is_ambiguous = true;
-        self
-    }
-
-    /// Whether other events for the same destination may still succeed.
-    pub fn may_be_of_event(&self) -> bool {
-        self.is_of_event() || self.parts.is_ambiguous || self.peer_code() == Some("maybe_too_large")
     }
 
     /// The peer's own code, if it gave one.

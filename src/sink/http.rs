@@ -15,7 +15,7 @@ use super::request::{Connection, Reply, RequestSink, SinkContext};
 use crate::config::HttpSinkConfig;
 use crate::net::http_client::reason;
 use crate::net::tls;
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Failure, FailureScope};
 use crate::routing::RoutedEvent;
 
 /// A response body is read only to reuse the connection, which is closed beyond these limits.
@@ -60,13 +60,15 @@ impl Connection for HttpConnection {
                     return Reply::unconfirmed(
                         failure
                             .fix("check the receiver, or raise the sink's `timeout`")
-                            .ambiguous(),
+                            .with_scope(FailureScope::Unknown),
                     );
                 }
             };
             if was_sent {
                 let message = format!("no valid response from `{address}`: {}", reason(&error));
-                return Reply::unconfirmed(Failure::transient(message).ambiguous());
+                return Reply::unconfirmed(
+                    Failure::transient(message).with_scope(FailureScope::Unknown),
+                );
             } else if error.is_connect() || tls::rustls_error(&error).is_some() {
                 return Reply::Unreachable(connect::unreachable(address, &reason(&error)));
             }

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use self::driver::RequestDriver;
 use self::inbox::RequestInbox;
 use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, SinkClient, TrialDetails};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Class, Failure, FailureKind, FailureScope};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::RoutedEvent;
 
@@ -74,18 +74,20 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    /// The receiver may or may not have the event. The core knows this code.
+    /// The receiver may or may not have the event.
     pub(super) fn unconfirmed(failure: Failure) -> Self {
-        Self::Failed(failure.code("unconfirmed"))
+        Self::Failed(failure.unconfirmed())
     }
 
     fn into_outcome(self) -> Outcome {
         match self {
             Self::Accepted => Outcome::Acknowledged,
             Self::Failed(failure) if failure.class() == Class::Poison => Outcome::Rejected(failure),
-            Self::Failed(failure) | Self::Throttled(failure, _) | Self::Unreachable(failure) => {
-                Outcome::Returned(failure)
+            Self::Failed(failure) => Outcome::Returned(failure),
+            Self::Throttled(failure, _) => {
+                Outcome::Returned(failure.with_kind(FailureKind::Throttled))
             }
+            Self::Unreachable(failure) => Outcome::Returned(failure.with_scope(FailureScope::Sink)),
         }
     }
 }

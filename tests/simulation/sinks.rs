@@ -244,7 +244,10 @@ impl Client {
     pub fn nack(&mut self, nth: usize) {
         let Some(index) = self.lane_head(nth, false) else { return };
         self.observations.push(Observation::Reached(Reached::Nack));
-        self.complete(index, Outcome::Returned(Failure::transient("nacked").code("nack")));
+        self.complete(
+            index,
+            Outcome::Returned(Failure::transient("nacked").code("nack").in_doubt()),
+        );
     }
 
     /// Loses everything in flight, whether or not the broker has it.
@@ -316,7 +319,7 @@ impl Client {
 
     fn deny(&mut self, index: usize, topic: Topic) {
         let failure = if self.conditions.is_unavailable[topic] {
-            Failure::transient("no quorum").code("unconfirmed")
+            Failure::transient("no quorum").unconfirmed()
         } else {
             self.observations.push(Observation::Reached(Reached::DeniedTopic));
             Failure::fixable("not authorized").code("denied")

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Response;
 
 use crate::net::http_client::retry_after;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Class, Failure, FailureScope};
 use crate::sink::request::Reply;
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
@@ -34,7 +34,7 @@ pub(super) fn reply<B>(address: &str, response: &Response<B>) -> Reply {
     let failure = Failure::new(class, format!("`{address}` responded with {status}"))
         .code(format!("HTTP_{}", status.as_u16()))
         .fix(fix)
-        .ambiguous();
+        .with_scope(FailureScope::Unknown);
     match retry_after(response).filter(|_| class == Class::Transient) {
         Some(pause) => Reply::Throttled(
             failure.fix("wait: the relay honors the `Retry-After` header"),

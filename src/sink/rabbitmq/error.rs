@@ -220,7 +220,7 @@ impl Site {
     /// A destination whose queues do not answer.
     pub(super) fn unconfirmed(&self, envelope: &Envelope) -> Failure {
         let message = format!("RabbitMQ is not confirming messages to {}", place(envelope));
-        Failure::transient(message).code("unconfirmed").fix(format!(
+        Failure::transient(message).unconfirmed().fix(format!(
             "check whether a bound queue has lost its quorum: `{}`",
             shell::command([
                 "rabbitmqctl",
@@ -260,7 +260,7 @@ pub(super) fn undeclared(envelope: &Envelope, queue: &str) -> Failure {
 /// A message that a queue refused.
 pub(super) fn nacked(envelope: &Envelope) -> Failure {
     Failure::transient(format!("RabbitMQ rejected a message to {}", place(envelope)))
-        .code("nack")
+        .code("nack").in_doubt()
         .fix("check whether a bound queue is full (`x-max-length` with `reject-publish`) or has failed")
 }
 

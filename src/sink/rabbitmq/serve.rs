@@ -217,7 +217,7 @@ impl Driver {
         }
         publisher.unconfirmed().for_each(|sent| self.destinations.doubt(&sent.envelope));
         let message = format!("RabbitMQ at `{server}` is not sending publisher confirms");
-        Some(Failure::transient(message).code("unconfirmed"))
+        Some(Failure::transient(message).unconfirmed())
     }
 
     /// What `error` has ended.

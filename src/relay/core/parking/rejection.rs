@@ -5,7 +5,7 @@ use tracing::{error, warn};
 use super::{Parker, convert};
 use crate::config::Refused;
 use crate::outbox::{OutboxEvent, Place, Transaction};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Class, Failure, FailureScope};
 use crate::primitives::window::Share;
 use crate::relay::backend::Storage;
 use crate::relay::core::context::Context;
@@ -75,7 +75,8 @@ impl Parker {
         let (sink, destination, queue) =
             (event.event.sink, event.event.destination.clone(), event.queue());
         // An event that may be at fault itself says nothing about its destination.
-        let blames_destination = attempts.is_some() && !cause.failure.may_be_of_event();
+        let blames_destination = attempts.is_some()
+            && matches!(cause.failure.scope(), FailureScope::Destination | FailureScope::Sink);
         self.hold(cx, queue, convert::held(cx, event, number, Some(refusal), fate), cause);
         if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_out(&destination) {
             self.queues.refuses(queue, destination);

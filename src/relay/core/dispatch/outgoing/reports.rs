@@ -173,18 +173,18 @@ impl Outgoing {
     ) {
         let Some(Delivery { event, returns, .. }) = self.order.get(id) else { return };
         self.board.failed(&event.event.destination, &failure);
-        if returned::may_be_written(&failure) {
+        if failure.is_in_doubt() {
             self.doubts.add(event);
         }
         let (event, returns) = (event.event.id.clone(), returns.saturating_add(1));
         if sabotage::IS_POSSIBLE && self.sabotage_returned(id, &failure, outcomes, now) {
             return;
         }
-        if returned::is_lasting(&failure, returns) {
+        if returned::is_persistent(&failure, returns) {
             return self.refused(id, failure, outcomes, now);
         }
-        let pause = returned::pause_after(returns, jitter);
-        if returned::is_worth_a_line(returns)
+        let pause = returned::backoff(returns, jitter);
+        if returns == returned::LOGGED_ATTEMPT
             && let Some(suppressed) = self.refusals.admit(now.instant)
         {
             let event = String::from_utf8_lossy(&event);
