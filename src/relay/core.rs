@@ -88,9 +88,9 @@ impl<'a> Core<'a> {
         pipeline.dispatch.begin_session();
         pipeline.set_active(true);
         let takes_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
-        let cx = Context::new(pipeline, start, takes_receipts, now);
+        let mut cx = Context::new(pipeline, start, takes_receipts, now);
         Self {
-            parker: Parker::new(&cx, start, storage),
+            parker: Parker::new(&mut cx, start, storage),
             cx,
             intake: Intake::default(),
             health: Health::default(),
@@ -180,6 +180,15 @@ impl<'a> Core<'a> {
         (self.settled(), self.cx.receipts.unrecorded().cloned().collect())
     }
 
+    /// Recomputes every counter and index of parking and resending, and panics at a difference.
+    #[cfg(feature = "internals")]
+    pub fn check_invariants(&self) {
+        let origins = self.cx.pipeline.dispatch.sinks().flat_map(dispatch::Outgoing::origins);
+        let origins: Vec<_> = origins.collect();
+        self.parker.queues().check_invariants(&origins);
+        self.cx.resending.check_invariants(&origins);
+    }
+
     fn on_batches(&mut self, batches: &mut dyn Iterator<Item = Batch>) {
         while self.accepts_batch()
             && let Some(batch) = batches.next()
@@ -190,7 +199,7 @@ impl<'a> Core<'a> {
 
     fn on_sink_reports(&mut self) {
         let Self { cx, parker, outcomes, .. } = self;
-        outcomes.counts_refusals = parker.queues().counts_refusals();
+        outcomes.counts_refusals = parker.queues().groups.has_rejections();
         cx.pipeline.dispatch.collect_reports(
             &cx.pipeline.router,
             outcomes,
@@ -198,8 +207,6 @@ impl<'a> Core<'a> {
             cx.now,
         );
         cx.pipeline.metrics.events_unroutable.inc_by(std::mem::take(&mut outcomes.unroutable));
-        outcomes.settled.drain(..).for_each(|number| cx.marks.settle(number));
-        outcomes.again.drain(..).for_each(|page| cx.resending.settle(page, None, cx.now.instant));
         parker.on_outcomes(cx, outcomes);
     }
 
@@ -240,13 +247,13 @@ impl<'a> Core<'a> {
     fn sweep(&mut self) {
         self.swept_at = self.cx.now.instant;
         self.parker.sweep(&mut self.cx);
-        let overdue = self.cx.resending.let_go(Some(self.cx.now.instant));
+        let overdue = self.cx.resending.release_overdue(self.cx.now.instant);
         self.parker.release_live(&mut self.cx, overdue);
     }
 
     /// Stops reading, and gives events in flight up to `grace` to be acknowledged.
     fn drain(&mut self, reason: Drain, grace: Duration, effects: &mut Effects) {
-        let held = self.cx.resending.let_go(None);
+        let held = self.cx.resending.release_all();
         self.parker.release_live(&mut self.cx, held);
         let unsettled = self.unsettled();
         if unsettled > 0 {

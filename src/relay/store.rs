@@ -78,6 +78,13 @@ pub struct StoreContent {
     pub takes_receipts: bool,
 }
 
+impl StoreContent {
+    pub fn dead_events(&self) -> u64 {
+        // The totals are read later than the units, and an operator may delete rows in between.
+        self.totals.events.saturating_sub(self.units.iter().map(|it| it.events).sum())
+    }
+}
+
 /// The relay's handle to a store's worker task, which ends when the handle is dropped.
 #[derive(Debug)]
 pub struct Store {

@@ -233,21 +233,24 @@ impl World<'_> {
         Ok(())
     }
 
-    /// When the relay has answered a request that skipped these stored events.
-    pub fn check_skip(&mut self, ids: &[usize], in_doubt: u64) -> Checked {
+    /// When the relay has answered a request that skipped these stored events. The clients still have `in_flight`.
+    pub fn check_skip(&mut self, ids: &[usize], in_flight: &[usize], in_doubt: u64) -> Checked {
         self.coverage.mark_if(Reached::SkippedInDoubt, in_doubt > 0);
-        if in_doubt > 0 || self.has_takeover() {
-            // The operator was warned, and may still retry them.
-            ids.iter().for_each(|id| self.facts[*id].may_repeat = true);
+        if self.has_takeover() {
             return Ok(());
         }
-        for &id in ids {
-            ensure!(
-                Skip,
-                !self.is_written_in_session(id),
-                "event {id} was skipped without a warning, but a broker has it"
-            );
-            self.facts[id].is_retracted = true;
+        let written: Vec<_> =
+            ids.iter().copied().filter(|id| self.is_written_in_session(*id)).collect();
+        ensure!(
+            Skip,
+            written.len() as u64 <= in_doubt,
+            "a skip warned of {in_doubt} events, but a broker has {written:?}"
+        );
+        for id in ids {
+            // The operator was warned of such an event, and may still retry it.
+            let is_doubtful = in_doubt > 0 && (written.contains(id) || in_flight.contains(id));
+            self.facts[*id].may_repeat |= is_doubtful;
+            self.facts[*id].is_retracted = in_doubt == 0 || !self.facts[*id].may_repeat;
         }
         Ok(())
     }

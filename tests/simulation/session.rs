@@ -117,6 +117,7 @@ impl<'a, 'h> Session<'a, 'h> {
         };
         let before = self.effects.confirm;
         self.core.step(self.world.now, input, &mut self.effects);
+        self.core.check_invariants();
         self.observe_sinks()?;
         for job in std::mem::take(&mut self.effects.store_jobs) {
             self.submit(job)?;
@@ -433,10 +434,14 @@ impl<'a, 'h> Session<'a, 'h> {
             StoreAnswer::Asked(Ok((places, _))) => places.iter().map(|it| self.id(it)).collect(),
             _ => Vec::new(),
         };
+        let in_flight: Vec<_> =
+            self.clients.iter().flat_map(|it| it.0.lock().events_in_flight()).collect();
         self.effects.reply = None;
         self.step(Input::Store(answer))?;
         match self.effects.reply.take() {
-            Some(Ok(reply)) if self.is_skipping => self.world.check_skip(&affected, reply.in_doubt),
+            Some(Ok(reply)) if self.is_skipping => {
+                self.world.check_skip(&affected, &in_flight, reply.in_doubt)
+            }
             _ => Ok(()),
         }
     }
@@ -466,7 +471,7 @@ impl<'a, 'h> Session<'a, 'h> {
         select((0..self.stream.events.end).filter(is_troubled), nth)
     }
 
-    /// Selects unroutable events, and dead letters that fill a small store. A request rebuilds the core's queues, so a
+    /// Selects unroutable events, and dead letters that fill a small store. A request reconciles the core's queues, so a
     /// needless one could hide a stall.
     fn skip_undeliverable(&self) -> Option<ParkedRequest> {
         let World { wal, store, .. } = &*self.world;

@@ -181,6 +181,10 @@ impl Client {
         self.in_flight.len()
     }
 
+    pub fn events_in_flight(&self) -> Vec<usize> {
+        self.in_flight.iter().map(|it| it.message.event).collect()
+    }
+
     pub fn update(&mut self, conditions: Conditions) {
         let was_down = self.is_down();
         self.conditions = conditions;

@@ -10,7 +10,7 @@ use super::lookahead::Lookahead;
 use super::parking::Parker;
 use super::recorder::dropped_by;
 use super::saboteur::Saboteur;
-use super::unsettled::Unsettled;
+use super::unsettled::{Origin, Unsettled};
 use crate::outbox::{OutboxEvent, Place, Position, Transaction};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
@@ -96,7 +96,7 @@ impl Intake {
                     let committed = Timestamp::from_micros(transaction.commit_time_micros);
                     let is_late = cx.now.wall.seconds_since(committed) > LATE.as_secs_f64();
                     self.late_at = is_late.then_some(cx.now.instant);
-                    cx.resending.meet(transaction.id());
+                    cx.resending.on_transaction(transaction.id());
                     cx.marks.begin();
                 }
                 Change::Event(event) => self.route(cx, parker, event, &batch.share),
@@ -204,14 +204,14 @@ fn deliver(
     if parker.settle_if_stored(cx, number, place, &event.id) {
         return;
     }
-    let event = Unsettled::new(event, place, Some(number), share.clone());
-    if parker.blocking_queue(&event.event, place).is_some() {
+    let event = Unsettled::new(event, place, Origin::Live { number }, share.clone());
+    if parker.blocking_group(&event.event, place).is_some() {
         // The queue may be released before the resend ends, so the key's earlier events cannot stay with the resend.
         let mut events = cx.resending.release_key(event.event.ordering_key);
         cx.resending.note(&event.event);
         events.push(event);
         parker.release_live(cx, events);
-    } else if let Some(event) = cx.resending.pass(event) {
+    } else if let Some(event) = cx.resending.hold_or_note(event) {
         cx.send(event);
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::context::Context;
 use super::dispatch::Outgoing;
 use super::parking::{Parker, prefix_key, unroutable_key};
-use super::unsettled::Unsettled;
+use super::unsettled::{Origin, Unsettled};
 use crate::outbox::Place;
 use crate::primitives::window::Share;
 use crate::routing::{Destination, Routed, RoutedEvent, SinkIndex};
@@ -124,7 +124,7 @@ impl Lookahead {
                     !self.follows_passed_event(&event) && is_unblocked(cx, parker, &event, place);
                 self.keys.extend(event.ordering_key.map(|key| (Some(event.sink), key)));
                 if is_first && self.take_probe(cx, &event) {
-                    cx.send(Unsettled::new(event, place, None, share.clone()));
+                    cx.send(Unsettled::new(event, place, Origin::Probe, share.clone()));
                 }
             }
             Routed::Undeliverable(event) => {
@@ -162,5 +162,5 @@ fn target_of(cx: &mut Context<'_>, event: &RoutedEvent) -> Target {
 
 /// Whether no event that is parked, or held for a resend, must precede it.
 fn is_unblocked(cx: &Context<'_>, parker: &Parker, event: &RoutedEvent, place: Place) -> bool {
-    parker.blocking_queue(event, place).is_none() && cx.resending.held() == 0
+    parker.blocking_group(event, place).is_none() && cx.resending.held() == 0
 }

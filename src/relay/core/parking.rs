@@ -9,19 +9,20 @@ mod retry;
 mod requests;
 mod outage;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
-use tokio::time::Instant;
 use tracing::warn;
 
 pub(super) use self::convert::{prefix_key, unroutable_key};
+use self::outage::OutageState;
 use self::requests::PendingRequest;
 use super::context::Context;
 use super::dispatch::Outcomes;
 use super::doubts::Doubts;
 use super::interface::Effects;
-use super::queues::{Parking, QueueId, Ripe, Waits, behind};
-use super::unsettled::Unsettled;
+use super::queues::{Flush, GroupId, QueueId, Queues, behind};
+use super::unsettled::{Origin, Unsettled};
 use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
@@ -36,7 +37,7 @@ const DROP_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Parker {
-    queues: Parking,
+    queues: Queues,
     /// The content of a ready store has been moved into `queues`.
     storage: Storage,
     /// Store jobs of the current step.
@@ -44,45 +45,39 @@ pub(super) struct Parker {
     /// Stored events that were permanently rejected. The next removal marks them as dead.
     dead: Vec<(Place, Refusal)>,
     request: Option<PendingRequest>,
+    /// A request has failed, but may have changed the store.
+    must_reconcile: bool,
     /// Events that an earlier session stored, and may have transmitted before.
     inherited: Doubts,
     /// Something has changed that may allow a retry.
     may_retry: bool,
-    /// As of the last sweep.
-    was_outage: bool,
-    /// Probes that failed because of their destination, until the lookahead takes them.
-    rejected_probes: Vec<Unsettled>,
-    recovers_until: Option<Instant>,
-    is_starved: bool,
+    outage: OutageState,
     drop_log: LogLimit,
 }
 
 impl Parker {
-    pub(super) fn new(cx: &Context<'_>, start: Position, mut storage: Storage) -> Self {
-        let (inherited, queues) = match &mut storage {
-            Storage::Ready(content) => {
-                (convert::doubts(content, start), convert::queues(cx, std::mem::take(content)))
-            }
+    pub(super) fn new(cx: &mut Context<'_>, start: Position, mut storage: Storage) -> Self {
+        let (limits, content) = match &mut storage {
+            Storage::Ready(content) => (cx.pipeline.limits.parked, std::mem::take(content)),
             Storage::Ephemeral(_) | Storage::Unavailable(_) => Default::default(),
         };
-        let drop_log = LogLimit::new(DROP_LOG_INTERVAL);
-        Self {
-            queues,
+        let mut parker = Self {
+            queues: Queues::new(limits),
             storage,
             jobs: Vec::new(),
             dead: Vec::new(),
             request: None,
-            inherited,
+            must_reconcile: false,
+            inherited: convert::doubts(&content, start),
             may_retry: true,
-            was_outage: false,
-            rejected_probes: Vec::new(),
-            recovers_until: None,
-            is_starved: false,
-            drop_log,
-        }
+            outage: OutageState::default(),
+            drop_log: LogLimit::new(DROP_LOG_INTERVAL),
+        };
+        parker.reconcile(cx, content, &HashSet::new(), &[]);
+        parker
     }
 
-    pub(super) fn queues(&self) -> &Parking {
+    pub(super) fn queues(&self) -> &Queues {
         &self.queues
     }
 
@@ -96,7 +91,7 @@ impl Parker {
 
     /// All events in memory: waiting here, waiting for a resend, or with a sink.
     pub(super) fn unsettled(&self, cx: &Context<'_>) -> usize {
-        self.queues.waiting() + cx.resending.held() + cx.pipeline.dispatch.unsettled()
+        self.queues.held_count() + cx.resending.held() + cx.pipeline.dispatch.unsettled()
     }
 
     /// Whether the window is half full, so that waiting events are stored without delay.
@@ -114,23 +109,22 @@ impl Parker {
     pub(super) fn can_make_room(&self) -> bool {
         let queues = &self.queues;
         self.has_store()
-            && queues.is_abreast()
-            && queues.waiting() > 0
-            && !queues.is_full()
-            && queues.state().is_none()
+            && queues.replay.is_complete()
+            && queues.held_count() > 0
+            && !queues.store.is_full()
+            && queues.halted_state().is_none()
     }
 
     pub(super) fn has_pending_writes(&self, cx: &Context<'_>) -> bool {
         let queues = &self.queues;
         self.has_store()
-            && (queues.is_busy()
-                || queues.has_delivered()
-                || queues.has_unwritten(self.withholds(cx), cx.now.instant))
+            && (queues.has_store_job()
+                || queues.delivered().len() > 0
+                || queues.has_unwritten(self.is_parking_suspended(cx), cx.now.instant))
     }
 
-    /// The stream is complete up to `position`.
     pub(super) fn on_position(&mut self, position: Position) {
-        self.queues.got_to(position);
+        self.queues.replay.on_position(position);
     }
 
     /// Settles a live event if the store already has it.
@@ -141,55 +135,67 @@ impl Parker {
         place: Place,
         id: &[u8],
     ) -> bool {
-        let Some(barrier) = self.queues.kept(place, id) else { return false };
+        let Some(barrier) = self.queues.replay.on_event(place, id) else { return false };
         cx.marks.depends(number, barrier);
         cx.marks.settle(number);
         true
     }
 
-    /// Where a new event must wait, if anywhere.
-    pub(super) fn blocking_queue(&self, event: &RoutedEvent, place: Place) -> Option<Waits> {
-        self.find_queue(event, place, false)
-    }
-
-    /// A retry waits only for earlier events of its key: it probes a destination that rejects everything.
-    fn find_queue(&self, event: &RoutedEvent, place: Place, is_retry: bool) -> Option<Waits> {
+    /// The group in which a new event must wait, because its key or its destination is blocked.
+    pub(super) fn blocking_group(&self, event: &RoutedEvent, place: Place) -> Option<GroupId> {
         if self.queues.is_empty() {
             return None;
         }
-        let own = QueueId::new(Some(event.sink), event.ordering_key, place);
-        self.queues.waits(own, place, &event.destination, convert::prefix_key(event), is_retry)
+        let of_destination = || self.queues.groups.blocking(event.sink, &event.destination);
+        self.group_of_key(event, place).or_else(of_destination)
     }
 
-    /// Queues a live event behind an earlier one.
-    fn wait_in(&mut self, cx: &Context<'_>, queue: Waits, event: Unsettled, number: u64) {
-        let RoutedEvent { event: row, destination, .. } = &event.event;
+    /// The group of the earlier events that must precede this one.
+    fn group_of_key(&self, event: &RoutedEvent, place: Place) -> Option<GroupId> {
+        let id = QueueId::new(Some(event.sink), event.ordering_key, place);
+        let of_predecessor = || self.queues.predecessor(id, id, convert::prefix_key(event), place);
+        self.queues.group_of(id).or_else(of_predecessor)
+    }
+
+    /// Holds a live or held event in `group`, or sends it if there is none.
+    fn hold_or_send(&mut self, cx: &mut Context<'_>, event: Unsettled, group: Option<GroupId>) {
+        let Some((group, number)) = group.zip(event.origin.number()) else { return cx.send(event) };
+        let (id, RoutedEvent { event: row, destination, .. }) = (event.queue(), &event.event);
         cx.pipeline.journal.see(row, &destination.name(), SeenOutcome::Waits, "");
-        self.queues.join(queue, convert::held(cx, event, number, None, Fate::Parked));
+        self.queues.on_recalled(event.origin, event.place);
+        self.queues.hold_behind(id, convert::held(cx, event, number, None, Fate::Parked), group);
     }
 
     /// Sends or queues live events that a resend has held back.
     pub(super) fn release_live(&mut self, cx: &mut Context<'_>, events: Vec<Unsettled>) {
         for event in events {
-            match self.blocking_queue(&event.event, event.place).zip(event.number) {
-                Some((queue, number)) => self.wait_in(cx, queue, event, number),
-                None => cx.send(event),
-            }
+            let group = self.blocking_group(&event.event, event.place);
+            self.hold_or_send(cx, event, group);
         }
     }
 
-    /// Takes the outcomes that concern waiting events.
-    pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {
-        let Outcomes { delivered, took, refused, freed, has_returns, .. } = outcomes;
-        self.may_retry |= !delivered.is_empty() || !freed.is_empty();
-        for (tried, place, is_live) in delivered.drain(..) {
-            if !is_live {
-                sabotage::die_at(Fault::DieWhileDraining);
-            }
-            self.queues.delivered(tried, place, is_live);
+    /// The event needs no further delivery.
+    fn settle(&mut self, cx: &mut Context<'_>, origin: Origin, place: Place) {
+        match origin {
+            Origin::Live { number } | Origin::Held { number, .. } => cx.marks.settle(number),
+            Origin::Resent { page } => cx.resending.settle(page, None, cx.now.instant),
+            Origin::Stored { .. } => sabotage::die_at(Fault::DieWhileDraining),
+            Origin::Probe => {}
         }
-        took.drain(..).for_each(|(sink, destination)| self.queues.took(sink, &destination));
-        freed.drain(..).for_each(|(sink, name)| self.queues.hurry(sink, &name, cx.now.instant));
+        self.may_retry |= origin.retry().is_some();
+        self.queues.on_settled(origin, place);
+    }
+
+    pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {
+        let Outcomes { settled, took, refused, freed, has_returns, .. } = outcomes;
+        settled.drain(..).for_each(|(origin, place)| self.settle(cx, origin, place));
+        took.drain(..).for_each(|destination| self.queues.groups.clear_rejections(&destination));
+        for (sink, name) in freed.drain(..) {
+            self.may_retry = true;
+            self.queues.groups.retry_now(cx.now.instant, |it| {
+                it.sink == Some(sink) && (name.is_empty() || it.destination == name)
+            });
+        }
         let must_recall = std::mem::take(has_returns) || !refused.is_empty();
         for (event, failure, attempts) in refused.drain(..) {
             self.on_rejected(cx, event, failure, Some(attempts));
@@ -208,15 +214,15 @@ impl Parker {
         match answer {
             StoreAnswer::Parked(Ok(receipt)) => self.on_parked(cx, &receipt),
             StoreAnswer::Parked(Err(failure)) => {
-                if self.queues.why_not_written().is_none() {
+                if self.queues.write_failure().is_none() {
                     warn!(%failure, "cannot store parked events; undeliverable events stay in memory");
                 }
-                self.queues.not_written(failure, cx.now.instant);
+                self.queues.on_write_failed(failure, cx.now.instant);
             }
             StoreAnswer::Loaded(Ok(pages)) => self.on_loaded(cx, pages),
             StoreAnswer::Loaded(Err(failure)) => {
                 warn!(%failure, "cannot read parked events");
-                self.queues.not_loaded(cx.now.instant);
+                self.queues.on_load_failed(cx.now.instant);
             }
             StoreAnswer::Removed { events, barrier } => self.on_removed(cx, events, barrier),
             StoreAnswer::Asked(result) => effects.reply = self.complete_request(cx, result),
@@ -228,12 +234,12 @@ impl Parker {
     }
 
     fn on_parked(&mut self, cx: &mut Context<'_>, receipt: &ParkReceipt) {
-        let settled = self.queues.written(&receipt.missing, cx.now.instant);
+        let settled = self.queues.on_written(&receipt.missing, cx.now.instant);
         if let Some((first, barrier)) = settled.iter().min().zip(receipt.barrier) {
             cx.marks.depends(*first, barrier);
         }
         settled.into_iter().for_each(|number| cx.marks.settle(number));
-        self.store_waiting(cx, self.urgency(cx));
+        self.write_held(cx, self.flush_mode(cx));
     }
 
     /// The periodic work: recalls blocked events, stores those that have waited long enough, and schedules retries.
@@ -243,16 +249,15 @@ impl Parker {
         }
         self.track_outage(cx);
         self.evict_from_unreachable_sinks(cx);
-        self.store_waiting(cx, self.urgency(cx));
+        self.write_held(cx, self.flush_mode(cx));
         if cx.shutdown.is_stopping() {
             self.remove_delivered();
         }
-        self.reload_if_inconsistent(cx);
+        self.refresh_if_stale(cx);
         self.advance_request(cx);
-        self.queues.forget();
-        // Dropped and dead events must leave the store even if no retry is due.
-        self.may_retry |= self.queues.has_delivered()
-            || self.queues.next_due().is_some_and(|due| due <= cx.now.instant);
+        self.queues.groups.remove_unused();
+        self.may_retry |=
+            self.queues.delivered().len() > 0 || self.queues.has_due_retry(cx.now.instant);
     }
 
     /// Takes back from the sinks the unsent events that follow a rejected one, or whose destination is blocked.
@@ -262,9 +267,7 @@ impl Parker {
             if queues.is_empty() && !sink.has_blocked() {
                 continue;
             }
-            let must_wait = |it: &Unsettled| {
-                queues.calls_back(it.queue(), it.tried, it.place, it.number.is_some())
-            };
+            let must_wait = |it: &Unsettled| queues.must_recall(it.queue(), it.origin, it.place);
             for (event, reason) in sink.take_waiting(must_wait, cx.now.instant) {
                 self.on_recalled(cx, event, reason);
             }
@@ -276,22 +279,20 @@ impl Parker {
         if let Some(failure) = reason {
             return self.on_rejected(cx, event, failure, None);
         }
-        if let Some(tried) = event.tried {
-            self.queues.called_back(tried, event.place, event.number.is_some());
-        }
-        if let Some(page) = event.again {
-            cx.resending.fail(page, behind());
-        }
-        let Some(number) = event.number else { return };
-        match self.find_queue(&event.event, event.place, true) {
-            Some(queue) => self.wait_in(cx, queue, event, number),
-            None => cx.send(event),
+        match event.origin {
+            Origin::Live { .. } | Origin::Held { .. } => {
+                let group = self.group_of_key(&event.event, event.place);
+                self.hold_or_send(cx, event, group);
+            }
+            Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
+            Origin::Resent { page } => cx.resending.fail(page, behind()),
+            Origin::Probe => {}
         }
     }
 
     /// While another sink accepts events, those of an unreachable one must not fill the window.
     fn evict_from_unreachable_sinks(&mut self, cx: &mut Context<'_>) {
-        if !self.has_store() || self.queues.is_full() || self.is_outage(cx) {
+        if !self.has_store() || self.queues.store.is_full() || self.is_outage(cx) {
             return;
         }
         let is_urgent = cx.shutdown.is_running() && self.is_under_pressure(cx);
@@ -308,24 +309,24 @@ impl Parker {
     }
 
     /// Which waiting events to store now.
-    fn urgency(&self, cx: &Context<'_>) -> Ripe {
+    fn flush_mode(&self, cx: &Context<'_>) -> Flush {
         if cx.shutdown.is_stopping() {
-            Ripe::All
+            Flush::All
         } else if self.has_request() {
-            Ripe::Copies
+            Flush::ForRequest
         } else if self.is_under_pressure(cx) {
-            Ripe::All
+            Flush::All
         } else {
-            Ripe::Old
+            Flush::Overdue
         }
     }
 
-    fn store_waiting(&mut self, cx: &mut Context<'_>, ripe: Ripe) {
+    fn write_held(&mut self, cx: &mut Context<'_>, flush: Flush) {
         if !self.may_write() {
             return;
         }
-        let withholds = self.withholds(cx);
-        let events = self.queues.take_ripe(ripe, withholds, cx.now.instant);
+        let is_suspended = self.is_parking_suspended(cx);
+        let events = self.queues.begin_write(flush, is_suspended, cx.now.instant);
         if !events.is_empty() {
             let events = events
                 .into_iter()
@@ -336,13 +337,13 @@ impl Parker {
 
     fn remove_delivered(&mut self) {
         if self.may_write()
-            && let Some(places) = self.queues.take_delivered()
+            && let Some(places) = self.queues.begin_removal()
         {
             self.jobs.push(StoreJob::Remove(places, std::mem::take(&mut self.dead)));
         }
     }
 
-    /// The answer to a request replaces the queues, which would lose track of a write that was submitted after it.
+    /// The answer to a request is compared with the queues, so no write may be submitted in between.
     fn may_write(&self) -> bool {
         self.has_store() && !self.request.as_ref().is_some_and(PendingRequest::is_submitted)
     }

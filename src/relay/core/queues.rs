@@ -1,275 +1,178 @@
-//! Events that cannot go where they should, and those that must not overtake them.
+//! The state machine of each blocked ordering key (docs/internals.md has the diagram).
 //!
-//! ```text
-//!                    refused, or its destination takes nothing
-//!  a sink's order ────────────────────────────────────────────▶ queue: memory ── after a while ──▶ the table
-//!    ▲                                                            │                                  │
-//!    └──────────── tried again, and all others once one arrives ──┴──────────────────────────────────┘
-//! ```
+//! A key's queue has *stored* events, followed by events that are *held* in memory. No held event is sent until the stored
+//! ones are delivered and removed: a crash would otherwise send an old event after a newer one.
 //!
-//! A [queue](queue) has the events of one ordering key on their way to one sink. First come those in the table, then
-//! those in memory, and none of the latter is sent before the former are delivered *and* out of the table: otherwise a
-//! crash would send an old event after a new one. An [obstacle](obstacle) is what a queue waits for.
-//!
-//! Pure: the time is an argument; the session routes and sends, and the keeper reads and writes.
+//! This module is pure. [`parking`](super::parking) routes and sends events, and submits the store's jobs.
 
-mod obstacle;
-mod queue;
+mod key;
+mod held;
+mod groups;
+mod replay;
 mod precedence;
-mod report;
-mod tries;
 mod writes;
+mod schedule;
+mod retries;
+mod reconcile;
+mod report;
+#[cfg(feature = "internals")]
+mod invariants;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
-use self::obstacle::Obstacles;
-pub use self::obstacle::{Cause, behind, is_unavailability};
-use self::queue::{Awake, ParkingQueue};
-pub use self::queue::{HeldEvent, QueueId, Tried};
-pub use self::writes::Ripe;
-use crate::outbox::{Place, Position};
-use crate::primitives::failure::Failure;
-use crate::relay::parked::{Fate, ParkedTotals};
-use crate::routing::{Destination, SinkIndex};
+use self::groups::FailureGroups;
+pub use self::groups::{Cause, GroupId, behind};
+pub use self::held::HeldEvent;
+use self::held::HeldEvents;
+pub use self::key::QueueId;
+use self::key::{BlockedKey, KeyState};
+pub use self::reconcile::StoredQueue;
+use self::replay::Replay;
+use self::retries::Retries;
+pub use self::retries::RetryId;
+pub use self::writes::Flush;
+use self::writes::StoreWrites;
+use crate::outbox::Place;
+use crate::relay::parked::ParkedTotals;
+use crate::routing::Destination;
 
 #[derive(Debug, Default)]
-pub struct Parking {
-    queues: HashMap<QueueId, ParkingQueue, FixedState>,
-    /// Those with events in memory or on their way.
-    awake: HashMap<QueueId, Awake, FixedState>,
-    obstacles: Obstacles,
-    /// Events in memory.
-    waiting: usize,
-    /// What the table has, and what it may have.
-    totals: ParkedTotals,
-    limits: ParkedTotals,
-    /// Queues that are being written, with the number of their events.
-    writing: Vec<(QueueId, usize)>,
-    /// Why nothing could be written, and when to try again.
-    failure: Option<(Failure, Instant)>,
-    /// Queues that are being read from the table.
-    loading: Vec<QueueId>,
-    /// Which reading was the last one.
-    page: u32,
-    era: u32,
-    /// Events from the table that are on their way.
-    sending: usize,
-    /// Delivered events that are still in the table, and queues that wait until those are out.
-    delivered: (Vec<Place>, Vec<QueueId>),
-    /// The queues of the removal that is under way, if one is.
-    removing: Option<Vec<QueueId>>,
-    /// Queues to be tried at once.
-    urgent: Vec<QueueId>,
-    /// Events that the table has and the WAL may bring again, the last of them, and where the WAL ended when they were
-    /// in the table.
-    kept: HashSet<(Place, String)>,
-    last_kept: Place,
-    kept_at: Position,
-    /// The last event that the stream has brought.
-    last_read: Place,
-    /// All that the WAL brings again has come.
-    is_abreast: bool,
-    /// A queue was not where the table should have it: what the table has is to be read anew.
-    is_unsure: bool,
+pub struct Queues {
+    keys: HashMap<QueueId, BlockedKey, FixedState>,
+    /// Never empty. A dead letter waits here for its write, without an entry in `keys`.
+    held: HashMap<QueueId, HeldEvents, FixedState>,
+    held_count: usize,
+    /// The keys in [`KeyState::Due`] and in [`KeyState::Stale`].
+    due: VecDeque<QueueId>,
+    stale: Vec<QueueId>,
+    retries: Retries,
+    pub groups: FailureGroups,
+    pub store: StoreWrites,
+    pub replay: Replay,
 }
 
-/// Where a new event has to wait.
-#[derive(Clone, Copy, Debug)]
-pub enum Waits {
-    In(QueueId),
-    /// In a new queue, since its destination refuses everything or another queue precedes it.
-    For(u32, QueueId),
-}
-
-/// A queue in the table.
-#[derive(Clone, Debug)]
-pub struct StoredQueue {
-    pub id: QueueId,
-    pub first: Place,
-    pub events: u64,
-    pub cause: Cause,
-}
-
-impl Parking {
-    /// With what the table has at the start of a session. `kept` are the events in it that the WAL may bring again, and
-    /// where the WAL ended then.
-    pub fn new(
-        limits: ParkedTotals,
-        totals: ParkedTotals,
-        stored: Vec<StoredQueue>,
-        (kept, kept_at): (HashSet<(Place, String)>, Position),
-        now: Instant,
-    ) -> Self {
-        let last_kept = kept.iter().map(|(place, _)| *place).max().unwrap_or_default();
-        let mut parking = Self { limits, totals, last_kept, kept_at, ..Self::default() };
-        parking.is_abreast = kept.is_empty();
-        parking.kept = kept;
-        stored.into_iter().for_each(|queue| parking.add_stored(queue, now));
-        // Whatever was wrong may have been mended while no relay ran.
-        parking.obstacles.hurry_all(now);
-        parking
+impl Queues {
+    pub fn new(limits: ParkedTotals) -> Self {
+        Self { store: StoreWrites { limits, ..StoreWrites::default() }, ..Self::default() }
     }
 
-    fn add_stored(&mut self, StoredQueue { id, first, events, cause }: StoredQueue, now: Instant) {
-        let predecessor = self.predecessor(id, id, None, first).and_then(|it| self.queues.get(&it));
-        let obstacle =
-            predecessor.map_or_else(|| self.obstacles.know(cause, now), |it| it.obstacle);
-        let stored = u32::try_from(events).unwrap_or(u32::MAX);
-        self.queues.insert(id, ParkingQueue { obstacle, stored, first });
-        self.obstacles.add_queue(obstacle, id);
+    /// Whether no key or destination is blocked.
+    pub fn is_empty(&self) -> bool {
+        self.groups.all.is_empty()
     }
 
-    /// Begins anew as `fresh`, and gives what was in memory, in commit order, with what it waited for.
-    pub fn replace(&mut self, fresh: Self) -> Vec<(QueueId, Cause, HeldEvent)> {
-        let (page, era, last_read) = (self.page, self.era.wrapping_add(1), self.last_read);
-        // After a takeover, the store may have events that only the successor has read.
-        let is_abreast = self.is_abreast && fresh.last_kept <= self.last_kept.max(last_read);
-        // These rows are still in the store.
-        let delivered = (std::mem::take(&mut self.delivered.0), Vec::new());
-        let Self { queues, awake, obstacles, .. } =
-            std::mem::replace(self, Self { page, era, last_read, is_abreast, delivered, ..fresh });
-        let mut events = Vec::new();
-        for (id, awake) in awake {
-            // A queue is not loaded again until its retries in flight have an outcome.
-            if awake.out > 0 {
-                let Awake { out, from, .. } = awake;
-                self.awake.insert(id, Awake { out, from, ..Awake::default() });
-                self.sending += out;
-            }
-            let obstacle = queues.get(&id).and_then(|queue| obstacles.all.get(&queue.obstacle));
-            let Some(cause) = obstacle.map(|obstacle| obstacle.cause.clone()) else {
-                // Dead ones, which only have to be written.
-                awake.waiting.into_iter().for_each(|event| self.join(Waits::In(id), event));
-                continue;
-            };
-            events.extend(awake.waiting.into_iter().map(|event| (id, cause.clone(), event)));
+    pub fn held_count(&self) -> usize {
+        self.held_count
+    }
+
+    /// In no particular order.
+    pub fn held(&self) -> impl Iterator<Item = &HeldEvent> {
+        self.held.values().flat_map(|it| &it.events)
+    }
+
+    pub fn ordering_keys(&self) -> HashSet<u64> {
+        self.keys.keys().map(|id| id.ordering_key()).collect()
+    }
+
+    /// Whether a write, load or removal awaits the store's answer.
+    pub fn has_store_job(&self) -> bool {
+        !self.store.writing.is_empty()
+            || !self.retries.loading.is_empty()
+            || !self.retries.removing.is_empty()
+    }
+
+    /// Holds an event that was not attempted. If its key is not blocked yet, it joins `group`.
+    pub fn hold_behind(&mut self, id: QueueId, event: HeldEvent, group: GroupId) {
+        if !self.keys.contains_key(&id) {
+            self.transition(id, group, KeyState::Waiting);
         }
-        events.sort_by_key(|(.., event)| event.number);
+        self.push_held(id, event);
+    }
+
+    /// Holds an event that was rejected or cannot be routed, which blocks its key.
+    pub fn hold_rejected(&mut self, id: QueueId, event: HeldEvent, cause: Cause, now: Instant) {
+        let group = self.groups.record_failure(cause, now);
+        if let Some(key) = self.keys.get(&id).copied() {
+            let is_first = key.stored == 0 && Some(event.place) < self.head(id);
+            match key.state {
+                // The first event determines what the key waits for.
+                KeyState::Waiting if is_first && key.group != group => {
+                    self.groups.get_mut(key.group).waiting.retain(|it| *it != id);
+                    self.transition(id, group, KeyState::Waiting);
+                }
+                KeyState::Sending(retry) if self.precedes_page(id, event.place) => {
+                    self.transition(id, key.group, KeyState::Recalling(retry));
+                }
+                _ => {}
+            }
+        }
+        self.hold_behind(id, event, group);
+    }
+
+    /// Holds a dead letter until it is stored. Its key continues.
+    pub fn hold_dead(&mut self, id: QueueId, event: HeldEvent) {
+        self.push_held(QueueId::new(id.sink, None, event.place), event);
+    }
+
+    /// Counts a rejection of this key's event against its destination.
+    pub fn count_rejection(&mut self, id: QueueId, destination: Destination) {
+        if let Some((key, sink)) = self.keys.get(&id).zip(id.sink) {
+            self.groups.count_rejection((sink, destination), key.group);
+        }
+    }
+
+    fn push_held(&mut self, id: QueueId, event: HeldEvent) {
+        self.held_count += 1;
+        self.held.entry(id).or_default().insert(event);
+    }
+
+    /// The only place that sets a key's state or group. The key must have left the list of its previous state.
+    fn transition(&mut self, id: QueueId, group: GroupId, state: KeyState) {
+        if let Some(key) = self.keys.get_mut(&id) {
+            self.groups.get_mut(key.group).keys -= 1;
+            (key.group, key.state) = (group, state);
+        } else {
+            self.keys.insert(id, BlockedKey { state, group, stored: 0, next_stored: Place::MAX });
+        }
+        let group = self.groups.get_mut(group);
+        group.keys += 1;
+        match state {
+            KeyState::Waiting => group.waiting.push_back(id),
+            KeyState::Due => self.due.push_back(id),
+            KeyState::Stale => self.stale.push(id),
+            _ => {}
+        }
+    }
+
+    /// Takes these keys off the lists of their states, in one pass.
+    fn unlist(&mut self, ids: &[QueueId]) {
+        if ids.is_empty() {
+            return;
+        }
+        let ids: HashSet<_> = ids.iter().collect();
+        let lists = self.groups.all.values_mut().map(|it| &mut it.waiting).chain([&mut self.due]);
+        lists.for_each(|list| list.retain(|id| !ids.contains(id)));
+        self.stale.retain(|id| !ids.contains(id));
+    }
+
+    /// Removes a key that is on no list and has no stored events, and returns its held events.
+    fn unblock(&mut self, id: QueueId) -> VecDeque<HeldEvent> {
+        if let Some(key) = self.keys.remove(&id) {
+            self.groups.get_mut(key.group).keys -= 1;
+        }
+        let events = self.held.remove(&id).unwrap_or_default().events;
+        self.held_count -= events.len();
         events
     }
 
-    /// What the table has, counted anew: somebody may have deleted what was dead.
-    pub fn recount(&mut self, totals: ParkedTotals) {
-        self.totals = totals;
-    }
-
-    /// Everything is tried as soon as there is room.
-    pub fn hurry_all(&mut self, now: Instant) {
-        self.obstacles.hurry_all(now);
-    }
-
-    /// Nothing waits anywhere.
-    pub fn is_empty(&self) -> bool {
-        self.queues.is_empty() && self.obstacles.all.is_empty() && self.delivered.0.is_empty()
-    }
-
-    /// Whether the stream has passed every stored event.
-    pub fn is_abreast(&self) -> bool {
-        self.is_abreast
-    }
-
-    /// The oldest failure of an unavailable destination of this sink that events are waiting for.
-    pub fn unavailability(&self, sink: SinkIndex) -> Option<&Failure> {
-        let standing = self.obstacles.all.values().filter(|it| !it.is_open);
-        let causes = standing.map(|it| &it.cause).filter(|cause| cause.sink == Some(sink));
-        causes.map(|cause| &cause.failure).find(|failure| is_unavailability(failure))
-    }
-
-    /// Events that wait in memory.
-    pub fn waiting(&self) -> usize {
-        self.waiting
-    }
-
-    /// The events that wait in memory, in no particular order.
-    pub fn held(&self) -> impl Iterator<Item = &HeldEvent> {
-        self.awake.values().flat_map(|awake| &awake.waiting)
-    }
-
-    /// The WAL has been read up to `position`. Before it has got past what it repeats, nothing of the table is sent: an
-    /// event that was delivered and removed comes again, and must come before those that are still there.
-    pub fn got_to(&mut self, position: Position) {
-        self.is_abreast |= position > Position::of_commit(self.last_kept);
-    }
-
-    /// Whether the WAL brings an event that the table has: waiting, given up, or delivered since. Gives the position
-    /// from which on a copy of the server has it as well.
-    pub fn kept(&mut self, place: Place, id: &[u8]) -> Option<Position> {
-        self.last_read = self.last_read.max(place);
-        let same = || (place, String::from_utf8_lossy(id).into_owned());
-        let is_kept = place <= self.last_kept && self.kept.contains(&same());
-        // The rest of its transaction may not fit into the window.
-        self.is_abreast |= is_kept && place == self.last_kept;
-        is_kept.then_some(self.kept_at)
-    }
-
-    /// Where an event of the queue `own` has to wait, if it must not be sent now. `table` is the key of a queue that all
-    /// events of its table wait for. One that is tried may go to a destination that refuses everything.
-    pub fn waits(
-        &self,
-        own: QueueId,
-        place: Place,
-        destination: &Destination,
-        table: Option<u64>,
-        is_tried: bool,
-    ) -> Option<Waits> {
-        if self.is_empty() {
-            return None;
-        }
-        if self.queues.contains_key(&own) {
-            return Some(Waits::In(own));
-        }
-        if let Some(queue) =
-            self.predecessor(own, own, table, place).and_then(|id| self.queues.get(&id))
-        {
-            return Some(Waits::For(queue.obstacle, own));
-        }
-        if is_tried {
-            return None;
-        }
-        let obstacle = self.obstacles.shut(own.sink?, destination)?;
-        Some(Waits::For(obstacle, own))
-    }
-
-    /// Ordering keys of which events wait.
-    pub fn keys(&self) -> HashSet<u64> {
-        self.queues.keys().map(|id| id.key).collect()
-    }
-
-    /// An event that comes while others before it wait.
-    pub fn join(&mut self, waits: Waits, event: HeldEvent) {
-        let id = match waits {
-            Waits::In(id) => id,
-            Waits::For(obstacle, id) => {
-                self.queues.insert(id, ParkingQueue { obstacle, stored: 0, first: event.place });
-                self.obstacles.add_queue(obstacle, id);
-                id
-            }
-        };
-        self.waiting += 1;
-        self.awake.entry(id).or_default().join(event);
-    }
-
-    /// An event that was refused, or cannot be routed: it waits from now on, and whatever comes later of its queue.
-    pub fn hold(&mut self, id: QueueId, event: HeldEvent, cause: Cause, now: Instant) {
-        let obstacle = self.obstacles.meet(cause, now);
-        self.obstacles.halts(obstacle, event.fate == Fate::Halted);
-        let known = self.queues.get(&id);
-        // What stands first decides what the queue waits for.
-        if known.is_none_or(|known| known.stored == 0 && event.place < known.first) {
-            self.queues.insert(id, ParkingQueue { obstacle, stored: 0, first: event.place });
-            self.obstacles.add_queue(obstacle, id);
-        }
-        self.call_back_after(id, event.place);
-        self.join(Waits::In(id), event);
-    }
-
-    /// A destination has refused an event, and nothing else is on its way there.
-    pub fn refuses(&mut self, id: QueueId, destination: Destination) {
-        if let (Some(queue), Some(sink)) = (self.queues.get(&id), id.sink) {
-            self.obstacles.refused(sink, destination, queue.obstacle);
-        }
+    /// Changes a key's stored events, and keeps their total in step.
+    fn update_stored(&mut self, id: QueueId, change: impl FnOnce(&mut BlockedKey)) {
+        let Some(key) = self.keys.get_mut(&id) else { return };
+        self.store.parked -= u64::from(key.stored);
+        change(key);
+        self.store.parked += u64::from(key.stored);
     }
 }

@@ -4,7 +4,7 @@ use super::context::Context;
 use super::parking::Parker;
 use super::queues::behind;
 use super::recorder::dropped_by;
-use super::unsettled::Unsettled;
+use super::unsettled::{Origin, Unsettled};
 use crate::outbox::{Place, Role};
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
@@ -18,11 +18,11 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
     }
     match order {
         ResendOrder::Watch(keys, reply) => {
-            let waiting = parker.queues().keys();
+            let waiting = parker.queues().ordering_keys();
             let parked = keys.iter().copied().filter(|key| waiting.contains(key)).collect();
             let held = cx.resending.watch(keys);
             parker.release_live(cx, held);
-            reply.send(WatchedKeys { recent: cx.resending.recent(), parked }).ok();
+            reply.send(WatchedKeys { recent: cx.resending.recent_transactions(), parked }).ok();
         }
         ResendOrder::Send(page) => send_page(cx, parker, page),
     }
@@ -31,9 +31,9 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
 fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
     let ResendPage { events, asked_at, to, ended, noted, done } = page;
     let now = cx.now.instant;
-    let page = cx.resending.open(events.len(), now, done);
+    let page = cx.resending.open_page(events.len(), now, done);
     for ResentEvent { event, transaction } in events {
-        let place = Place::new(&transaction, cx.resending.number());
+        let place = Place::new(&transaction, cx.resending.next_number());
         let id = event.text(Role::Id).unwrap_or_default().to_vec();
         let routed = match cx.pipeline.router.route(event, &transaction) {
             Routed::Deliver(event) => event.again(&asked_at, to.as_ref()).ok_or_else(no_route),
@@ -49,25 +49,22 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
         };
         match routed {
             Err(reason) => cx.resending.skip(page, &id, &reason, now),
-            Ok(event) if parker.blocking_queue(&event, place).is_some() => {
+            Ok(event) if parker.blocking_group(&event, place).is_some() => {
                 // Parked events come first. The resender retries the page.
                 cx.resending.fail(page, behind());
                 return drop(noted.send(Some(Vec::new())));
             }
-            Ok(event) => cx.send(Unsettled {
-                again: Some(page),
-                ..Unsettled::new(event, place, None, Share::default())
-            }),
+            Ok(event) => {
+                cx.send(Unsettled::new(event, place, Origin::Resent { page }, Share::default()))
+            }
         }
     }
-    // The page may have been empty.
-    cx.resending.close(page, now);
     noted.send(end_keys(cx, parker, ended)).ok();
 }
 
 /// Returns the keys that received live events while they were resent; `None` if there were too many to track.
 fn end_keys(cx: &mut Context<'_>, parker: &mut Parker, keys: Vec<u64>) -> Option<Vec<NotedKey>> {
-    if cx.resending.has_lost_track() && !keys.is_empty() {
+    if cx.resending.has_overflowed() && !keys.is_empty() {
         let held = cx.resending.watch(Vec::new());
         parker.release_live(cx, held);
         return None;

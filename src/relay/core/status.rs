@@ -35,7 +35,7 @@ impl StatusView<'_> {
         });
         let own = self.draining().into_iter().chain(halts.map(State::halted)).chain(stall);
         combine(
-            own.chain(self.parker.queues().state())
+            own.chain(self.parker.queues().halted_state())
                 .chain(self.outage())
                 .chain(self.window_stalled()),
         )
@@ -115,13 +115,13 @@ impl StatusView<'_> {
     /// The state if the window is full of events that can be neither sent nor parked.
     fn window_stalled(&self) -> Option<State> {
         let (pipeline, queues) = (&self.cx.pipeline, self.parker.queues());
-        if !self.parker.is_window_full(self.cx) || queues.waiting() == 0 {
+        if !self.parker.is_window_full(self.cx) || queues.held_count() == 0 {
             return None;
         }
-        let why = queues.why_not_written();
+        let why = queues.write_failure();
         let can_park = why.is_none()
             && self.parker.has_store()
-            && queues.state().is_none()
+            && queues.halted_state().is_none()
             && !self.parker.is_outage(self.cx);
         if can_park || pipeline.dispatch.sinks().any(Outgoing::is_moving) {
             return None;
@@ -141,7 +141,7 @@ impl StatusView<'_> {
         if let Some(event) = dispatch.sinks().find_map(|sink| sink.holds_back(number)) {
             return Some(event);
         }
-        let (event, sink, reason) = self.parker.queues().holds_back(number)?;
+        let (event, sink, reason) = self.parker.queues().find_held(number)?;
         Some(HoldsBack {
             event: event.id.clone(),
             sink: sink.and_then(|sink| dispatch.name(sink)).unwrap_or_default(),

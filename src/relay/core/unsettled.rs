@@ -1,47 +1,74 @@
 //! A routed event that is queued for its sink or in flight.
 
-use super::queues::{QueueId, Tried};
+use super::queues::{QueueId, RetryId};
 use crate::outbox::Place;
 use crate::primitives::window::Share;
 use crate::relay::parked::Refusal;
 use crate::routing::RoutedEvent;
 
-/// An event until it is settled.
 #[derive(Debug)]
 pub struct Unsettled {
-    /// Its number in commit order; `None` if the position does not wait for it: it is stored, resent or a probe.
-    pub number: Option<u64>,
+    pub origin: Origin,
     pub place: Place,
     pub event: RoutedEvent,
-    /// It waited before: was refused, or behind one that was.
-    pub tried: Option<Tried>,
-    /// How it was refused then.
+    /// Its earlier rejections.
     pub refusal: Option<Box<Refusal>>,
-    /// The page that it is sent again with, because an operator wants it.
-    pub again: Option<u32>,
     /// The buffer that the event is a part of.
     pub share: Share,
 }
 
+/// Where an event came from, which determines what waits for its outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// From the source. `number` counts in commit order.
+    Live {
+        number: u64,
+    },
+    /// From the memory of a blocked key. The store may have a copy to remove.
+    Held {
+        number: u64,
+        retry: RetryId,
+        is_copied: bool,
+    },
+    Stored {
+        retry: RetryId,
+    },
+    /// From a page of an operator's resend.
+    Resent {
+        page: u32,
+    },
+    /// From the lookahead. The next session reads it again, whatever its outcome.
+    Probe,
+}
+
+impl Origin {
+    /// `None` if the confirmed position does not wait for the event.
+    pub fn number(self) -> Option<u64> {
+        match self {
+            Self::Live { number } | Self::Held { number, .. } => Some(number),
+            Self::Stored { .. } | Self::Resent { .. } | Self::Probe => None,
+        }
+    }
+
+    pub fn retry(self) -> Option<RetryId> {
+        match self {
+            Self::Held { retry, .. } | Self::Stored { retry } => Some(retry),
+            Self::Live { .. } | Self::Resent { .. } | Self::Probe => None,
+        }
+    }
+}
+
 impl Unsettled {
-    /// An event on its first attempt.
-    pub fn new(event: RoutedEvent, place: Place, number: Option<u64>, share: Share) -> Self {
-        Self { number, place, event, tried: None, refusal: None, again: None, share }
+    pub fn new(event: RoutedEvent, place: Place, origin: Origin, share: Share) -> Self {
+        Self { origin, place, event, refusal: None, share }
     }
 
-    /// The same event as a retry from a waiting queue.
-    pub fn retry(self, tried: Tried, refusal: Option<Refusal>) -> Self {
-        Self { tried: Some(tried), refusal: refusal.map(Box::new), ..self }
+    pub fn with_refusal(self, refusal: Option<Refusal>) -> Self {
+        Self { refusal: refusal.map(Box::new), ..self }
     }
 
-    /// Whether the lookahead sent it. The next session reads it again, whatever its outcome.
-    pub fn is_probe(&self) -> bool {
-        self.number.is_none() && self.tried.is_none() && self.again.is_none()
-    }
-
-    /// The queue that it is in if it has to wait.
+    /// The queue that it joins if it has to wait.
     pub fn queue(&self) -> QueueId {
-        let Self { event, place, .. } = self;
-        QueueId::new(Some(event.sink), event.ordering_key, *place)
+        QueueId::new(Some(self.event.sink), self.event.ordering_key, self.place)
     }
 }

@@ -159,6 +159,7 @@ impl Session<'_, '_> {
     fn step(&mut self, input: Input<'_>) -> Checked {
         if self.effects.end.is_none() {
             self.core.step(self.world.now, input, &mut self.effects);
+            self.core.check_invariants();
             self.jobs.extend(self.effects.store_jobs.drain(..));
             match &mut self.source {
                 Source::Stream(stream) => stream.guard.confirmed = self.effects.confirm.lsn(),

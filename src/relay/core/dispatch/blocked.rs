@@ -11,7 +11,6 @@ use tracing::{info, warn};
 
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::log_limit::LogLimit;
-use crate::relay::core::queues::is_unavailability;
 use crate::relay::report::state::{BlockedDestination, State};
 
 /// More blocked destinations than these are not listed in the status.
@@ -77,7 +76,7 @@ impl Blocked {
     /// Why the whole sink is blocked, or else why one of its destinations is unavailable.
     pub fn unavailability(&self) -> Option<&Failure> {
         let mut failures = self.destinations.values().map(|block| &block.failure);
-        self.whole().or_else(|| failures.find(|failure| is_unavailability(failure)))
+        self.whole().or_else(|| failures.find(|failure| failure.is_unavailability()))
     }
 
     pub fn has_destinations(&self) -> bool {

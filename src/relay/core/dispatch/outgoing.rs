@@ -19,7 +19,7 @@ use crate::primitives::metrics::SinkMetrics;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::doubts::Doubts;
 use crate::relay::core::order::Order;
-use crate::relay::core::unsettled::Unsettled;
+use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::report::board::Board;
 use crate::relay::report::journal::Traffic;
 use crate::relay::report::state::{BlockedDestination, HoldsBack, SinkStatus, State};
@@ -146,7 +146,7 @@ impl Outgoing {
 
     /// Withdraws retries from the client of an unreachable broker. They stay queued here.
     pub fn withdraw_retries(&mut self) {
-        if self.is_away() && self.order.is_any_out(|event| event.tried.is_some()) {
+        if self.is_away() && self.order.is_any_out(|event| event.origin.retry().is_some()) {
             self.sink.give_back();
         }
     }
@@ -178,8 +178,7 @@ impl Outgoing {
     pub fn is_moving(&self) -> bool {
         let may_go = |event: &Unsettled| {
             let destination = event.event.destination.name();
-            event.tried.is_none()
-                && !event.is_probe()
+            matches!(event.origin, Origin::Live { .. } | Origin::Resent { .. })
                 && self.blocked.reason(&destination).is_none()
         };
         self.order.events().any(may_go)
@@ -221,9 +220,13 @@ impl Outgoing {
         self.order.events().map(|it| &it.event)
     }
 
+    pub fn origins(&self) -> impl Iterator<Item = Origin> {
+        self.order.events().map(|it| it.origin)
+    }
+
     /// Outstanding probes of the lookahead.
     pub fn probes(&self) -> usize {
-        self.order.events().filter(|event| event.is_probe()).count()
+        self.origins().filter(|it| *it == Origin::Probe).count()
     }
 
     /// When something that came back, or that batching or the rate holds back, may be handed over.
@@ -325,7 +328,7 @@ impl Outgoing {
     /// What is known of the event with this number, if the sink has it.
     pub fn holds_back(&self, number: u64) -> Option<HoldsBack> {
         let Unsettled { event, .. } =
-            self.order.events().find(|event| event.number == Some(number))?;
+            self.order.events().find(|event| event.origin.number() == Some(number))?;
         let destination = event.destination.name();
         let reason = self.blocked.reason(&destination);
         Some(HoldsBack {

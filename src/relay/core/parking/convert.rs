@@ -5,8 +5,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
 use crate::relay::core::context::Context;
 use crate::relay::core::doubts::Doubts;
-use crate::relay::core::queues::{Cause, HeldEvent, Parking, QueueId, StoredQueue, Tried, behind};
-use crate::relay::core::unsettled::Unsettled;
+use crate::relay::core::queues::{Cause, HeldEvent, QueueId, StoredQueue, behind};
+use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::parked::{Fate, ParkedEvent, ParkedUnit, Refusal};
 use crate::relay::store::StoreContent;
 use crate::routing::{RoutedEvent, Undeliverable, ordering_hash};
@@ -19,11 +19,11 @@ pub(super) fn held(
     refusal: Option<Refusal>,
     fate: Fate,
 ) -> HeldEvent {
-    let Unsettled { place, event, share, tried, .. } = event;
+    let Unsettled { place, event, share, origin, .. } = event;
     HeldEvent {
         id: String::from_utf8_lossy(&event.id).into_owned(),
         destination: event.destination.name().into_owned(),
-        is_copied: tried.is_some_and(Tried::is_stored),
+        is_copied: matches!(origin, Origin::Held { is_copied: true, .. }),
         refusal,
         fate,
         ..held_row(cx, event.event, event.transaction, number, place, &share)
@@ -72,11 +72,11 @@ pub(super) fn parked(
         transaction: event.transaction,
         event: event.event.clone(),
         id: event.id.clone(),
-        sink: queue.sink().and_then(|sink| cx.pipeline.dispatch.name(sink)),
+        sink: queue.sink.and_then(|sink| cx.pipeline.dispatch.name(sink)),
         destination: event.destination.clone(),
         // The key of a dead letter has continued, and must not wait for it after a restart either.
         key: match fate {
-            Fate::Parked if queue.is_of_one(event.place) => None,
+            Fate::Parked if queue.is_keyless(event.place) => None,
             _ => cx.pipeline.router.key_parts(&event.event, &event.transaction),
         },
         refusal: event.refusal.clone(),
@@ -89,19 +89,6 @@ pub(super) fn relocate_doubt(cx: &mut Context<'_>, held: &HeldEvent) {
     for sink in cx.pipeline.dispatch.sinks_mut() {
         sink.doubts.relocate(&held.event, &held.id, held.place);
     }
-}
-
-/// The queues that the store holds.
-pub(super) fn queues(cx: &Context<'_>, content: StoreContent) -> Parking {
-    let StoreContent { units, totals, kept, barrier, .. } = content;
-    let stored = units.into_iter().map(|unit| stored_queue(cx, unit)).collect();
-    Parking::new(
-        cx.pipeline.limits.parked,
-        totals,
-        stored,
-        (kept, barrier.unwrap_or_default()),
-        cx.now.instant,
-    )
 }
 
 /// The stored events that a broker may have, for a session from `start`. The store does not record that, so it is assumed
@@ -118,7 +105,7 @@ pub(super) fn doubts(content: &StoreContent, start: Position) -> Doubts {
     doubts
 }
 
-fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {
+pub(super) fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {
     let ParkedUnit { sink, schema, table, key, first, refusal, destination, id, events } = unit;
     // The store was rerouted before the session, so it names only configured sinks.
     let sink =
@@ -127,7 +114,7 @@ fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {
     let (failure, since) =
         refusal.map_or_else(|| (behind(), cx.now.wall), |it| (it.failure, it.first_at));
     let cause = Cause { sink, destination, failure, event: id, since };
-    StoredQueue { id: QueueId::new(sink, key, first), first, events, cause }
+    StoredQueue { id: QueueId::new(sink, key, first), first, events: events as u32, cause }
 }
 
 /// The key of unreadable logical messages with this event's prefix. Their real key may be any.

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::Parker;
 use crate::primitives::failure::Failure;
 use crate::relay::core::context::Context;
@@ -14,6 +16,16 @@ use crate::relay::core::unsettled::Unsettled;
 
 /// Destinations recover moments apart. For this long after an outage, the later ones' events are not parked either.
 const RECOVERY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct OutageState {
+    /// As of the last sweep.
+    is_active: bool,
+    recovers_until: Option<Instant>,
+    is_starved: bool,
+    /// Probes that failed because of their destination, until the lookahead takes them.
+    pub(super) rejected_probes: Vec<Unsettled>,
+}
 
 impl Parker {
     pub(in crate::relay::core) fn is_outage(&self, cx: &Context<'_>) -> bool {
@@ -26,36 +38,36 @@ impl Parker {
         cx: &Context<'_>,
         sink: &'a Outgoing,
     ) -> Option<&'a Failure> {
-        if sink.is_away() || sink.is_stalled(cx.now.instant) {
-            sink.unavailability().or_else(|| self.queues.unavailability(sink.index))
-        } else {
-            None
+        if !sink.is_away() && !sink.is_stalled(cx.now.instant) {
+            return None;
         }
+        let mut failures = self.queues.groups.failing(sink.index).map(|cause| &cause.failure);
+        sink.unavailability().or_else(|| failures.find(|it| it.is_unavailability()))
     }
 
     /// Whether no later event can be read until the waiting ones are stored.
     pub(in crate::relay::core) fn set_starved(&mut self, is_starved: bool) {
-        self.is_starved = is_starved;
+        self.outage.is_starved = is_starved;
     }
 
     pub(in crate::relay::core) fn take_rejected_probes(&mut self) -> Vec<Unsettled> {
-        std::mem::take(&mut self.rejected_probes)
+        std::mem::take(&mut self.outage.rejected_probes)
     }
 
     /// Retries every destination as soon as an outage ends.
     pub(super) fn track_outage(&mut self, cx: &Context<'_>) {
         let is_outage = self.is_outage(cx);
-        if std::mem::replace(&mut self.was_outage, is_outage) && !is_outage {
-            self.recovers_until = Some(cx.now.instant + RECOVERY);
-            self.queues.hurry_all(cx.now.instant);
+        if std::mem::replace(&mut self.outage.is_active, is_outage) && !is_outage {
+            self.outage.recovers_until = Some(cx.now.instant + RECOVERY);
+            self.queues.groups.retry_now(cx.now.instant, |_| true);
         }
     }
 
     /// Whether events of unavailable destinations are kept out of the store. A skip applies to stored events.
-    pub(super) fn withholds(&self, cx: &Context<'_>) -> bool {
-        let is_recovering = self.recovers_until.is_some_and(|until| cx.now.instant < until);
-        (self.was_outage || is_recovering || self.is_outage(cx))
-            && !self.is_starved
+    pub(super) fn is_parking_suspended(&self, cx: &Context<'_>) -> bool {
+        let is_recovering = self.outage.recovers_until.is_some_and(|until| cx.now.instant < until);
+        (self.outage.is_active || is_recovering || self.is_outage(cx))
+            && !self.outage.is_starved
             && !self.has_skip_request()
     }
 }

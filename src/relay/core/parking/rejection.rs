@@ -9,9 +9,9 @@ use crate::primitives::failure::{Class, Failure, FailureScope};
 use crate::primitives::window::Share;
 use crate::relay::backend::Storage;
 use crate::relay::core::context::Context;
-use crate::relay::core::queues::{Cause, HeldEvent, QueueId, Tried, Waits};
+use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
 use crate::relay::core::recorder::dropped_by;
-use crate::relay::core::unsettled::Unsettled;
+use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::parked::{Fate, Refusal};
 use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::report::journal::SeenOutcome;
@@ -27,10 +27,10 @@ impl Parker {
         failure: Failure,
         attempts: Option<u32>,
     ) {
-        if event.is_probe() {
-            return self.rejected_probes.extend((!failure.is_of_event()).then_some(event));
+        if event.origin == Origin::Probe {
+            return self.outage.rejected_probes.extend((!failure.is_of_event()).then_some(event));
         }
-        if let Some(page) = event.again {
+        if let Origin::Resent { page } = event.origin {
             return match failure.is_of_event() {
                 true => cx.resending.skip(page, &event.event.id, &failure, cx.now.instant),
                 false => cx.resending.fail(page, failure),
@@ -43,10 +43,9 @@ impl Parker {
             SeenOutcome::Refused,
             &cause.failure.to_string(),
         );
-        if let Some(number) = event.number {
-            if let Some(tried) = event.tried {
-                self.queues.called_back(tried, event.place, true);
-            }
+        let number = event.origin.number();
+        if let Some(number) = number {
+            self.queues.on_recalled(event.origin, event.place);
             // An operator skipped the event while it was in flight.
             if self.settle_if_stored(cx, number, event.place, &event.event.id) {
                 return;
@@ -62,15 +61,15 @@ impl Parker {
                 cx.pipeline.router.dead_letter(&event.event, &cause.failure, refusal.attempts)
             {
                 // A stored event leaves the store once its dead letter is acknowledged.
-                let tried = event.tried.filter(|_| event.number.is_none());
-                return cx.send(Unsettled { event: letter, tried, refusal: None, ..event });
+                let origin = number.map_or(event.origin, |number| Origin::Live { number });
+                return cx.send(Unsettled { event: letter, origin, refusal: None, ..event });
             }
         }
         record_if_dead(cx, &event.event.event, fate, &cause);
-        let Some(number) = event.number else {
-            let Some(tried) = event.tried else { return };
-            return self.reject_stored(cx, tried, event.place, fate, cause, refusal);
-        };
+        if let Origin::Stored { retry } = event.origin {
+            return self.reject_stored(cx, retry, event.place, fate, cause, refusal);
+        }
+        let Some(number) = number else { return };
         let Some(fate) = fate else { return cx.marks.settle(number) };
         let (sink, destination, queue) =
             (event.event.sink, event.event.destination.clone(), event.queue());
@@ -79,7 +78,7 @@ impl Parker {
             && matches!(cause.failure.scope(), FailureScope::Destination | FailureScope::Sink);
         self.hold(cx, queue, convert::held(cx, event, number, Some(refusal), fate), cause);
         if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_out(&destination) {
-            self.queues.refuses(queue, destination);
+            self.queues.count_rejection(queue, destination);
         }
     }
 
@@ -120,7 +119,7 @@ impl Parker {
         &mut self,
         cx: &mut Context<'_>,
         event: &Undeliverable,
-        tried: Tried,
+        retry: RetryId,
         place: Place,
         earlier: Option<&Refusal>,
     ) {
@@ -128,7 +127,7 @@ impl Parker {
         let refusal = convert::refusal(earlier, &cause, 1);
         let fate = self.decide(cx, &event.event, event.route, &cause, true, refusal.attempts);
         record_if_dead(cx, &event.event, fate, &cause);
-        self.reject_stored(cx, tried, place, fate, cause, refusal);
+        self.reject_stored(cx, retry, place, fate, cause, refusal);
     }
 
     /// Decides an event's fate and counts it. `None` discards the event, as the configuration or `run --skip` demands.
@@ -181,9 +180,7 @@ impl Parker {
     /// Keeps a rejected live event in memory. Unless it is dead, later events of its `queue` wait behind it.
     fn hold(&mut self, cx: &mut Context<'_>, queue: QueueId, event: HeldEvent, cause: Cause) {
         match event.fate {
-            Fate::Dead if self.has_store() => {
-                self.queues.join(Waits::In(QueueId::new(queue.sink(), None, event.place)), event);
-            }
+            Fate::Dead if self.has_store() => self.queues.hold_dead(queue, event),
             Fate::Dead => {
                 warn!(
                     event = event.id,
@@ -198,7 +195,7 @@ impl Parker {
                     let fix = reason.known_fix().unwrap_or("");
                     error!(event, destination, %reason, fix, "halted by an event that cannot be delivered");
                 }
-                self.queues.hold(queue, event, cause, cx.now.instant);
+                self.queues.hold_rejected(queue, event, cause, cx.now.instant);
             }
         }
     }
@@ -206,21 +203,21 @@ impl Parker {
     fn reject_stored(
         &mut self,
         cx: &Context<'_>,
-        tried: Tried,
+        retry: RetryId,
         place: Place,
         fate: Option<Fate>,
         cause: Cause,
         refusal: Refusal,
     ) {
         match fate {
-            None => self.queues.delivered(tried, place, false),
+            None => self.queues.on_settled(Origin::Stored { retry }, place),
             Some(Fate::Dead) => {
                 self.dead.push((place, refusal));
-                self.queues.delivered(tried, place, false);
+                self.queues.on_settled(Origin::Stored { retry }, place);
             }
             Some(_) => {
                 self.jobs.push(StoreJob::Refuse(place, refusal));
-                self.queues.put_back(tried, place, cause, cx.now.instant);
+                self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Serves operator requests about parked events, one at a time.
 //!
-//! Events in memory are stored first, so that the request finds them. The store then applies the request, and the queues
-//! are rebuilt from its content.
+//! Events in memory are stored first, so that the request finds them. The store then applies the request, and the
+//! keys that it has changed are reconciled with its content.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use crate::relay::control::{ParkedAnswer, ParkedRequest};
 use crate::relay::core::context::Context;
 use crate::relay::core::dispatch::Outgoing;
 use crate::relay::core::interface::Effects;
-use crate::relay::core::queues::{HeldEvent, Ripe};
-use crate::relay::core::unsettled::Unsettled;
+use crate::relay::core::queues::{Flush, HeldEvent};
+use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::parked::{EventName, ParkedFilter, qualified_name};
 use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::report::journal::Tone;
@@ -89,9 +89,12 @@ impl Parker {
         }
     }
 
-    /// Rereads the store if a load did not find what the queues expected.
-    pub(super) fn reload_if_inconsistent(&mut self, cx: &Context<'_>) {
-        if self.queues.is_unsure() && !self.has_request() {
+    fn is_stale(&self) -> bool {
+        self.must_reconcile || self.queues.needs_reconciliation()
+    }
+
+    pub(super) fn refresh_if_stale(&mut self, cx: &Context<'_>) {
+        if self.is_stale() && !self.has_request() {
             self.request = Some(PendingRequest::new(ParkedRequest::Refresh, cx.now.instant));
         }
     }
@@ -101,16 +104,16 @@ impl Parker {
         let Some(PendingRequest { request, flush_deadline: Some(deadline) }) = &self.request else {
             return;
         };
-        let rebuilds_queues = *request != ParkedRequest::Refresh || self.queues.is_unsure();
+        let selects_events = *request != ParkedRequest::Refresh;
         let is_overdue = cx.now.instant >= *deadline;
         if self.has_skip_request() {
             cx.pipeline.dispatch.sinks_mut().for_each(Outgoing::withdraw_retries);
         }
         self.recall_blocked(cx);
-        self.store_waiting(cx, Ripe::Copies);
+        self.write_held(cx, Flush::ForRequest);
         self.remove_delivered();
         // A retry in flight is in neither a queue nor, reliably, the store.
-        let is_busy = self.queues.is_busy() || rebuilds_queues && self.queues.is_trying();
+        let is_busy = self.queues.has_store_job() || selects_events && self.queues.is_retrying();
         if let Some(pending) = self.request.as_mut().filter(|_| is_overdue || !is_busy) {
             pending.flush_deadline = None;
             if let ParkedRequest::Skip { filter, .. } = &mut pending.request {
@@ -130,15 +133,10 @@ impl Parker {
     ) -> Option<Result<ParkedAnswer, Failure>> {
         let request = self.request.take()?.request;
         // The request may have committed before it failed.
-        if result.is_err() && request != ParkedRequest::Refresh {
-            self.queues.invalidate();
-        }
+        self.must_reconcile |= result.is_err() && request != ParkedRequest::Refresh;
         Some(result.map(|(affected, content)| {
             let affected: HashSet<Place> = affected.into_iter().collect();
             match request {
-                ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
-                    self.complete_refresh(cx, content)
-                }
                 ParkedRequest::Retry(_) => self.complete_retry(cx, &affected, content),
                 ParkedRequest::Skip { filter, reason, by } => {
                     let skipped = Disposition::new(
@@ -146,32 +144,25 @@ impl Parker {
                         Some(by.clone()),
                         Some(reason.clone()),
                     );
-                    for held in
-                        self.queues.held().filter(|it| filter.held.contains(&event_name(it)))
-                    {
-                        cx.receipts.discarded(&held.event, cx.now, || skipped.clone());
-                    }
+                    let held =
+                        self.queues.held().filter(|it| filter.held.contains(&event_name(it)));
+                    held.for_each(|it| {
+                        cx.receipts.discarded(&it.event, cx.now, || skipped.clone())
+                    });
                     let answer = self.complete_skip(cx, affected, &filter.held, content);
-                    let ParkedAnswer { events, in_doubt, .. } = answer;
-                    info!(events, in_doubt, reason, by, "an operator skipped parked events");
-                    let mut note = format!("{by} skipped {}: {reason}", counted(events, "event"));
-                    if in_doubt > 0 {
-                        note += &format!(" ({in_doubt} may already have reached the broker)");
-                    }
-                    cx.pipeline.journal.note(Tone::Warning, note);
-                    cx.pipeline.metrics.events_skipped.inc_by(events);
+                    log_skip(cx, answer, &reason, &by);
                     answer
                 }
+                _ => self.complete_refresh(cx, content),
             }
         }))
     }
 
     fn complete_refresh(&mut self, cx: &mut Context<'_>, content: StoreContent) -> ParkedAnswer {
         let (events, keys) = (content.totals.events, content.units.len() as u64);
-        self.queues.recount(content.totals);
-        if self.queues.is_unsure() {
-            self.rebuild_queues(cx, content, &[]);
-            self.recall_blocked(cx);
+        self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
+        if self.is_stale() {
+            self.reconcile(cx, content, &HashSet::new(), &[]);
         }
         ParkedAnswer { events, keys, ..ParkedAnswer::default() }
     }
@@ -193,9 +184,8 @@ impl Parker {
         );
         // A sink would otherwise answer from its cache of rejections.
         cx.pipeline.dispatch.sinks_mut().for_each(|it| it.sink.hurry());
-        self.rebuild_queues(cx, content, &[]);
-        self.recall_blocked(cx);
-        self.queues.retry(firsts);
+        self.reconcile(cx, content, &HashSet::new(), &[]);
+        self.queues.retry_now(firsts, cx.now.instant);
         answer
     }
 
@@ -207,11 +197,9 @@ impl Parker {
         held: &[EventName],
         content: StoreContent,
     ) -> ParkedAnswer {
-        let unstored = self.rebuild_queues(cx, content, held);
-        self.cancel_deliveries(cx, &stored);
-        self.recall_blocked(cx);
+        let unstored = self.reconcile(cx, content, &stored, held);
         let events = (stored.len() + unstored.len()) as u64;
-        let delivered: HashSet<&Place> = self.queues.delivered_places().iter().collect();
+        let delivered: HashSet<Place> = self.queues.delivered().collect();
         let is_in_doubt = |place: &Place| {
             delivered.contains(place)
                 || self.inherited.contains(*place)
@@ -227,46 +215,62 @@ impl Parker {
             // A place can be another event's too. A stored one is loaded again, but a live one must match by its ID.
             let is_skipped = |it: &Unsettled| {
                 skipped.contains(&it.place)
-                    && it.again.is_none()
-                    && (it.number.is_none() || self.queues.kept(it.place, &it.event.id).is_some())
+                    && match it.origin {
+                        Origin::Stored { .. } | Origin::Probe => true,
+                        Origin::Resent { .. } => false,
+                        _ => self.queues.replay.barrier_of(it.place, &it.event.id).is_some(),
+                    }
             };
             for event in cx.pipeline.dispatch.sink_mut(index).cancel(is_skipped, cx.now.instant) {
-                if let Some(tried) = event.tried {
-                    self.queues.called_back(tried, event.place, event.number.is_some());
-                }
-                if let Some(number) = event.number {
+                self.queues.on_recalled(event.origin, event.place);
+                if let Some(number) = event.origin.number() {
                     self.settle_if_stored(cx, number, event.place, &event.event.id);
                 }
             }
         }
     }
 
-    /// Replaces the queues with the store's content plus the events in memory. Of the latter, it settles and returns those
-    /// named in `skipped`: the store could not take them, for example because an oversized event's row is gone.
-    ///
-    /// Stored events that are queued for a sink will be loaded again, so the caller must recall them.
-    fn rebuild_queues(
+    /// Applies the store's content, in which the rows `skipped` were just skipped. Settles the held events `skipped_held` too,
+    /// and returns those that the store could not take, for example because an oversized event's row is gone.
+    pub(super) fn reconcile(
         &mut self,
         cx: &mut Context<'_>,
         content: StoreContent,
-        skipped: &[EventName],
+        skipped: &HashSet<Place>,
+        skipped_held: &[EventName],
     ) -> Vec<Place> {
-        let mut skipped_in_memory = Vec::new();
-        for (queue, cause, event) in self.queues.replace(convert::queues(cx, content)) {
-            if self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
-                continue;
-            }
-            if skipped.contains(&event_name(&event)) {
+        self.must_reconcile = false;
+        self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
+        self.queues.replay.set_stored(content.kept, content.barrier.unwrap_or_default());
+        self.cancel_deliveries(cx, skipped);
+        let stored = content.units.into_iter().map(|it| convert::stored_queue(cx, it)).collect();
+        let is_skipped = |it: &HeldEvent| skipped_held.contains(&event_name(it));
+        let mut unstored = Vec::new();
+        for event in self.queues.reconcile(stored, is_skipped, cx.now.instant) {
+            if !self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
                 cx.marks.settle(event.number);
                 convert::relocate_doubt(cx, &event);
-                skipped_in_memory.push(event.place);
-            } else {
-                self.queues.hold(queue, event, cause, cx.now.instant);
+                unstored.push(event.place);
             }
         }
-        self.queues.hurry_all(cx.now.instant);
-        skipped_in_memory
+        self.recall_blocked(cx);
+        unstored
     }
+}
+
+fn log_skip(
+    cx: &Context<'_>,
+    ParkedAnswer { events, in_doubt, .. }: ParkedAnswer,
+    reason: &str,
+    by: &str,
+) {
+    info!(events, in_doubt, reason, by, "an operator skipped parked events");
+    let mut note = format!("{by} skipped {}: {reason}", counted(events, "event"));
+    if in_doubt > 0 {
+        note += &format!(" ({in_doubt} may already have reached the broker)");
+    }
+    cx.pipeline.journal.note(Tone::Warning, note);
+    cx.pipeline.metrics.events_skipped.inc_by(events);
 }
 
 fn event_name(HeldEvent { id, event, .. }: &HeldEvent) -> EventName {

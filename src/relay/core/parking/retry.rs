@@ -3,13 +3,13 @@
 use tracing::warn;
 
 use super::{Parker, convert};
-use crate::outbox::{OutboxEvent, Place, Position, Value};
+use crate::outbox::{OutboxEvent, Position, Value};
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
 use crate::relay::core::context::Context;
-use crate::relay::core::queues::{Cause, HeldEvent, QueueId, Tried, behind};
+use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
 use crate::relay::core::recorder::dropped_by;
-use crate::relay::core::unsettled::Unsettled;
+use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::parked::{Fate, ParkedEvent, ParkedPage};
 use crate::relay::store::StoreJob;
 use crate::routing::{RouteIndex, Routed, Undeliverable};
@@ -20,23 +20,20 @@ impl Parker {
         if !std::mem::take(&mut self.may_retry) || !cx.shutdown.is_running() {
             return;
         }
-        // Before any load, which would return the delivered events again.
         self.remove_delivered();
         if self.has_request() {
             return;
         }
-        let tries = self.queues.tries(cx.now.instant);
-        if !tries.load.is_empty() {
-            self.jobs.push(StoreJob::Load(tries.load, tries.rows));
+        let batch = self.queues.begin_retries(cx.now.instant);
+        if !batch.pages.is_empty() {
+            self.jobs.push(StoreJob::Load(batch.pages, batch.page_size));
         }
-        for (tried, event) in tries.events {
-            self.retry_held(cx, tried, event);
-        }
+        batch.held.into_iter().for_each(|(retry, event)| self.retry_held(cx, retry, event));
     }
 
     pub(super) fn on_loaded(&mut self, cx: &mut Context<'_>, pages: Vec<ParkedPage>) {
-        for (tried, event) in self.queues.loaded(pages) {
-            self.retry_stored(cx, tried, event);
+        for (queue, retry, event) in self.queues.on_loaded(pages) {
+            self.retry_stored(cx, queue, retry, event);
         }
     }
 
@@ -47,7 +44,7 @@ impl Parker {
         events: usize,
         barrier: Option<Position>,
     ) {
-        let released = self.queues.removed(events);
+        let released = self.queues.on_removed(events);
         // Later events of those keys may be confirmed only once the removal would survive a failover.
         if let Some(barrier) = barrier {
             match released.iter().map(|(_, event)| event.number).min() {
@@ -55,96 +52,84 @@ impl Parker {
                 None => cx.marks.depends_from_here(barrier),
             }
         }
-        for (tried, event) in released {
-            self.retry_held(cx, tried, event);
-        }
+        released.into_iter().for_each(|(retry, event)| self.retry_held(cx, retry, event));
     }
 
-    fn retry_held(&mut self, cx: &mut Context<'_>, tried: Tried, held: HeldEvent) {
-        let HeldEvent { number, place, event, transaction, refusal, share, id, .. } = held;
-        match cx.pipeline.router.route(event, &transaction) {
+    fn retry_held(&mut self, cx: &mut Context<'_>, retry: RetryId, held: HeldEvent) {
+        let HeldEvent { number, place, event, transaction, refusal, share, id, is_copied, .. } =
+            held;
+        let origin = Origin::Held { number, retry, is_copied };
+        let (row, route) = match cx.pipeline.router.route(event, &transaction) {
             Routed::Deliver(event) => {
-                let event = Unsettled::new(event, place, Some(number), share).retry(tried, refusal);
-                if let Some(cause) = self.predecessor_cause(cx, event.queue(), &event) {
-                    self.queues.called_back(tried, place, true);
-                    let (queue, held) =
-                        (event.queue(), convert::held(cx, event, number, None, Fate::Parked));
-                    return self.queues.hold(queue, held, cause, cx.now.instant);
-                }
-                match self.find_queue(&event.event, place, true) {
-                    Some(queue) => {
-                        self.queues.called_back(tried, place, true);
-                        self.wait_in(cx, queue, event, number);
-                    }
-                    None => cx.send(event),
-                }
-            }
-            Routed::Dropped(event, route) => {
-                self.drop_waiting(cx, &id, &event, Some(route), (tried, place, Some(number)));
-            }
-            Routed::Unmatched(event) => {
-                self.drop_waiting(cx, &id, &event, None, (tried, place, Some(number)));
+                let event = Unsettled::new(event, place, origin, share).with_refusal(refusal);
+                let queue = event.queue();
+                let Some(cause) = self.predecessor_cause(queue, &event) else {
+                    // A retry probes a blocked destination, so it waits only for its own key.
+                    return self.hold_or_send(cx, event, self.queues.group_of(queue));
+                };
+                self.queues.on_recalled(origin, place);
+                let held = convert::held(cx, event, number, None, Fate::Parked);
+                return self.queues.hold_rejected(queue, held, cause, cx.now.instant);
             }
             Routed::Undeliverable(event) => {
-                self.queues.called_back(tried, place, true);
-                self.on_unroutable(cx, event, transaction, number, place, &share);
+                self.queues.on_recalled(origin, place);
+                return self.on_unroutable(cx, event, transaction, number, place, &share);
             }
-        }
+            Routed::Dropped(row, route) => (row, Some(route)),
+            Routed::Unmatched(row) => (row, None),
+        };
+        self.record_drop(cx, &id, &row, route);
+        self.settle(cx, origin, place);
     }
 
-    fn retry_stored(&mut self, cx: &mut Context<'_>, tried: Tried, stored: ParkedEvent) {
+    fn retry_stored(
+        &mut self,
+        cx: &mut Context<'_>,
+        queue: QueueId,
+        retry: RetryId,
+        stored: ParkedEvent,
+    ) {
         let ParkedEvent { place, event, transaction, refusal, id, .. } = stored;
+        let origin = Origin::Stored { retry };
         // An earlier event of the same page could not be routed.
-        if self.queues.calls_back(tried.queue, Some(tried), place, false) {
-            return self.queues.called_back(tried, place, false);
+        if self.queues.must_recall(queue, origin, place) {
+            return self.queues.on_recalled(origin, place);
         }
-        match cx.pipeline.router.route(event, &transaction) {
+        let (row, route) = match cx.pipeline.router.route(event, &transaction) {
             Routed::Deliver(event) => {
-                let event =
-                    Unsettled::new(event, place, None, Share::default()).retry(tried, refusal);
-                if let Some(cause) = self.predecessor_cause(cx, tried.queue, &event) {
-                    self.queues.put_back(tried, place, cause, cx.now.instant);
-                } else {
-                    cx.send(event);
-                }
-            }
-            Routed::Dropped(event, route) => {
-                self.drop_waiting(cx, &id, &event, Some(route), (tried, place, None));
-            }
-            Routed::Unmatched(event) => {
-                self.drop_waiting(cx, &id, &event, None, (tried, place, None));
+                let event = Unsettled::new(event, place, origin, Share::default());
+                let Some(cause) = self.predecessor_cause(queue, &event) else {
+                    return cx.send(event.with_refusal(refusal));
+                };
+                return self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
             }
             Routed::Undeliverable(event) => {
                 let event = explain_missing_row(event, cx.pipeline.limits.max_event_size);
-                self.on_stored_unroutable(cx, &event, tried, place, refusal.as_ref());
+                return self.on_stored_unroutable(cx, &event, retry, place, refusal.as_ref());
             }
-        }
+            Routed::Dropped(row, route) => (row, Some(route)),
+            Routed::Unmatched(row) => (row, None),
+        };
+        self.record_drop(cx, &id, &row, route);
+        self.settle(cx, origin, place);
     }
 
     /// Why an event from the queue `from` must wait for another queue, if it must.
-    fn predecessor_cause(
-        &self,
-        cx: &Context<'_>,
-        from: QueueId,
-        event: &Unsettled,
-    ) -> Option<Cause> {
+    fn predecessor_cause(&self, from: QueueId, event: &Unsettled) -> Option<Cause> {
         let prefix = convert::prefix_key(&event.event);
-        let queue = self.queues.predecessor(from, event.queue(), prefix, event.place)?;
-        Some(self.queues.cause(queue).unwrap_or_else(|| convert::cause(cx, &event.event, behind())))
+        let group = self.queues.predecessor(from, event.queue(), prefix, event.place)?;
+        self.queues.groups.cause(group).cloned()
     }
 
-    /// The current routes drop an event that was waiting. It has a `number` unless it is stored.
-    fn drop_waiting(
+    /// The current routes drop an event that was waiting.
+    fn record_drop(
         &mut self,
         cx: &mut Context<'_>,
         event: &str,
         row: &OutboxEvent,
         route: Option<RouteIndex>,
-        (tried, place, number): (Tried, Place, Option<u64>),
     ) {
         cx.receipts.discarded(row, cx.now, || dropped_by(route, None));
-        number.into_iter().for_each(|number| cx.marks.settle(number));
-        self.queues.delivered(tried, place, number.is_some());
         let metrics = &cx.pipeline.metrics;
         let (counter, setting) = match route {
             None => (&metrics.events_unmatched, "`on_unmatched`"),

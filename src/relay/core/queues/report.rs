@@ -1,9 +1,10 @@
 //! What the status says of the events that wait.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
-use super::obstacle::code;
-use super::{Cause, HeldEvent, Parking};
+use super::groups::code;
+use super::retries::{KeyRetry, RetryKind};
+use super::{Cause, HeldEvent, Queues};
 use crate::primitives::advice::{CHECK, PARKED_LIST};
 use crate::primitives::failure::{Class, Failure};
 use crate::relay::parked::{Fate, may_skip};
@@ -12,93 +13,90 @@ use crate::relay::report::state::{
 };
 use crate::routing::SinkIndex;
 
-/// More obstacles than these are counted but not listed.
+/// Further groups and events are only counted.
 const LISTED: usize = 100;
-/// Of more obstacles than these, the state gives only the number.
+/// The most halted events that the relay's state names.
 const NAMED: usize = 3;
 
-impl Parking {
-    /// `sink` gives the name of a sink.
+#[derive(Default)]
+struct GroupCounts {
+    stored: u64,
+    held: u64,
+    retried: u64,
+    is_halted: bool,
+}
+
+impl Queues {
+    /// `sink` returns the name of a sink.
     pub fn report(&self, sink: impl Fn(SinkIndex) -> String) -> ParkedStatus {
-        if self.is_empty() {
-            return ParkedStatus {
-                settled: self.totals.events,
-                bytes: self.totals.bytes,
-                max_events: self.limits.events,
-                max_bytes: self.limits.bytes,
-                ..ParkedStatus::default()
-            };
+        let (mut counts, mut keys) = (BTreeMap::<_, GroupCounts>::new(), 0);
+        for (id, key) in &self.keys {
+            let (group, held) = (counts.entry(key.group).or_default(), self.held.get(id));
+            group.stored += u64::from(key.stored);
+            group.held += held.map_or(0, |it| it.events.len() as u64);
+            group.is_halted |= held.is_some_and(super::HeldEvents::is_halted);
+            keys += u64::from(key.stored > 0);
         }
-        // Events and queues of each obstacle, in the table and in all.
-        let mut counts: HashMap<u32, [u64; 3]> = HashMap::new();
-        let (mut events, mut keys) = (0, 0);
-        for (id, queue) in &self.queues {
-            let stored = u64::from(queue.stored);
-            let waiting = self.awake.get(id).map_or(0, |awake| awake.waiting.len() as u64);
-            let [all, parked, queues] = counts.entry(queue.obstacle).or_default();
-            (*all, *parked, *queues) = (*all + stored + waiting, *parked + stored, *queues + 1);
-            (events, keys) = (events + stored, keys + u64::from(stored > 0));
+        for retry in self.probes() {
+            let group = counts.entry(retry.group).or_default();
+            group.retried += retry.in_flight as u64;
+            group.is_halted |= matches!(retry.kind, RetryKind::Held { is_halted: true });
         }
-        let standing = self
-            .obstacles
-            .all
-            .iter()
-            .filter(|(id, it)| counts.contains_key(id) || it.trying > 0 && !it.is_open);
-        let mut obstacles: Vec<ObstacleStatus> = standing
-            .map(|(id, it)| {
-                let [all, parked, queues] = counts.get(id).copied().unwrap_or_default();
-                let failure = &it.cause.failure;
-                ObstacleStatus {
-                    sink: it.cause.sink.map(&sink).unwrap_or_default(),
-                    destination: it.cause.destination.clone(),
-                    code: code(failure),
-                    reason: failure.to_string(),
-                    fix: fix(failure),
-                    since: it.cause.since,
-                    event: it.cause.event.clone(),
-                    // Those that are being tried are in no queue.
-                    events: if all == 0 { it.trying as u64 } else { all },
-                    parked,
-                    keys: queues.max(1),
-                    halts: it.halts,
-                }
+        let status = |(id, GroupCounts { stored, held, retried, is_halted })| {
+            let group = self.groups.all.get(&id)?;
+            let Cause { sink: index, destination, failure, event, since } = group.cause.clone();
+            Some(ObstacleStatus {
+                sink: index.map(&sink).unwrap_or_default(),
+                destination,
+                code: code(&failure),
+                reason: failure.to_string(),
+                fix: fix(&failure),
+                since,
+                event,
+                // A key is unblocked while its held events are retried.
+                events: if group.keys == 0 { retried } else { stored + held },
+                keys: if group.keys == 0 { group.retries } else { group.keys } as u64,
+                parked: stored,
+                halts: is_halted,
             })
-            .collect();
-        obstacles.sort_by_key(|obstacle| obstacle.since);
-        let more_obstacles = obstacles.len().saturating_sub(LISTED) as u64;
-        obstacles.truncate(LISTED);
+        };
+        let mut obstacles: Vec<_> = counts.into_iter().filter_map(status).collect();
+        obstacles.sort_by_key(|it| it.since);
         ParkedStatus {
-            events,
-            settled: self.totals.events.saturating_sub(events),
-            bytes: self.totals.bytes,
+            events: self.store.parked,
+            settled: self.store.dead,
+            bytes: self.store.bytes,
             keys,
-            waiting: self.waiting as u64,
-            max_events: self.limits.events,
-            max_bytes: self.limits.bytes,
-            failure: self.why_not_written(),
+            waiting: if self.is_empty() { 0 } else { self.held_count as u64 },
+            max_events: self.store.limits.events,
+            max_bytes: self.store.limits.bytes,
+            failure: self.write_failure().filter(|_| !self.is_empty()),
+            more_obstacles: obstacles.split_off(LISTED.min(obstacles.len())).len() as u64,
             obstacles,
-            more_obstacles,
         }
     }
 
-    /// Why the table takes nothing now.
-    pub fn why_not_written(&self) -> Option<String> {
-        if self.is_full() {
+    /// Why the store accepts no events.
+    pub fn write_failure(&self) -> Option<String> {
+        let (events, bytes) = (self.store.events(), self.store.bytes);
+        if self.store.is_full() {
             return Some(format!(
-                "the table of parked events is full: {} events, {} bytes (`parking.max_events`, `parking.max_bytes`)",
-                self.totals.events, self.totals.bytes
+                "the table of parked events is full: {events} events, {bytes} bytes (`parking.max_events`, `parking.max_bytes`)"
             ));
         }
-        self.failure.as_ref().map(|(failure, _)| failure.to_string())
+        self.store.failure.as_ref().map(|(failure, _)| failure.to_string())
     }
 
-    /// Destinations of a sink that take nothing, judging by what was refused there.
-    pub fn blocked(&self, sink: SinkIndex) -> impl Iterator<Item = BlockedDestination> + '_ {
-        let of_sink = self.obstacles.all.values().filter(move |it| it.cause.sink == Some(sink));
-        let blocked = of_sink.filter(|it| !it.is_open && !it.is_of_events()).take(LISTED);
-        blocked.map(|it| {
-            BlockedDestination::new(Some(it.cause.destination.clone()), &it.cause.failure)
-        })
+    /// The destinations of a sink that reject events.
+    pub fn blocked(&self, sink: SinkIndex) -> impl Iterator<Item = BlockedDestination> {
+        let causes = self.groups.failing(sink).filter(|it| !it.failure.is_of_event()).take(LISTED);
+        causes.map(|it| BlockedDestination::new(Some(it.destination.clone()), &it.failure))
+    }
+
+    /// The retries of groups that have not recovered.
+    fn probes(&self) -> impl Iterator<Item = &KeyRetry> {
+        let is_failing = |id| self.groups.all.get(&id).is_some_and(|it| !it.has_recovered());
+        self.retries.all.values().filter(move |it| is_failing(it.group))
     }
 
     /// Number, ID, destination and failure of each event that waits under `refused: halt`, oldest first.
@@ -113,10 +111,16 @@ impl Parking {
             .collect();
         halting.sort_unstable_by_key(|(number, ..)| *number);
         if halting.is_empty() {
-            // They are being tried.
-            let tried = self.obstacles.all.values().filter(|it| it.halts && !it.is_open);
-            let tried = tried.filter(|it| it.trying > 0).map(|it| &it.cause);
-            halting = tried.map(|it| (0, &it.event, &it.destination, &it.failure)).collect();
+            let retried =
+                self.probes().filter(|it| matches!(it.kind, RetryKind::Held { is_halted: true }));
+            let causes: BTreeMap<_, _> =
+                retried.map(|it| (it.group, self.groups.cause(it.group))).collect();
+            halting.extend(
+                causes
+                    .into_values()
+                    .flatten()
+                    .map(|it| (0, &it.event, &it.destination, &it.failure)),
+            );
         }
         halting
     }
@@ -135,7 +139,7 @@ impl Parking {
     }
 
     /// The relay's state, if an event with `refused: halt` waits: the oldest ones are named.
-    pub fn state(&self) -> Option<State> {
+    pub fn halted_state(&self) -> Option<State> {
         let mut halting = self.halting();
         let more = halting.len().saturating_sub(NAMED);
         halting.truncate(NAMED);
@@ -167,16 +171,15 @@ impl Parking {
     }
 
     /// The event with this number, the sink that it waits for, and why.
-    pub fn holds_back(&self, number: u64) -> Option<(&HeldEvent, Option<SinkIndex>, String)> {
-        let waiting = self.awake.iter().find_map(|(id, awake)| {
-            let place = awake.waiting.binary_search_by_key(&number, |event| event.number).ok()?;
-            Some((id, awake.waiting.get(place)?))
-        });
-        let (id, event) = waiting?;
-        let obstacle = self.queues.get(id).and_then(|it| self.obstacles.all.get(&it.obstacle));
-        // A dead event waits for no obstacle, only for room in the table.
+    pub fn find_held(&self, number: u64) -> Option<(&HeldEvent, Option<SinkIndex>, String)> {
+        let (id, event) = self.held.iter().find_map(|(id, held)| {
+            let index = held.events.binary_search_by_key(&number, |event| event.number).ok()?;
+            Some((id, held.events.get(index)?))
+        })?;
+        // A dead letter has no group, and waits only for room in the store.
+        let cause = self.group_of(*id).and_then(|group| self.groups.cause(group));
         let own = event.refusal.as_ref().map(|refusal| &refusal.failure);
-        let reason = match (own, obstacle.map(|it| &it.cause)) {
+        let reason = match (own, cause) {
             (Some(own), cause) if cause.is_none() || own.is_of_event() => own.to_string(),
             (_, Some(Cause { event: first, failure, .. })) if *first != event.id => {
                 format!("waiting on the failure first seen for event `{first}`: {failure}")
@@ -201,8 +204,6 @@ fn restore() -> String {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
     use super::*;
     use crate::relay::parked::ParkedTotals;
 
@@ -215,10 +216,9 @@ mod tests {
 
     #[test]
     fn dead_events_fill_the_table_though_nothing_waits() {
-        let limits = ParkedTotals { events: 10, bytes: 10_000 };
-        let totals = ParkedTotals { events: 9, bytes: 900 };
-        let parking = Parking::new(limits, totals, Vec::new(), Default::default(), Instant::now());
-        let status = parking.report(|_| String::new());
+        let mut queues = Queues::new(ParkedTotals { events: 10, bytes: 10_000 });
+        queues.store.set_usage(9, 900);
+        let status = queues.report(|_| String::new());
         assert_eq!((status.events, status.settled, status.share()), (0, 9, Some(0.9)));
     }
 }

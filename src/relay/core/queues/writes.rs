@@ -1,197 +1,241 @@
-//! From memory into the table.
+//! Decides which held events are written to the store, and tracks how full it is.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::queue::{Awake, ParkingStage};
-use super::{HeldEvent, Parking, QueueId, is_unavailability};
+use super::{BlockedKey, HeldEvent, HeldEvents, KeyState, QueueId, Queues};
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 use crate::relay::parked::{Fate, ParkedTotals};
 
-/// An event waits in memory for this long before it is written: most refusals are over by then.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Before another try after a write has failed.
-const WRITE_AGAIN: Duration = Duration::from_secs(2);
-/// A row may be read before a query can see it: one that was not found is looked for again after this.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
-/// Most events, and about the most bytes, that are written at once.
-const EVENTS: u64 = 1000;
-const BYTES: u64 = 8 << 20;
+/// Most failures end within this time, so an event is held for this long before it is written.
+const PARKING_DELAY: Duration = Duration::from_secs(10);
+const FAILED_WRITE_DELAY: Duration = Duration::from_secs(2);
+/// The slot can deliver a row before queries see it, so a missing row is looked up again.
+const MISSING_ROW_DELAY: Duration = Duration::from_secs(10);
+/// One event may exceed the bytes.
+const MAX_WRITE: ParkedTotals = ParkedTotals { events: 1000, bytes: 8 << 20 };
 
-/// Which events are to be written.
+/// Which held events to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ripe {
-    /// Those that have waited for long enough.
-    Old,
-    /// Everything that may be: the window is filling up, or the relay stops.
+pub enum Flush {
+    /// Those that have waited for the parking delay.
+    Overdue,
+    /// The window is filling up, or the relay is stopping.
     All,
-    /// Everything, and copies of what halts the relay.
-    Copies,
+    /// All, and copies of halted events, so that an operator's request finds them.
+    ForRequest,
 }
 
-impl Parking {
-    /// What is to be written now, and as what, in the order of each queue. Nothing while something is being written, or
-    /// while the table has no room. With `withholds`, events of unavailable destinations are written only if the order
-    /// of their queue or the progress of the store depends on it.
-    pub fn take_ripe(
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WriteMode {
+    /// Moves the events to the store, which settles them.
+    Park,
+    /// The same for this many events of a halted queue, which would otherwise deadlock.
+    ParkHalted(usize),
+    /// A halted queue stays in memory.
+    Copy,
+}
+
+#[derive(Debug, Default)]
+pub struct StoreWrites {
+    pub(super) limits: ParkedTotals,
+    /// The stored events of all keys.
+    pub(super) parked: u64,
+    pub(super) dead: u64,
+    /// An estimate between two reads of the store.
+    pub(super) bytes: u64,
+    pub(super) writing: Vec<(QueueId, WriteMode)>,
+    /// The failure of the last write, and the time of the next attempt.
+    pub(super) failure: Option<(Failure, Instant)>,
+}
+
+impl StoreWrites {
+    pub(super) fn events(&self) -> u64 {
+        self.parked + self.dead
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.events() >= self.limits.events || self.bytes >= self.limits.bytes
+    }
+
+    /// Takes the store's own counts, because an operator may have deleted dead letters.
+    pub fn set_usage(&mut self, dead: u64, bytes: u64) {
+        (self.dead, self.bytes) = (dead, bytes);
+    }
+
+    /// A full store gets only required writes, which may exceed its limits.
+    fn write_limit(&self) -> ParkedTotals {
+        if self.is_full() {
+            return MAX_WRITE;
+        }
+        ParkedTotals {
+            events: MAX_WRITE.events.min(self.limits.events - self.events()),
+            bytes: MAX_WRITE.bytes.min(self.limits.bytes - self.bytes),
+        }
+    }
+}
+
+impl Queues {
+    /// The events to write now, each with its fate in the store. In an outage, those of unavailable destinations are
+    /// written only if that is required.
+    pub fn begin_write(
         &mut self,
-        ripe: Ripe,
-        withholds: bool,
+        flush: Flush,
+        is_outage: bool,
         now: Instant,
     ) -> Vec<(QueueId, &HeldEvent, Fate)> {
-        let has_failed = self.failure.as_ref().is_some_and(|(_, again)| now < *again);
-        if !self.writing.is_empty() || has_failed || self.waiting == 0 {
+        let is_delayed = self.store.failure.as_ref().is_some_and(|(_, until)| now < *until);
+        if is_delayed || !self.store.writing.is_empty() {
             return Vec::new();
         }
-        let (is_full, mut queues) = (self.is_full(), Vec::new());
-        for (id, awake) in &self.awake {
-            let Some(first) = awake.waiting.front().filter(|_| awake.may_write(now)) else {
-                continue;
-            };
-            let is_late = self.queues.get(id).is_some_and(|queue| awake.is_late(queue));
-            let is_old = now.duration_since(first.since) >= PATIENCE.min(sabotage::max_wait() / 3);
-            let is_stalled = is_old && !self.is_abreast;
-            let blocking = self.queues.get(id).map_or(0, |it| awake.deadlocked(it, is_stalled));
-            let is_ripe = match ripe {
-                _ if blocking > 0 => true,
-                _ if is_late && !(awake.halts() && awake.is_copied()) => true,
-                // The store cannot drain until the stream has reached its last event, which needs room in the window.
-                Ripe::All if !self.is_abreast => !awake.halts(),
-                // A table read must be confirmed before the stream can reach that event.
-                Ripe::Old if is_stalled => !awake.halts(),
-                _ if is_full => false,
-                // Nothing waits for it but the position.
-                _ if first.fate == Fate::Dead => true,
-                _ if withholds && self.awaits_recovery(*id) && !awake.halts() => false,
-                Ripe::Old => is_old && !awake.halts(),
-                Ripe::All => !awake.halts(),
-                Ripe::Copies => !awake.is_copied(),
-            };
-            if is_ripe {
-                queues.push((first.number, *id, blocking));
+        let plan = |(id, held): (&QueueId, &HeldEvents)| {
+            let first = held.events.front()?;
+            let is_overdue = now - first.since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
+            let required = self.required_write(*id, held, flush, is_overdue);
+            let optional =
+                || optional_write(held, flush, is_overdue, is_outage && self.awaits_recovery(*id));
+            Some((
+                first.number,
+                *id,
+                required.or_else(|| optional().filter(|_| !self.store.is_full()))?,
+            ))
+        };
+        let mut planned: Vec<_> = self.writable(now).filter_map(plan).collect();
+        planned.sort_unstable();
+        let (limit, mut events, mut bytes) = (self.store.write_limit(), 0, 0);
+        for (_, id, mode) in planned {
+            let Some(held) = self.held.get_mut(&id) else { continue };
+            let mut count = held.events.len();
+            if let WriteMode::ParkHalted(first) = mode {
+                count = first;
+                held.events.range_mut(..count).for_each(|event| event.fate = Fate::Parked);
             }
-        }
-        queues.sort_unstable();
-        let ParkedTotals { events: most, bytes: most_bytes } = self.room(is_full);
-        let (mut events, mut bytes) = (0, 0);
-        for (_, id, blocking) in queues {
-            let Some(awake) = self.awake.get_mut(&id) else { continue };
-            awake.waiting.iter_mut().take(blocking).for_each(|event| event.fate = Fate::Parked);
-            for event in awake.waiting.iter().take(if blocking > 0 { blocking } else { usize::MAX })
-            {
-                if events >= most || bytes >= most_bytes {
+            for event in held.events.range(..count) {
+                if events >= limit.events || bytes >= limit.bytes {
                     break;
                 }
                 (events, bytes) = (events + 1, bytes + event.event.tuple.size() as u64);
-                awake.writing += 1;
-                // It may turn out that its row is gone: the others must not be in the table without it.
+                held.writing += 1;
+                // Its row may be gone, and later events must not be stored without it.
                 if event.is_partial {
                     break;
                 }
             }
-            // What waits behind an event that halts is only copied as well.
-            awake.is_copying = blocking == 0 && awake.halts();
-            if awake.writing > 0 {
-                self.writing.push((id, awake.writing));
-            }
+            self.store.writing.extend((held.writing > 0).then_some((id, mode)));
         }
-        let Self { awake, writing, .. } = self;
-        let of_queue = |(id, count): &(QueueId, usize)| {
-            let Some(awake) = awake.get(id) else { return Vec::new() };
-            let copies = awake.is_copying.then_some(Fate::Halted);
-            let events = awake.waiting.iter().take(*count);
-            events.map(|event| (*id, event, copies.unwrap_or(event.fate))).collect::<Vec<_>>()
-        };
-        writing.iter().flat_map(of_queue).collect()
+        let mut batch = Vec::new();
+        for (id, mode) in &self.store.writing {
+            let events = self.held.get(id).into_iter().flat_map(|it| it.events.range(..it.writing));
+            let fate = (*mode == WriteMode::Copy).then_some(Fate::Halted);
+            batch.extend(events.map(|event| (*id, event, fate.unwrap_or(event.fate))));
+        }
+        batch
     }
 
-    /// Whether a queue waits for an unavailable destination.
-    fn awaits_recovery(&self, id: QueueId) -> bool {
-        let obstacle = self.queues.get(&id).and_then(|it| self.obstacles.all.get(&it.obstacle));
-        obstacle.is_some_and(|it| it.cause.sink.is_some() && is_unavailability(&it.cause.failure))
+    /// A write without which stored events could never be retried. They wait for two things: earlier held events of their
+    /// key, and the end of the replay, which any held event can stall by filling the window or holding back a table read.
+    fn required_write(
+        &self,
+        id: QueueId,
+        held: &HeldEvents,
+        flush: Flush,
+        is_overdue: bool,
+    ) -> Option<WriteMode> {
+        let next_page = self.keys.get(&id).and_then(BlockedKey::next_page);
+        let earlier = held.events.partition_point(|event| Some(event.place) < next_page);
+        let is_replaying = !self.replay.is_complete();
+        if held.is_halted() {
+            let stalls_replay = is_replaying && is_overdue && next_page.is_some();
+            let count = if stalls_replay { held.events.len() } else { earlier };
+            return (count > 0).then_some(WriteMode::ParkHalted(count));
+        }
+        let stalls_replay = is_replaying && (is_overdue || flush == Flush::All);
+        (earlier > 0 || stalls_replay).then_some(WriteMode::Park)
     }
 
-    /// How much may be written at once. What has to be there before the rest does not count.
-    fn room(&self, is_full: bool) -> ParkedTotals {
-        if is_full {
-            return ParkedTotals { events: EVENTS, bytes: BYTES };
-        }
-        ParkedTotals {
-            events: EVENTS.min(self.limits.events.saturating_sub(self.totals.events)),
-            bytes: BYTES.min(self.limits.bytes.saturating_sub(self.totals.bytes)),
-        }
-    }
-
-    /// They are in the table, except for those that are `missing`. Gives the numbers of those that are settled by that.
-    pub fn written(&mut self, missing: &[Place], now: Instant) -> Vec<u64> {
-        self.failure = None;
+    /// The store has all events of the write but the `missing` ones. Returns the numbers of those that this settles.
+    pub fn on_written(&mut self, missing: &[Place], now: Instant) -> Vec<u64> {
+        self.store.failure = None;
         let mut settled = Vec::new();
-        for (id, count) in std::mem::take(&mut self.writing) {
-            let Some(awake) = self.awake.get_mut(&id) else { continue };
-            if awake.is_copying {
-                let copies = awake.waiting.iter_mut().take(count);
-                copies.for_each(|event| event.is_copied = !missing.contains(&event.place));
-                awake.end_write();
-                continue;
-            }
-            for nth in 0..count {
-                let is_missing = |event: &HeldEvent| missing.contains(&event.place);
-                if awake.waiting.front().is_none_or(is_missing) {
-                    awake.stuck_until = Some(now + LOOK_AGAIN);
-                    let others = awake.waiting.iter_mut().take(count - nth);
-                    others.for_each(|event| event.is_copied = !missing.contains(&event.place));
-                    break;
-                }
-                let Some(event) = awake.waiting.pop_front() else { break };
-                settled.push(event.number);
-                self.waiting -= 1;
-                self.totals.events += 1;
-                self.totals.bytes += event.event.tuple.size() as u64;
-                if let Some(queue) = self.queues.get_mut(&id) {
-                    // What is being read has all of this.
-                    let is_read = matches!(awake.stage, ParkingStage::Loads { .. });
-                    let is_first = queue.stored == 0 || event.place < queue.first && !is_read;
-                    queue.first = if is_first { event.place } else { queue.first };
-                    queue.stored += 1;
+        for (id, mode) in std::mem::take(&mut self.store.writing) {
+            let Some(mut held) = self.held.remove(&id) else { continue };
+            held.events
+                .range_mut(..held.writing)
+                .for_each(|it| it.is_copied = !missing.contains(&it.place));
+            if mode != WriteMode::Copy {
+                let count = held.events.range(..held.writing).take_while(|it| it.is_copied).count();
+                held.next_write = (count < held.writing).then_some(now + MISSING_ROW_DELAY);
+                for event in held.events.drain(..count) {
+                    settled.push(event.number);
+                    self.count_stored(id, &event);
                 }
             }
-            awake.end_write();
-            if awake.is_idle() {
-                self.awake.remove(&id);
-            }
+            held.end_write();
+            self.held.extend((!held.events.is_empty()).then_some((id, held)));
         }
         settled
     }
 
-    /// Nothing was written.
-    pub fn not_written(&mut self, failure: Failure, now: Instant) {
-        for (id, _) in std::mem::take(&mut self.writing) {
-            if let Some(awake) = self.awake.get_mut(&id) {
-                awake.end_write();
-            }
+    fn count_stored(&mut self, id: QueueId, event: &HeldEvent) {
+        self.held_count -= 1;
+        self.store.bytes += event.event.tuple.size() as u64;
+        if event.fate == Fate::Dead {
+            return self.store.dead += 1;
         }
-        self.failure = Some((failure, now + WRITE_AGAIN));
+        self.update_stored(id, |key| {
+            key.stored += 1;
+            // The store runs that load after this write, so its answer covers the event.
+            if !matches!(key.state, KeyState::Loading(_)) {
+                key.next_stored = key.next_stored.min(event.place);
+            }
+        });
     }
 
-    /// Whether more could be written.
-    pub fn has_unwritten(&self, withholds: bool, now: Instant) -> bool {
-        let may = |(id, awake): (&QueueId, &Awake)| {
-            awake.may_write(now) && !awake.halts() && !(withholds && self.awaits_recovery(*id))
+    pub fn on_write_failed(&mut self, failure: Failure, now: Instant) {
+        for (id, _) in self.store.writing.drain(..) {
+            self.held.entry(id).and_modify(HeldEvents::end_write);
+        }
+        self.store.failure = Some((failure, now + FAILED_WRITE_DELAY));
+    }
+
+    /// Whether [`Flush::All`] would write more.
+    pub fn has_unwritten(&self, is_outage: bool, now: Instant) -> bool {
+        let stays = |(id, held): (&QueueId, &HeldEvents)| {
+            held.is_halted() || is_outage && self.awaits_recovery(*id)
         };
-        self.failure.is_none() && !self.is_full() && self.awake.iter().any(may)
+        self.store.failure.is_none() && !self.store.is_full() && !self.writable(now).all(stays)
     }
 
-    /// Whether something is being written or removed: what the table has is not known for certain.
-    pub fn is_busy(&self) -> bool {
-        !self.writing.is_empty() || self.removing.is_some() || !self.loading.is_empty()
+    fn writable(&self, now: Instant) -> impl Iterator<Item = (&QueueId, &HeldEvents)> {
+        self.held.iter().filter(move |(id, held)| {
+            held.next_write <= Some(now) && self.keys.get(id).is_none_or(BlockedKey::accepts_writes)
+        })
     }
 
-    /// Whether the table may take nothing more.
-    pub fn is_full(&self) -> bool {
-        let ParkedTotals { events, bytes } = self.totals;
-        events >= self.limits.events || bytes >= self.limits.bytes
+    /// Whether a key waits for an unavailable destination.
+    fn awaits_recovery(&self, id: QueueId) -> bool {
+        let cause = self.group_of(id).and_then(|group| self.groups.cause(group));
+        cause.is_some_and(|it| it.sink.is_some() && it.failure.is_unavailability())
     }
+}
+
+/// A write that lets the position advance, or shows events to an operator.
+fn optional_write(
+    held: &HeldEvents,
+    flush: Flush,
+    is_overdue: bool,
+    is_withheld: bool,
+) -> Option<WriteMode> {
+    if held.is_halted() {
+        return (flush == Flush::ForRequest && !held.is_copied()).then_some(WriteMode::Copy);
+    }
+    let is_wanted = match flush {
+        Flush::Overdue => is_overdue || held.events.front()?.fate == Fate::Dead,
+        Flush::All => true,
+        Flush::ForRequest => !held.is_copied() || held.events.front()?.fate == Fate::Dead,
+    };
+    (is_wanted && !is_withheld).then_some(WriteMode::Park)
 }

@@ -12,21 +12,16 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::dispatch::returned;
 use crate::relay::core::interface::Now;
 use crate::relay::core::order::Delivery;
-use crate::relay::core::queues::{Tried, is_unavailability};
 use crate::relay::core::recorder::{Recorder, dropped_by};
-use crate::relay::core::unsettled::Unsettled;
+use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::routing::{Destination, RoutedEvent, Router, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Outcome, Pace, RecordOffset, Report};
 
 /// What the reports of a sink mean for the rest of the relay.
 #[derive(Debug, Default)]
 pub struct Outcomes {
-    /// Numbers of events that need nothing more.
-    pub settled: Vec<u64>,
-    /// The page of each event that was sent again.
-    pub again: Vec<u32>,
-    /// Events that had waited before, and have been delivered now; whether the position waited for them.
-    pub delivered: Vec<(Tried, Place, bool)>,
+    /// Events that need no further delivery.
+    pub settled: Vec<(Origin, Place)>,
     /// Destinations that have taken something, if anybody wants to know.
     pub took: Vec<(SinkIndex, Destination)>,
     pub counts_refusals: bool,
@@ -84,7 +79,7 @@ impl Outgoing {
                 Report::Room => self.is_full = false,
                 Report::Relane(lane) => self.relane(lane, now.instant),
                 Report::Blocked { destination, failure } => {
-                    if let Some(name) = destination.as_ref().filter(|_| is_unavailability(&failure))
+                    if let Some(name) = destination.as_ref().filter(|_| failure.is_unavailability())
                     {
                         self.acceptance.on_unavailable(name, now.instant);
                     }
@@ -107,11 +102,9 @@ impl Outgoing {
     /// The broker has accepted the event. `None` if it was settled before.
     fn settle(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) -> Option<Unsettled> {
         let settled = self.order.settle(id, true, now.instant)?.event;
-        let Unsettled { number, place, ref event, tried, again, .. } = settled;
+        let Unsettled { origin, place, ref event, .. } = settled;
         self.acceptance.on_acknowledged(&event.destination, now.instant);
-        outcomes.settled.extend(number);
-        outcomes.again.extend(again);
-        outcomes.delivered.extend(tried.map(|tried| (tried, place, number.is_some())));
+        outcomes.settled.push((origin, place));
         if outcomes.counts_refusals {
             outcomes.took.push((self.index, event.destination.clone()));
         }
@@ -126,12 +119,12 @@ impl Outgoing {
         receipts: &mut Recorder,
         now: Now,
     ) {
-        let Some(Unsettled { event, again, .. }) = self.settle(id, outcomes, now) else { return };
+        let Some(Unsettled { event, origin, .. }) = self.settle(id, outcomes, now) else { return };
         let created = event.event.created_at_micros().map(Timestamp::from_micros);
         receipts.acknowledged(&event, created, &self.name, record, now.wall);
         self.metrics.delivered.inc();
         // How long it took at first says nothing now.
-        if again.is_none() {
+        if !matches!(origin, Origin::Resent { .. }) {
             self.observe_latency(&event, created, now);
         }
     }
@@ -156,7 +149,7 @@ impl Outgoing {
     fn refused(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
         if let Some(Delivery { event, returns, .. }) = self.order.settle(id, false, now.instant) {
             self.board.failed(&event.event.destination, &failure);
-            if is_unavailability(&failure) {
+            if failure.is_unavailability() {
                 self.acceptance.on_unavailable(&event.event.destination.name(), now.instant);
             }
             outcomes.refused.push((event, failure, u32::from(returns) + 1));

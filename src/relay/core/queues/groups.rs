@@ -1,0 +1,206 @@
+//! Keys that fail at one destination for one reason form a *group*, and share its backoff. One key probes for all of them.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::QueueId;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::{BEHIND, Failure};
+use crate::primitives::timestamp::Timestamp;
+use crate::routing::{Destination, SinkIndex};
+
+const BACKOFF: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+/// An invalid event is rarely accepted later.
+const INVALID_BACKOFF: Pauses =
+    Pauses { first: Duration::from_secs(30), longest: Duration::from_secs(600) };
+/// One invalid event says nothing about the others, so this many keys are retried together.
+const INVALID_PROBES: usize = 10;
+/// After this many consecutive rejections, new events for a destination wait without an attempt.
+const MAX_REJECTIONS: u32 = 3;
+/// Further groups ignore the destination, which can differ for every event.
+const MAX_GROUPS: usize = 1000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct GroupId(u32);
+
+/// Why an event cannot be delivered.
+#[derive(Clone, Debug)]
+pub struct Cause {
+    pub sink: Option<SinkIndex>,
+    /// Empty if unknown.
+    pub destination: String,
+    pub failure: Failure,
+    /// The event's ID.
+    pub event: String,
+    /// The time of the first failure.
+    pub since: Timestamp,
+}
+
+#[derive(Debug)]
+pub(super) struct FailureGroup {
+    pub(super) cause: Cause,
+    /// The keys that are waiting, in the order of their turns.
+    pub(super) waiting: VecDeque<QueueId>,
+    /// How many keys and retries refer to the group.
+    pub(super) keys: usize,
+    pub(super) retries: usize,
+    /// Consecutive failed retries. 0 after a success, which lets all keys follow.
+    pub(super) failures: u32,
+    retry_at: Instant,
+}
+
+#[derive(Debug, Default)]
+pub struct FailureGroups {
+    pub(super) all: BTreeMap<GroupId, FailureGroup>,
+    /// By sink, destination and error code.
+    by_cause: HashMap<(Option<SinkIndex>, String, String), GroupId>,
+    last: GroupId,
+    /// Per destination: the consecutive rejections with one code, that code, and their group.
+    rejections: HashMap<(SinkIndex, Destination), (u32, String, GroupId)>,
+}
+
+impl FailureGroup {
+    pub(super) fn has_recovered(&self) -> bool {
+        self.failures == 0
+    }
+
+    /// How many keys may start a retry now.
+    pub(super) fn allowance(&self, now: Instant) -> usize {
+        if self.has_recovered() {
+            return self.waiting.len();
+        }
+        let probes = if self.cause.failure.is_of_event() { INVALID_PROBES } else { 1 };
+        if self.retries == 0 && self.retry_at <= now { probes.min(self.waiting.len()) } else { 0 }
+    }
+
+    pub(super) fn back_off(&mut self, now: Instant) {
+        let backoff = if self.cause.failure.is_of_event() { INVALID_BACKOFF } else { BACKOFF };
+        self.retry_at = now + backoff.whole(self.failures);
+        self.failures += 1;
+    }
+
+    pub(super) fn reset_backoff(&mut self, now: Instant) {
+        (self.failures, self.retry_at) = (u32::from(!self.has_recovered()), now);
+    }
+
+    fn update_cause(&mut self, Cause { event, failure, since, .. }: Cause) {
+        let (has_recovered, known) = (self.has_recovered(), &mut self.cause);
+        known.since = known.since.min(since);
+        // An event's own failure, such as its size, must stay with that event's ID.
+        let is_of_other =
+            failure.is_of_event() && known.failure.is_of_event() && known.event != event;
+        if self.waiting.is_empty() || is_of_other && has_recovered {
+            (known.event, known.failure) = (event, failure);
+        } else if !is_of_other {
+            known.failure = failure;
+        }
+    }
+}
+
+impl FailureGroups {
+    pub(super) fn get_mut(&mut self, id: GroupId) -> &mut FailureGroup {
+        self.all.get_mut(&id).expect("a group outlives its keys and retries")
+    }
+
+    pub fn cause(&self, id: GroupId) -> Option<&Cause> {
+        self.all.get(&id).map(|it| &it.cause)
+    }
+
+    /// Returns the group with this cause, and logs a new one. Several failures of one retry extend the backoff once.
+    pub(super) fn record_failure(&mut self, cause: Cause, now: Instant) -> GroupId {
+        let Some(id) = self.find(&cause) else {
+            let Cause { destination, failure, event, .. } = &cause;
+            warn!(
+                event, destination, reason = %failure, fix = failure.known_fix().unwrap_or(""),
+                "an event cannot be delivered; later events with the same ordering key will wait"
+            );
+            return self.insert(cause, now);
+        };
+        let group = self.get_mut(id);
+        group.update_cause(cause);
+        if group.has_recovered() || group.retry_at <= now {
+            group.back_off(now);
+        }
+        id
+    }
+
+    /// Returns the group for a stored cause.
+    pub(super) fn restore(&mut self, cause: Cause, now: Instant) -> GroupId {
+        let Some(id) = self.find(&cause) else { return self.insert(cause, now) };
+        self.get_mut(id).update_cause(cause);
+        id
+    }
+
+    pub(super) fn find(&self, cause: &Cause) -> Option<GroupId> {
+        let named = |name: &str| {
+            self.by_cause.get(&(cause.sink, name.to_owned(), code(&cause.failure))).copied()
+        };
+        named(&cause.destination).or_else(|| named("").filter(|_| self.all.len() >= MAX_GROUPS))
+    }
+
+    fn insert(&mut self, mut cause: Cause, now: Instant) -> GroupId {
+        if self.all.len() >= MAX_GROUPS {
+            cause.destination.clear();
+        }
+        self.last.0 += 1;
+        self.by_cause
+            .insert((cause.sink, cause.destination.clone(), code(&cause.failure)), self.last);
+        let waiting = VecDeque::new();
+        let group =
+            FailureGroup { cause, waiting, keys: 0, retries: 0, failures: 0, retry_at: now };
+        self.all.entry(self.last).or_insert(group).back_off(now);
+        self.last
+    }
+
+    pub(super) fn count_rejection(&mut self, destination: (SinkIndex, Destination), id: GroupId) {
+        let code = code(&self.get_mut(id).cause.failure);
+        let known = self.rejections.entry(destination).or_default();
+        *known = (if known.1 == code { known.0 + 1 } else { 1 }, code, id);
+    }
+
+    pub fn has_rejections(&self) -> bool {
+        !self.rejections.is_empty()
+    }
+
+    pub fn clear_rejections(&mut self, destination: &(SinkIndex, Destination)) {
+        self.rejections.remove(destination);
+    }
+
+    /// The group that new events join if their destination rejects everything.
+    pub fn blocking(&self, sink: SinkIndex, destination: &Destination) -> Option<GroupId> {
+        let (count, _, id) = self.rejections.get(&(sink, destination.clone()))?;
+        (*count >= MAX_REJECTIONS && !self.all.get(id)?.has_recovered()).then_some(*id)
+    }
+
+    /// The causes of a sink's groups that have not recovered, oldest first.
+    pub fn failing(&self, sink: SinkIndex) -> impl Iterator<Item = &Cause> {
+        let failing = self.all.values().filter(|it| !it.has_recovered()).map(|it| &it.cause);
+        failing.filter(move |cause| cause.sink == Some(sink))
+    }
+
+    /// Ends the current backoff of the selected groups.
+    pub fn retry_now(&mut self, now: Instant, is_selected: impl Fn(&Cause) -> bool) {
+        self.all.values_mut().filter(|it| is_selected(&it.cause)).for_each(|it| it.retry_at = now);
+    }
+
+    pub fn remove_unused(&mut self) {
+        for (_, group) in self.all.extract_if(.., |_, it| it.keys + it.retries == 0) {
+            let Cause { destination, failure, .. } = group.cause;
+            info!(destination, was = %failure, "delivery failure resolved");
+        }
+        self.by_cause.retain(|_, id| self.all.contains_key(id));
+        self.rejections.retain(|_, (.., id)| self.all.contains_key(id));
+    }
+}
+
+/// The failure of an event that was not rejected itself.
+pub fn behind() -> Failure {
+    Failure::transient("an earlier event with the same ordering key was rejected").code(BEHIND)
+}
+
+pub(super) fn code(failure: &Failure) -> String {
+    failure.peer_code().unwrap_or("refused").to_owned()
+}
