@@ -98,6 +98,8 @@ mod load;
 mod many_tables;
 #[path = "relay/memory.rs"]
 mod memory;
+#[path = "relay/parked_backlog.rs"]
+mod parked_backlog;
 #[path = "relay/parked_key.rs"]
 mod parked_key;
 #[path = "relay/parking.rs"]
@@ -179,6 +181,7 @@ fn main() {
         requests::all(&bench, &mut report).await;
         parking::all(&bench, &mut report).await;
         parked_key::all(&bench, &mut report).await;
+        parked_backlog::all(&bench, &mut report).await;
         shards::all(&bench, &mut report).await;
         report.finish();
     });
