@@ -9,6 +9,7 @@ mod source;
 mod dependencies;
 mod boundaries;
 mod names;
+mod faults;
 
 #[track_caller]
 fn assert_none(violations: &[String]) {

@@ -173,10 +173,11 @@ async fn dropping_the_server_frees_its_port() {
     let (_state, server) = server(State::Streaming).await;
     let address = server.address;
     drop(server);
-    // The task ends at its next step.
-    while TcpListener::bind(address).await.is_err() {
+    // The aborted task ends when the runtime next polls it.
+    for _ in 0..100 {
         tokio::task::yield_now().await;
     }
+    TcpListener::bind(address).await.expect("the port is still in use");
 }
 
 /// Code and body of the answer to a request of `pgoutbox parked`.

@@ -11,6 +11,7 @@ mod limits;
 mod brokers;
 mod settings;
 mod restarts;
+mod removal;
 mod rerouting;
 mod marks;
 mod converters;

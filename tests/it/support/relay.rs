@@ -213,12 +213,14 @@ impl Relay {
     /// Sum of a metric's series that have all of these labels, written `name="value"`.
     pub(crate) async fn metric(&self, name: &str, labels: &[&str]) -> Option<f64> {
         let (_code, body) = self.get("/metrics").await?;
-        let value = |line: &str| -> Option<f64> {
-            let rest = line.strip_prefix(name)?;
-            let wanted = rest.starts_with(['{', ' ']) && labels.iter().all(|l| rest.contains(l));
-            if wanted { rest.rsplit(' ').next()?.parse().ok() } else { None }
-        };
-        body.lines().filter_map(value).reduce(|sum, next| sum + next)
+        sum_samples(&body, name, labels)
+    }
+
+    /// The same for a counter, which has no sample until its first increment. A failed request fails the test.
+    pub(crate) async fn counter(&self, name: &str, labels: &[&str]) -> f64 {
+        let (code, body) = self.get("/metrics").await.expect("the metrics request failed");
+        assert_eq!(code, 200, "{body}");
+        sum_samples(&body, name, labels).unwrap_or(0.0)
     }
 
     /// Most memory it has used so far, in bytes, but for the pages of its program file: without
@@ -346,4 +348,13 @@ impl ConfigFile {
         process.envs(self.environment.iter().copied());
         process
     }
+}
+
+fn sum_samples(body: &str, name: &str, labels: &[&str]) -> Option<f64> {
+    let value = |line: &str| -> Option<f64> {
+        let rest = line.strip_prefix(name)?;
+        let wanted = rest.starts_with(['{', ' ']) && labels.iter().all(|l| rest.contains(l));
+        if wanted { rest.rsplit(' ').next()?.parse().ok() } else { None }
+    };
+    body.lines().filter_map(value).reduce(|sum, next| sum + next)
 }

@@ -121,6 +121,7 @@ async fn a_wrong_password_is_never_shown(server: Server) {
     let ended = command(&settings, "check", &[]).await;
     assert!(!ended.success && ended.stdout.contains("28P01"), "{ended:?}");
     let ended_init = command(&settings, "init", &[]).await;
+    assert!(!ended_init.success && ended_init.stderr.contains("28P01"), "{ended_init:?}");
     for text in [ended.stdout, ended.stderr, ended_init.stdout, ended_init.stderr] {
         assert!(!text.contains("hush"), "{text}");
     }

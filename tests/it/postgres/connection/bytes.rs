@@ -84,7 +84,7 @@ async fn settings_of_role_and_database_do_not_change_an_event(server: Server) {
     );
     wait_until("an old connection", async || database.sql().value(&idle).await).await;
     assert_eq!(database.walsender().await.unwrap().pid, walsender);
-    assert_eq!(relay.metric("pgoutbox_reconnects_total", &[]).await.unwrap_or(0.0), 0.0);
+    assert_eq!(relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
 }
 
 async fn guard(database: &Database) -> String {

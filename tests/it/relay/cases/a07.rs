@@ -111,5 +111,5 @@ async fn a07_backpressure_timeout_idle(server: Server) {
             assert_eq!(walsender.pid, before, "the relay reconnected");
         })
         .await;
-    assert_eq!(relay.metric("pgoutbox_reconnects_total", &[]).await.unwrap_or(0.0), 0.0);
+    assert_eq!(relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
 }

@@ -154,7 +154,7 @@ impl Scene {
         self.database.wait_confirmed(last).await;
         assert_eq!(self.seen.orders, self.rows);
         assert_eq!(self.database.walsender().await.unwrap().pid, connection);
-        assert_eq!(relay.metric("pgoutbox_reconnects_total", &[]).await.unwrap_or(0.0), 0.0);
+        assert_eq!(relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
         within_bounds(relay);
     }
 }

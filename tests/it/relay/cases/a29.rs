@@ -64,7 +64,7 @@ async fn a29_shutdown_hang_is_not_seen_where_only_the_guard_is_ended(server: Ser
         .over_replies(8, async |seen| assert_eq!(seen.pid, walsender, "the stream was given up"))
         .await;
     scene.everything_arrives(3).await;
-    assert_eq!(scene.relay.metric("pgoutbox_reconnects_total", &[]).await.unwrap_or(0.0), 0.0);
+    assert_eq!(scene.relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
 }
 
 /// One event is not acknowledged, then so many that the relay has stopped reading: the server stops

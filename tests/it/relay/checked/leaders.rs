@@ -39,10 +39,7 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     let mut reader = Reader::new(&topics);
     let records = read_all(&history, &mut reader);
     judge_topics(&history, records, &topics).assert_clean();
-    assert_eq!(
-        relay.metric("pgoutbox_reconnects_total", &["peer=\"source\""]).await.unwrap_or(0.0),
-        0.0
-    );
+    assert_eq!(relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await, 0.0);
 }
 
 /// Waits for more records than have been seen so far. With a reader of its own each time: librdkafka's

@@ -180,7 +180,7 @@ async fn one_relay_to_kafka_and_rabbitmq_is_judged_as_one(version: RabbitVersion
 
 /// How often the replication connection was lost, which no fault of a broker may cost.
 async fn source_reconnects(relay: &Relay) -> f64 {
-    relay.metric("pgoutbox_reconnects_total", &["peer=\"source\""]).await.unwrap_or(0.0)
+    relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await
 }
 
 /// Waits until some more messages have come, a random number.

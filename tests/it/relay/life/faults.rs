@@ -48,7 +48,7 @@ async fn a_broker_that_was_away_costs_no_restart_and_no_reconnect(server: Server
     wait_metric(&relay, "pgoutbox_sink_connected", &["sink=\"events\""], 1.0).await;
     wait_metric(&relay, "pgoutbox_sink_blocked", &["sink=\"events\""], 0.0).await;
     assert_eq!(scene.database.walsender().await.unwrap().pid, walsender);
-    assert_eq!(relay.metric("pgoutbox_reconnects_total", &[]).await.unwrap_or(0.0), 0.0);
+    assert_eq!(relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
 }
 
 /// Restarts and crashes of the server, each while the relay has much to catch up with.

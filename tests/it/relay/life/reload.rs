@@ -173,7 +173,7 @@ async fn ten_new_passwords_under_load_end_no_session(server: Server) {
         assert_eq!(report.duplicates, 0);
         assert_eq!(scene.database.walsender().await.unwrap().pid, walsender);
         // Counted from the first one on.
-        assert_eq!(relay.metric("pgoutbox_reloads_total", APPLIED).await, None);
+        assert_eq!(relay.counter("pgoutbox_reloads_total", APPLIED).await, 0.0);
 
         sql.run(&format!("SELECT pg_terminate_backend({walsender})")).await;
         scene.write(1..=1).await;

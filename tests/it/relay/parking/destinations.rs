@@ -63,7 +63,7 @@ async fn a_topic_that_is_forbidden_holds_up_no_other(server: Server) {
     let obstacle = &status["parked"]["obstacles"][0];
     assert!(obstacle["destination"].as_str().unwrap().contains(&topics.name(ILL)), "{status}");
     // Not each of its events costs a refusal.
-    let refused = relay.metric("pgoutbox_events_failed_total", &[]).await.unwrap_or(0.0);
+    let refused = relay.counter("pgoutbox_events_failed_total", &[]).await;
     let waiting = obstacle["events"].as_f64().unwrap();
     assert!(refused < waiting / 2.0, "{refused} refusals for {waiting} events");
 
@@ -228,5 +228,5 @@ pub(super) async fn drains(relay: &mut Relay) {
 }
 
 async fn source_reconnects(relay: &Relay) -> f64 {
-    relay.metric("pgoutbox_reconnects_total", &["peer=\"source\""]).await.unwrap_or(0.0)
+    relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await
 }

@@ -67,5 +67,5 @@ async fn idle(database: &Database, connection: u32) {
 }
 
 async fn reconnects(relay: &Relay, labels: &[&str]) -> f64 {
-    relay.metric("pgoutbox_reconnects_total", labels).await.unwrap_or(0.0)
+    relay.counter("pgoutbox_reconnects_total", labels).await
 }

@@ -42,7 +42,7 @@ async fn a24_connection_blocked(version: RabbitVersion) {
     let mut reader = RabbitReader::new(&scene.rabbit, &["order"]).await;
     let messages = reader.read_to_end().await;
     assert_eq!((messages.len(), first_copies(messages).len()), (100, 100));
-    let reconnects = relay.metric("pgoutbox_reconnects_total", &[]).await.unwrap_or(0.0);
+    let reconnects = relay.counter("pgoutbox_reconnects_total", &[]).await;
     assert_eq!(reconnects, 0.0, "a connection was lost");
 
     // A stop while the broker blocks keeps to its time, and what was not sent is sent by the next relay.
