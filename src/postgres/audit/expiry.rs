@@ -142,6 +142,10 @@ impl<'a> ReceiptOwners<'a> {
                 owners.by_oid.entry(*member).or_default().insert(*oid);
             }
             owners.by_name.entry(entry.name.to_string()).or_default().insert(*oid);
+            if let Some((root, name)) = &entry.detached_from {
+                owners.by_oid.entry(*root).or_default().insert(*oid);
+                owners.by_name.entry(name.to_string()).or_default().insert(*oid);
+            }
         }
         owners
     }

@@ -139,6 +139,8 @@ pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool 
     // Without an entry of its own, the table is read through its parent.
     table.members.contains(&oid)
         || state.entry(table.oid).is_none()
+        // Not its parked events, which have no OID: retention must keep a row whose values they can no longer read.
+        || oid != 0 && state.was_partition_of(table, oid, name)
         || name == table.name.to_string() && !state.registry.retired.contains_key(&oid)
         || !(is_foreign(oid, name, state) || is_other())
 }
