@@ -39,7 +39,7 @@ pub async fn accept(
     let (mut accepted, now) = (Receipts::default(), Timestamp::now());
     let disposition = Disposition::new(FinalOutcome::Accepted, Some(by), Some(reason));
     rows.iter().for_each(|row| {
-        accepted.add_key(("", &row.table), row.key, row.created_at, &disposition, now)
+        accepted.add_key(("", &row.table), row.key, row.created_at, &disposition, now);
     });
     let findings = audit.findings().await?;
     receipts::insert(findings.session, findings.relay, accepted.batches()).await?;

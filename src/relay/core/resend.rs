@@ -55,7 +55,7 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
                 return drop(noted.send(Some(Vec::new())));
             }
             Ok(event) => {
-                cx.send(Unsettled::new(event, place, Origin::Resent { page }, Share::default()))
+                cx.send(Unsettled::new(event, place, Origin::Resent { page }, Share::default()));
             }
         }
     }

@@ -147,7 +147,7 @@ impl Parker {
                     let held =
                         self.queues.held().filter(|it| filter.held.contains(&event_name(it)));
                     held.for_each(|it| {
-                        cx.receipts.discarded(&it.event, cx.now, || skipped.clone())
+                        cx.receipts.discarded(&it.event, cx.now, || skipped.clone());
                     });
                     let answer = self.complete_skip(cx, affected, &filter.held, content);
                     log_skip(cx, answer, &reason, &by);
