@@ -23,7 +23,7 @@ pub struct RetryBatch {
     pub page_size: usize,
 }
 
-enum Readiness {
+enum KeyReadiness {
     Ready,
     /// Other keys may go first.
     Deferred,
@@ -84,15 +84,15 @@ impl Queues {
             && let Some(id) = self.list(group).pop_front()
         {
             match self.readiness(id, batch) {
-                Readiness::Ready => {
+                KeyReadiness::Ready => {
                     self.begin_retry(id, batch);
                     started += 1;
                 }
-                Readiness::Busy if group.is_some() => {
+                KeyReadiness::Busy if group.is_some() => {
                     self.list(group).push_front(id);
                     break;
                 }
-                Readiness::Busy | Readiness::Deferred => deferred.push(id),
+                KeyReadiness::Busy | KeyReadiness::Deferred => deferred.push(id),
             }
         }
         self.list(group).extend(deferred);
@@ -102,12 +102,12 @@ impl Queues {
         group.map_or(&mut self.due, |id| &mut self.groups.get_mut(id).waiting)
     }
 
-    fn readiness(&self, id: QueueId, batch: &RetryBatch) -> Readiness {
+    fn readiness(&self, id: QueueId, batch: &RetryBatch) -> KeyReadiness {
         let is_busy = match self.keys.get(&id).and_then(super::BlockedKey::next_page) {
             None => self.held.get(&id).is_some_and(|it| it.writing > 0),
             // An earlier event may still arrive, or must be stored first.
             Some(first) if !self.replay.is_complete() || self.first_held(id) < first => {
-                return Readiness::Deferred;
+                return KeyReadiness::Deferred;
             }
             Some(_) => {
                 self.retries.loading.len() > batch.pages.len()
@@ -115,7 +115,7 @@ impl Queues {
                     || self.retries.loaded >= MAX_LOADED / 2
             }
         };
-        if is_busy { Readiness::Busy } else { Readiness::Ready }
+        if is_busy { KeyReadiness::Busy } else { KeyReadiness::Ready }
     }
 
     fn begin_retry(&mut self, id: QueueId, batch: &mut RetryBatch) {
