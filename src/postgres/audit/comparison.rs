@@ -33,7 +33,7 @@ pub struct Comparison {
     /// The IDs of `batch`, concatenated.
     ids: String,
     batch: Vec<(ReceiptKey, Option<Timestamp>, Range<usize>)>,
-    search: ReceiptSearch,
+    pub(super) search: ReceiptSearch,
     /// Rows that are known to be unaccounted.
     listed: Vec<ReceiptKey>,
     pub compared: u64,

@@ -25,6 +25,8 @@ pub(super) struct WantedKeys {
 pub(super) struct ReceiptSearch {
     /// Where the previous search had its first match. Neighboring rows usually have their receipts after that.
     hint: Option<Timestamp>,
+    /// The creation time of the oldest wanted event that is still parked.
+    pub(super) oldest_parked: Option<Timestamp>,
 }
 
 impl WantedKeys {
@@ -81,8 +83,12 @@ impl ReceiptSearch {
         }
         // A parked row is removed only after its receipt is stored, so this order misses no event.
         for event in stored_identities(session, slots, None, |_| Some(&table.config)).await? {
-            if may_be_table(0, &event.table.to_string(), table, state) {
-                wanted.remove_matches(event.key);
+            if may_be_table(0, &event.table.to_string(), table, state)
+                && wanted.remove_matches(event.key)
+                && event.is_waiting
+            {
+                let created = event.created.or(earliest);
+                self.oldest_parked = self.oldest_parked.into_iter().chain(created).min();
             }
         }
         for source in

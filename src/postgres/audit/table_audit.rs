@@ -97,14 +97,15 @@ impl TableAudit {
         })
     }
 
-    /// The new cursor, and the time to which the table's horizon may move. It never passes an unpublished row.
+    /// The new cursor, and the time to which the table's horizon may move. It never passes an unpublished or parked row.
     pub(super) fn finish(self) -> (AuditCursor, Option<Timestamp>) {
         let Self { comparison, mut cursor, cutoff } = self;
         for oid in comparison.unpublished.keys() {
             cursor.files.entry(*oid).and_modify(|it| it.version = None);
         }
         let lead = comparison.expected.table.creation_time().map_or(0, |it| it.lead);
-        let limits = comparison.unpublished.values().map(|it| it.plus_micros(-lead));
+        let unsent = comparison.unpublished.values().chain(&comparison.search.oldest_parked);
+        let limits = unsent.map(|it| it.plus_micros(-lead));
         (cursor, cutoff.map(|time| limits.fold(time, Timestamp::min)))
     }
 }

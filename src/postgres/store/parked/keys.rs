@@ -20,6 +20,8 @@ pub struct StoredIdentity {
     pub created: Option<Timestamp>,
     /// The transaction that last wrote the stored row.
     pub xmin: u32,
+    /// Neither skipped nor dead, so it has no receipt yet.
+    pub is_waiting: bool,
 }
 
 /// Those of the events that these relays have stored, at `places` or anywhere. `config` names a table's time column.
@@ -38,7 +40,8 @@ pub async fn stored_identities<'a>(
         "SELECT table_schema, table_name, id, xmin,
                 to_json(ARRAY(SELECT json_build_array(name, type, column_values[n])
                               FROM unnest(column_names, column_types) WITH ORDINALITY AS stored (name, type, n)
-                              WHERE type IN ({}, {})))
+                              WHERE type IN ({}, {}))),
+                fate = 'parked'
          FROM pgoutbox.parked WHERE slot = ANY ({}) {}",
         types::TIMESTAMP,
         types::TIMESTAMPTZ,
@@ -52,7 +55,8 @@ pub async fn stored_identities<'a>(
         let table = TableName { schema, table };
         let created = config(&table).and_then(|config| creation_time(config, row.get(4)?));
         let key = ReceiptKey::new(id.as_bytes(), created);
-        found.push(StoredIdentity { table, key, created, xmin: xmin.parse().unwrap_or_default() });
+        let (xmin, is_waiting) = (xmin.parse().unwrap_or_default(), row.get(5) == Some("t"));
+        found.push(StoredIdentity { table, key, created, xmin, is_waiting });
         Ok(())
     };
     session.each_text(DOING, &sql, take).await?;

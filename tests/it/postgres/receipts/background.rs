@@ -14,6 +14,7 @@ use crate::support::{Relay, Server};
 on_postgres!(
     an_unchanged_partition_is_skipped_until_its_receipts_expire,
     a_scan_that_exceeds_the_budget_delays_only_its_own_expiry,
+    a_parked_row_stays_protected_while_receipts_expire,
     a_scan_notices_a_rewrite,
 );
 
@@ -67,6 +68,24 @@ async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Serve
     let _relay = Relay::streaming(&settings.with("source.postgres.audit_budget", "480MiB")).await;
     outbox.wait_value(WITH_RECEIPTS, "").await;
     assert_eq!(outbox.value(LISTED).await, "2");
+}
+
+async fn a_parked_row_stays_protected_while_receipts_expire(server: Server) {
+    let mut outbox = Outbox::new(server).await;
+    let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.says("wait", 0, &[]);
+    outbox.insert(2, "unrouted", "b").await;
+    outbox.wait_published().await;
+    relay.terminate().await;
+    outbox.wait_value("SELECT now() > max(created_at) + interval '2 s' FROM outbox", "t").await;
+    outbox.set("receipt_retention", "1s");
+    let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    outbox.wait_value(WITH_RECEIPTS, "").await;
+    relay.terminate().await;
+    outbox.run("DELETE FROM pgoutbox.parked").await;
+    assert_eq!(outbox.unaccounted(), ["2"]);
+    outbox.wait_cleaned("2").await;
 }
 
 async fn a_scan_notices_a_rewrite(server: Server) {
