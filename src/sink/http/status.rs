@@ -31,15 +31,35 @@ pub(super) fn reply<B>(address: &str, response: &Response<B>) -> Reply {
         ),
     };
     // An application can answer with any status for some keys only.
+    let scope = if class == Class::Poison { FailureScope::Event } else { FailureScope::Unknown };
     let failure = Failure::new(class, format!("`{address}` responded with {status}"))
         .code(format!("HTTP_{}", status.as_u16()))
         .fix(fix)
-        .with_scope(FailureScope::Unknown);
+        .with_scope(scope);
     match retry_after(response).filter(|_| class == Class::Transient) {
         Some(pause) => Reply::Throttled(
             failure.fix("wait: the relay honors the `Retry-After` header"),
             pause.min(MAX_RETRY_AFTER),
         ),
         None => Reply::Failed(failure),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failure(status: u16) -> Failure {
+        let response = Response::builder().status(status).body(()).unwrap();
+        let Reply::Failed(failure) = reply("receiver", &response) else { panic!("{status}") };
+        failure
+    }
+
+    #[test]
+    fn only_a_rejection_blames_the_event() {
+        assert_eq!(
+            [400, 422, 404, 500].map(|it| failure(it).is_of_event()),
+            [true, true, false, false]
+        );
     }
 }
