@@ -325,3 +325,13 @@ fn a_retry_may_repeat_an_event_that_was_skipped_in_flight() {
         Retry(3),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_second_skip_repeats_the_warning_of_the_first() {
+    replay(&[], &[
+        Run, Outage(RabbitMq, 4), Allow(2), Run, Deny(2), Insert(3, 2, Valid), Run, Refresh,
+        Allow(2), Wait(3000), Run, Run, Run, Skip(5), Wait(11000), Run, Retry(2), Run, Run,
+        Execute(Uncertain), Skip(3),
+    ]);
+}

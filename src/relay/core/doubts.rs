@@ -36,7 +36,7 @@ impl Doubts {
         }
     }
 
-    fn add_place(&mut self, place: Place) {
+    pub(super) fn add_place(&mut self, place: Place) {
         if self.exact.len() >= MAX_EXACT {
             for place in std::mem::take(&mut self.exact) {
                 self.add_range(place, place);

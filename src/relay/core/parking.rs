@@ -47,8 +47,8 @@ pub(super) struct Parker {
     request: Option<PendingRequest>,
     /// A request has failed, but may have changed the store.
     must_reconcile: bool,
-    /// Events that an earlier session stored, and may have transmitted before.
-    inherited: Doubts,
+    /// Stored events that an earlier session may have transmitted, or that were delivered during their skip.
+    stored_doubts: Doubts,
     /// Something has changed that may allow a retry.
     may_retry: bool,
     outage: OutageState,
@@ -68,7 +68,7 @@ impl Parker {
             dead: Vec::new(),
             request: None,
             must_reconcile: false,
-            inherited: convert::doubts(&content, start),
+            stored_doubts: convert::doubts(&content, start),
             may_retry: true,
             outage: OutageState::default(),
             drop_log: LogLimit::new(DROP_LOG_INTERVAL),

@@ -199,10 +199,10 @@ impl Parker {
     ) -> ParkedAnswer {
         let unstored = self.reconcile(cx, content, &stored, held);
         let events = (stored.len() + unstored.len()) as u64;
-        let delivered: HashSet<Place> = self.queues.delivered().collect();
+        let delivered = self.queues.delivered().filter(|place| stored.contains(place));
+        delivered.for_each(|place| self.stored_doubts.add_place(place));
         let is_in_doubt = |place: &Place| {
-            delivered.contains(place)
-                || self.inherited.contains(*place)
+            self.stored_doubts.contains(*place)
                 || cx.pipeline.dispatch.sinks().any(|sink| sink.doubts.contains(*place))
         };
         let in_doubt = stored.into_iter().chain(unstored).filter(is_in_doubt).count() as u64;
