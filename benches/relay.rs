@@ -86,6 +86,8 @@ mod child;
 mod compare;
 #[path = "relay/consumer.rs"]
 mod consumer;
+#[path = "relay/degraded.rs"]
+mod degraded;
 #[path = "relay/delay.rs"]
 mod delay;
 #[path = "relay/drain.rs"]
@@ -182,6 +184,7 @@ fn main() {
         parking::all(&bench, &mut report).await;
         parked_key::all(&bench, &mut report).await;
         parked_backlog::all(&bench, &mut report).await;
+        degraded::all(&mut report).await;
         shards::all(&bench, &mut report).await;
         report.finish();
     });

@@ -46,7 +46,7 @@ pub mod internals {
         pub use crate::postgres::replication::fuzz::{NONCE, login, replication};
     }
     pub mod failure {
-        pub use crate::primitives::failure::{Class, Failure};
+        pub use crate::primitives::failure::{Class, Failure, FailureKind, FailureScope};
     }
     pub mod metrics {
         pub use crate::primitives::metrics::families::{Family, families};
@@ -55,7 +55,7 @@ pub mod internals {
     }
     pub mod outbox {
         pub use crate::outbox::{
-            Column, OutboxEvent, Position, RoleSource, Shape, Transaction, Tuple, Value,
+            Column, OutboxEvent, Position, Role, RoleSource, Shape, Transaction, Tuple, Value,
         };
     }
     pub mod parked {

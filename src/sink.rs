@@ -121,6 +121,12 @@ pub enum Report {
     Unblocked {
         destination: Option<String>,
     },
+    /// A partition of `destination` hangs. Its circuit breaker is open until its next acknowledgement.
+    Stalled {
+        lane: Lane,
+        destination: String,
+        failure: Failure,
+    },
 }
 
 pub type Sink = Box<dyn SinkClient>;
@@ -161,6 +167,19 @@ pub trait SinkClient: Debug + Send + Sync {
 
     /// How many events of one lane it may be handed at once.
     fn lanes(&self) -> Lanes;
+
+    /// The most requests in flight, which the relay shares among destinations. Requires `Lanes::Fixed(1)`.
+    fn concurrency(&self) -> Option<usize> {
+        None
+    }
+
+    /// Describes the quota that the broker is enforcing, if any.
+    fn throttling(&self) -> Option<String> {
+        None
+    }
+
+    /// The window is full. Withdraws the deliveries of [stalled](Report::Stalled) lanes once they have timed out.
+    fn withdraw_stalled(&mut self) {}
 
     /// Hands one event over, in the lane that [`SinkClient::lane`] gave it. `false`: there is no room now, and a
     /// [`Report::Room`] or [`Report::Reset`] follows.

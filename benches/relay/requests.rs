@@ -11,7 +11,7 @@ use crate::common::nginx::Nginx;
 use crate::delay::Delay;
 use crate::load::{Bench, Workload};
 use crate::report::{Report, median};
-use crate::run::{copy_slot, drop_slot, reached};
+use crate::run::{Runs, copy_slot, drop_slot, reached};
 use crate::support::{Relay, Settings};
 use crate::usage;
 
@@ -37,7 +37,7 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
                 .checked_div(milliseconds)
                 .unwrap_or(u64::MAX)
                 .min(bench.rows);
-            let mut runs = Vec::new();
+            let (mut bare_runs, mut runs) = (Vec::new(), Runs::none());
             for _ in 0..bench.runs {
                 let (nginx, nats) = (Nginx::start("return 204;"), NatsServer::start(""));
                 let port = if kind == "http" { nginx.port } else { nats.port };
@@ -55,24 +55,33 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
                     (bare, json!({"servers": url, "create_stream": {}}))
                 };
                 sink["concurrency"] = concurrency.into();
-                let [rate, cpu, memory] = relay(bench, &workload, json!({kind: sink}), count).await;
-                runs.push([bare, rate, cpu, memory]);
+                let run = async |build: &Settings| {
+                    relay(bench, &workload, build, json!({kind: sink}), count).await
+                };
+                runs.measure(&Settings::stdout(&bench.database), run).await;
+                bare_runs.push(bare);
             }
-            let [bare, rate, cpu, memory] =
-                [0, 1, 2, 3].map(|at| median(runs.iter().map(|run| run[at]).collect()));
-            report.figure(&name, rate, "events/s", Some(bare));
-            report.figure(&format!("{name}/cpu"), cpu, "µs/event", None);
-            report.figure(&format!("{name}/peak"), memory, "MiB", None);
+            report.runs(&name, "events/s", Some(median(bare_runs)), &runs, |it| it[0]);
+            report.runs(&format!("{name}/cpu"), "µs/event", None, &runs, |it| it[1]);
+            report.runs(&format!("{name}/peak"), "MiB", None, &runs, |it| it[2]);
         }
     }
 }
 
-async fn relay(bench: &Bench, workload: &Workload, sink: Value, count: u64) -> [f64; 3] {
+async fn relay(
+    bench: &Bench,
+    workload: &Workload,
+    build: &Settings,
+    sink: Value,
+    count: u64,
+) -> [f64; 3] {
     let slot = copy_slot(bench, &workload.slot).await;
-    let settings = Settings::stdout(&bench.database)
+    let settings = build
+        .clone()
         .with("source.postgres.slot", &*slot)
         .with("source.postgres.publication", &*workload.publication)
         .with("source.postgres.tables", json!([{"table": format!("public.{}", workload.table)}]))
+        .with("name", &*slot)
         .with("sinks.out", sink);
     let output = Relay::command(
         &settings,

@@ -26,7 +26,7 @@ pub(super) use sinks::RowSample;
 use std::time::Duration;
 
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
-use crate::net::tls::server_config;
+use crate::net::tls::{expiry, server_config};
 use crate::outbox::Shape;
 use crate::postgres::client::{Settings, SqlSession, SslMode};
 use crate::postgres::preflight::{Context, Preflight, Reading, polling, preflight, reword};
@@ -44,6 +44,10 @@ pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
     let mut own = super::validate::warnings(config, &Vec::from_iter(columns));
     let certificate = config.http_tls.as_ref().and_then(|files| server_config(files).err());
     own.extend(certificate.map(|failure| Finding::from_failure("HTTP endpoint", &failure)));
+    let expired = config.http_tls.as_ref().and_then(expiry);
+    own.extend(expired.map(|it| {
+        Finding::warning("HTTP endpoint", it.to_string()).fix(it.known_fix().unwrap_or_default())
+    }));
     Ok([findings, own, sinks::ask(config, sample).await?].concat())
 }
 

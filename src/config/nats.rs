@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::field::{Field, Fields};
 use super::password::{password, secret_and_file};
-use super::tls::tls;
+use super::tls::tls_files;
 use super::{ConfigError, NameRules, PasswordSource, TlsFiles, http_address, target};
 
 #[derive(Clone, Debug)]
@@ -17,6 +17,9 @@ pub struct NatsConfig {
     pub login: Option<NatsLogin>,
     /// If set, TLS is required.
     pub tls: Option<TlsFiles>,
+    /// The handshake precedes the server's greeting.
+    pub tls_first: bool,
+    pub inbox_prefix: String,
     pub timeout: Duration,
     pub concurrency: usize,
     pub create_stream: Option<CreateStream>,
@@ -36,6 +39,7 @@ pub struct CreateStream {
     pub subjects: Vec<String>,
     pub replicas: usize,
     pub max_age: Option<Duration>,
+    pub max_bytes: Option<usize>,
 }
 
 pub(super) static SUBJECT: NameRules = NameRules {
@@ -77,18 +81,36 @@ pub(super) fn nats(field: &Field<'_>) -> Result<NatsConfig, ConfigError> {
         "nkey",
         "credentials_file",
         "tls",
+        "inbox_prefix",
         "timeout",
         "concurrency",
         "create_stream",
     ])?;
+    let (tls, tls_first) = fields.read("tls", tls)?.unzip();
     Ok(NatsConfig {
         servers: fields.require("servers", "unset", servers)?,
         login: login(&fields)?,
-        tls: fields.read("tls", tls)?,
+        tls,
+        tls_first: tls_first.unwrap_or(false),
+        inbox_prefix: fields.read_or("inbox_prefix", "_INBOX", |it| {
+            it.valid_text("must be a subject without wildcards", |it| {
+                is_subject(it.trim_start_matches('_'))
+            })
+        })?,
         timeout: fields.read_or("timeout", "5s", |it| it.duration(Duration::from_millis(100)))?,
         concurrency: fields.read_or("concurrency", "256", Field::count)?,
         create_stream: fields.read("create_stream", create_stream)?,
     })
+}
+
+fn tls(field: &Field<'_>) -> Result<(TlsFiles, bool), ConfigError> {
+    let fields = field.fields(&["ca_file", "cert_file", "key_file", "handshake_first"])?;
+    Ok((
+        tls_files(&fields)?,
+        fields.read_or("handshake_first", "false", |it| {
+            it.choice(&[("true", true), ("false", false)])
+        })?,
+    ))
 }
 
 /// A list, or one text with commas.
@@ -145,7 +167,7 @@ fn credentials_file(field: &Field<'_>) -> Result<NatsLogin, ConfigError> {
 }
 
 fn create_stream(field: &Field<'_>) -> Result<CreateStream, ConfigError> {
-    let fields = field.fields(&["name", "subjects", "replicas", "max_age"])?;
+    let fields = field.fields(&["name", "subjects", "replicas", "max_age", "max_bytes"])?;
     let is_name = |name: &str| super::is_plain(name) && !name.contains('.');
     Ok(CreateStream {
         name: fields.read_or("name", "OUTBOX", |it| {
@@ -153,6 +175,7 @@ fn create_stream(field: &Field<'_>) -> Result<CreateStream, ConfigError> {
         })?,
         subjects: fields.read_or("subjects", "outbox.event.>", Field::texts)?,
         replicas: fields.read_or("replicas", "1", Field::count)?,
+        max_bytes: fields.read("max_bytes", |it| it.size(1 << 10, 1 << 50))?,
         max_age: fields.read("max_age", |it| it.duration(Duration::from_secs(1)))?,
     })
 }

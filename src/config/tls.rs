@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::ConfigError;
-use super::field::Field;
+use super::field::{Field, Fields};
 
 /// A relative path starts at the configuration file's directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,13 +17,16 @@ pub struct TlsFiles {
 }
 
 pub(super) fn tls(field: &Field<'_>) -> Result<TlsFiles, ConfigError> {
-    let fields = field.fields(&["ca_file", "cert_file", "key_file"])?;
+    tls_files(&field.fields(&["ca_file", "cert_file", "key_file"])?)
+}
+
+pub(super) fn tls_files(fields: &Fields<'_>) -> Result<TlsFiles, ConfigError> {
     let path = |field: &Field<'_>| Ok(field.expander.base.join(field.filled_text()?));
     let ca_file = fields.read("ca_file", path)?;
     let identity = match (fields.read("cert_file", path)?, fields.read("key_file", path)?) {
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (None, None) => None,
-        _ => return Err(field.invalid("needs `cert_file` and `key_file`, or neither")),
+        _ => return Err(fields.field.invalid("needs `cert_file` and `key_file`, or neither")),
     };
     Ok(TlsFiles { ca_file, identity, pinned: None })
 }

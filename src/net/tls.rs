@@ -61,6 +61,10 @@ fn fix(error: &Error) -> Option<&'static str> {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => Some("connect with a host name that matches the server certificate"),
+        // rustls has no variant for a CA certificate in the server's place, which is the usual cause.
+        Error::InvalidCertificate(CertificateError::Other(_)) => Some(
+            "the server needs an X.509 v3 certificate that is not a CA; for a self-signed one, add `-addext basicConstraints=CA:FALSE` to `openssl req`",
+        ),
         Error::InvalidMessage(_) => {
             Some("check that the port accepts TLS (AMQP over TLS uses 5671)")
         }
@@ -133,6 +137,17 @@ pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failur
             .fix("check that `http.tls.key_file` has the key of the file's first certificate, which must be \
                  X.509 v3 with an RSA, P-256, P-384 or Ed25519 key")
             .cause(error)
+    })
+}
+
+/// The relay still serves with an expired certificate, but its clients refuse that.
+pub(crate) fn expiry(files: &HttpTls) -> Option<Failure> {
+    let chain = certificates("http.tls.cert_file", &files.cert_file).ok()?;
+    let certificate = openssl::x509::X509::from_der(chain.first()?).ok()?;
+    let end = certificate.not_after();
+    (end < openssl::asn1::Asn1Time::days_from_now(0).ok()?).then(|| {
+        Failure::fixable(format!("the certificate in `http.tls.cert_file` expired on {end}"))
+            .fix("replace the file with a renewed certificate")
     })
 }
 

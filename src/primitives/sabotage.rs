@@ -92,6 +92,14 @@ pub enum Fault {
     EndStale,
     /// Lets the events of a key go that wait in memory before the last one has left the table.
     ReturnEarly,
+    /// Retries one key per failure group, instead of each key with its own backoff.
+    ShareBackoff,
+    /// Keeps the events of a failing destination in the window.
+    NeverOpenBreaker,
+    /// Lets any destination take all request slots, whatever it answers.
+    FixedConcurrency,
+    /// Resends a key's later events although an earlier one has failed.
+    ResendPastFailure,
     /// The first Kafka producer has no address of a broker, as librdkafka after one said that the cluster has none.
     ForgetBrokers,
     /// Leaves parked events under the sink and ordering key of an earlier configuration.

@@ -17,6 +17,7 @@
 //! | [`recorder`] | receipts that are not stored yet, which delay its confirmation |
 
 mod ack;
+mod budget;
 mod doubts;
 mod order;
 mod queues;
@@ -319,7 +320,14 @@ impl<'a> Core<'a> {
         let is_reading = self.intake.wants_changes(&self.cx);
         let is_writing = self.cx.shutdown.is_stopping() && self.parker.has_pending_writes(&self.cx);
         let is_recording = self.is_connected() && !self.cx.receipts.is_idle();
-        !is_reading && !is_writing && !is_recording && self.cx.pipeline.dispatch.unsettled() == 0
+        // A stop also waits for probes, so that they can be parked.
+        let is_sending = |sink: &dispatch::Outgoing| {
+            sink.unsettled() > 0 && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
+        };
+        !is_reading
+            && !is_writing
+            && !is_recording
+            && !self.cx.pipeline.dispatch.sinks().any(is_sending)
     }
 
     fn exit_reason(&self) -> Option<Failure> {

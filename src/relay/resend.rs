@@ -26,6 +26,8 @@ pub enum ResendOrder {
     /// Notes live events of these keys from now on, and of no others.
     Watch(Vec<u64>, Reply<WatchedKeys>),
     Send(ResendPage),
+    /// A page has failed, and the next one starts no later than that did.
+    Restart,
 }
 
 #[derive(Debug)]
@@ -46,7 +48,7 @@ pub struct ResendPage {
     /// Those of them that have got live events since they were watched. The others are forgotten. `None` if there were too many
     /// to be noted: then the page's keys have to be watched and found again.
     pub noted: Reply<Option<Vec<NotedKey>>>,
-    /// Told once all is delivered.
+    /// Told once every event has an outcome.
     pub done: Reply<Result<PageOutcome, Failure>>,
 }
 
@@ -74,6 +76,8 @@ pub struct PageOutcome {
     pub sent: u64,
     /// For each event that was not: which, and why.
     pub not_sent: Vec<String>,
+    /// Keys that were given up after repeated failures.
+    pub stopped: u64,
     /// From handing the page over to its last acknowledgement: live events may have waited behind it for so long.
     pub took: Duration,
 }

@@ -24,10 +24,17 @@ pub struct ResendProgress {
     pub refused: Vec<String>,
     /// Keys that were left out since they have parked events.
     pub left_out: u64,
+    /// Keys that were given up after repeated failures, and so may end with an old event.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub stopped: u64,
     pub cursor: Option<ResendCursor>,
     /// Why it does not go on at present.
     pub waits: Option<String>,
     pub ended_at: Option<Timestamp>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 impl ResendProgress {
@@ -38,6 +45,7 @@ impl ResendProgress {
             sent: self.sent + other.sent,
             not_sent: self.not_sent + other.not_sent,
             refused: [self.refused, other.refused].concat(),
+            stopped: self.stopped + other.stopped,
             left_out: self.left_out + other.left_out,
             cursor: None,
             waits: self.waits.or(other.waits),

@@ -2,15 +2,17 @@
 
 mod connect;
 mod message;
+mod pool;
 mod status;
 
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Limited};
 use hyper::Response;
-use reqwest::{Body, Client};
+use reqwest::Body;
 use tokio::time::timeout;
 
+use self::pool::RenewedPool;
 use super::request::{Connection, Reply, RequestSink, SinkContext};
 use crate::config::HttpSinkConfig;
 use crate::net::http_client::reason;
@@ -30,20 +32,34 @@ pub(super) async fn start(
 }
 
 struct HttpConnection {
-    client: Client,
+    pool: RenewedPool,
     config: HttpSinkConfig,
 }
 
 impl Connection for HttpConnection {
     async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
+        let reply = self.post(event, deduplication_id).await;
+        if matches!(&reply, Reply::Failed(failure) if !failure.is_of_event()) {
+            self.pool.on_failure();
+        }
+        reply
+    }
+}
+
+impl HttpConnection {
+    async fn post(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let HttpSinkConfig { endpoint, timeout: limit, .. } = &self.config;
         let (address, mut was_sent) = (&endpoint.address, false);
         loop {
-            let request =
-                match message::request(&self.client, &self.config, event, deduplication_id) {
-                    Ok(request) => request,
-                    Err(failure) => return Reply::Failed(failure),
-                };
+            let request = match message::request(
+                &self.pool.client(),
+                &self.config,
+                event,
+                deduplication_id,
+            ) {
+                Ok(request) => request,
+                Err(failure) => return Reply::Failed(failure),
+            };
             let error = match timeout(*limit, request.send()).await {
                 Ok(Ok(response)) => {
                     let response = Response::<Body>::from(response);

@@ -13,7 +13,7 @@
 //! that has failed once (see [`driver`]). What a failure means is read from all failures together
 //! ([`failures`]).
 //!
-//! The driver's thread polls the producer, replaces it, and decides which topics take events ([`health`]). The
+//! The driver's thread polls the producer, replaces it ([`health`]), and decides which topics take events ([`monitor`]). The
 //! inspector, a thread that lives for some questions, asks the brokers what the driver has to know for that
 //! ([`inspector`]), since answers may take long.
 
@@ -27,6 +27,7 @@ mod failures;
 mod health;
 mod inspector;
 pub mod log;
+mod monitor;
 mod partition;
 mod producer;
 mod properties;
@@ -35,6 +36,7 @@ mod shared;
 mod size;
 pub mod size_settings;
 mod start;
+mod throttle;
 mod time;
 mod token;
 pub mod validate;
@@ -240,6 +242,15 @@ impl SinkClient for KafkaSink {
         let now = Instant::now();
         self.topics.list.iter().for_each(|topic| topic.lock().hurry(now));
         self.driver.unpark();
+    }
+
+    fn throttling(&self) -> Option<String> {
+        let is_throttled = self.shared.is_throttled.load(Ordering::Relaxed);
+        is_throttled.then(|| "a Kafka quota (`producer_byte_rate` or `request_percentage`) is delaying its requests".to_owned())
+    }
+
+    fn withdraw_stalled(&mut self) {
+        self.shared.is_window_full.store(true, Ordering::Relaxed);
     }
 
     /// Purges the producer. Nothing is accepted until a broker answers.

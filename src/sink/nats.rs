@@ -102,8 +102,8 @@ impl NatsConnection {
             return Reply::Failed(failure);
         }
         let failure = Failure::transient(format!("no stream acknowledged the event for `{subject}`"))
-            .fix("check that JetStream is enabled, that a stream has this subject and a leader, and that the user may \
-                  subscribe to `_INBOX.>`");
+            .fix(format!("check that JetStream is enabled, that a stream has this subject and a leader, and that the user may \
+                  subscribe to `{}.>`", self.settings.config.inbox_prefix));
         match error {
             RequestErrorKind::NoResponders => Reply::Failed(failure.code("no_responders")),
             _ => Reply::unconfirmed(failure),

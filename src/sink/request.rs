@@ -1,6 +1,7 @@
 //! The common part of sinks that send one request per event. Such a sink only implements [`Connector`] and [`Connection`].
 //!
-//! Each ordering key has one event in flight, because a retry would reorder pipelined requests.
+//! Each ordering key has one event in flight, because a retry would reorder pipelined requests. The relay decides which
+//! destination gets the next request slot.
 
 mod deduplication;
 mod driver;
@@ -18,7 +19,7 @@ use tokio::time::timeout;
 use self::driver::RequestDriver;
 use self::inbox::RequestInbox;
 use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, SinkClient, TrialDetails};
-use crate::primitives::failure::{Class, Failure, FailureKind, FailureScope};
+use crate::primitives::failure::{Class, Failure, FailureScope};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::RoutedEvent;
 
@@ -26,6 +27,8 @@ use crate::routing::RoutedEvent;
 pub(super) struct SinkContext<'a> {
     /// The relay's name.
     pub relay: &'a str,
+    /// Whether the source polls its tables.
+    pub is_polling: bool,
     /// A trial creates and sends nothing.
     pub is_trial: bool,
     /// Whether the start fails without a connection.
@@ -67,8 +70,6 @@ pub(super) enum Reply {
     Accepted,
     /// The class says whether the event is invalid, the destination needs an operator, or a retry may succeed.
     Failed(Failure),
-    /// The receiver wants no requests for this long.
-    Throttled(Failure, Duration),
     /// The sink must connect again.
     Unreachable(Failure),
 }
@@ -84,9 +85,6 @@ impl Reply {
             Self::Accepted => Outcome::Acknowledged,
             Self::Failed(failure) if failure.class() == Class::Poison => Outcome::Rejected(failure),
             Self::Failed(failure) => Outcome::Returned(failure),
-            Self::Throttled(failure, _) => {
-                Outcome::Returned(failure.with_kind(FailureKind::Throttled))
-            }
             Self::Unreachable(failure) => Outcome::Returned(failure.with_scope(FailureScope::Sink)),
         }
     }
@@ -124,6 +122,7 @@ impl RequestSink {
             connector,
             inbox: Arc::clone(&inbox),
             relay: context.relay.to_owned(),
+            is_polling: context.is_polling,
             metrics: context.metrics.clone(),
             throttled: Default::default(),
         };
@@ -135,6 +134,10 @@ impl RequestSink {
 impl SinkClient for RequestSink {
     fn lanes(&self) -> Lanes {
         Lanes::Fixed(1)
+    }
+
+    fn concurrency(&self) -> Option<usize> {
+        Some(self.inbox.capacity)
     }
 
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::{Config, Secret, SinkConfig, TargetConfig};
+use crate::config::{Config, Secret, SinkConfig, SourceMode, TargetConfig};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::{Metrics, SinkMetrics};
 use crate::sink::fault::SinkFault;
@@ -28,7 +28,9 @@ pub async fn start(
         return Err(Failure::configuration("there is no such sink"));
     };
     let needs_broker = is_trial || config.sinks.len() == 1;
-    let context = SinkContext { relay: &config.name, is_trial, needs_broker, mailbox, metrics };
+    let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
+    let context =
+        SinkContext { relay: &config.name, is_polling, is_trial, needs_broker, mailbox, metrics };
     let (mailbox, metrics) = (mailbox.clone(), metrics.clone());
     let sink = match sink {
         SinkConfig::Kafka(kafka) => {

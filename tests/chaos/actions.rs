@@ -4,6 +4,7 @@ mod commands;
 mod deployment;
 mod maintenance;
 mod outage;
+mod degraded;
 mod parking;
 mod processes;
 mod releases;
@@ -66,6 +67,9 @@ pub static ACTIONS: &[Action] = actions![
     parking::skip 50,
     parking::retry 20,
     outage::sink_outage 7,
+    degraded::slow_sink 10,
+    degraded::throttle 15,
+    degraded::fail_events 25,
     state::fill_connections 3,
     state::rotate_password 3,
     state::lock_state 4,

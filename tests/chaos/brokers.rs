@@ -127,6 +127,10 @@ impl Destination {
         }
     }
 
+    pub fn webhook_server(&self) -> Option<&WebhookServer> {
+        if let Reader::Http { server, .. } = &self.reader { Some(server) } else { None }
+    }
+
     /// Returns new records; with `to_end`, all that the broker has acknowledged.
     pub fn read(&mut self, to_end: bool) -> Result<Vec<Record>> {
         let text = |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or_default()).into();

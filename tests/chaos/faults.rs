@@ -17,6 +17,7 @@ pub enum Fault {
     Frozen { relay: usize },
     Down { relay: usize },
     Stalled { link: usize },
+    Degraded { sink: usize },
     Publication { repair: String },
 }
 
@@ -97,6 +98,13 @@ impl Walk<'_> {
             Fault::Stalled { link } => {
                 self.link(*link).resume();
                 self.note(format!("resume link {link}"));
+            }
+            Fault::Degraded { sink } => {
+                self.destinations[*sink]
+                    .webhook_server()
+                    .into_iter()
+                    .for_each(|it| it.respond_with(|_| 204));
+                self.note(format!("repair sink {sink}"));
             }
             // An error means that the operator repaired or dropped the publication first.
             Fault::Publication { repair } => return Ok(self.alter(repair).unwrap_or(true)),

@@ -1,5 +1,7 @@
 //! A TCP proxy on loopback that can freeze, cut or refuse connections.
 
+use std::time::Duration;
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,6 +18,8 @@ enum Mode {
     Freeze,
     /// The same for connections that were made before this time, as in a firewall that has forgotten them.
     Forget(Instant),
+    /// Each read is delayed by this long, which also limits the bandwidth.
+    Slow(Duration),
     /// New connections are closed at once.
     Cut,
 }
@@ -72,6 +76,10 @@ impl Proxy {
     /// Stops the traffic of the existing connections silently.
     pub(crate) fn forget(&self) {
         self.mode.send_replace(Mode::Forget(Instant::now()));
+    }
+
+    pub(crate) fn slow_down(&self, delay: Duration) {
+        self.mode.send_replace(Mode::Slow(delay));
     }
 
     /// Closes the existing connections.
@@ -176,9 +184,12 @@ impl Link {
         let is_silent = |mode: &Mode| match mode {
             Mode::Freeze => true,
             Mode::Forget(since) => made <= *since,
-            Mode::Pass | Mode::Cut => false,
+            Mode::Pass | Mode::Slow(_) | Mode::Cut => false,
         };
         let mode = *self.mode.wait_for(|mode| !is_silent(mode)).await.ok()?;
+        if let Mode::Slow(delay) = mode {
+            tokio::time::sleep(delay).await;
+        }
         (mode != Mode::Cut).then_some(())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -12,11 +13,15 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::nginx::Nginx;
 use super::received::Received;
 
 pub(crate) const SIGNING_SECRET: &str = "whsec_dGhlIHNpZ25pbmcgc2VjcmV0IG9mIHRoZSB0ZXN0cw==";
+
+/// Instead of a status: the request is never answered.
+pub(crate) const HANG: u16 = 0;
 
 pub(crate) struct WebhookServer {
     pub nginx: Nginx,
@@ -25,7 +30,8 @@ pub(crate) struct WebhookServer {
 }
 
 struct Store {
-    status: fn(&Received) -> u16,
+    status: Box<dyn FnMut(&Received) -> u16 + Send>,
+    requests: usize,
     ids: HashSet<String>,
     accepted: Vec<Received>,
 }
@@ -39,7 +45,8 @@ impl WebhookServer {
             listener.local_addr().unwrap()
         ));
         let store = Arc::new(Mutex::new(Store {
-            status: |_| 204,
+            status: Box::new(|_| 204),
+            requests: 0,
             ids: HashSet::new(),
             accepted: Vec::new(),
         }));
@@ -55,8 +62,24 @@ impl WebhookServer {
     }
 
     /// Only 204 accepts a request, and 429 asks for a pause of a minute.
-    pub(crate) fn respond_with(&self, status: fn(&Received) -> u16) {
-        self.store.lock().status = status;
+    pub(crate) fn respond_with(&self, status: impl FnMut(&Received) -> u16 + Send + 'static) {
+        self.store.lock().status = Box::new(status);
+    }
+
+    /// Answers as nginx's `limit_req` does without a burst.
+    pub(crate) fn limit_rate(&self, per_second: u32) {
+        let mut next = Instant::now();
+        self.respond_with(move |_| {
+            if Instant::now() < next {
+                return 503;
+            }
+            next = Instant::now() + Duration::from_secs(1) / per_second;
+            204
+        });
+    }
+
+    pub(crate) fn requests(&self) -> usize {
+        self.store.lock().requests
     }
 
     /// The accepted requests after the first `skipped`.
@@ -80,10 +103,17 @@ async fn respond(
         .iter()
         .map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into()));
     let received = Received { destination: head.uri.to_string(), headers: headers.collect(), body };
-    let mut store = store.lock();
-    let status = if is_signed { (store.status)(&received) } else { 401 };
-    if status == 204 && store.ids.insert(received.headers["webhook-id"].clone()) {
-        store.accepted.push(received);
+    let status = {
+        let mut store = store.lock();
+        store.requests += 1;
+        let status = if is_signed { (store.status)(&received) } else { 401 };
+        if status == 204 && store.ids.insert(received.headers["webhook-id"].clone()) {
+            store.accepted.push(received);
+        }
+        status
+    };
+    if status == HANG {
+        std::future::pending::<()>().await;
     }
     let (name, value) =
         if status == 429 { ("retry-after", "60") } else { ("location", "/redirected") };

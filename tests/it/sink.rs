@@ -6,6 +6,7 @@ pub(crate) mod mixed;
 pub(crate) mod created;
 pub(crate) mod subscribers;
 mod conformance;
+mod degraded;
 mod driver;
 mod http;
 mod nats;

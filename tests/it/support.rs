@@ -58,7 +58,7 @@ pub(crate) use rabbit_reader::RabbitReader;
 pub(crate) use reader::{Reader, Record, first_texts};
 pub(crate) use refusal::{Refusal, typed};
 pub(crate) use relay::Relay;
-pub(crate) use services::{RabbitVersion, Server, kafka_brokers, postgres_client};
+pub(crate) use services::{RabbitVersion, Server, kafka_brokers, kafka_libraries, postgres_client};
 pub(crate) use settings::Settings;
 pub(crate) use token_server::TokenServer;
 pub(crate) use topic::Topics;

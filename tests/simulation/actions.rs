@@ -29,6 +29,18 @@ pub enum Setting {
     /// A faulty Kafka client, which reports events as withdrawn and sends them anyway. Never generated.
     LeakyClient,
     Receipts,
+    /// A webhook takes RabbitMQ's place. It has request slots, ambiguous failures, and deduplicates resent events.
+    Webhook,
+}
+
+/// How a destination misbehaves while its broker is up. Kafka only hangs or is slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Degradation {
+    Hangs,
+    Slow,
+    Throttles,
+    /// It fails for the keys from this one up.
+    FailsKeys(Key),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +116,10 @@ pub enum Action {
     Deny(Topic),
     /// The topic loses its replicas, or the queue its quorum.
     Unavailable(Topic),
-    /// Ends `Deny` and `Unavailable`.
+    Degrade(Topic, Degradation),
+    /// If the relay is idle: degrades the topic under load, and checks that other events stay timely.
+    Isolate(Topic, Degradation),
+    /// Ends `Deny`, `Unavailable` and `Degrade`.
     Allow(Topic),
     /// If the relay is idle: all topics of this broker become unavailable, the other broker goes down, and this many
     /// events are committed. The relay must report `blocked` and park nothing.

@@ -31,6 +31,7 @@ pub enum Check {
     Memory,
     Outage,
     Isolation,
+    Timeliness,
     Drain,
     Panic,
 }
@@ -144,10 +145,32 @@ impl World<'_> {
             Observation::Written(message) => {
                 self.trace(&message);
                 self.check_message(&message)?;
-                self.messages.push(message);
+                if self.is_processed(&message)? {
+                    self.messages.push(message);
+                }
             }
         }
         Ok(())
+    }
+
+    /// A webhook discards a resent event that it has processed. The others must arrive in order.
+    fn is_processed(&self, message: &Message) -> Checked<bool> {
+        if !message.is_resent {
+            return Ok(true);
+        }
+        let earlier = || {
+            self.messages
+                .iter()
+                .filter(|it| it.asked_at == message.asked_at && it.topic == message.topic)
+        };
+        let id = message.event;
+        if earlier().any(|it| it.event == id) {
+            let broker = message.topic.and_then(|it| self.routing.broker(it));
+            return Ok(!self.has(Setting::Webhook) || broker != Some(Broker::RabbitMq));
+        }
+        let is_late = earlier().any(|it| it.event > id);
+        ensure!(Resend, !is_late, "resent event {id} was overtaken");
+        Ok(true)
     }
 
     /// Records what a job has done to the store.

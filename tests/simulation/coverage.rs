@@ -29,7 +29,7 @@ situations! {
     Parked, ParkedUnroutable, HaltedCopy, DeadLetterStored, Discarded, DeliveredFromStore, FailedJob, UncertainWrite,
     MissingRow, Fenced, Skipped, Retried, ResendChecked, ResendCaughtUp, WindowFull, CrashWithPendingJob,
     WriteAfterTakeover, CleanStop, Reconnect, CarriedReceipts, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
-    Outage, Lookahead, Withdrawn, SkippedInDoubt,
+    Outage, Lookahead, Withdrawn, SkippedInDoubt, BreakerOpen, TimedOut, Isolated, ResendRestarted,
 }
 
 #[derive(Debug)]

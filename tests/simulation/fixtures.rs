@@ -54,7 +54,7 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
             Setting::SmallStore => parking.push("max_events: 3"),
             Setting::AttemptLimit => parking.push("max_attempts: 2"),
             Setting::RateLimit => rest += "max_rate: 20\n",
-            Setting::LeakyClient | Setting::Receipts => {}
+            Setting::LeakyClient | Setting::Receipts | Setting::Webhook => {}
         }
     }
     rest += &format!("parking: {{{}}}\n", parking.join(", "));

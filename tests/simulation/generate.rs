@@ -5,7 +5,9 @@ use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::actions::{Action, Broker, Edit, Execution, History, Kind, NO_KEY, Setting, TOPICS};
+use crate::actions::{
+    Action, Broker, Degradation, Edit, Execution, History, Kind, NO_KEY, Setting, TOPICS,
+};
 use crate::source::MAX_BATCH;
 
 struct Generator {
@@ -39,6 +41,7 @@ const CHOICES: &[Choice] = &[
     (3, 0.6, |it| Action::Deny(it.topic())),
     (3, 0.3, |it| Action::Unavailable(it.topic())),
     (1, 0.3, Generator::outage),
+    (3, 0.4, |it| Action::Degrade(it.topic(), it.degradation())),
     (3, 1.0, |it| Action::Allow(it.topic())),
     (3, 0.5, |it| Action::AcceptPoison(it.rng.random())),
     (1, 0.3, |_| Action::AddPartition),
@@ -72,6 +75,7 @@ pub fn history(seed: u64) -> History {
         (0.1, Setting::RateLimit),
         (0.15, Setting::AttemptLimit),
         (0.5, Setting::Receipts),
+        (0.5, Setting::Webhook),
     ];
     let kinds = [
         (0.6, Kind::Poison),
@@ -93,6 +97,12 @@ pub fn history(seed: u64) -> History {
         rng,
     };
     let outage = generator.rng.random_bool(0.1).then(|| generator.outage());
+    let outage = outage.or_else(|| {
+        generator
+            .rng
+            .random_bool(0.02)
+            .then(|| Action::Isolate(generator.topic(), generator.degradation()))
+    });
     let action = |_| CHOICES[generator.rng.sample(&weights)].2(&mut generator);
     History { settings, actions: outage.into_iter().chain((0..length).map(action)).collect() }
 }
@@ -108,6 +118,12 @@ impl Generator {
 
     fn outage(&mut self) -> Action {
         Action::Outage(self.broker(), self.rng.random_range(1..12))
+    }
+
+    fn degradation(&mut self) -> Degradation {
+        use Degradation::{FailsKeys, Hangs, Slow, Throttles};
+        let key = pick(&mut self.rng, &self.keys);
+        pick(&mut self.rng, &[Hangs, Hangs, Slow, Throttles, FailsKeys(key)])
     }
 
     fn edit(&mut self) -> Edit {

@@ -335,3 +335,12 @@ fn a_second_skip_repeats_the_warning_of_the_first() {
         Execute(Uncertain), Skip(3),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn an_acknowledgement_after_a_reset_leaves_the_queue_for_request_slots() {
+    replay(&[SmallWindow, Webhook], &[
+        Insert(1, 2, Poison), BrokerDown(RabbitMq), Insert(4, 2, Poison), Insert(1, 2, Valid), Run,
+        Wait(60000),
+    ]);
+}

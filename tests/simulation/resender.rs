@@ -15,6 +15,7 @@ const PAGE: usize = 3;
 pub struct Resend {
     key: Key,
     hash: u64,
+    asked_at: usize,
     rows: Vec<usize>,
     /// Events with smaller IDs were committed when the rows were selected.
     snapshot: usize,
@@ -24,6 +25,11 @@ pub struct Resend {
 
 impl Session<'_, '_> {
     pub fn start_resend(&mut self, key: Key) -> Checked {
+        self.restart_resend(key, self.world.actions_taken)
+    }
+
+    fn restart_resend(&mut self, key: Key, asked_at: usize) -> Checked {
+        self.step(Input::Resend(ResendOrder::Restart))?;
         let Some(parts) = key_parts(key) else { return Ok(()) };
         let hash = ordering_hash(
             "public",
@@ -36,6 +42,7 @@ impl Session<'_, '_> {
             self.resend = Some(Resend {
                 key,
                 hash,
+                asked_at,
                 rows,
                 snapshot: events.len(),
                 pages: Vec::new(),
@@ -50,9 +57,13 @@ impl Session<'_, '_> {
         let Some(mut job) = self.resend.take() else { return Ok(()) };
         while let Some(page) = job.pages.first_mut() {
             match page.try_recv() {
-                Ok(Ok(_)) => drop(job.pages.remove(0)),
+                Ok(Ok(outcome)) if outcome.stopped == 0 => drop(job.pages.remove(0)),
                 Err(TryRecvError::Empty) => break,
-                Ok(Err(_)) | Err(TryRecvError::Closed) => return self.watch(Vec::new()).map(drop),
+                Ok(Err(_)) => {
+                    self.world.coverage.mark(Reached::ResendRestarted);
+                    return self.restart_resend(job.key, job.asked_at);
+                }
+                Ok(Ok(_)) | Err(TryRecvError::Closed) => return self.watch(Vec::new()).map(drop),
             }
         }
         if !job.has_ended {
@@ -81,7 +92,8 @@ impl Session<'_, '_> {
         let ended = Vec::from_iter(job.rows.is_empty().then_some(job.hash));
         let ((noted, mut live), (done, outcome)) = (oneshot::channel(), oneshot::channel());
         job.pages.push(outcome);
-        let page = ResendPage { events, asked_at: "now".to_owned(), to: None, ended, noted, done };
+        let page =
+            ResendPage { events, asked_at: job.asked_at.to_string(), to: None, ended, noted, done };
         self.step(Input::Resend(ResendOrder::Send(page)))?;
         let live = live.try_recv().ok().flatten().unwrap_or_default();
         job.has_ended = job.rows.is_empty() && live.is_empty();

@@ -2,6 +2,7 @@
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
+use crate::actions::{Action, Degradation, History, Setting};
 use crate::checks::Check;
 use crate::{DEFAULT_HISTORIES, generate, shrink, world};
 
@@ -17,6 +18,7 @@ fn every_sabotage_of_the_core_is_caught() {
         (Fault::ChangeCopy, Check::Delivery),
         (Fault::InventEvent, Check::Delivery),
         (Fault::EndStale, Check::Resend),
+        (Fault::ResendPastFailure, Check::Resend),
         (Fault::SkipReroute, Check::Order),
         (Fault::ConfirmBeforeReceipt, Check::Receipt),
         (Fault::RemoveBeforeReceipt, Check::Receipt),
@@ -30,5 +32,23 @@ fn every_sabotage_of_the_core_is_caught() {
         let history = caught.unwrap_or_else(|| panic!("{fault:?} was not caught"));
         assert!(history.actions.len() <= 20, "{fault:?} did not shrink: {history}");
         assert!(world::run(&history).is_ok(), "fails without {fault:?} too: {history}");
+    }
+}
+
+#[test]
+fn timeliness_needs_each_mechanism() {
+    for (fault, how) in [
+        (Fault::NeverOpenBreaker, Degradation::Hangs),
+        (Fault::FixedConcurrency, Degradation::Hangs),
+        (Fault::FixedConcurrency, Degradation::Throttles),
+        (Fault::ShareBackoff, Degradation::FailsKeys(0)),
+    ] {
+        let history =
+            History { settings: vec![Setting::Webhook], actions: vec![Action::Isolate(2, how)] };
+        world::run(&history).unwrap();
+        THREAD_FAULT.set(Some(fault));
+        let check = world::run(&history).err().map(|it| it.check);
+        THREAD_FAULT.set(None);
+        assert_eq!(check, Some(Check::Timeliness), "{fault:?} with {how:?}");
     }
 }

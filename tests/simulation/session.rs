@@ -1,6 +1,7 @@
 //! Plays the driver's part: turns actions into inputs of the core, and checks the effects of every step.
 
 mod outage;
+mod timeliness;
 
 use std::iter;
 use std::mem::discriminant;
@@ -179,7 +180,10 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Unavailable(topic) => self.change(|it| it.is_unavailable[topic] = true),
             Action::Allow(topic) => {
                 self.change(|it| (it.is_denied[topic], it.is_unavailable[topic]) = (false, false));
+                self.change(|it| it.degraded[topic] = None);
             }
+            Action::Degrade(topic, how) => self.change(|it| it.degraded[topic] = Some(how)),
+            Action::Isolate(topic, how) => self.isolate(topic, how)?,
             Action::Outage(broker, events) => self.outage(broker, events)?,
             Action::ExpectConfirmed => self.expect_confirmed()?,
             Action::ExpectInFlight(broker, count) => {
@@ -242,6 +246,7 @@ impl<'a, 'h> Session<'a, 'h> {
             *it = Conditions {
                 accepts_poison: true,
                 is_leaky: it.is_leaky,
+                is_webhook: it.is_webhook,
                 partitions: it.partitions,
                 ..Conditions::default()
             }
@@ -330,6 +335,7 @@ impl<'a, 'h> Session<'a, 'h> {
 
     fn wait(&mut self, duration: Duration) -> Checked {
         self.world.wait(duration);
+        self.clients.iter().for_each(|client| client.0.lock().wait(duration));
         if self.effects.wake_at.is_some_and(|at| at <= self.world.now.instant) {
             self.step(Input::Wake)?;
         }
@@ -338,6 +344,10 @@ impl<'a, 'h> Session<'a, 'h> {
             let is_exhausted =
                 wal.table_read.is_some() && self.stream.received() == wal.source_end();
             self.step(Input::Tick(Health { is_exhausted, ..Health::default() }))?;
+            let mut sinks = self.effects.status.iter().flat_map(|it| &it.sinks);
+            let is_open =
+                sinks.any(|it| it.open_breakers.iter().any(|it| it.reason.contains("no response")));
+            self.world.coverage.mark_if(Reached::BreakerOpen, is_open);
         }
         Ok(())
     }

@@ -1,16 +1,21 @@
-//! Models of the Kafka and RabbitMQ sinks, with the reports and flow control of the real ones.
+//! Models of the Kafka, RabbitMQ and HTTP sinks, with the reports and flow control of the real ones.
+
+mod degraded;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pgoutbox::internals::failure::{Class, Failure};
+use pgoutbox::internals::outbox::Role;
 use pgoutbox::internals::routing::RoutedEvent;
 use pgoutbox::internals::sink::{
     DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, SinkClient,
 };
 
-use crate::actions::{Broker, Kind, TOPICS, Topic};
+pub use self::degraded::TIMEOUT;
+use crate::actions::{Broker, Degradation, Key, Kind, NO_KEY, TOPICS, Topic};
 use crate::coverage::Reached;
 use crate::fixtures::{TOPIC_NAMES, payload, select};
 
@@ -29,6 +34,8 @@ pub struct Conditions {
     pub accepts_poison: bool,
     pub partitions: u64,
     pub is_leaky: bool,
+    pub is_webhook: bool,
+    pub degraded: [Option<Degradation>; TOPICS],
 }
 
 impl Conditions {
@@ -47,6 +54,9 @@ pub struct Message {
     pub value: Bytes,
     pub timestamp: Option<i64>,
     pub is_resent: bool,
+    /// Identifies its resend.
+    pub asked_at: Option<Bytes>,
+    pub key: Key,
 }
 
 #[derive(Debug)]
@@ -63,12 +73,16 @@ struct InFlight {
     id: DeliveryId,
     message: Message,
     is_written: bool,
+    age: Duration,
 }
 
 #[derive(Debug)]
 pub struct Client {
     pub mailbox: Mailbox,
     pub observations: Vec<Observation>,
+    pub requests: usize,
+    /// The time since a throttling destination accepted a message.
+    rested: Duration,
     broker: Broker,
     conditions: Conditions,
     in_flight: Vec<InFlight>,
@@ -94,6 +108,8 @@ impl SharedClient {
         let mut client = Client {
             mailbox: Mailbox::default(),
             observations: Vec::new(),
+            requests: 0,
+            rested: Duration::ZERO,
             broker,
             conditions: Conditions::default(),
             in_flight: Vec::new(),
@@ -142,14 +158,25 @@ impl SinkClient for SharedClient {
         }
     }
 
+    fn concurrency(&self) -> Option<usize> {
+        self.0.lock().is_webhook().then_some(CAPACITY - 1)
+    }
+
+    fn withdraw_stalled(&mut self) {
+        self.0.lock().replace_hanging_producer(TIMEOUT);
+    }
+
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
+        let asked_at = event.headers.iter().find(|(name, _)| *name == "pgoutbox-resent");
         let message = Message {
             event: event_id(event),
             topic: topic(event),
             lane,
             value: event.value.clone().unwrap_or_default(),
             timestamp: event.timestamp_micros,
-            is_resent: event.headers.iter().any(|(name, _)| name == "pgoutbox-resent"),
+            is_resent: asked_at.is_some(),
+            asked_at: asked_at.and_then(|(_, value)| value.cloned()),
+            key: event.event.text(Role::AggregateId).map_or(NO_KEY, |it| it[0] - b'0'),
         };
         self.0.lock().enqueue(id, message)
     }
@@ -215,7 +242,7 @@ impl Client {
             self.report(Report::Room);
             self.gate = self.reported;
         }
-        if self.in_flight.len() < CAPACITY && std::mem::take(&mut self.owes_room) {
+        if self.has_room() && std::mem::take(&mut self.owes_room) {
             self.report(Report::Room);
         }
     }
@@ -225,6 +252,8 @@ impl Client {
         let message = self.in_flight[index].message.clone();
         if let Some(topic) = message.topic.filter(|topic| self.conditions.refuses(*topic)) {
             self.deny(index, topic);
+        } else if let Some(failure) = self.partial_failure(&message) {
+            self.complete(index, Outcome::Returned(failure));
         } else if self.is_poison(&message) {
             let (id, lane) = (self.in_flight.remove(index).id, message.lane);
             self.reject(id, message);
@@ -290,7 +319,7 @@ impl Client {
             message.lane != WAITING_LANE && !self.has_closed(message.topic),
             "enqueued in a closed lane"
         );
-        if self.in_flight.len() == CAPACITY {
+        if !self.has_room() {
             self.observations.push(Observation::Reached(Reached::SinkFull));
             self.owes_room = true;
             return false;
@@ -302,16 +331,21 @@ impl Client {
                 self.gate = self.reported;
             }
         } else {
-            self.in_flight.push(InFlight { id, message, is_written: false });
+            self.requests += 1;
+            self.in_flight.push(InFlight { id, message, is_written: false, age: Duration::ZERO });
         }
         true
     }
 
     /// Lanes progress independently of each other, each in order.
     fn lane_head(&self, nth: usize, is_written: bool) -> Option<usize> {
-        let candidates = self.in_flight.iter().filter(|it| it.is_written == is_written);
+        let candidates =
+            self.in_flight.iter().filter(|it| it.is_written == is_written && !self.is_delayed(it));
         let lane = select(candidates, nth).filter(|_| !self.is_down())?.message.lane;
-        self.in_flight.iter().position(|it| it.is_written == is_written && it.message.lane == lane)
+        self.in_flight
+            .iter()
+            .position(|it| it.is_written == is_written && it.message.lane == lane)
+            .filter(|index| !self.is_delayed(&self.in_flight[*index]))
     }
 
     fn store(&mut self, index: usize) {
@@ -329,7 +363,7 @@ impl Client {
             Failure::fixable("not authorized").code("denied")
         };
         if self.broker == Broker::RabbitMq {
-            return self.complete(index, Outcome::Returned(failure));
+            return self.complete(index, Outcome::Returned(self.scoped(failure)));
         }
         self.is_closed[topic] = true;
         self.report(Report::Blocked { destination: Some(TOPIC_NAMES[topic].to_owned()), failure });

@@ -52,7 +52,7 @@ pub struct World<'h> {
     pub confirmed_events: usize,
     pub coverage: Coverage,
     history: &'h History,
-    actions_taken: usize,
+    pub actions_taken: usize,
     trace: DefaultHasher,
     prints_trace: bool,
 }
@@ -93,6 +93,7 @@ impl<'h> World<'h> {
             store: MemoryStore::default(),
             conditions: Conditions {
                 partitions: 1,
+                is_webhook: history.settings.contains(&Setting::Webhook),
                 is_leaky: history.settings.contains(&Setting::LeakyClient),
                 ..Conditions::default()
             },

@@ -203,6 +203,7 @@ impl ResendStore for GroupResends {
             not_sent: it.not_sent,
             refused: it.refused,
             left_out: it.left_out,
+            stopped: 0,
             cursor: None,
             waits: it.waits,
             ended_at: it.ended_at,

@@ -18,8 +18,7 @@ pub(super) async fn topic_logs(
     }
     if logs.is_empty() {
         return Err(Failure::configuration(
-            "`verify` requires a Kafka sink: RabbitMQ queues cannot be read without consuming \
-             their messages",
+            "`verify` requires a Kafka sink: it cannot read back from RabbitMQ, NATS or a webhook",
         ));
     }
     Ok(logs)

@@ -94,6 +94,7 @@ impl Redirect {
         let (events, (done, outcome)) =
             (events.map(|(event, _)| event.clone()).collect(), oneshot::channel());
         let (asked_at, to) = (request.asked_at.to_string(), request.extension.to.clone());
+        self.orders.send(ResendOrder::Restart).await.map_err(|_| ending())?;
         ask(&self.orders, |noted| {
             ResendOrder::Send(ResendPage { events, asked_at, to, ended: Vec::new(), noted, done })
         })

@@ -44,7 +44,13 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
 
             screen.show(&lines).map_err(unwritable)?;
         }
-        if is_over {
+        if is_over && job.progress.stopped > 0 {
+            let keys = counted(job.progress.stopped, "key");
+            return Err(Failure::fixable(format!(
+                "{keys} kept failing, and may end with an old event"
+            ))
+            .fix("fix the receiver, then resend the events that were not sent"));
+        } else if is_over {
             return Ok(());
         }
         if let Some(failure) = unheard {

@@ -107,6 +107,7 @@ impl ResendWork {
             "resending events at an operator's request"
         );
         let mut run = Progressing::new(job, self.config.max_rate);
+        self.order(ResendOrder::Restart).await?;
         let done = self.resend(&mut run).await;
         *tries = if run.has_moved { 0 } else { *tries };
         let session = self.session().await?;
@@ -114,6 +115,7 @@ impl ResendWork {
             Ok(()) => run.end(&session, &self.holder).await,
             Err(failure) => {
                 run.waits(&session, &self.holder, &failure).await?;
+                run.discard_pages().await;
                 Err(failure)
             }
         }

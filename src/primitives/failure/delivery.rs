@@ -2,6 +2,8 @@
 //!
 //! A parked event stores only its class and code, so these determine the defaults.
 
+use std::time::Duration;
+
 use super::{Class, Failure};
 
 /// The code of an event that only waits for an earlier one of its key.
@@ -23,6 +25,7 @@ pub enum FailureKind {
     /// The receiver works, and refuses the event.
     Rejected,
     Unavailable,
+    /// The receiver is overloaded, or limits the rate.
     Throttled,
     /// No valid response has arrived.
     TimedOut,
@@ -33,6 +36,7 @@ pub(super) struct Classification {
     scope: Option<FailureScope>,
     kind: Option<FailureKind>,
     is_in_doubt: bool,
+    retry_after: Option<Duration>,
 }
 
 impl Failure {
@@ -46,6 +50,17 @@ impl Failure {
     pub fn with_kind(mut self, kind: FailureKind) -> Self {
         self.parts.delivery.kind = Some(kind);
         self
+    }
+
+    /// The destination wants no requests for this long.
+    #[must_use]
+    pub fn with_retry_after(mut self, pause: Duration) -> Self {
+        self.parts.delivery.retry_after = Some(pause);
+        self.with_kind(FailureKind::Throttled)
+    }
+
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.parts.delivery.retry_after
     }
 
     /// The receiver may have the event despite the failure.

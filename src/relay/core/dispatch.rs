@@ -1,8 +1,10 @@
 //! All sinks of a relay, each with the events that are queued for it or in flight.
 
-mod acceptance;
 mod batching;
 mod blocked;
+mod breakers;
+mod limit;
+mod slots;
 mod rate;
 mod returned;
 mod outgoing;

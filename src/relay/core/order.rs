@@ -52,7 +52,7 @@ pub struct Delivery<E> {
     pub event: E,
     /// How often it came back alone.
     pub returns: u16,
-    lane: Lane,
+    pub lane: Lane,
     stage: Stage,
 }
 
@@ -133,9 +133,18 @@ impl<E> Order<E> {
 
     /// The sink took what [`Order::next`] gave.
     pub fn sent(&mut self) {
-        if let Some(id) = self.ready.pop_front()
-            && let Some(delivery) = self.get_mut(id)
-        {
+        if let Some(id) = self.pop_ready() {
+            self.mark_sent(id);
+        }
+    }
+
+    /// Leaves it to the caller when to send the next delivery. Only for lanes of one event, which are never called back.
+    pub fn pop_ready(&mut self) -> Option<DeliveryId> {
+        self.ready.pop_front().map(DeliveryId)
+    }
+
+    pub fn mark_sent(&mut self, id: DeliveryId) {
+        if let Some(delivery) = self.get_mut(id.0) {
             delivery.stage = Stage::Out;
         }
     }

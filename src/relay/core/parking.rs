@@ -1,13 +1,15 @@
 //! Moves events between the sinks, the waiting [queues](super::queues) and the store.
 //!
 //! This file decides which events must wait and when they are stored. [`rejection`] applies the routes' policies,
-//! [`retry`] sends waiting events again, [`requests`] serves operators, and [`outage`] suspends parking.
+//! [`retry`] sends waiting events again, [`requests`] serves operators, [`outage`] suspends parking, and [`recall`]
+//! takes events back from the sinks.
 
 mod convert;
 mod rejection;
 mod retry;
 mod requests;
 mod outage;
+mod recall;
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -21,17 +23,16 @@ use super::context::Context;
 use super::dispatch::Outcomes;
 use super::doubts::Doubts;
 use super::interface::Effects;
-use super::queues::{Flush, GroupId, QueueId, Queues, behind};
+use super::queues::{Flush, GroupId, QueueId, Queues};
 use super::unsettled::{Origin, Unsettled};
 use crate::outbox::{Place, Position};
-use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::backend::Storage;
 use crate::relay::parked::{Fate, Refusal};
 use crate::relay::report::journal::SeenOutcome;
 use crate::relay::store::{ParkReceipt, StoreAnswer, StoreJob};
-use crate::routing::RoutedEvent;
+use crate::routing::{RoutedEvent, SinkIndex};
 
 const DROP_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -62,7 +63,7 @@ impl Parker {
             Storage::Ephemeral(_) | Storage::Unavailable(_) => Default::default(),
         };
         let mut parker = Self {
-            queues: Queues::new(limits),
+            queues: Queues::new(limits, cx.now.instant),
             storage,
             jobs: Vec::new(),
             dead: Vec::new(),
@@ -178,7 +179,7 @@ impl Parker {
     fn settle(&mut self, cx: &mut Context<'_>, origin: Origin, place: Place) {
         match origin {
             Origin::Live { number } | Origin::Held { number, .. } => cx.marks.settle(number),
-            Origin::Resent { page } => cx.resending.settle(page, None, cx.now.instant),
+            Origin::Resent(ticket) => cx.resending.pages.on_delivered(ticket, cx.now.instant),
             Origin::Stored { .. } => sabotage::die_at(Fault::DieWhileDraining),
             Origin::Probe => {}
         }
@@ -190,19 +191,23 @@ impl Parker {
         let Outcomes { settled, took, refused, freed, has_returns, .. } = outcomes;
         settled.drain(..).for_each(|(origin, place)| self.settle(cx, origin, place));
         took.drain(..).for_each(|destination| self.queues.groups.clear_rejections(&destination));
-        for (sink, name) in freed.drain(..) {
-            self.may_retry = true;
-            self.queues.groups.retry_now(cx.now.instant, |it| {
-                it.sink == Some(sink) && (name.is_empty() || it.destination == name)
-            });
-        }
+        freed.drain(..).for_each(|(sink, name)| self.retry_destination(cx, sink, &name));
         let must_recall = std::mem::take(has_returns) || !refused.is_empty();
         for (event, failure, attempts) in refused.drain(..) {
             self.on_rejected(cx, event, failure, Some(attempts));
         }
         if must_recall {
             self.recall_blocked(cx);
+            self.evict_from_open_breakers(cx);
         }
+    }
+
+    /// An empty `name` is the whole sink.
+    fn retry_destination(&mut self, cx: &Context<'_>, sink: SinkIndex, name: &str) {
+        self.may_retry = true;
+        self.queues.groups.retry_now(cx.now.instant, |it| {
+            it.sink == Some(sink) && (name.is_empty() || it.destination == name)
+        });
     }
 
     pub(super) fn on_store_answer(
@@ -244,8 +249,10 @@ impl Parker {
 
     /// The periodic work: recalls blocked events, stores those that have waited long enough, and schedules retries.
     pub(super) fn sweep(&mut self, cx: &mut Context<'_>) {
+        self.update_breakers(cx);
         if cx.shutdown.is_connected() {
             self.recall_blocked(cx);
+            self.evict_from_open_breakers(cx);
         }
         self.track_outage(cx);
         self.evict_from_unreachable_sinks(cx);
@@ -258,54 +265,6 @@ impl Parker {
         self.queues.groups.remove_unused();
         self.may_retry |=
             self.queues.delivered().len() > 0 || self.queues.has_due_retry(cx.now.instant);
-    }
-
-    /// Takes back from the sinks the unsent events that follow a rejected one, or whose destination is blocked.
-    fn recall_blocked(&mut self, cx: &mut Context<'_>) {
-        for index in cx.pipeline.dispatch.indexes() {
-            let (sink, queues) = (cx.pipeline.dispatch.sink_mut(index), &self.queues);
-            if queues.is_empty() && !sink.has_blocked() {
-                continue;
-            }
-            let must_wait = |it: &Unsettled| queues.must_recall(it.queue(), it.origin, it.place);
-            for (event, reason) in sink.take_waiting(must_wait, cx.now.instant) {
-                self.on_recalled(cx, event, reason);
-            }
-        }
-    }
-
-    /// Without a `reason` of its own, the event only follows one that waits.
-    fn on_recalled(&mut self, cx: &mut Context<'_>, event: Unsettled, reason: Option<Failure>) {
-        if let Some(failure) = reason {
-            return self.on_rejected(cx, event, failure, None);
-        }
-        match event.origin {
-            Origin::Live { .. } | Origin::Held { .. } => {
-                let group = self.group_of_key(&event.event, event.place);
-                self.hold_or_send(cx, event, group);
-            }
-            Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
-            Origin::Resent { page } => cx.resending.fail(page, behind()),
-            Origin::Probe => {}
-        }
-    }
-
-    /// While another sink accepts events, those of an unreachable one must not fill the window.
-    fn evict_from_unreachable_sinks(&mut self, cx: &mut Context<'_>) {
-        if !self.has_store() || self.queues.store.is_full() || self.is_outage(cx) {
-            return;
-        }
-        let is_urgent = cx.shutdown.is_running() && self.is_under_pressure(cx);
-        for index in cx.pipeline.dispatch.indexes() {
-            let sink = cx.pipeline.dispatch.sink_mut(index);
-            if (is_urgent || sink.is_emptied())
-                && let Some((events, failure)) = sink.take_all(cx.now.instant)
-            {
-                for event in events {
-                    self.on_rejected(cx, event, failure.clone(), None);
-                }
-            }
-        }
     }
 
     /// Which waiting events to store now.

@@ -5,6 +5,7 @@
 //!
 //! This module is pure. [`parking`](super::parking) routes and sends events, and submits the store's jobs.
 
+mod backoff;
 mod key;
 mod held;
 mod groups;
@@ -23,6 +24,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
+use self::backoff::{KeyBackoff, ticks};
 use self::groups::FailureGroups;
 pub use self::groups::{Cause, GroupId, behind};
 pub use self::held::HeldEvent;
@@ -33,6 +35,8 @@ pub use self::reconcile::StoredQueue;
 use self::replay::Replay;
 use self::retries::Retries;
 pub use self::retries::RetryId;
+use self::schedule::Budgets;
+pub use self::schedule::MAX_PROBES;
 pub use self::writes::Flush;
 use self::writes::StoreWrites;
 use crate::outbox::Place;
@@ -49,14 +53,17 @@ pub struct Queues {
     due: VecDeque<QueueId>,
     stale: Vec<QueueId>,
     retries: Retries,
+    budgets: Budgets,
+    started_at: Option<Instant>,
     pub groups: FailureGroups,
     pub store: StoreWrites,
     pub replay: Replay,
 }
 
 impl Queues {
-    pub fn new(limits: ParkedTotals) -> Self {
-        Self { store: StoreWrites { limits, ..StoreWrites::default() }, ..Self::default() }
+    pub fn new(limits: ParkedTotals, now: Instant) -> Self {
+        let store = StoreWrites { limits, ..StoreWrites::default() };
+        Self { store, started_at: Some(now), ..Self::default() }
     }
 
     /// Whether no key or destination is blocked.
@@ -94,22 +101,24 @@ impl Queues {
 
     /// Holds an event that was rejected or cannot be routed, which blocks its key.
     pub fn hold_rejected(&mut self, id: QueueId, event: HeldEvent, cause: Cause, now: Instant) {
-        let group = self.groups.record_failure(cause, now);
+        let (backoff, group) = (self.backoff(&cause, now), self.groups.record_failure(cause, now));
         if let Some(key) = self.keys.get(&id).copied() {
             let is_first = key.stored == 0 && Some(event.place) < self.head(id);
             match key.state {
                 // The first event determines what the key waits for.
-                KeyState::Waiting if is_first && key.group != group => {
+                KeyState::Waiting if is_first => {
                     self.groups.get_mut(key.group).waiting.retain(|it| *it != id);
-                    self.transition(id, group, KeyState::Waiting);
+                    self.set_state(id, group, KeyState::Waiting, backoff);
                 }
                 KeyState::Sending(retry) if self.precedes_page(id, event.place) => {
                     self.transition(id, key.group, KeyState::Recalling(retry));
                 }
                 _ => {}
             }
+        } else {
+            self.set_state(id, group, KeyState::Waiting, backoff);
         }
-        self.hold_behind(id, event, group);
+        self.push_held(id, event);
     }
 
     /// Holds a dead letter until it is stored. Its key continues.
@@ -129,18 +138,35 @@ impl Queues {
         self.held.entry(id).or_default().insert(event);
     }
 
-    /// The only place that sets a key's state or group. The key must have left the list of its previous state.
+    fn ticks(&self, now: Instant) -> backoff::Ticks {
+        ticks(now - self.started_at.unwrap_or(now))
+    }
+
+    fn backoff(&self, cause: &Cause, now: Instant) -> KeyBackoff {
+        KeyBackoff::new(cause.age, cause.pauses(), self.ticks(now))
+    }
+
+    /// Keeps the key's backoff.
     fn transition(&mut self, id: QueueId, group: GroupId, state: KeyState) {
+        let backoff = self.keys.get(&id).map(|it| it.backoff).unwrap_or_default();
+        self.set_state(id, group, state, backoff);
+    }
+
+    /// The only place that sets a key's state or group. The key must have left the list of its previous state.
+    fn set_state(&mut self, id: QueueId, group: GroupId, state: KeyState, backoff: KeyBackoff) {
         if let Some(key) = self.keys.get_mut(&id) {
             self.groups.get_mut(key.group).keys -= 1;
-            (key.group, key.state) = (group, state);
+            (key.group, key.state, key.backoff) = (group, state, backoff);
         } else {
-            self.keys.insert(id, BlockedKey { state, group, stored: 0, next_stored: Place::MAX });
+            self.keys.insert(
+                id,
+                BlockedKey { state, group, backoff, stored: 0, next_stored: Place::MAX },
+            );
         }
         let group = self.groups.get_mut(group);
         group.keys += 1;
         match state {
-            KeyState::Waiting => group.waiting.push_back(id),
+            KeyState::Waiting => group.waiting.list(backoff).push_back(id),
             KeyState::Due => self.due.push_back(id),
             KeyState::Stale => self.stale.push(id),
             _ => {}
@@ -153,8 +179,8 @@ impl Queues {
             return;
         }
         let ids: HashSet<_> = ids.iter().collect();
-        let lists = self.groups.all.values_mut().map(|it| &mut it.waiting).chain([&mut self.due]);
-        lists.for_each(|list| list.retain(|id| !ids.contains(id)));
+        self.groups.all.values_mut().for_each(|it| it.waiting.retain(|id| !ids.contains(id)));
+        self.due.retain(|id| !ids.contains(id));
         self.stale.retain(|id| !ids.contains(id));
     }
 

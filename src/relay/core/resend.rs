@@ -2,9 +2,9 @@
 
 use super::context::Context;
 use super::parking::Parker;
-use super::queues::behind;
 use super::recorder::dropped_by;
-use super::unsettled::{Origin, Unsettled};
+use super::resending::fingerprint;
+use super::unsettled::{Origin, ResendTicket, Unsettled};
 use crate::outbox::{Place, Role};
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
@@ -24,6 +24,7 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
             parker.release_live(cx, held);
             reply.send(WatchedKeys { recent: cx.resending.recent_transactions(), parked }).ok();
         }
+        ResendOrder::Restart => cx.resending.pages.on_restart(),
         ResendOrder::Send(page) => send_page(cx, parker, page),
     }
 }
@@ -31,8 +32,13 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
 fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
     let ResendPage { events, asked_at, to, ended, noted, done } = page;
     let now = cx.now.instant;
-    let page = cx.resending.open_page(events.len(), now, done);
+    let page = cx.resending.next_number();
+    cx.resending.pages.open(page, &asked_at, events.len(), now, done);
     for ResentEvent { event, transaction } in events {
+        let ticket = ResendTicket { page, row: fingerprint(&event) };
+        if cx.resending.pages.settle_if_known(ticket, now) {
+            continue;
+        }
         let place = Place::new(&transaction, cx.resending.next_number());
         let id = event.text(Role::Id).unwrap_or_default().to_vec();
         let routed = match cx.pipeline.router.route(event, &transaction) {
@@ -48,14 +54,15 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
             Routed::Undeliverable(event) => Err(event.reason),
         };
         match routed {
-            Err(reason) => cx.resending.skip(page, &id, &reason, now),
-            Ok(event) if parker.blocking_group(&event, place).is_some() => {
-                // Parked events come first. The resender retries the page.
-                cx.resending.fail(page, behind());
-                return drop(noted.send(Some(Vec::new())));
+            Err(reason) => cx.resending.pages.skip(ticket, &id, &reason, now),
+            Ok(event)
+                if parker.blocking_group(&event, place).is_some()
+                    || cx.resending.pages.must_withhold(&event) =>
+            {
+                cx.resending.pages.withhold(ticket, &event, now);
             }
             Ok(event) => {
-                cx.send(Unsettled::new(event, place, Origin::Resent { page }, Share::default()));
+                cx.send(Unsettled::new(event, place, Origin::Resent(ticket), Share::default()));
             }
         }
     }

@@ -1,17 +1,19 @@
 //! The state of a resend: its pages in flight, and the live events that its keys have received meanwhile. Those are
 //! *noted*, and sent again after the key's old events.
 
+mod pages;
+
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use tokio::time::Instant;
-use tracing::warn;
 
+use self::pages::ResendPages;
+pub use self::pages::fingerprint;
 use super::unsettled::Unsettled;
-use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
-use crate::relay::resend::{NotedEvent, NotedKey, PageOutcome, Reply};
+use crate::relay::resend::{NotedEvent, NotedKey};
 use crate::routing::RoutedEvent;
 
 /// Queries may not see the latest transactions yet, but only one per connection can be in that state.
@@ -22,13 +24,11 @@ const MAX_NOTED_AT_END: usize = 500;
 const MAX_NOTED: usize = 50_000;
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
-type PageReply = Reply<Result<PageOutcome, Failure>>;
-
 #[derive(Debug, Default)]
 pub struct Resending {
     recent: VecDeque<u32>,
     watched: HashMap<u64, WatchedKey, FixedState>,
-    pages: HashMap<u32, OpenPage, FixedState>,
+    pub pages: ResendPages,
     /// Numbers pages and events.
     sequence: u32,
     held: usize,
@@ -40,14 +40,6 @@ struct WatchedKey {
     noted: Vec<NotedEvent>,
     /// Since when live events are held, and which.
     held: Option<(Instant, Vec<Unsettled>)>,
-}
-
-#[derive(Debug)]
-struct OpenPage {
-    since: Instant,
-    unsettled: usize,
-    outcome: PageOutcome,
-    done: PageReply,
 }
 
 impl Resending {
@@ -153,53 +145,12 @@ impl Resending {
         self.sequence
     }
 
-    pub fn open_page(&mut self, unsettled: usize, since: Instant, done: PageReply) -> u32 {
-        let (page, outcome) = (self.next_number(), PageOutcome::default());
-        self.pages.insert(page, OpenPage { since, unsettled, outcome, done });
-        self.close_if_settled(page, since);
-        page
-    }
-
-    /// An event of this page is delivered, or `not_sent` says why it never will be.
-    pub fn settle(&mut self, page: u32, not_sent: Option<String>, now: Instant) {
-        let Some(open) = self.pages.get_mut(&page) else { return };
-        open.unsettled -= 1;
-        open.outcome.sent += u64::from(not_sent.is_none());
-        open.outcome.not_sent.extend(not_sent);
-        self.close_if_settled(page, now);
-    }
-
-    /// The event `id` of this page can never be resent.
-    pub fn skip(&mut self, page: u32, id: &[u8], reason: &Failure, now: Instant) {
-        let event = String::from_utf8_lossy(id);
-        warn!(%event, %reason, "cannot resend an event");
-        let fix = reason.known_fix().map_or_else(String::new, |fix| format!("; {fix}"));
-        self.settle(page, Some(format!("`{event}`: {reason}{fix}")), now);
-    }
-
-    /// An event of this page cannot be sent now, so the resender repeats the page.
-    pub fn fail(&mut self, page: u32, why: Failure) {
-        if let Some(open) = self.pages.remove(&page) {
-            open.done.send(Err(why)).ok();
-        }
-    }
-
-    fn close_if_settled(&mut self, page: u32, now: Instant) {
-        if self.pages.get(&page).is_some_and(|open| open.unsettled == 0)
-            && let Some(OpenPage { since, outcome, done, .. }) = self.pages.remove(&page)
-        {
-            done.send(Ok(PageOutcome { took: now - since, ..outcome })).ok();
-        }
-    }
-
     #[cfg(feature = "internals")]
     pub fn check_invariants(&self, origins: &[super::unsettled::Origin]) {
         let held = self.watched.values().flat_map(|it| &it.held).flat_map(|(_, events)| events);
         assert_eq!(self.held, held.count());
         assert_eq!(self.noted, self.watched.values().flat_map(|it| &it.noted).count());
-        for (&page, open) in &self.pages {
-            let origin = super::unsettled::Origin::Resent { page };
-            assert_eq!(open.unsettled, origins.iter().filter(|it| **it == origin).count());
-        }
+        let pages = origins.iter().filter_map(|it| Some(it.ticket()?.page));
+        self.pages.check_invariants(&Vec::from_iter(pages));
     }
 }

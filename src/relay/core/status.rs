@@ -104,6 +104,13 @@ impl StatusView<'_> {
 
     fn sink_status(&self, sink: &Outgoing) -> SinkStatus {
         let mut status = sink.status();
+        status.throttled = sink.throttling(self.cx.now.instant);
+        // A breaker whose events were all skipped stays open, but affects nothing.
+        if self.parker.queues().groups.failing(sink.index).next().is_some()
+            || !status.blocked.is_empty()
+        {
+            status.open_breakers = sink.open_breakers();
+        }
         for blocked in self.parker.queues().blocked(sink.index) {
             if !status.blocked.iter().any(|it| it.destination == blocked.destination) {
                 status.blocked.push(blocked);

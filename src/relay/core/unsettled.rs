@@ -34,14 +34,23 @@ pub enum Origin {
         retry: RetryId,
     },
     /// From a page of an operator's resend.
-    Resent {
-        page: u32,
-    },
+    Resent(ResendTicket),
     /// From the lookahead. The next session reads it again, whatever its outcome.
     Probe,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ResendTicket {
+    pub page: u32,
+    /// The fingerprint of the event's row.
+    pub row: u64,
+}
+
 impl Origin {
+    pub fn ticket(self) -> Option<ResendTicket> {
+        if let Self::Resent(ticket) = self { Some(ticket) } else { None }
+    }
+
     /// `None` if the confirmed position does not wait for the event.
     pub fn number(self) -> Option<u64> {
         match self {

@@ -279,6 +279,12 @@ pub struct SinkStatus {
     /// Topics whose number of partitions changed within the last ten minutes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub changed_topics: Vec<String>,
+    /// A bounded number of its open circuit breakers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub open_breakers: Vec<BlockedDestination>,
+    /// Why it limits the rate of delivery, although it works.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub throttled: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]

@@ -95,6 +95,16 @@ fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
             &|sink: &SinkStatus| relay.is_blocked(sink),
         ),
         by_sink(
+            "sink_breaker_open",
+            "1 while a circuit breaker of the sink or its destinations is open",
+            &|sink: &SinkStatus| !sink.open_breakers.is_empty(),
+        ),
+        by_sink(
+            "sink_throttled",
+            "1 while the sink works but limits the rate of delivery",
+            &|sink: &SinkStatus| sink.throttled.is_some(),
+        ),
+        by_sink(
             "partitions_changed",
             "1 after a topic's partition count changed",
             &|sink: &SinkStatus| !sink.changed_topics.is_empty(),

@@ -185,20 +185,29 @@ fn held_by(relay: &RelayStatus) -> StatusLine {
     }
 }
 
-fn sink(SinkStatus { name, connected, blocked, delivered, .. }: &SinkStatus) -> Vec<StatusLine> {
+fn sink(sink: &SinkStatus) -> Vec<StatusLine> {
+    let SinkStatus { name, connected, blocked, delivered, open_breakers, .. } = sink;
     let (connection, tone) = match (connected, blocked.is_empty()) {
         (true, true) => ("connected", Tone::Plain),
         (true, false) => ("connected, blocked", Tone::Warning),
         (false, true) => ("not connected", Tone::Bad),
         (false, false) => ("not connected, blocked", Tone::Bad),
     };
-    let text = format!("{name}: {connection}, delivered {delivered}");
+    let breaker = |place: Option<&str>| {
+        let is_open = sink.outage().is_none()
+            && open_breakers.iter().any(|it| it.destination.as_deref() == place);
+        if is_open { "; circuit breaker open" } else { "" }
+    };
+    let text = format!("{name}: {connection}, delivered {delivered}{}", breaker(None));
     // The outage of a whole sink is listed as a problem.
     let blocked = blocked.iter().filter_map(|blocked| {
         let place = blocked.destination.as_deref()?;
         Some(
-            StatusLine::new("sinks", format!("  `{place}`: {}", blocked.reason))
-                .tone(Tone::Warning),
+            StatusLine::new(
+                "sinks",
+                format!("  `{place}`: {}{}", blocked.reason, breaker(Some(place))),
+            )
+            .tone(Tone::Warning),
         )
     });
     [StatusLine::new("sinks", text).tone(tone)].into_iter().chain(blocked).collect()

@@ -38,6 +38,7 @@ pub enum ProblemKind {
     /// A firing alert that no other problem explains.
     Alert,
     Backfill,
+    Throttled,
     /// Reported by a newer relay.
     #[serde(other)]
     Unknown,

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::Client;
 use reqwest::redirect::Policy;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::HttpConnection;
+use super::pool::RenewedPool;
 use crate::config::{EndpointConfig, HttpSinkConfig, http_address};
 use crate::net::http_client::{USER_AGENT, is_this_host, proxy_for, reason};
 use crate::net::tls;
@@ -34,22 +36,24 @@ impl Connector for HttpConnector {
             Err(_) if address.starts_with("http:") => tls::trusting_nobody()?,
             tls => tls?,
         };
-        let mut client = Client::builder()
-            .tls_backend_preconfigured(tls)
-            .user_agent(USER_AGENT)
-            .redirect(Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT);
         let proxy =
             address.parse().ok().and_then(|url| proxy_for(&url)).filter(|_| !is_this_host(address));
-        if proxy.is_none() {
-            client = client.no_proxy();
-        }
+        let is_direct = proxy.is_none();
         let peer = proxy.map_or_else(|| address.clone(), |proxy| format!("http://{proxy}"));
         timeout(CONNECT_TIMEOUT, self.probe(&peer))
             .await
             .map_err(|_| unreachable(&peer, "timed out"))??;
-        let client = client.build().map_err(|error| unreachable(address, &reason(&error)))?;
-        Ok(HttpConnection { client, config: self.0.clone() })
+        let build = move || {
+            let client = Client::builder()
+                .tls_backend_preconfigured(tls.clone())
+                .user_agent(USER_AGENT)
+                .redirect(Policy::none())
+                .connect_timeout(CONNECT_TIMEOUT);
+            if is_direct { client.no_proxy().build() } else { client.build() }
+        };
+        let pool = RenewedPool::new(Box::new(build))
+            .map_err(|error| unreachable(address, &reason(&error)))?;
+        Ok(HttpConnection { pool, config: self.0.clone() })
     }
 }
 
@@ -62,7 +66,7 @@ impl HttpConnector {
             .await
             .map_err(|error| unreachable(peer, &error.to_string()))?;
         if !is_tls {
-            return Ok(());
+            return test_tunnel(&self.0.endpoint.address, peer, socket).await;
         }
         let mut stream = tls::connect(&self.0.endpoint.tls, "the receiver", host, socket).await?;
         let error = timeout(ALERT_TIMEOUT, stream.read_u8()).await.ok().and_then(Result::err);
@@ -70,6 +74,34 @@ impl HttpConnector {
             .and_then(|it| tls::refusal(&it, format!("`{peer}` closed the TLS connection")))
             .map_or(Ok(()), Err)
     }
+}
+
+/// If `address` needs a tunnel through the plain HTTP proxy `peer`, asks for one.
+async fn test_tunnel(address: &str, peer: &str, mut socket: TcpStream) -> Result<(), Failure> {
+    let url: hyper::Uri = address.parse().unwrap_or_default();
+    let needs_tunnel = url.scheme_str() == Some("https");
+    let proxy = Matcher::from_env()
+        .intercept(&url)
+        .filter(|it| needs_tunnel && it.uri().scheme_str() == Some("http"));
+    let Some((proxy, host)) = proxy.zip(url.host()) else { return Ok(()) };
+    let target = format!("{host}:{}", url.port_u16().unwrap_or(443));
+    let login = proxy.basic_auth().and_then(|it| it.to_str().ok());
+    let login = login.map_or_else(String::new, |it| format!("Proxy-Authorization: {it}\r\n"));
+    let request = format!(
+        "CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: {USER_AGENT}\r\n{login}\r\n"
+    );
+    let (mut line, lost) =
+        ([0; "HTTP/1.1 200".len()], |error: std::io::Error| unreachable(peer, &error.to_string()));
+    socket.write_all(request.as_bytes()).await.map_err(lost)?;
+    socket.read_exact(&mut line).await.map_err(lost)?;
+    if matches!(line, [.., b'2', _, _]) {
+        return Ok(());
+    }
+    let message =
+        format!("the proxy `{peer}` refused a tunnel to `{target}`: {}", line.escape_ascii());
+    Err(Failure::transient(message)
+        .code("connect")
+        .fix("check the proxy's rules and login, or add the receiver's host to `NO_PROXY`"))
 }
 
 pub(super) fn unreachable(address: &str, reason: &str) -> Failure {

@@ -10,7 +10,7 @@ use crate::config::{Credentials, HttpSinkConfig};
 use crate::net::http_client::join;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::RoutedEvent;
+use crate::routing::{Content, RoutedEvent};
 use crate::sink::request::invalid_header;
 
 pub(super) fn request(
@@ -54,7 +54,12 @@ fn headers(config: &HttpSinkConfig, event: &RoutedEvent) -> Result<HeaderMap, Fa
         // Names ignore case, and the route's headers precede those of `headers_from`.
         headers.entry(name).or_insert(value);
     }
-    headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static(event.content.media_type()));
+    let media_type =
+        headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static(event.content.media_type()));
+    // Receivers would otherwise assume US-ASCII or Latin-1.
+    if event.content == Content::Text && *media_type == Content::Text.media_type() {
+        *media_type = HeaderValue::from_static("text/plain; charset=utf-8");
+    }
     headers.extend(config.headers.clone());
     Ok(headers)
 }

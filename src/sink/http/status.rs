@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Response;
 
 use crate::net::http_client::retry_after;
-use crate::primitives::failure::{Class, Failure, FailureScope};
+use crate::primitives::failure::{Class, Failure, FailureKind, FailureScope};
 use crate::sink::request::Reply;
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
@@ -32,17 +32,22 @@ pub(super) fn reply<B>(address: &str, response: &Response<B>) -> Reply {
     };
     // An application can answer with any status for some keys only.
     let scope = if class == Class::Poison { FailureScope::Event } else { FailureScope::Unknown };
-    let failure = Failure::new(class, format!("`{address}` responded with {status}"))
+    let mut failure = Failure::new(class, format!("`{address}` responded with {status}"))
         .code(format!("HTTP_{}", status.as_u16()))
         .fix(fix)
         .with_scope(scope);
-    match retry_after(response).filter(|_| class == Class::Transient) {
-        Some(pause) => Reply::Throttled(
-            failure.fix("wait: the relay honors the `Retry-After` header"),
-            pause.min(MAX_RETRY_AFTER),
-        ),
-        None => Reply::Failed(failure),
+    if status.is_server_error() {
+        failure = failure.in_doubt();
     }
+    Reply::Failed(match retry_after(response).filter(|_| class == Class::Transient) {
+        Some(pause) => failure
+            .fix("wait: the relay honors the `Retry-After` header")
+            .with_retry_after(pause.min(MAX_RETRY_AFTER)),
+        None if matches!(status.as_u16(), 429 | 502..=504) => {
+            failure.with_kind(FailureKind::Throttled)
+        }
+        None => failure,
+    })
 }
 
 #[cfg(test)]
@@ -53,6 +58,11 @@ mod tests {
         let response = Response::builder().status(status).body(()).unwrap();
         let Reply::Failed(failure) = reply("receiver", &response) else { panic!("{status}") };
         failure
+    }
+
+    #[test]
+    fn a_server_error_leaves_the_event_in_doubt() {
+        assert_eq!([500, 504, 429].map(|it| failure(it).is_in_doubt()), [true, true, false]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! What brokers say about topics: metadata and settings.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use rdkafka::ClientContext;
@@ -92,6 +93,8 @@ pub(super) fn look(client: &NativeClient<impl ClientContext>, topic: &str) -> Re
 pub(super) struct Admin {
     pub(super) client: AdminClient<Quiet>,
     pub(super) runtime: Handle,
+    /// Listed once for all missing topics.
+    pub(super) topic_names: OnceLock<Vec<String>>,
 }
 
 impl Admin {
@@ -99,7 +102,11 @@ impl Admin {
     ///
     /// The client's own, for example if a certificate can no longer be read.
     pub(super) fn new(properties: &ClientConfig, runtime: Handle) -> Result<Self, KafkaError> {
-        Ok(Self { client: AdminClient::from_config_and_context(properties, Quiet)?, runtime })
+        Ok(Self {
+            client: AdminClient::from_config_and_context(properties, Quiet)?,
+            runtime,
+            topic_names: OnceLock::new(),
+        })
     }
 
     /// All topics and brokers. A topic that is asked for by its name may be created.

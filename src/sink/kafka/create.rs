@@ -5,6 +5,7 @@
 
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::metadata::Metadata;
 
 use super::admin::{Admin, Lookup, PATIENCE};
 use super::error::{self, Site};
@@ -16,7 +17,7 @@ use crate::primitives::failure::Failure;
 const THEIRS: i32 = -1;
 
 impl Shared {
-    /// Creates `topic` if it was `found` to be missing and the configuration says how.
+    /// Creates `topic` if it was `found` to be missing and the configuration says how. Otherwise looks for a name collision.
     pub(super) fn create_missing(&self, admin: &Admin, topic: &str, found: Lookup) -> Lookup {
         match (&self.create_topics, found) {
             (Some(how), Lookup::Refused(code)) if error::is_missing(code) => {
@@ -25,12 +26,37 @@ impl Shared {
                     Err(failure) => Lookup::Uncreated(failure),
                 }
             }
+            (None, Lookup::Refused(code))
+                if error::is_missing(code) && topic.contains(['.', '_']) =>
+            {
+                admin.collision(topic).map_or(Lookup::Refused(code), |it| {
+                    Lookup::Uncreated(it.code(error::name(code)))
+                })
+            }
             (_, found) => found,
         }
     }
 }
 
 impl Admin {
+    /// Kafka refuses to create a topic whose name differs from another only in `.` and `_`.
+    fn collision(&self, topic: &str) -> Option<Failure> {
+        let (names, unified) =
+            (self.topic_names.get_or_init(|| self.list_topics()), topic.replace('.', "_"));
+        let other = names.iter().find(|it| *it != topic && it.replace('.', "_") == unified)?;
+        let message = format!(
+            "topic `{topic}` cannot be created: its name collides with `{other}`, which differs only in `.` and `_`"
+        );
+        Some(
+            Failure::fixable(message)
+                .fix(format!("route these events to `{other}`, or to another name")),
+        )
+    }
+
+    fn list_topics(&self) -> Vec<String> {
+        self.metadata().iter().flat_map(Metadata::topics).map(|it| it.name().to_owned()).collect()
+    }
+
     /// Creates `topic`; a trial only asks the brokers whether they would.
     ///
     /// # Errors

@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use super::block::Until;
 use super::error;
 use super::failures::{Diagnosis, Failed, is_size};
-use super::health::{HOPELESS, Replacement, TopicHealth};
+use super::health::Replacement;
+use super::monitor::TopicMonitor;
 use super::producer::{CurrentProducer, InForce, NEVER, Producer, drain, make, purge, serve};
 use super::shared::Shared;
 use super::size_settings::{MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeSettings};
@@ -41,9 +42,6 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// How long the thread rests while nothing is out, unless it is woken.
 const REST: Duration = Duration::from_millis(500);
 
-/// While nothing is out in the lanes of suspects for this long, they are not on their way any more.
-const GONE: Duration = Duration::from_millis(500);
-
 /// After so many refusals in a row, for another reason than the size, the topic is to blame and not its events.
 const ALL: u32 = 3;
 
@@ -54,14 +52,7 @@ const BACKOFF: Pauses =
 pub(super) struct Driver {
     shared: Arc<Shared>,
     in_force: CurrentProducer,
-    health: TopicHealth,
-    pace: Pace,
-    /// Suspects left, and since when that many.
-    suspects: (usize, Instant),
-    /// When something was last out in the lane of a suspect.
-    tried: Instant,
-    /// Replacements in a row without an acknowledgement, and the count of those at the last one.
-    fruitless: (u32, u64),
+    monitor: TopicMonitor,
     /// Deliveries that are out, and since when that many.
     out: (i32, Instant),
 }
@@ -69,13 +60,9 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(shared: Arc<Shared>, in_force: CurrentProducer) -> Self {
         Self {
-            health: TopicHealth::new(Arc::clone(&shared)),
+            monitor: TopicMonitor::new(Arc::clone(&shared)),
             shared,
             in_force,
-            pace: Pace::SlowStart,
-            suspects: (0, Instant::now()),
-            tried: Instant::now(),
-            fruitless: (0, 0),
             out: (0, Instant::now()),
         }
     }
@@ -85,7 +72,7 @@ impl Driver {
         let in_force = InForce { producer: Arc::clone(&producer), reset_by: 0 };
         *self.in_force.lock() = Some(in_force);
         loop {
-            let wait = self.health.look(&producer);
+            let wait = self.monitor.look(&producer);
             // Set before the look at what is out: who hands something over after that wakes us.
             self.shared.rests.store(true, Ordering::SeqCst);
             let out = serve(&producer);
@@ -96,11 +83,11 @@ impl Driver {
                 self.shared.mailbox.put(Report::Room);
             }
             if self.shared.gives_back.swap(false, Ordering::AcqRel) {
-                self.give_back();
-            } else if out == 0 && self.health.is_back() {
+                self.monitor.health.on_withdrawal();
+            } else if out == 0 && self.monitor.health.resume() {
                 self.take_again();
             }
-            self.health.observe();
+            self.monitor.observe();
             let Some(why) = self.needs_replacement(&producer) else {
                 self.rest(out, wait);
                 continue;
@@ -120,22 +107,17 @@ impl Driver {
         if out != self.out.0 {
             self.out = (out, now);
         }
-        thread::park_timeout(match self.pace {
+        thread::park_timeout(match self.monitor.health.pace() {
             _ if now.duration_since(self.out.1) > SILENCE => LATE_ANSWERS,
             Pace::SlowStart => ANSWERS,
             Pace::OneByOne => NEXT_ANSWER,
         });
     }
 
-    /// Has the producer replaced: it would otherwise send its events when a broker returns, although the relay has
-    /// parked them, and an operator may have skipped them.
-    fn give_back(&mut self) {
-        self.health.replacement = Some(Replacement::Withdrawn);
-        self.health.away = Some(Instant::now());
-    }
-
     /// A broker answers again, after everything was given back.
-    fn take_again(&self) {
+    fn take_again(&mut self) {
+        // Only an acknowledgement may show that it is free, and nothing would be sent while it is blocked.
+        self.monitor.blocks.clear_if(|name, _| name.is_none());
         let mut in_force = self.in_force.lock();
         self.shared.mailbox.put_all_noting([Report::Room], |number| {
             in_force.iter_mut().for_each(|it| it.reset_by = number);
@@ -146,27 +128,14 @@ impl Driver {
         if producer.context().is_failing() {
             return Some(Replacement::Failed);
         }
-        let is_over = self.health.away.is_none() && self.isolation_is_over();
-        self.health.replacement.or(is_over.then_some(Replacement::Planned))
+        let is_over = self.monitor.health.accepts_events() && self.isolation_is_over();
+        self.monitor.health.replacement().or(is_over.then_some(Replacement::Planned))
     }
 
-    /// Every suspect has been acknowledged or refused, or has left its lane behind a culprit of its key; or
-    /// nothing that could clear the rest moves any more.
     fn isolation_is_over(&mut self) -> bool {
-        if self.pace == Pace::SlowStart {
-            return false;
-        }
-        let (topics, now) = (self.shared.topics(), Instant::now());
-        let suspects = self.shared.suspects.lock();
-        if suspects.len() != self.suspects.0 {
-            self.suspects = (suspects.len(), now);
-        }
-        if suspects.values().any(|lane| topics.is_out(*lane)) {
-            self.tried = now;
-        }
-        suspects.is_empty()
-            || now.saturating_duration_since(self.tried) >= GONE
-            || now.saturating_duration_since(self.suspects.1) >= HOPELESS
+        let (topics, suspects) = (self.shared.topics(), self.shared.suspects.lock());
+        let is_in_flight = suspects.values().any(|lane| topics.is_out(*lane));
+        self.monitor.health.on_suspects(suspects.len(), is_in_flight, Instant::now())
     }
 
     /// Empties and drops the producer, and puts a fresh one in force. `None`: the sink was stopped.
@@ -180,14 +149,14 @@ impl Driver {
         let fatal = producer.client().fatal_error();
         let batch_size = producer.context().batch_size;
         drop(producer);
-        self.health.nothing_is_out();
+        self.monitor.nothing_is_out();
         let diagnosis = Diagnosis::of(&failures);
         tracing::info!(
-            sink = %self.shared.name, ?why, failures = failures.len(),
+            sink = %self.shared.name, why = %why.log_name(), failures = failures.len(),
             culprits = diagnosis.culprits.len(), suspects = diagnosis.suspects.len(),
             unexplained = ?diagnosis.unexplained,
             // Deprecated names of `why` and `unexplained`.
-            cause = ?why, doubt = ?diagnosis.unexplained,
+            cause = %why.log_name(), doubt = ?diagnosis.unexplained,
             fatal = fatal.as_ref().map(|(_, reason)| reason.as_str()),
             "replacing the producer"
         );
@@ -207,9 +176,7 @@ impl Driver {
             }
         }
         let suspects = self.shared.suspects.lock().len();
-        self.suspects = (suspects, Instant::now());
-        self.tried = Instant::now();
-        self.pace = if suspects == 0 { Pace::SlowStart } else { Pace::OneByOne };
+        self.monitor.health.on_replaced(suspects, Instant::now());
         let fresh = self.make()?;
         self.put_in_force(Arc::clone(&fresh), reports);
         Some(fresh)
@@ -254,7 +221,7 @@ impl Driver {
         let topics = self.shared.topics();
         for (index, code) in &diagnosis.closed {
             if let Some(topic) = topics.at(*index) {
-                self.health.close(topic, *code);
+                self.monitor.close(topic, *code);
             }
         }
         let is_closed = |index| topics.at(index).is_some_and(|topic| topic.gate() == Gate::Closed);
@@ -278,15 +245,13 @@ impl Driver {
     /// what failed. `true`: the sink was stopped.
     fn back_off(&mut self, code: Option<Code>) -> bool {
         let acked = self.shared.topics().acked();
-        let (times, before) = self.fruitless;
-        let times = if acked > before { 0 } else { times };
-        self.fruitless = (times.saturating_add(1), acked);
+        let times = self.monitor.health.on_unexplained_failure(acked);
         if let Some(code) = code {
             let failure = self.shared.client_failure();
             let failure =
                 failure.unwrap_or_else(|| self.shared.site.client(code, &code.to_string()));
             if times > 0 || failure.class() == Class::Fixable {
-                self.health.blocks.set(None, failure, Until::Acked(acked));
+                self.monitor.blocks.set(None, failure, Until::Acked(acked));
             }
         }
         self.shared.pause(BACKOFF.after(times))
@@ -295,11 +260,11 @@ impl Driver {
     /// Makes a producer, again and again if need be. `None`: the sink was stopped.
     fn make(&mut self) -> Option<Arc<Producer>> {
         loop {
-            match make(&self.shared, self.pace) {
+            match make(&self.shared, self.monitor.health.pace()) {
                 Ok(producer) => return Some(producer),
                 Err(failure) => {
                     let acked = self.shared.topics().acked();
-                    self.health.blocks.set(None, failure, Until::Acked(acked));
+                    self.monitor.blocks.set(None, failure, Until::Acked(acked));
                 }
             }
             if self.shared.pause(BACKOFF.longest) {
@@ -312,12 +277,12 @@ impl Driver {
     /// that, it would hand over what must come later.
     fn put_in_force(&self, producer: Arc<Producer>, mut reports: Vec<Report>) {
         let mut in_force = self.in_force.lock();
-        reports.push(Report::Reset(self.pace));
+        reports.push(Report::Reset(self.monitor.health.pace()));
         // After the reset, by which the relay has everything back in the lanes that it knew.
         let topics = self.shared.topics();
         reports.extend(topics.list.iter().flat_map(|topic| topic.closed()));
         self.shared.mailbox.put_all_noting(reports, |number| {
-            let reset_by = if self.health.away.is_some() { NEVER } else { number };
+            let reset_by = if self.monitor.health.accepts_events() { number } else { NEVER };
             *in_force = Some(InForce { producer, reset_by });
         });
     }

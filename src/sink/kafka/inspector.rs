@@ -2,6 +2,7 @@
 
 use std::cell::LazyCell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::{io, thread};
 
@@ -24,6 +25,8 @@ pub(super) struct Inspected {
     pub(super) is_stuck: bool,
     /// The client's code if no broker answers.
     pub(super) found: Result<Lookup, Code>,
+    /// The lookup shared its connection with deliveries.
+    pub(super) used_producer: bool,
     /// No broker answers the producer's client, but one answers another; only if that was to be found out.
     pub(super) is_deaf: bool,
     /// Read only if something follows from them: the topic is not open, does not move, or has refused something
@@ -74,11 +77,13 @@ impl Inspected {
             let is_troubled = is_stuck || !state.shut.is_empty() || state.limit.matters();
             (state.watch.gate, is_stuck, is_troubled || state.watch.gate != Gate::Open)
         };
-        let admin = if needs_settings { admin.as_ref() } else { None };
+        let is_busy = is_stuck || shared.is_throttled.load(Ordering::Relaxed);
+        let admin = if needs_settings || is_busy { admin.as_ref() } else { None };
+        let used_producer = !is_busy || admin.is_none();
         let found = match admin {
             // A broker answers one request of a connection after the other: behind deliveries that do not move,
             // a question would wait as they do, and the broker would seem to be gone.
-            Some(admin) if is_stuck => look(admin.client.inner(), &topic.name),
+            Some(admin) if is_busy => look(admin.client.inner(), &topic.name),
             _ => look(producer.client(), &topic.name),
         };
         let found = match admin {
@@ -93,6 +98,6 @@ impl Inspected {
             (Ok(Lookup::Exists(_)), Some(admin)) => admin.topic_settings(&topic.name),
             _ => TopicSettings::new(),
         };
-        Self { topic, gate, is_stuck, found, is_deaf: false, settings }
+        Self { topic, gate, is_stuck, found, used_producer, is_deaf: false, settings }
     }
 }

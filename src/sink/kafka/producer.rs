@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::failures::Failed;
 use super::login::Newest;
 use super::shared::Shared;
+use super::throttle::throttle_times;
 use super::{error, failures, partition, properties, size};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
@@ -208,7 +209,9 @@ impl ClientContext for Callbacks {
         }
     }
 
-    fn stats_raw(&self, _statistics: &[u8]) {}
+    fn stats_raw(&self, statistics: &[u8]) {
+        self.shared.throttle_times.lock().extend(throttle_times(statistics));
+    }
 
     fn error(&self, error: KafkaError, reason: &str) {
         match error::code(&error) {

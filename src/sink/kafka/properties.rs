@@ -2,6 +2,7 @@
 
 use std::env;
 use std::str::FromStr;
+use std::time::Duration;
 
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 
@@ -85,6 +86,8 @@ pub(super) fn producer(
     let mut producer = client.clone();
     producer
         .set("request.timeout.ms", request_timeout.max(least).to_string())
+        // For the throttle times.
+        .set("statistics.interval.ms", "2000")
         .set("acks", "all")
         .set("enable.idempotence", "true")
         .set("enable.gapless.guarantee", "true")
@@ -109,6 +112,10 @@ pub(super) fn paced(producer: &ClientConfig, pace: Pace, batch_size: u32) -> Cli
         paced.set("batch.num.messages", "1").set("linger.ms", "0");
     }
     paced
+}
+
+pub(super) fn socket_timeout(client: &ClientConfig) -> Duration {
+    Duration::from_millis(number(client, "socket.timeout.ms").unwrap_or(SOCKET_TIMEOUT).into())
 }
 
 /// The largest batch if no topic asks for less.

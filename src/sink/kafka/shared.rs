@@ -1,6 +1,6 @@
 //! What the relay's side of a sink, the client's callbacks and the driver share.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
@@ -50,6 +50,11 @@ pub(super) struct Shared {
     pub(super) wants_room: AtomicBool,
     /// The relay wants back what is out.
     pub(super) gives_back: AtomicBool,
+    /// Set by the relay for as long as this sink's events fill the window.
+    pub(super) is_window_full: AtomicBool,
+    /// By broker, until the monitor takes them.
+    pub(super) throttle_times: Mutex<Vec<(i32, Duration)>>,
+    pub(super) is_throttled: AtomicBool,
     pub(super) client_failure: Mutex<Option<(Instant, Failure)>>,
     /// Until when what is out may take, once the sink is being stopped.
     pub(super) stop_at: OnceLock<Instant>,
@@ -93,7 +98,8 @@ impl Shared {
         if !self.client_failure().is_some_and(|last| is_minor(&last)) {
             *self.client_failure.lock() = Some((Instant::now(), failure));
         }
-        if is_summary {
+        // The client reconnects if a broker throttles it for longer than its timeout.
+        if is_summary && !self.is_throttled.load(Ordering::Relaxed) {
             self.mailbox.set_connected(false);
         }
     }

@@ -80,6 +80,9 @@ impl KafkaSink {
             rests: AtomicBool::new(false),
             wants_room: AtomicBool::new(false),
             gives_back: AtomicBool::new(false),
+            is_window_full: AtomicBool::new(false),
+            throttle_times: Mutex::default(),
+            is_throttled: AtomicBool::new(false),
             client_failure: Mutex::default(),
             stop_at: OnceLock::new(),
         });

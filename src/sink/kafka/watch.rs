@@ -1,19 +1,18 @@
 //! What the driver remembers of one topic: when to ask about it, and which of its partitions do not move.
 //! Pure: time is an argument.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
 use super::error;
+use super::health::STALL_TIMEOUT;
 use crate::primitives::backoff::Pauses;
 
 /// Between two looks at a topic that is not open.
 const RETRY: Pauses = Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
-
-/// A partition that does not move for this long is asked about.
-const STUCK: Duration = Duration::from_secs(10);
 
 /// Whether events of a topic may be handed over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,17 +34,19 @@ pub(super) struct Watch {
     looks: u32,
     /// Deliveries acknowledged when the topic was last closed, and how often it was without one in between.
     closed: (u64, u32),
-    /// By partition; `None` if nothing is out.
-    heads: Vec<Option<Head>>,
+    /// By partition.
+    heads: Vec<Head>,
+    pub(super) leaders: BTreeMap<usize, i32>,
     pub(super) stall: Option<Stall>,
 }
 
 /// The oldest delivery of a partition.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Head {
     /// Deliveries acknowledged before it.
     acked: u64,
-    since: Instant,
+    /// `None` if nothing is in flight.
+    since: Option<Instant>,
 }
 
 /// Partitions that do not move.
@@ -67,6 +68,7 @@ impl Watch {
             looks: 0,
             closed: (0, 0),
             heads: Vec::new(),
+            leaders: BTreeMap::new(),
             stall: None,
         }
     }
@@ -117,23 +119,27 @@ impl Watch {
         self.looked.map_or(self.since, |looked| looked + wait)
     }
 
-    /// Notes which partitions do not move.
+    /// Notes which partitions are stalled, and calls `on_progress` with the leader of each that has advanced.
     ///
     /// Deliveries of one partition are acknowledged in order, so one with something out and no
     /// acknowledgement between two looks has had the same oldest delivery all the time.
-    pub(super) fn observe(&mut self, flows: &[Flow], now: Instant) {
-        self.heads.resize_with(flows.len(), || None);
+    pub(super) fn observe(
+        &mut self,
+        flows: &[Flow],
+        now: Instant,
+        mut on_progress: impl FnMut(i32),
+    ) {
+        self.heads.resize_with(flows.len(), Head::default);
         let mut stall = Stall { partitions: Vec::new(), age: Duration::ZERO, acked: 0 };
         for (partition, (head, flow)) in self.heads.iter_mut().zip(flows).enumerate() {
             stall.acked += flow.acked;
-            if flow.sent <= flow.acked {
-                *head = None;
-                continue;
+            if head.acked != flow.acked {
+                *head = Head { acked: flow.acked, since: None };
+                self.leaders.get(&partition).copied().into_iter().for_each(&mut on_progress);
             }
-            let fresh = Head { acked: flow.acked, since: now };
-            let same = head.take().filter(|head| head.acked == flow.acked);
-            let age = now.saturating_duration_since(head.insert(same.unwrap_or(fresh)).since);
-            if age >= STUCK {
+            head.since = (flow.sent > flow.acked).then(|| head.since.unwrap_or(now));
+            let age = now.saturating_duration_since(head.since.unwrap_or(now));
+            if age >= STALL_TIMEOUT {
                 stall.partitions.push(partition);
                 stall.age = stall.age.max(age);
             }
@@ -143,7 +149,7 @@ impl Watch {
 
     /// The producer is gone, with all that was out.
     pub(super) fn nothing_is_out(&mut self) {
-        self.heads.clear();
+        self.heads.iter_mut().for_each(|it| it.since = None);
         self.stall = None;
     }
 }
@@ -195,7 +201,7 @@ mod tests {
         let start = Instant::now();
         let mut watch = Watch::new(start);
         for (after, flows) in looks {
-            watch.observe(flows, start + *after);
+            watch.observe(flows, start + *after, drop);
         }
         watch.stall
     }
@@ -203,16 +209,23 @@ mod tests {
     #[test]
     fn only_a_head_that_stays_is_stuck() {
         let flows = |sent, acked| [Flow::default(), Flow { sent, acked }];
-        let moved = [(Duration::ZERO, flows(5, 3)), (STUCK, flows(9, 4))];
+        let moved = [(Duration::ZERO, flows(5, 3)), (STALL_TIMEOUT, flows(9, 4))];
         assert_eq!(stall(&moved), None);
-        let stays = [&moved[..], &[(2 * STUCK, flows(9, 4))]].concat();
-        assert_eq!(stall(&stays), Some(Stall { partitions: vec![1], age: STUCK, acked: 4 }));
+        let stays = [&moved[..], &[(2 * STALL_TIMEOUT, flows(9, 4))]].concat();
+        assert_eq!(
+            stall(&stays),
+            Some(Stall { partitions: vec![1], age: STALL_TIMEOUT, acked: 4 })
+        );
     }
 
     #[test]
     fn a_partition_that_was_empty_is_not_stuck() {
         let flows = |sent, acked| [Flow { sent, acked }, Flow::default()];
-        let looks = [(Duration::ZERO, flows(5, 3)), (STUCK / 2, flows(5, 5)), (STUCK, flows(6, 5))];
+        let looks = [
+            (Duration::ZERO, flows(5, 3)),
+            (STALL_TIMEOUT / 2, flows(5, 5)),
+            (STALL_TIMEOUT, flows(6, 5)),
+        ];
         assert_eq!(stall(&looks), None);
     }
 }

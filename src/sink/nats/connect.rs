@@ -89,6 +89,7 @@ impl NatsConnector {
             .await?
             .max_reconnects(1)
             .ignore_discovered_servers()
+            .custom_inbox_prefix(&self.config.inbox_prefix)
             .name(&self.client_name)
             .ping_interval(PING_INTERVAL)
             .event_callback(move |event| {
@@ -97,6 +98,9 @@ impl NatsConnector {
             });
         if let Some(files) = &self.config.tls {
             options = options.require_tls(true).tls_client_config(tls::client_config(files)?);
+        }
+        if self.config.tls_first {
+            options = options.tls_first();
         }
         let client = options.connect(server).await.map_err(|error| explain(server, error))?;
         let connection = NatsConnection {
@@ -149,6 +153,6 @@ fn explain(server: &str, error: ConnectError) -> Failure {
         }
         _ => Failure::transient(format!("{message}: {error}"))
             .code("connect")
-            .fix("check the sink's `servers`, and that NATS is running"),
+            .fix("check the sink's `servers`, and that NATS is running; a server that expects TLS before its greeting needs `tls.handshake_first`"),
     })
 }

@@ -47,6 +47,10 @@ pub(super) fn reply(subject: &str, payload: &[u8]) -> Reply {
             Reply::Failed(Failure::new(class, message).code(format!("JS_{err_code}")).fix(fix))
         }
         PublishAck { stream: Some(_), seq: Some(1..), .. } => Reply::Accepted,
+        PublishAck { stream: Some(_), seq: Some(0), .. } => Reply::unconfirmed(
+            Failure::transient(format!("the stream for `{subject}` knows the event's ID, but has not stored it"))
+                .fix("wait for the stream's duplicate window to pass; NATS 2.10 remembers IDs that a full stream has refused, so upgrade the server"),
+        ),
         _ => {
             let failure = Failure::transient(format!(
                 "the reply on `{subject}` is not a JetStream acknowledgement"
@@ -59,6 +63,14 @@ pub(super) fn reply(subject: &str, payload: &[u8]) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pending_duplicate_names_the_duplicate_window() {
+        let reply = reply("s", br#"{"stream":"S","seq":0,"duplicate":true}"#);
+        assert!(
+            matches!(reply, Reply::Failed(it) if it.known_fix().unwrap().contains("duplicate window"))
+        );
+    }
 
     #[test]
     fn only_a_streams_acknowledgement_settles_an_event() {

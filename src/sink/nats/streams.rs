@@ -79,7 +79,7 @@ impl NatsConnection {
 
     /// Creates the configured stream if it is missing. An existing one is never changed.
     pub(super) async fn create_stream(&self) -> Result<(), Failure> {
-        let Some(CreateStream { name, subjects, replicas, max_age }) =
+        let Some(CreateStream { name, subjects, replicas, max_age, max_bytes }) =
             &self.settings.config.create_stream
         else {
             return Ok(());
@@ -88,7 +88,7 @@ impl NatsConnection {
             let max_age = i64::try_from(max_age.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX);
             let settings = json!({
                 "name": name, "subjects": subjects, "num_replicas": replicas, "max_age": max_age,
-                "storage": "file", "discard": "new",
+                "storage": "file", "discard": "new", "max_bytes": max_bytes.unwrap_or(0),
             });
             let created = self.api(&format!("CREATE.{name}"), settings).await;
             created.map_err(|it| {

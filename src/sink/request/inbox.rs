@@ -14,7 +14,7 @@ pub(super) struct RequestInbox {
     pub mailbox: Mailbox,
     pub filled: Notify,
     pub hurried: Notify,
-    capacity: usize,
+    pub capacity: usize,
     state: Mutex<InboxState>,
 }
 

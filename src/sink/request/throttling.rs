@@ -1,4 +1,4 @@
-//! Lets each event pause the sink only once, so that one that is always throttled cannot starve the others.
+//! Honors each event's own `Retry-After`, also across parking. The relay pauses a destination only for a key's first failure.
 
 use std::collections::HashMap;
 
@@ -19,19 +19,19 @@ impl ThrottledEvents {
     pub(super) fn pending(&self, id: &str) -> Option<Reply> {
         let events = self.0.lock();
         let (failure, until) = events.get(id)?;
-        (Instant::now() < *until).then(|| Reply::Failed(failure.clone()))
+        (Instant::now() < *until)
+            .then(|| Reply::Failed(failure.clone().with_retry_after(*until - Instant::now())))
     }
 
     pub(super) fn record(&self, id: &str, reply: Reply) -> Reply {
-        let Reply::Throttled(failure, pause) = &reply else { return reply };
+        let Reply::Failed(failure) = &reply else { return reply };
+        let Some(pause) = failure.retry_after() else { return reply };
         let mut events = self.0.lock();
         if events.len() >= MAX_EVENTS {
             events.clear();
         }
-        match events.insert(id.to_owned(), (failure.clone(), Instant::now() + *pause)) {
-            Some(_) => Reply::Failed(failure.clone()),
-            None => reply,
-        }
+        events.insert(id.to_owned(), (failure.clone(), Instant::now() + pause));
+        reply
     }
 }
 
@@ -42,10 +42,9 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_repeated_pause_applies_only_to_its_event() {
+    async fn a_pause_applies_only_to_its_event() {
         let (events, pause) = (ThrottledEvents::default(), Duration::from_secs(20));
-        let throttle = || events.record("a", Reply::Throttled(Failure::transient("busy"), pause));
-        assert!(matches!([throttle(), throttle()], [Reply::Throttled(..), Reply::Failed(_)]));
+        events.record("a", Reply::Failed(Failure::transient("busy").with_retry_after(pause)));
         assert!(events.pending("a").is_some() && events.pending("b").is_none());
         tokio::time::advance(pause).await;
         assert!(events.pending("a").is_none());

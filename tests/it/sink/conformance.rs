@@ -29,6 +29,7 @@ macro_rules! on_every_sink {
 
 on_every_sink!(
     nothing_is_lost_or_reordered_by_outages_and_crashes,
+    a_slow_sink_is_backpressure_and_a_hanging_one_gives_up_the_window,
     a_rejected_event_parks_only_its_key_and_commands_work
 );
 
@@ -177,4 +178,41 @@ async fn a_rejected_event_parks_only_its_key_and_commands_work(
         (receiver.numbers().await == [2, 1, 2]).then_some(())
     })
     .await;
+}
+
+async fn a_slow_sink_is_backpressure_and_a_hanging_one_gives_up_the_window(
+    (outbox, proxy, mut receiver): Setup,
+) {
+    let (mut route, database) = (outbox.route.clone(), &outbox.database);
+    route["sink"] = "out".into();
+    let mut settings = outbox
+        .settings
+        .clone()
+        .with("source.postgres.window.events", 100)
+        .with("sinks.healthy.stdout", json!({}))
+        .with(
+            "routes",
+            json!([{"match": {"aggregate_type": "healthy"}, "sink": "healthy"}, route]),
+        );
+    if matches!(receiver, Receiver::RabbitMq { .. }) {
+        settings = settings.with("sinks.out.rabbitmq.confirm_timeout", "10s");
+    }
+    let mut relay = Relay::streaming(&settings).await;
+    proxy.slow_down(Duration::from_millis(100));
+    outbox.insert_many(0..200).await;
+    outbox.settle([]).await;
+    assert!(!relay.log().contains("cannot be delivered"), "{}", relay.log());
+
+    proxy.freeze();
+    outbox.insert_many(200..600).await;
+    relay.wait_status("a full window", |it| it["events_received"].as_u64() >= Some(300)).await;
+    database.insert("healthy", "a", 1000).await;
+    relay.wait_printed(1).await;
+    let status =
+        relay.wait_status("the breaker", |it| it.to_string().contains("open_breakers")).await;
+    assert_eq!(status["state"], "streaming");
+    proxy.reset();
+    proxy.resume();
+    outbox.settle([]).await;
+    assert_complete_and_ordered(&receiver.numbers().await, 600);
 }

@@ -177,7 +177,7 @@ impl SinkDriver {
                 Report::Withdrawn(ids) => self
                     .withdrawn
                     .extend(ids.iter().filter_map(|id| Some(self.order.get(*id)?.event))),
-                Report::Room => {}
+                Report::Room | Report::Stalled { .. } => {}
                 Report::Relane(lane) => {
                     self.order.relane(lane, now, |n| self.sink.lane(&self.events[*n as usize]));
                 }

@@ -8,10 +8,10 @@ use tokio::net::TcpListener;
 
 use super::outbox::{SinkOutbox, number, run};
 use crate::common::nginx::Nginx;
-use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
-use crate::support::{Certificates, Relay, parked, wait_until};
+use crate::common::webhook_server::{HANG, SIGNING_SECRET, WebhookServer};
+use crate::support::{Certificates, Relay, next_move, parked, wait_until};
 
-async fn webhook(route: Value) -> (WebhookServer, SinkOutbox) {
+pub(super) async fn webhook(route: Value) -> (WebhookServer, SinkOutbox) {
     let server = WebhookServer::start("").await;
     let sink = json!({"http": {
         "url": format!("http://127.0.0.1:{}/hunter2?key=hunter2", server.nginx.port),
@@ -145,7 +145,7 @@ async fn silent_slow_and_endless_responses_are_cut_off() {
             while is_endless && socket.write_all(&[0; 4096]).await.is_ok() {}
             socket.read_to_end(&mut Vec::new()).await.ok();
         };
-        crate::support::next_move("the relay to close the connection", serve).await;
+        next_move("the relay to close the connection", serve).await;
     }
     outbox.settle([]).await;
 }
@@ -205,4 +205,70 @@ async fn a_failing_key_at_the_end_of_a_backfill_holds_back_no_other() {
     server.respond_with(|_| 204);
     outbox.settle([]).await;
     assert_eq!(Vec::from_iter(server.read(0).iter().map(|it| number(&it.body))), [1, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
+    let (server, outbox) = webhook(json!({})).await;
+    let routes = json!([
+        {"match": {"aggregate_type": "binary"}, "cloudevents": {"source": "/"}},
+        {"cloudevents": {"source": "/", "mode": "structured"}},
+    ]);
+    let settings =
+        outbox.settings.clone().with("source.postgres.mode", "table").with("routes", routes);
+    Relay::follow(
+        &outbox.settings,
+        &format!("pgoutbox drop --force --url {}", outbox.database.admin_url()),
+    );
+    outbox.database.sql().run("ALTER TABLE outbox DROP created_at, ALTER payload TYPE text").await;
+    Relay::init(&settings, &outbox.database.admin_url());
+    let (sender, mut ids) = tokio::sync::mpsc::unbounded_channel();
+    server.respond_with(move |it| {
+        sender.send(it.headers["webhook-id"].clone()).map_or(500, |()| HANG)
+    });
+    let mut relay = Relay::streaming(&settings).await;
+    outbox.database.insert("binary", "a", 0).await;
+    outbox.database.insert("structured", "b", 1).await;
+    let before = next_move("both requests", async { [ids.recv().await, ids.recv().await] }).await;
+    relay.kill();
+    server.respond_with(|_| 204);
+    let _relay = Relay::streaming(&settings).await;
+    let after =
+        wait_until("both events", async || Some(server.read(0)).filter(|it| it.len() == 2)).await;
+    assert!(after.iter().all(|it| before.contains(&it.headers.get("webhook-id").cloned())));
+    assert!(after.iter().any(|it| it.headers["content-type"] == "text/plain; charset=utf-8"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
+    let (own, receiver) =
+        (Certificates::new("own", "127.0.0.1"), Certificates::new("hook", "127.0.0.1"));
+    own.spoil("127.0.0.1", |it| it.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    receiver.spoil("127.0.0.1", |it| {
+        it.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained)
+    });
+    let server = Nginx::start(&format!(
+        "ssl_certificate {:?}; ssl_certificate_key {:?};",
+        receiver.certificate(),
+        receiver.key()
+    ));
+    let proxy = Nginx::start("return 403;");
+    let outbox = SinkOutbox::create(
+        json!({"http": {"url": "https://hooks.invalid"}}),
+        json!({"sink": "out"}),
+    )
+    .await;
+    let direct = json!({"url": format!("https://127.0.0.1:{}", server.port), "tls": {"ca_file": receiver.authority()}});
+    let settings = outbox
+        .settings
+        .clone()
+        .with("sinks.out.http", direct)
+        .with("http.tls", json!({"cert_file": own.certificate(), "key_file": own.key()}));
+    let proxy_url = format!("http://127.0.0.1:{}", proxy.port);
+    let mut relay = Relay::start_with(&outbox.settings, &[], &[("HTTPS_PROXY", &proxy_url)]);
+    relay.wait_for_log(&["refused a tunnel to `hooks.invalid:443`"]).await;
+    let (_, output) = run(&settings, "check", &[]);
+    for text in ["CA:FALSE", "expired on Jan"] {
+        assert!(output.contains(text), "{text}: {output}");
+    }
 }

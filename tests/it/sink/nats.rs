@@ -199,3 +199,35 @@ async fn dead_letters_tail_and_the_web_ui_work_beside_a_webhook() {
     assert_eq!(number(&letter.body), 3);
     outbox.settle([]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_account_may_require_a_size_limit_and_its_own_inbox_prefix() {
+    let server = NatsServer::start(
+        "accounts {A {jetstream {max_bytes_required: true, max_file: 100MB, max_mem: 1MB},
+                      users [{user: a, password: b, permissions {subscribe: '_relay.>'}}]}}",
+    );
+    let sink = json!({
+        "servers": server.url(), "username": "a", "password": "b", "inbox_prefix": "_relay",
+        "create_stream": {"max_bytes": "10MiB"},
+    });
+    let outbox = SinkOutbox::create(json!({"nats": sink}), json!({})).await;
+    let relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert_many(0..1).await;
+    outbox.settle([]).await;
+    assert!(relay.log().contains("created the stream"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handshake_first_does_not_wait_for_a_greeting() {
+    let files = Certificates::new("nats", "127.0.0.1");
+    let silent = Nginx::start(&format!(
+        "ssl_certificate {:?}; ssl_certificate_key {:?};",
+        files.certificate(),
+        files.key()
+    ));
+    let sink =
+        json!({"servers": format!("127.0.0.1:{}", silent.port), "tls": {"handshake_first": true}});
+    let outbox = SinkOutbox::create(json!({"nats": sink}), json!({})).await;
+    let (_, output) = run(&outbox.settings, "check", &[]);
+    assert!(output.contains("specify the CA certificate"), "{output}");
+}

@@ -12,6 +12,7 @@ const KEYS: u32 = 20;
 pub(super) struct SinkOutbox {
     pub database: Database,
     pub settings: Settings,
+    pub route: Value,
 }
 
 impl SinkOutbox {
@@ -24,13 +25,27 @@ impl SinkOutbox {
             .with("routes", json!([route]))
             .with_short_waits();
         Relay::init(&settings, &database.admin_url());
-        Self { database, settings }
+        Self { database, settings, route }
     }
 
     pub(super) async fn insert_many(&self, Range { start, end }: Range<u32>) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
              SELECT 'order', n % {KEYS}, 'happened', jsonb_build_object('n', n) FROM generate_series({start}, {end} - 1) n"
+        );
+        self.database.sql().run(&insert).await;
+    }
+
+    /// Each event has a key of its own.
+    pub(super) async fn insert_keys(
+        &self,
+        kind: &str,
+        Range { start, end }: Range<u32>,
+        padding: usize,
+    ) {
+        let insert = format!(
+            "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+             SELECT '{kind}', n, 'happened', jsonb_build_object('n', n, 'pad', repeat('x', {padding})) FROM generate_series({start}, {end} - 1) n"
         );
         self.database.sql().run(&insert).await;
     }

@@ -47,7 +47,7 @@ impl Session<'_, '_> {
     }
 
     /// Whether there is no fault and nothing to do.
-    fn is_at_rest(&self) -> bool {
+    pub(super) fn is_at_rest(&self) -> bool {
         let world = &*self.world;
         self.undrained().is_none()
             && self.is_owner()
@@ -59,6 +59,7 @@ impl Session<'_, '_> {
             && world.wal.uncommitted.is_empty()
             && world.wal.table_read.is_none()
             && world.store.rows.is_empty()
+            && world.conditions.degraded == [None; TOPICS]
             && world.conditions.is_down == [false; 2]
             && !(0..TOPICS).any(|topic| world.conditions.refuses(topic))
     }

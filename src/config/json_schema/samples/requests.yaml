@@ -4,7 +4,7 @@ sinks:
   hooks:
     http: {url: "https://example.com/hooks", headers: {x-team: shop}}
   stream:
-    nats: {servers: "nats://nats:4222", create_stream: {max_age: 7d}}
+    nats: {servers: "nats://nats:4222", tls: {handshake_first: true}, create_stream: {max_age: 7d}}
 routes:
   - {match: {aggregate_type: order}, sink: hooks, path: "/${event_type}", dead_letter: {path: /dead}}
   - {sink: stream, subject: "outbox.event.${aggregate_type}", dead_letter: {subject: outbox.event.dead}}

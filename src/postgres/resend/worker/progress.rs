@@ -134,11 +134,13 @@ impl Progressing {
         while self.out.len() > most
             && let Some((done, cursor)) = self.out.pop_front()
         {
-            let PageOutcome { sent, not_sent, took } = done.await.map_err(|_| over())??;
+            let PageOutcome { sent, not_sent, stopped, took } =
+                done.await.map_err(|_| over())??;
             self.soon =
                 if took > SLOW { (self.soon / 2).max(1) } else { (self.soon * 2).min(EVENTS) };
             let progress = &mut self.job.progress;
             progress.sent += sent;
+            progress.stopped += stopped;
             progress.not_sent += not_sent.len() as u64;
             let named = NAMED.saturating_sub(progress.refused.len());
             progress.refused.extend(not_sent.into_iter().take(named));
@@ -147,6 +149,13 @@ impl Progressing {
             self.has_moved = true;
         }
         if self.noted.elapsed() >= NOTE { self.note(session, holder).await } else { Ok(()) }
+    }
+
+    /// Waits for the pages in flight, whose events a restart would otherwise duplicate.
+    pub(super) async fn discard_pages(self) {
+        for (done, _) in self.out {
+            done.await.ok();
+        }
     }
 
     /// It does not go on for now.

@@ -75,8 +75,13 @@ impl Blocked {
 
     /// Why the whole sink is blocked, or else why one of its destinations is unavailable.
     pub fn unavailability(&self) -> Option<&Failure> {
-        let mut failures = self.destinations.values().map(|block| &block.failure);
-        self.whole().or_else(|| failures.find(|failure| failure.is_unavailability()))
+        self.unavailable().next().map(|(_, failure)| failure)
+    }
+
+    /// The whole sink comes first.
+    pub fn unavailable(&self) -> impl Iterator<Item = (Option<&String>, &Failure)> {
+        let all = self.destinations.iter().map(|(name, block)| (name.as_ref(), &block.failure));
+        all.filter(|(name, failure)| name.is_none() || failure.is_unavailability())
     }
 
     pub fn has_destinations(&self) -> bool {

@@ -1,6 +1,7 @@
 //! One sink as the relay sees it: the events on their way to it, and what it reports.
 
 mod reports;
+mod status;
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -9,28 +10,25 @@ use tokio::time::Instant;
 use tracing::warn;
 
 pub use self::reports::Outcomes;
-use super::acceptance::Acceptance;
 use super::batching::{Batching, Load};
 use super::blocked::Blocked;
+use super::breakers::Breakers;
 use super::rate::Rate;
+use super::returned;
+use super::slots::RequestSlots;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
-use crate::primitives::timestamp::Timestamp;
+use crate::relay::core::budget::RetryBudget;
 use crate::relay::core::doubts::Doubts;
 use crate::relay::core::order::Order;
 use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::report::board::Board;
-use crate::relay::report::journal::Traffic;
-use crate::relay::report::state::{BlockedDestination, HoldsBack, SinkStatus, State};
 use crate::routing::{Destination, RoutedEvent, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Pace, Report, Sink};
 
 /// A queue that stays full may refuse a thousand aggregates at once.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
-
-/// Nothing is wrong, but it may take long.
-const LIMITED: &str = "in flight, or throttled by the `max_rate` rate limit";
 
 /// A sink and what the relay keeps for it. It outlives a session of the source.
 #[derive(Debug)]
@@ -50,7 +48,13 @@ pub struct Outgoing {
     is_limited: bool,
     batching: Option<Batching>,
     blocked: Blocked,
-    acceptance: Acceptance,
+    pub breakers: Breakers,
+    /// For a sink with one request per event. It has the deliveries that `order` has released.
+    slots: Option<RequestSlots>,
+    /// For repeated retries within a lane.
+    budget: RetryBudget,
+    /// Since when its events have filled most of the window.
+    saturated_since: Option<Instant>,
     /// Events that this process has transmitted without learning the outcome.
     pub(in crate::relay::core) doubts: Doubts,
     /// The deliveries that the next reset does not leave in doubt.
@@ -75,7 +79,10 @@ impl Outgoing {
         Self {
             order: Order::new(sink.lanes()),
             blocked: Blocked::new(name.clone()),
-            acceptance: Acceptance::default(),
+            breakers: Breakers::new(name.clone(), sink.concurrency()),
+            slots: sink.concurrency().map(RequestSlots::new),
+            budget: returned::BUDGET,
+            saturated_since: None,
             doubts: Doubts::default(),
             withdrawn: HashSet::new(),
             index,
@@ -103,6 +110,7 @@ impl Outgoing {
     pub fn begin_session(&mut self) {
         self.doubt_in_flight();
         self.order.clear();
+        self.prune_slots();
     }
 
     /// Takes the next event.
@@ -133,7 +141,11 @@ impl Outgoing {
             let reason = reason.cloned();
             (event, reason)
         };
-        taken.into_iter().map(with_reason).collect()
+        let taken: Vec<_> = taken.into_iter().map(with_reason).collect();
+        if !taken.is_empty() {
+            self.prune_slots();
+        }
+        taken
     }
 
     /// The same for everything, since the sink as a whole takes nothing, for the reason that is given.
@@ -141,7 +153,38 @@ impl Outgoing {
         let failure = self.blocked.whole()?.clone();
         self.sink.give_back();
         self.is_emptied = true;
-        Some((self.order.take_if(now, |_, _| true), failure))
+        let events = self.order.take_if(now, |_, _| true);
+        self.prune_slots();
+        Some((events, failure))
+    }
+
+    /// Takes out the unsent events of open breakers, each with the reason.
+    pub fn evict(
+        &mut self,
+        mut stays: impl FnMut(&Unsettled) -> bool,
+        now: Instant,
+    ) -> Vec<(Unsettled, Failure)> {
+        // New events are the best probes, so they get the free slots first.
+        if !self.is_full {
+            self.fill_slots(now);
+        }
+        let mut reasons = Vec::new();
+        let events = self.order.take_if(now, |it, _| {
+            let reason = self.breakers.why_open(&it.event, Some(self.sink.lane(&it.event).0));
+            reason.filter(|_| !stays(it)).map(|reason| reasons.push(reason.clone())).is_some()
+        });
+        self.prune_slots();
+        events.into_iter().zip(reasons).collect()
+    }
+
+    fn prune_slots(&mut self) {
+        self.slots.iter_mut().for_each(|it| it.retain(|id| self.order.get(*id).is_some()));
+    }
+
+    /// An operator has fixed something.
+    pub fn end_backoffs(&mut self) {
+        self.sink.hurry();
+        self.slots.iter_mut().for_each(RequestSlots::reset_limits);
     }
 
     /// Withdraws retries from the client of an unreachable broker. They stay queued here.
@@ -166,6 +209,7 @@ impl Outgoing {
             }
             cancelled.push(delivery.event);
         }
+        self.prune_slots();
         cancelled
     }
 
@@ -184,6 +228,11 @@ impl Outgoing {
         self.order.events().any(may_go)
     }
 
+    /// Whether all its events are for open breakers, so that no acknowledgement is expected.
+    pub fn has_only_probes(&self) -> bool {
+        self.events().all(|it| self.breakers.why_open(it, None).is_some())
+    }
+
     /// Whether a destination of the sink takes nothing.
     pub fn has_blocked(&self) -> bool {
         self.blocked.has_destinations()
@@ -198,11 +247,6 @@ impl Outgoing {
     /// Whether the sink as a whole takes nothing.
     pub fn is_away(&self) -> bool {
         self.blocked.whole().is_some()
-    }
-
-    /// Whether it has acknowledged nothing since a destination last became unavailable.
-    pub fn is_stalled(&self, now: Instant) -> bool {
-        self.acceptance.is_stalled(now)
     }
 
     /// What the sink itself reports as unavailable.
@@ -236,6 +280,7 @@ impl Outgoing {
             .next_due()
             .into_iter()
             .chain(limited)
+            .chain(self.slots.as_ref().filter(|_| !self.is_full).and_then(RequestSlots::next_due))
             .chain(self.batching.as_ref().and_then(Batching::next_due))
             .min()
     }
@@ -260,83 +305,53 @@ impl Outgoing {
         if !is_due || self.is_full {
             return;
         }
+        self.fill_slots(now);
         // The client sends as soon as it has anything, so a partition's events must reach it in one burst.
         if let Some(batching) = &self.batching {
             self.order.group_ready(|lane| batching.holds(lane));
         }
         let mut has_sent = false;
-        while let Some((id, lane, Unsettled { event, .. })) = self.order.next()
+        while let Some((id, lane, _)) = self.order.next()
             && !self.batching.as_ref().is_some_and(|it| it.holds(lane))
+            && self.enqueue(id, now)
         {
-            self.is_limited = self.rate.as_mut().is_some_and(|rate| !rate.take(now));
-            if self.is_limited {
-                break;
-            }
-            if !self.sink.enqueue(id, lane, event) {
-                self.is_full = true;
-                self.rate.iter_mut().for_each(Rate::give_back);
-                break;
-            }
             has_sent = true;
-            self.order.sent();
+            self.order.pop_ready();
         }
         if has_sent {
             self.sink.seal();
         }
     }
 
-    /// The relay's state if the sink as a whole takes nothing.
-    pub fn state(&self) -> Option<State> {
-        self.blocked.state()
-    }
-
-    pub fn status(&self) -> SinkStatus {
-        SinkStatus {
-            name: self.name.clone(),
-            connected: self.mailbox.is_connected(),
-            blocked: self.blocked.list(),
-            delivered: self.metrics.delivered.get(),
-            changed_topics: self.sink.changed_topics(),
+    /// Queues every released delivery for a request slot, and sends those that get one.
+    fn fill_slots(&mut self, now: Instant) {
+        let Some(mut slots) = self.slots.take() else { return };
+        while let Some((id, _, Unsettled { event, origin, .. })) = self.order.next() {
+            let is_probe = self.breakers.has_failed(event)
+                || origin.retry().is_some() && self.breakers.why_open(event, None).is_some();
+            slots.push(id, &event.destination, is_probe);
+            self.order.pop_ready();
         }
+        let mut has_sent = false;
+        while slots.start(now, |id| self.enqueue(id, now)) {
+            has_sent = true;
+        }
+        if has_sent {
+            self.sink.seal();
+        }
+        self.slots = Some(slots);
     }
 
-    /// The status between sessions, while the sink's reports wait in the mailbox.
-    pub fn idle_status(&self) -> SinkStatus {
-        let mut status = self.status();
-        self.mailbox.peek(|report| {
-            if let Report::Blocked { destination, .. } | Report::Unblocked { destination } = report
-            {
-                status.blocked.retain(|it| it.destination != *destination);
-            }
-            if let Report::Blocked { destination, failure } = report {
-                status.blocked.push(BlockedDestination::new(destination.clone(), failure));
-            }
-        });
-        status
-    }
-
-    /// What goes to its destinations, for those who look at the page.
-    pub fn traffic(&mut self, now: Instant) -> Vec<Traffic> {
-        self.board.traffic(&self.name, self.order.events().map(|it| &it.event), now)
-    }
-
-    /// Nobody looks at the page.
-    pub fn is_unwatched(&mut self) {
-        self.board.rest();
-    }
-
-    /// What is known of the event with this number, if the sink has it.
-    pub fn holds_back(&self, number: u64) -> Option<HoldsBack> {
-        let Unsettled { event, .. } =
-            self.order.events().find(|event| event.origin.number() == Some(number))?;
-        let destination = event.destination.name();
-        let reason = self.blocked.reason(&destination);
-        Some(HoldsBack {
-            event: String::from_utf8_lossy(&event.id).into_owned(),
-            sink: self.name.clone(),
-            reason: reason.or_else(|| self.is_limited.then(|| LIMITED.to_owned())),
-            destination: destination.into_owned(),
-            committed_at: Timestamp::from_micros(event.transaction.commit_time_micros),
-        })
+    /// Returns whether the rate limit allowed the delivery, and the sink took it.
+    fn enqueue(&mut self, id: DeliveryId, now: Instant) -> bool {
+        self.is_limited = self.rate.as_mut().is_some_and(|rate| !rate.take(now));
+        let Some(delivery) = self.order.get(id).filter(|_| !self.is_limited) else { return false };
+        self.is_full = !self.sink.enqueue(id, delivery.lane, &delivery.event.event);
+        if self.is_full {
+            self.rate.iter_mut().for_each(Rate::give_back);
+        } else {
+            self.order.mark_sent(id);
+        }
+        !self.is_full
     }
 }

@@ -6,11 +6,14 @@ use rand::Rng;
 
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure, FailureKind};
+use crate::relay::core::budget::RetryBudget;
 use crate::sink::NO_ROUTE;
 
 /// The only attempt that is logged. A queue that is full for less time needs no operator.
 pub const LOGGED_ATTEMPT: u16 = 3;
 const MAX_ATTEMPTS: u16 = 10;
+/// Without a token, a key that fails again leaves its lane.
+pub(super) const BUDGET: RetryBudget = RetryBudget::new(Duration::from_millis(100), 100);
 const BACKOFF: Pauses =
     Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
 

@@ -1,7 +1,10 @@
 //! Conversions between the forms of a waiting event: with a sink, held in memory, and stored.
 
+use std::time::Duration;
+
 use crate::outbox::{OutboxEvent, Place, Position, Transaction, Value};
 use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 use crate::primitives::window::Share;
 use crate::relay::core::context::Context;
 use crate::relay::core::doubts::Doubts;
@@ -20,7 +23,9 @@ pub(super) fn held(
     fate: Fate,
 ) -> HeldEvent {
     let Unsettled { place, event, share, origin, .. } = event;
+    let age = refusal.as_ref().map(|it| age(cx, it.first_at)).unwrap_or_default();
     HeldEvent {
+        since: cx.now.instant.checked_sub(age).unwrap_or(cx.now.instant),
         id: String::from_utf8_lossy(&event.id).into_owned(),
         destination: event.destination.name().into_owned(),
         is_copied: matches!(origin, Origin::Held { is_copied: true, .. }),
@@ -111,9 +116,10 @@ pub(super) fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {
     let sink =
         cx.pipeline.dispatch.sinks().find(|it| Some(&it.name) == sink.as_ref()).map(|it| it.index);
     let key = key.map(|parts| ordering_hash(&schema, &table, &parts));
+    let age = refusal.as_ref().map(|it| age(cx, it.first_at));
     let (failure, since) =
         refusal.map_or_else(|| (behind(), cx.now.wall), |it| (it.failure, it.first_at));
-    let cause = Cause { sink, destination, failure, event: id, since };
+    let cause = Cause { sink, destination, failure, event: id, since, age };
     StoredQueue { id: QueueId::new(sink, key, first), first, events: events as u32, cause }
 }
 
@@ -140,14 +146,19 @@ pub(super) fn cause(cx: &Context<'_>, event: &RoutedEvent, failure: Failure) -> 
         failure,
         event: String::from_utf8_lossy(&event.id).into_owned(),
         since: cx.now.wall,
+        age: None,
     }
+}
+
+pub(super) fn age(cx: &Context<'_>, first_failure: Timestamp) -> Duration {
+    Duration::try_from_secs_f64(cx.now.wall.seconds_since(first_failure)).unwrap_or_default()
 }
 
 /// Adds a new rejection to the `earlier` ones of the same event.
 pub(super) fn refusal(earlier: Option<&Refusal>, cause: &Cause, attempts: u32) -> Refusal {
     Refusal {
         failure: cause.failure.clone(),
-        attempts: earlier.map_or(0, |it| it.attempts).saturating_add(attempts),
+        attempts: earlier.map_or(0, |it| it.attempts).saturating_add(attempts).max(1),
         first_at: earlier.map_or(cause.since, |it| it.first_at),
         last_at: cause.since,
     }

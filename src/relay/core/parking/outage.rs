@@ -38,7 +38,7 @@ impl Parker {
         cx: &Context<'_>,
         sink: &'a Outgoing,
     ) -> Option<&'a Failure> {
-        if !sink.is_away() && !sink.is_stalled(cx.now.instant) {
+        if !sink.is_away() && !sink.breakers.is_stalled(cx.now.instant) {
             return None;
         }
         let mut failures = self.queues.groups.failing(sink.index).map(|cause| &cause.failure);

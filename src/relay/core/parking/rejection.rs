@@ -1,5 +1,7 @@
 //! Applies a route's `refused` policy to an event that a sink rejected or that cannot be routed.
 
+use std::time::Duration;
+
 use tracing::{error, warn};
 
 use super::{Parker, convert};
@@ -19,7 +21,8 @@ use crate::relay::store::StoreJob;
 use crate::routing::{RouteIndex, UNMATCHED, Undeliverable};
 
 impl Parker {
-    /// `attempts` is how often the broker rejected this very event; `None` if its destination or sink is blocked.
+    /// `attempts` is how often the broker rejected this very event; `None` if its destination or sink is blocked, and 0 if
+    /// a circuit breaker has withdrawn it.
     pub(super) fn on_rejected(
         &mut self,
         cx: &mut Context<'_>,
@@ -30,13 +33,21 @@ impl Parker {
         if event.origin == Origin::Probe {
             return self.outage.rejected_probes.extend((!failure.is_of_event()).then_some(event));
         }
-        if let Origin::Resent { page } = event.origin {
-            return match failure.is_of_event() {
-                true => cx.resending.skip(page, &event.event.id, &failure, cx.now.instant),
-                false => cx.resending.fail(page, failure),
-            };
+        if let Origin::Resent(ticket) = event.origin {
+            if failure.is_of_event() {
+                return cx.resending.pages.skip(ticket, &event.event.id, &failure, cx.now.instant);
+            }
+            let breakers = &cx.pipeline.dispatch.sink_mut(event.event.sink).breakers;
+            let healthy_at = breakers.healthy_at(&event.event);
+            return cx.resending.pages.fail(
+                ticket,
+                &event.event,
+                failure,
+                healthy_at,
+                cx.now.instant,
+            );
         }
-        let cause = convert::cause(cx, &event.event, failure);
+        let mut cause = convert::cause(cx, &event.event, failure);
         cx.pipeline.journal.see(
             &event.event.event,
             &cause.destination,
@@ -52,6 +63,9 @@ impl Parker {
             }
         }
         let refusal = convert::refusal(event.refusal.as_deref(), &cause, attempts.unwrap_or(1));
+        let has_failed = attempts > Some(0)
+            || cx.pipeline.dispatch.sink_mut(event.event.sink).breakers.has_failed(&event.event);
+        cause.age = has_failed.then(|| convert::age(cx, refusal.first_at));
         let (route, is_of_event) = (Some(event.event.route), cause.failure.is_of_event());
         let fate =
             self.decide(cx, &event.event.event, route, &cause, is_of_event, refusal.attempts);
@@ -74,7 +88,7 @@ impl Parker {
         let (sink, destination, queue) =
             (event.event.sink, event.event.destination.clone(), event.queue());
         // An event that may be at fault itself says nothing about its destination.
-        let blames_destination = attempts.is_some()
+        let blames_destination = attempts > Some(0)
             && matches!(cause.failure.scope(), FailureScope::Destination | FailureScope::Sink);
         self.hold(cx, queue, convert::held(cx, event, number, Some(refusal), fate), cause);
         if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_out(&destination) {
@@ -249,5 +263,7 @@ fn count_unroutable(cx: &mut Context<'_>, event: &Undeliverable) -> Cause {
         failure,
         event: id.clone(),
         since: cx.now.wall,
+        // Only a reload can change the outcome.
+        age: Some(Duration::MAX),
     }
 }

@@ -183,7 +183,7 @@ impl Parker {
             format!("an operator retried {}", counted(answer.events, "parked event")),
         );
         // A sink would otherwise answer from its cache of rejections.
-        cx.pipeline.dispatch.sinks_mut().for_each(|it| it.sink.hurry());
+        cx.pipeline.dispatch.sinks_mut().for_each(Outgoing::end_backoffs);
         self.reconcile(cx, content, &HashSet::new(), &[]);
         self.queues.retry_now(firsts, cx.now.instant);
         answer

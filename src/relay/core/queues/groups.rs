@@ -1,14 +1,14 @@
-//! Keys that fail at one destination for one reason form a *group*, and share its backoff. One key probes for all of them.
+//! Keys that fail at one destination for one reason form a *group*. One key probes for all of them, with the group's backoff.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::QueueId;
+use super::backoff::WaitingKeys;
 use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::{BEHIND, Failure};
+use crate::primitives::failure::{BEHIND, Failure, FailureScope};
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, SinkIndex};
 
@@ -18,6 +18,10 @@ const INVALID_BACKOFF: Pauses =
     Pauses { first: Duration::from_secs(30), longest: Duration::from_secs(600) };
 /// One invalid event says nothing about the others, so this many keys are retried together.
 const INVALID_PROBES: usize = 10;
+/// If keys can fail independently, each success lets this many skip their backoff, up to a limit. A recovered destination
+/// then drains at a growing rate, whereas one recovered key does not retry all the others.
+const EARLY_PER_SUCCESS: usize = 2;
+const MAX_EARLY: usize = 200;
 /// After this many consecutive rejections, new events for a destination wait without an attempt.
 const MAX_REJECTIONS: u32 = 3;
 /// Further groups ignore the destination, which can differ for every event.
@@ -37,19 +41,22 @@ pub struct Cause {
     pub event: String,
     /// The time of the first failure.
     pub since: Timestamp,
+    /// For how long this very event has failed. `None` if it was withdrawn without a failed attempt.
+    pub age: Option<Duration>,
 }
 
 #[derive(Debug)]
 pub(super) struct FailureGroup {
     pub(super) cause: Cause,
-    /// The keys that are waiting, in the order of their turns.
-    pub(super) waiting: VecDeque<QueueId>,
+    pub(super) waiting: WaitingKeys,
     /// How many keys and retries refer to the group.
     pub(super) keys: usize,
     pub(super) retries: usize,
-    /// Consecutive failed retries. 0 after a success, which lets all keys follow.
+    /// Consecutive failed retries. 0 after a success.
     pub(super) failures: u32,
-    retry_at: Instant,
+    /// How many more keys may skip their backoff.
+    pub(super) early: usize,
+    pub(super) retry_at: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -62,24 +69,51 @@ pub struct FailureGroups {
     rejections: HashMap<(SinkIndex, Destination), (u32, String, GroupId)>,
 }
 
+impl Cause {
+    pub(super) fn pauses(&self) -> Pauses {
+        if self.failure.is_of_event() { INVALID_BACKOFF } else { BACKOFF }
+    }
+}
+
 impl FailureGroup {
     pub(super) fn has_recovered(&self) -> bool {
         self.failures == 0
     }
 
-    /// How many keys may start a retry now.
+    /// How many keys may start a retry now, regardless of their own backoff.
     pub(super) fn allowance(&self, now: Instant) -> usize {
-        if self.has_recovered() {
-            return self.waiting.len();
+        if !self.has_recovered() {
+            return if self.retries == 0 && self.retry_at <= now { self.probes() } else { 0 };
         }
-        let probes = if self.cause.failure.is_of_event() { INVALID_PROBES } else { 1 };
-        if self.retries == 0 && self.retry_at <= now { probes.min(self.waiting.len()) } else { 0 }
+        match self.cause.failure.scope() {
+            FailureScope::Unknown => {
+                (self.waiting.untried() + self.early).max(usize::from(self.retries == 0))
+            }
+            _ => self.keys,
+        }
+    }
+
+    /// Whether keys also have their own retries, because a probe says nothing about the others.
+    pub(super) fn retries_each_key(&self) -> bool {
+        matches!(self.cause.failure.scope(), FailureScope::Event | FailureScope::Unknown)
+            && self.keys + self.retries > self.probes()
+    }
+
+    pub(super) fn may_retry(&self, now: Instant) -> bool {
+        !self.waiting.is_empty() && (self.allowance(now) > 0 || self.retries_each_key())
+    }
+
+    fn probes(&self) -> usize {
+        if self.cause.failure.is_of_event() { INVALID_PROBES } else { 1 }
+    }
+
+    pub(super) fn on_success(&mut self) {
+        (self.failures, self.early) = (0, MAX_EARLY.min(self.early + EARLY_PER_SUCCESS));
     }
 
     pub(super) fn back_off(&mut self, now: Instant) {
-        let backoff = if self.cause.failure.is_of_event() { INVALID_BACKOFF } else { BACKOFF };
-        self.retry_at = now + backoff.whole(self.failures);
-        self.failures += 1;
+        self.retry_at = now + self.cause.pauses().whole(self.failures);
+        (self.failures, self.early) = (self.failures + 1, 0);
     }
 
     pub(super) fn reset_backoff(&mut self, now: Instant) {
@@ -148,9 +182,16 @@ impl FailureGroups {
         self.last.0 += 1;
         self.by_cause
             .insert((cause.sink, cause.destination.clone(), code(&cause.failure)), self.last);
-        let waiting = VecDeque::new();
-        let group =
-            FailureGroup { cause, waiting, keys: 0, retries: 0, failures: 0, retry_at: now };
+        let waiting = WaitingKeys::default();
+        let group = FailureGroup {
+            cause,
+            waiting,
+            keys: 0,
+            retries: 0,
+            failures: 0,
+            early: 0,
+            retry_at: now,
+        };
         self.all.entry(self.last).or_insert(group).back_off(now);
         self.last
     }

@@ -14,7 +14,7 @@ impl Queues {
         let loaded = origins.iter().filter(|it| matches!(it, Origin::Stored { .. }));
         assert_eq!(retries.loaded, loaded.count());
         assert!(origins.iter().filter_map(|it| it.retry()).all(|it| retries.all.contains_key(&it)));
-        let waiting: usize = groups.all.values().map(|it| it.waiting.len()).sum();
+        let waiting: usize = groups.all.values().map(|it| it.waiting.iter().count()).sum();
         let listed = keys.values().filter(|it| it.retry().is_none()).count();
         assert_eq!(listed, waiting + due.len() + stale.len());
         for (id, group) in &groups.all {
@@ -27,7 +27,7 @@ impl Queues {
                 .next_page()
                 .map_or(key.stored == 0 && held.contains_key(id), |_| key.stored > 0);
             let is_valid = groups.all.get(&key.group).is_some_and(|group| match key.state {
-                KeyState::Waiting => is_complete && group.waiting.contains(id),
+                KeyState::Waiting => is_complete && group.waiting.iter().any(|it| it == id),
                 KeyState::Due => is_complete && due.contains(id),
                 KeyState::Stale => stale.contains(id),
                 KeyState::Loading(retry) => retries.loading.contains(&retry),

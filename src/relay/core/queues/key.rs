@@ -4,7 +4,7 @@ use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 
-use super::{GroupId, RetryId};
+use super::{GroupId, KeyBackoff, RetryId};
 use crate::outbox::Place;
 use crate::routing::SinkIndex;
 
@@ -18,9 +18,9 @@ pub struct QueueId {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyState {
-    /// Waits for the backoff of its group, and for its turn there.
+    /// Waits for its own backoff, or for its turn to probe for its group.
     Waiting,
-    /// Is retried without backoff, because an operator has acted or the queue before it has advanced.
+    /// Is retried without backoff, because an operator has acted, or it or the queue before it has advanced.
     Due,
     /// A page of its stored events is being read.
     Loading(RetryId),
@@ -37,8 +37,9 @@ pub(super) enum KeyState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BlockedKey {
     pub(super) state: KeyState,
-    /// Has the cause, the time of the first failure, and the backoff.
+    /// Has the cause.
     pub(super) group: GroupId,
+    pub(super) backoff: KeyBackoff,
     /// Its events in the store, including the page being retried.
     pub(super) stored: u32,
     /// Where the next page starts; `Place::MAX` if there is none.

@@ -80,12 +80,14 @@ impl Queues {
     }
 
     fn restore(&mut self, StoredQueue { id, first, events, cause }: StoredQueue, now: Instant) {
+        let mut backoff = self.backoff(&cause, now);
+        backoff.due = 0;
         let predecessor = self.predecessor(id, id, None, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
         // The cause may have been fixed since it was stored.
         self.groups.get_mut(group).reset_backoff(now);
         if self.keys.get(&id).is_none_or(|key| key.stored == 0) {
-            self.transition(id, group, KeyState::Waiting);
+            self.set_state(id, group, KeyState::Waiting, backoff);
             self.update_stored(id, |key| (key.stored, key.next_stored) = (events, first));
         }
     }

@@ -44,7 +44,7 @@ impl Queues {
         }
         let status = |(id, GroupCounts { stored, held, retried, is_halted })| {
             let group = self.groups.all.get(&id)?;
-            let Cause { sink: index, destination, failure, event, since } = group.cause.clone();
+            let Cause { sink: index, destination, failure, event, since, .. } = group.cause.clone();
             Some(ObstacleStatus {
                 sink: index.map(&sink).unwrap_or_default(),
                 destination,
@@ -216,7 +216,8 @@ mod tests {
 
     #[test]
     fn dead_events_fill_the_table_though_nothing_waits() {
-        let mut queues = Queues::new(ParkedTotals { events: 10, bytes: 10_000 });
+        let mut queues =
+            Queues::new(ParkedTotals { events: 10, bytes: 10_000 }, tokio::time::Instant::now());
         queues.store.set_usage(9, 900);
         let status = queues.report(|_| String::new());
         assert_eq!((status.events, status.settled, status.share()), (0, 9, Some(0.9)));

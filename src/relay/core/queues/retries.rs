@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
-use super::{BlockedKey, Cause, GroupId, HeldEvent, KeyState, QueueId, Queues};
+use super::{BlockedKey, Cause, GroupId, HeldEvent, KeyBackoff, KeyState, QueueId, Queues};
 use crate::outbox::Place;
 use crate::relay::core::unsettled::Origin;
 use crate::relay::parked::{Fate, ParkedEvent, ParkedPage};
@@ -125,7 +125,12 @@ impl Queues {
     pub fn on_settled(&mut self, origin: Origin, place: Place) {
         let Some(retry) = origin.retry() else { return };
         let group = self.retry_mut(retry).group;
-        self.groups.get_mut(group).failures = 0;
+        self.groups.get_mut(group).on_success();
+        if let Some((id, key @ BlockedKey { state: KeyState::Sending(_), .. })) = self.owner(retry)
+            && key.backoff != KeyBackoff::default()
+        {
+            self.set_state(id, key.group, key.state, KeyBackoff::default());
+        }
         if let Origin::Stored { .. } = origin {
             self.retry_mut(retry).unremoved += 1;
             self.retries.delivered.push((place, Some(retry)));
@@ -147,9 +152,9 @@ impl Queues {
 
     /// The first failure in a page determines what its key waits for.
     pub fn on_stored_rejected(&mut self, retry: RetryId, place: Place, cause: Cause, now: Instant) {
-        let group = self.groups.record_failure(cause, now);
+        let (backoff, group) = (self.backoff(&cause, now), self.groups.record_failure(cause, now));
         if let Some((id, BlockedKey { state: KeyState::Sending(_), .. })) = self.owner(retry) {
-            self.transition(id, group, KeyState::Recalling(retry));
+            self.set_state(id, group, KeyState::Recalling(retry), backoff);
         }
         self.on_recalled(Origin::Stored { retry }, place);
     }
@@ -252,12 +257,17 @@ impl Queues {
             self.transition(id, key.group, KeyState::Removing(retry));
         } else if key.next_page().is_none() {
             return self.release_held(id, key.group);
+        } else if (key.state, key.backoff) == (KeyState::Removing(retry), KeyBackoff::default())
+            && !self.groups.get_mut(key.group).has_recovered()
+        {
+            // Its page was delivered, so the failures of other keys must not delay the next.
+            self.transition(id, key.group, KeyState::Due);
         } else {
             self.transition(id, key.group, KeyState::Waiting);
             // The key keeps its turn unless it has failed, for which its own event may be to blame.
             let group = self.groups.get_mut(key.group);
             let keeps_turn = group.has_recovered() || key.state == KeyState::Loading(retry);
-            group.waiting.rotate_right(keeps_turn.into());
+            group.waiting.list(key.backoff).rotate_right(keeps_turn.into());
         }
         Vec::new()
     }

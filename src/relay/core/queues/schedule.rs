@@ -1,18 +1,52 @@
 //! Chooses the keys to retry: `Waiting` or `Due` to `Loading`, or to unblocked if all their events are held.
 
-use std::collections::{HashSet, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::retries::{RetryKind, StoredPage};
 use super::{GroupId, HeldEvent, KeyState, QueueId, Queues, RetryId};
 use crate::outbox::Place;
+use crate::primitives::sabotage::{self, Fault};
+use crate::relay::core::budget::RetryBudget;
 
 /// The most stored events that are with the sinks.
 const MAX_LOADED: usize = 1000;
 const MAX_KEYS_PER_LOAD: usize = 100;
 /// The most keys of one list that a step passes over.
 const MAX_DEFERRED: usize = 1000;
+/// The most retries in flight of a sink's groups that have not recovered, and of one such group.
+pub const MAX_PROBES: usize = 32;
+const MAX_PROBES_PER_GROUP: usize = 16;
+
+/// For the retries that keys get by their own backoff. Each can cost a query and a write.
+#[derive(Debug)]
+pub(super) struct Budgets {
+    failing: RetryBudget,
+    /// A rejection can also cost Kafka's producer.
+    invalid: RetryBudget,
+}
+
+impl Default for Budgets {
+    fn default() -> Self {
+        Self {
+            failing: RetryBudget::new(Duration::from_millis(200), 20),
+            invalid: RetryBudget::new(Duration::from_secs(30), 10),
+        }
+    }
+}
+
+/// Which keys to retry.
+#[derive(Clone, Copy)]
+enum Candidates {
+    Due,
+    /// Any waiting keys of a group.
+    Any(GroupId),
+    /// Those whose own backoff has ended.
+    Expired(GroupId, Instant),
+}
 
 #[derive(Debug, Default)]
 pub struct RetryBatch {
@@ -33,20 +67,37 @@ enum KeyReadiness {
 
 impl Queues {
     pub fn has_due_retry(&self, now: Instant) -> bool {
-        !self.due.is_empty() || self.groups.all.values().any(|it| it.allowance(now) > 0)
+        !self.due.is_empty() || self.groups.all.values().any(|it| it.may_retry(now))
     }
 
-    /// Starts the retries of due keys and recovered groups, and the probes of groups whose backoff has ended.
+    /// Starts the retries of due keys and recovered groups, and of groups and keys whose backoff has ended.
     pub fn begin_retries(&mut self, now: Instant) -> RetryBatch {
         let mut batch = RetryBatch::default();
-        self.begin_listed(None, usize::MAX, &mut batch);
+        self.begin_listed(Candidates::Due, usize::MAX, &mut batch);
         let mut only_probes = batch.pages.is_empty();
-        let groups =
-            self.groups.all.iter().map(|(id, it)| (*id, it.allowance(now), it.has_recovered()));
-        for (id, allowance, has_recovered) in groups.filter(|it| it.1 > 0).collect::<Vec<_>>() {
-            let before = batch.pages.len();
-            self.begin_listed(Some(id), allowance, &mut batch);
-            only_probes &= !has_recovered || batch.pages.len() == before;
+        let mut probes = HashMap::<_, usize>::new();
+        for group in self.groups.all.values().filter(|it| it.retries > 0 && !it.has_recovered()) {
+            *probes.entry(group.cause.sink).or_default() += group.retries;
+        }
+        let ready = self.groups.all.iter().filter(|(_, it)| it.may_retry(now));
+        let mut ready: Vec<_> =
+            ready.map(|(id, it)| (it.failures > 1, it.retry_at, Reverse(*id))).collect();
+        ready.sort_unstable();
+        for (.., Reverse(id)) in ready {
+            let (group, before) = (self.groups.get_mut(id), batch.pages.len());
+            let (allowance, untried) = (group.allowance(now), group.waiting.untried());
+            let probes = probes.entry(group.cause.sink).or_default();
+            if group.has_recovered() {
+                let started = self.begin_listed(Candidates::Any(id), allowance, &mut batch);
+                let early = &mut self.groups.get_mut(id).early;
+                *early = early.saturating_sub(started.saturating_sub(untried));
+                only_probes &= batch.pages.len() == before;
+            } else if *probes < MAX_PROBES {
+                *probes += self.begin_listed(Candidates::Any(id), allowance, &mut batch);
+            }
+            while *probes < MAX_PROBES && self.begin_expired(id, now, &mut batch) {
+                *probes += 1;
+            }
         }
         batch.page_size =
             if only_probes { 1 } else { (MAX_LOADED - self.retries.loaded) / batch.pages.len() };
@@ -76,30 +127,71 @@ impl Queues {
         }
     }
 
-    /// Starts up to `allowance` waiting keys of a group, or else of the due keys.
-    fn begin_listed(&mut self, group: Option<GroupId>, allowance: usize, batch: &mut RetryBatch) {
+    /// Starts one key whose own backoff has ended, within the budget.
+    fn begin_expired(&mut self, id: GroupId, now: Instant, batch: &mut RetryBatch) -> bool {
+        let group = self.groups.get_mut(id);
+        group.retries_each_key()
+            && group.retries < MAX_PROBES_PER_GROUP
+            && !sabotage::active(Fault::ShareBackoff)
+            && self.budget(id).has_token(now)
+            && self.begin_listed(Candidates::Expired(id, now), 1, batch) > 0
+            && self.budget(id).take(now)
+    }
+
+    fn budget(&mut self, id: GroupId) -> &mut RetryBudget {
+        let Budgets { failing, invalid } = &mut self.budgets;
+        if self.groups.get_mut(id).cause.failure.is_of_event() { invalid } else { failing }
+    }
+
+    /// Starts up to `allowance` keys, and returns their number.
+    fn begin_listed(
+        &mut self,
+        from: Candidates,
+        allowance: usize,
+        batch: &mut RetryBatch,
+    ) -> usize {
         let (mut started, mut deferred) = (0, Vec::new());
         while started < allowance
             && deferred.len() < MAX_DEFERRED
-            && let Some(id) = self.list(group).pop_front()
+            && let Some(id) = self.pop(from)
         {
             match self.readiness(id, batch) {
                 KeyReadiness::Ready => {
                     self.begin_retry(id, batch);
                     started += 1;
                 }
-                KeyReadiness::Busy if group.is_some() => {
-                    self.list(group).push_front(id);
+                KeyReadiness::Busy if !matches!(from, Candidates::Due) => {
+                    self.list_of(id).push_front(id);
                     break;
                 }
                 KeyReadiness::Busy | KeyReadiness::Deferred => deferred.push(id),
             }
         }
-        self.list(group).extend(deferred);
+        deferred.into_iter().for_each(|id| self.list_of(id).push_back(id));
+        started
     }
 
-    fn list(&mut self, group: Option<GroupId>) -> &mut VecDeque<QueueId> {
-        group.map_or(&mut self.due, |id| &mut self.groups.get_mut(id).waiting)
+    fn pop(&mut self, from: Candidates) -> Option<QueueId> {
+        let due = |id: &QueueId| self.keys.get(id).map_or(0, |it| it.backoff.due);
+        match from {
+            Candidates::Due => self.due.pop_front(),
+            Candidates::Any(id) => {
+                let group = self.groups.get_mut(id);
+                group.waiting.pop(!group.has_recovered(), due)
+            }
+            Candidates::Expired(id, now) => {
+                let now = self.ticks(now);
+                self.groups.get_mut(id).waiting.pop_due(now, due)
+            }
+        }
+    }
+
+    /// The list of a key that is waiting or due.
+    fn list_of(&mut self, id: QueueId) -> &mut VecDeque<QueueId> {
+        match self.keys.get(&id).filter(|it| it.state == KeyState::Waiting) {
+            Some(key) => self.groups.get_mut(key.group).waiting.list(key.backoff),
+            None => &mut self.due,
+        }
     }
 
     fn readiness(&self, id: QueueId, batch: &RetryBatch) -> KeyReadiness {

@@ -187,16 +187,19 @@ function displaySinks({ sinks, traffic, now }) {
     sinks.flatMap((sink) => {
       const own = traffic.filter((it) => it.sink === sink.name);
       const whole = sink.blocked.find((it) => it.destination === null);
-      const state = !sink.connected ? ["bad", "not connected"] : whole ? ["bad", "blocked"] : ["good", "connected"];
+      const isOpen = (destination) => sink.open_breakers?.some((it) => it.destination === destination);
+      const label = (destination) => (isOpen(destination) ? `${destination} (circuit breaker open)` : destination);
+      const working = isOpen(null) ? ["warning", "circuit breaker open"] : sink.throttled ? ["warning", "throttled"] : ["good", "connected"];
+      const state = !sink.connected ? ["bad", "not connected"] : whole ? ["bad", "blocked"] : working;
       const name = [make("span", { class: "mark", "aria-hidden": "true" }), make("b", {}, sink.name), ` ${state[1]}`];
       const rows = own.filter((it) => it.destination !== null).map((it) => {
         const blocked = sink.blocked.find((other) => other.destination === it.destination);
         const mark = make("span", { class: "mark", "aria-hidden": "true" });
-        return row("destination", [mark, it.destination], blocked ? "warning" : "plain", it, blocked?.reason ?? errorOf(it));
+        return row("destination", [mark, label(it.destination)], blocked ? "warning" : "plain", it, blocked?.reason ?? errorOf(it));
       });
       const listed = new Set(own.map((it) => it.destination));
       const others = sink.blocked.filter((it) => it.destination !== null && !listed.has(it.destination)).slice(0, 20);
-      const silent = others.map((it) => row("destination", [make("span", { class: "mark" }), it.destination], "warning", null, it.reason));
+      const silent = others.map((it) => row("destination", [make("span", { class: "mark" }), label(it.destination)], "warning", null, it.reason));
       const sum = own.find((it) => it.destination === null);
       return [row("sink", name, state[0], sum, whole?.reason ?? errorOf(sum)), ...rows, ...silent];
     }));

@@ -14,6 +14,7 @@ const DELAYS: &[Kind] = &[
     Kind::NotStreaming,
     Kind::StateUnavailable,
     Kind::Backfill,
+    Kind::Throttled,
 ];
 const REJECTIONS: &[Kind] = &[Kind::Parked, Kind::SinkDown, Kind::Blocked, Kind::Halted];
 const DELAYED: &str = "events are delayed";

@@ -20,7 +20,7 @@ pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
     let unknown = SlotReport::default();
     let current = if monitor.lag.failure.is_none() { monitor } else { &unknown };
     let state = of_state(relay, monitor).map(|it| Problem { since: relay.state_since, ..it });
-    let sinks = relay.sinks.iter().map(|sink| of_sink(relay, sink));
+    let sinks = relay.sinks.iter().map(|sink| of_sink(relay, sink).or_else(|| throttled(sink)));
     let own = [
         lost_slot(relay, current).or(state),
         unavailable_state(relay),
@@ -130,6 +130,17 @@ fn of_sink(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
         detail: Some(outage.reason.clone()),
         fix: format!("restore access to the broker; {then}"),
         ..Problem::new(Kind::SinkDown, Critical, cause, effect)
+    })
+}
+
+fn throttled(sink: &SinkStatus) -> Option<Problem> {
+    let cause = format!("sink `{}` is throttled: {}", sink.name, sink.throttled.as_ref()?);
+    let effect = "events flow at its rate; with a full window, so do those of other sinks";
+    Some(Problem {
+        subject: Some(sink.name.clone()),
+        fix: "if the lag grows, raise its quota or capacity, or give it a relay of its own"
+            .to_owned(),
+        ..Problem::new(Kind::Throttled, Info, cause, effect)
     })
 }
 

@@ -6,10 +6,11 @@ use tracing::{Level, enabled, info, trace, warn};
 
 use super::Outgoing;
 use crate::outbox::Place;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Class, Failure, FailureKind, FailureScope};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::dispatch::returned;
+use crate::relay::core::dispatch::slots::LoadSignal;
 use crate::relay::core::interface::Now;
 use crate::relay::core::order::Delivery;
 use crate::relay::core::recorder::{Recorder, dropped_by};
@@ -47,7 +48,16 @@ impl Outgoing {
     ) {
         let mut reports = std::mem::take(&mut self.reports);
         self.mailbox.take(&mut reports);
+        let mut has_late_outcome = false;
         for report in reports.drain(..) {
+            let is_repeat = match &report {
+                Report::Outcome(id, outcome) => self.record_attempt(*id, outcome, now.instant),
+                _ => false,
+            };
+            if let Report::Outcome(id, _) = &report {
+                has_late_outcome |= self.slots.is_some()
+                    && self.order.get(*id).is_some_and(|it| !it.is_in_flight());
+            }
             match report {
                 Report::Outcome(id, Outcome::Acknowledged) => {
                     self.acknowledged(id, None, outcomes, receipts, now);
@@ -72,7 +82,7 @@ impl Outgoing {
                 }
                 Report::Outcome(id, Outcome::Returned(failure)) => {
                     self.metrics.failed(failure.peer_code().unwrap_or("returned"));
-                    self.returned(id, failure, outcomes, now, jitter);
+                    self.returned(id, failure, is_repeat, outcomes, now, jitter);
                 }
                 Report::Reset(pace) => self.reset(pace, outcomes, now),
                 Report::Withdrawn(ids) => self.withdrawn.extend(ids),
@@ -81,9 +91,12 @@ impl Outgoing {
                 Report::Blocked { destination, failure } => {
                     if let Some(name) = destination.as_ref().filter(|_| failure.is_unavailability())
                     {
-                        self.acceptance.on_unavailable(name, now.instant);
+                        self.breakers.on_unavailable(name, &failure, now.instant);
                     }
                     self.blocked.add(destination, failure, now.instant);
+                }
+                Report::Stalled { lane, destination, failure } => {
+                    self.breakers.open_partition(lane, destination, failure, now.instant);
                 }
                 Report::Unblocked { destination } => {
                     self.blocked.remove(&destination);
@@ -92,7 +105,64 @@ impl Outgoing {
                 }
             }
         }
+        // An outcome after a reset settles a delivery that is queued again.
+        if has_late_outcome {
+            self.prune_slots();
+        }
         self.reports = reports;
+    }
+
+    /// Frees the request's slot, and tells the limits and breakers about a failure. Returns whether its key had failed before.
+    fn record_attempt(&mut self, id: DeliveryId, outcome: &Outcome, now: Instant) -> bool {
+        let (mut signal, mut is_repeat) = (LoadSignal::Answered, false);
+        if let Outcome::Returned(failure) | Outcome::Rejected(failure) = outcome {
+            signal = match self.order.get(id).map(|it| &it.event.event) {
+                // The sink reports a lost connection itself.
+                _ if failure.scope() == FailureScope::Sink => LoadSignal::Nothing,
+                Some(event) if failure.is_unavailability() => {
+                    is_repeat = !self.breakers.on_failure(event, failure, now);
+                    let is_overload = failure.kind() != FailureKind::Unavailable
+                        || self.breakers.why_open(event, None).is_some();
+                    if is_overload && !is_repeat {
+                        LoadSignal::Overloaded(failure)
+                    } else {
+                        LoadSignal::Nothing
+                    }
+                }
+                // A sink can reject an invalid event without asking its destination.
+                Some(event) if !failure.is_of_event() => {
+                    self.breakers.on_response(event);
+                    LoadSignal::Answered
+                }
+                _ => LoadSignal::Nothing,
+            };
+        }
+        self.slots.iter_mut().for_each(|it| it.finish(id, signal, now));
+        is_repeat
+    }
+
+    /// Whether a returned event should block its key now, instead of being retried in its lane.
+    fn must_leave_lane(
+        &mut self,
+        id: DeliveryId,
+        failure: &Failure,
+        is_repeat: bool,
+        now: Instant,
+    ) -> bool {
+        let Some(Delivery { event, returns, .. }) = self.order.get(id) else { return false };
+        let attempts = returns.saturating_add(1);
+        // The key's own backoff has scheduled this retry.
+        let is_scheduled = is_repeat && attempts == 1 && event.origin.retry().is_some();
+        let delays_live_event = event.origin.ticket().is_some()
+            && attempts > 1
+            && self
+                .order
+                .events()
+                .any(|it| it.origin.number().is_some() && it.queue() == event.queue());
+        returned::is_persistent(failure, attempts)
+            || delays_live_event
+            || failure.scope() == FailureScope::Unknown
+                && (is_scheduled || attempts > 1 && !self.budget.take(now))
     }
 
     fn drops_unroutable(&self, id: DeliveryId, router: &Router) -> bool {
@@ -101,9 +171,11 @@ impl Outgoing {
 
     /// The broker has accepted the event. `None` if it was settled before.
     fn settle(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) -> Option<Unsettled> {
-        let settled = self.order.settle(id, true, now.instant)?.event;
+        let Delivery { event: settled, lane, .. } = self.order.settle(id, true, now.instant)?;
         let Unsettled { origin, place, ref event, .. } = settled;
-        self.acceptance.on_acknowledged(&event.destination, now.instant);
+        let closed = self.breakers.on_success(event, lane, now.instant);
+        outcomes.freed.extend(closed.map(|name| (self.index, name)));
+        self.budget.on_success();
         outcomes.settled.push((origin, place));
         if outcomes.counts_refusals {
             outcomes.took.push((self.index, event.destination.clone()));
@@ -149,9 +221,6 @@ impl Outgoing {
     fn refused(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
         if let Some(Delivery { event, returns, .. }) = self.order.settle(id, false, now.instant) {
             self.board.failed(&event.event.destination, &failure);
-            if failure.is_unavailability() {
-                self.acceptance.on_unavailable(&event.event.destination.name(), now.instant);
-            }
             outcomes.refused.push((event, failure, u32::from(returns) + 1));
         }
     }
@@ -160,6 +229,7 @@ impl Outgoing {
         &mut self,
         id: DeliveryId,
         failure: Failure,
+        is_repeat: bool,
         outcomes: &mut Outcomes,
         now: Now,
         jitter: &mut SmallRng,
@@ -173,7 +243,7 @@ impl Outgoing {
         if sabotage::IS_POSSIBLE && self.sabotage_returned(id, &failure, outcomes, now) {
             return;
         }
-        if returned::is_persistent(&failure, returns) {
+        if self.must_leave_lane(id, &failure, is_repeat, now.instant) {
             return self.refused(id, failure, outcomes, now);
         }
         let pause = returned::backoff(returns, jitter);
@@ -223,6 +293,7 @@ impl Outgoing {
         }
         outcomes.has_returns = true;
         self.doubt_in_flight();
+        self.slots.iter_mut().for_each(|it| it.clear(now.instant));
         let again = self.order.reset(pace, now.instant);
         self.is_full = false;
         self.metrics.resent.inc_by(again);

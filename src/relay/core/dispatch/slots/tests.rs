@@ -1,0 +1,77 @@
+use std::ops::Range;
+
+use super::*;
+
+fn push(slots: &mut RequestSlots, ids: Range<u64>, path: &str, is_probe: bool) {
+    ids.for_each(|id| slots.push(DeliveryId(id), &Destination::Topic(path.into()), is_probe));
+}
+
+fn start_all(slots: &mut RequestSlots, now: Instant) -> Vec<u64> {
+    let mut started = Vec::new();
+    while slots.start(now, |id| {
+        started.push(id.0);
+        true
+    }) {}
+    started
+}
+
+fn fail_all(slots: &mut RequestSlots, failure: &Failure, now: Instant) {
+    for id in start_all(slots, now) {
+        slots.finish(DeliveryId(id), LoadSignal::Overloaded(failure), now);
+    }
+}
+
+#[test]
+fn destinations_take_turns_and_leave_the_last_slot_to_an_idle_one() {
+    let (mut slots, now) = (RequestSlots::new(5), Instant::now());
+    push(&mut slots, 0..10, "/a", false);
+    push(&mut slots, 10..20, "/b", false);
+    assert_eq!(start_all(&mut slots, now), [0, 10, 1, 11]);
+    push(&mut slots, 20..30, "/c", false);
+    assert_eq!(start_all(&mut slots, now), [20]);
+}
+
+#[test]
+fn timeouts_lower_only_the_limit_of_their_destination() {
+    let (mut slots, now) = (RequestSlots::new(32), Instant::now());
+    push(&mut slots, 0..100, "/hangs", false);
+    fail_all(&mut slots, &Failure::transient("silent").unconfirmed(), now);
+    assert_eq!(start_all(&mut slots, now), [32]);
+    push(&mut slots, 100..200, "/works", false);
+    assert_eq!(start_all(&mut slots, now).len(), 30);
+}
+
+#[test]
+fn probes_leave_half_of_the_slots_to_first_attempts() {
+    let (mut slots, now) = (RequestSlots::new(4), Instant::now());
+    push(&mut slots, 0..10, "/", true);
+    assert_eq!(start_all(&mut slots, now), [0, 1]);
+    push(&mut slots, 10..20, "/", false);
+    assert_eq!(start_all(&mut slots, now), [10, 11]);
+}
+
+#[test]
+fn retry_after_pauses_the_sink_only_if_no_destination_succeeds() {
+    for (paths, is_paused) in [(1, false), (20, true)] {
+        let (mut slots, now, pause) =
+            (RequestSlots::new(32), Instant::now(), Duration::from_secs(30));
+        (0..20).for_each(|id| push(&mut slots, id..id + 1, &format!("/{}", id % paths), false));
+        fail_all(&mut slots, &Failure::transient("busy").with_retry_after(pause), now);
+        push(&mut slots, 20..21, "/0", false);
+        push(&mut slots, 21..22, "/other", false);
+        assert_eq!(start_all(&mut slots, now), Vec::from_iter((!is_paused).then_some(21)));
+        assert_eq!(slots.next_due(), Some(now + pause));
+        assert_eq!(start_all(&mut slots, now + pause)[0], 20);
+    }
+}
+
+#[test]
+fn paths_with_ids_take_bounded_memory() {
+    let (mut slots, mut now) = (RequestSlots::new(4), Instant::now());
+    for id in 0..3 * MAX_IDLE as u64 {
+        now += Duration::from_secs(1);
+        push(&mut slots, id..id + 1, &format!("/{id}"), false);
+        fail_all(&mut slots, &Failure::transient("busy"), now);
+    }
+    assert!(slots.destinations.len() <= MAX_IDLE);
+}

@@ -1,0 +1,120 @@
+//! Destinations that hang, throttle or fail for some keys. The simulation checks the timing.
+
+use std::process::Command;
+
+use serde_json::json;
+
+use super::http::webhook;
+use super::outbox::{SinkOutbox, number, run};
+use crate::common::webhook_server::{HANG, WebhookServer};
+use crate::support::{Browser, Reader, Relay, Topics, kafka_brokers, kafka_libraries};
+
+fn numbers(server: &WebhookServer, skipped: usize) -> Vec<u32> {
+    server.read(skipped).iter().map(|it| number(&it.body)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hanging_path_is_parked_with_few_attempts_and_shown_as_an_open_breaker() {
+    let (server, outbox) = webhook(json!({"path": "/${aggregate_type}"})).await;
+    server.respond_with(|it| if it.destination.contains("report") { HANG } else { 204 });
+    let settings = outbox.settings.clone().with("sinks.out.http.timeout", "3s");
+    let mut relay = Relay::streaming(&settings).await;
+    outbox.insert_keys("report", 0..300, 0).await;
+    relay
+        .wait_status("the breaker", |it| {
+            it["sinks"][0]["open_breakers"][0]["destination"] == "/report"
+        })
+        .await;
+    outbox.database.insert("order", "a", 300).await;
+    outbox.settle(0..300).await;
+    assert!(server.requests() < 150, "{}", server.requests());
+    assert_eq!(relay.metric("pgoutbox_sink_breaker_open", &[]).await, Some(1.0));
+    assert!(run(&settings, "status", &[]).1.contains("circuit breaker open"));
+    let mut browser = Browser::start().await;
+    browser.open(&format!("http://127.0.0.1:{}/", settings.http_port())).await;
+    browser.wait_for("#sinks", &["/report (circuit breaker open)"]).await;
+    server.respond_with(|_| 204);
+    outbox.settle([]).await;
+    assert_eq!(server.read(0).len(), 301);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rate_limit_is_shown_and_not_flooded() {
+    let (server, outbox) = webhook(json!({})).await;
+    server.limit_rate(20);
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert_keys("order", 0..200, 0).await;
+    relay.wait_status("the throttling", |it| it["sinks"][0]["throttled"].is_string()).await;
+    outbox.settle([]).await;
+    assert!(server.requests() < 400, "{}", server.requests());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejection_counts_towards_the_attempt_limit() {
+    let (server, outbox) = webhook(json!({})).await;
+    server.respond_with(|it| if number(&it.body) == 0 { 422 } else { 204 });
+    let _relay = Relay::streaming(&outbox.settings.clone().with("parking.max_attempts", 1)).await;
+    outbox.insert_many(0..21).await;
+    outbox.settle([]).await;
+    assert_eq!((outbox.database.parked("dead").await, server.read(0).len()), (vec![0], 20));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resend_keeps_order_through_a_failure_and_stops_only_a_dead_key() {
+    let (server, outbox) = webhook(json!({})).await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert_many(0..100).await;
+    outbox.settle([]).await;
+    let mut once = Some(404);
+    server.respond_with(move |it| match number(&it.body) {
+        20 => once.take().unwrap_or(204),
+        21 => 404,
+        _ => 204,
+    });
+    let (passed, output) = run(&outbox.settings, "resend", &["--all"]);
+    assert!(
+        !passed && output.contains("1 key kept failing") && output.contains("96 of 100"),
+        "{output}"
+    );
+    let of_key = |key| Vec::from_iter(numbers(&server, 100).into_iter().filter(|n| n % 20 == key));
+    assert_eq!([of_key(0), of_key(1)], [vec![0, 20, 40, 60, 80], vec![1]]);
+    assert_eq!(server.requests(), 100 + 96 + 1 + 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
+    let topics = Topics::new(&kafka_brokers(), "quota");
+    topics.create("order", 6, 1, &[]).await;
+    let name = topics.name("order");
+    let mut quota = Command::new("java");
+    quota.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(kafka_libraries() + "/*");
+    quota.args([
+        "org.apache.kafka.tools.ConfigCommand",
+        "--bootstrap-server",
+        &kafka_brokers(),
+        "--alter",
+    ]);
+    let output = quota
+        .args(["--client", &name, "--add-config", "producer_byte_rate=30000"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let sink = json!({"brokers": kafka_brokers(), "properties": {"client.id": name, "compression.type": "none"}});
+    let outbox = SinkOutbox::create(json!({"kafka": sink}), json!({"topic": name})).await;
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert_keys("order", 0..1200, 1000).await;
+    relay.wait_status("the quota", |it| it["problems"].to_string().contains("Kafka quota")).await;
+    outbox.settle([]).await;
+    assert!(!["blocked", "replacing"].iter().any(|it| relay.log().contains(it)), "{}", relay.log());
+    assert_eq!(Reader::new(&topics).read_to_end().len(), 1200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_name_that_collides_is_explained() {
+    let topics = Topics::new(&kafka_brokers(), "collision");
+    topics.create("a_b", 1, 1, &[]).await;
+    let sink = json!({"kafka": {"brokers": kafka_brokers()}});
+    let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("a.b")})).await;
+    let mut relay = Relay::start(&outbox.settings);
+    relay.wait_for_log(&["collides with", &topics.name("a_b")]).await;
+}
