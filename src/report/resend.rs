@@ -28,6 +28,9 @@ pub struct ResendProgress {
     #[serde(skip_serializing_if = "is_zero")]
     pub stopped: u64,
     pub cursor: Option<ResendCursor>,
+    /// The table and the last key of which an event may have been sent. A cancellation completes the keys up to there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started: Option<(String, i64)>,
     /// Why it does not go on at present.
     pub waits: Option<String>,
     pub ended_at: Option<Timestamp>,
@@ -45,6 +48,7 @@ impl ResendProgress {
             sent: self.sent + other.sent,
             not_sent: self.not_sent + other.not_sent,
             refused: [self.refused, other.refused].concat(),
+            started: None,
             stopped: self.stopped + other.stopped,
             left_out: self.left_out + other.left_out,
             cursor: None,

@@ -204,6 +204,7 @@ impl ResendStore for GroupResends {
             refused: it.refused,
             left_out: it.left_out,
             stopped: 0,
+            started: None,
             cursor: None,
             waits: it.waits,
             ended_at: it.ended_at,

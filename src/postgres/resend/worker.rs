@@ -41,6 +41,8 @@ use crate::routing::Router;
 /// After a failure, and while parked events are waited for.
 const RETRY: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
+const CANCELED_TRIES: u32 = 3;
+
 /// Most events and bytes of a page. Live events of other keys may have to wait for two of them at their partition.
 const EVENTS: usize = 500;
 const BYTES: usize = 1 << 20;
@@ -112,6 +114,14 @@ impl ResendWork {
         *tries = if run.has_moved { 0 } else { *tries };
         let session = self.session().await?;
         match done {
+            // An operator must be able to end a resend whose destination stays unavailable.
+            Err(failure)
+                if run.job.is_canceled && run.has_failed_page && *tries >= CANCELED_TRIES =>
+            {
+                warn!(%failure, "cannot complete the keys of a canceled resend; they may end with old events");
+                run.job.progress.waits = Some(failure.to_string());
+                run.end(&session, &self.holder).await
+            }
             Ok(()) => run.end(&session, &self.holder).await,
             Err(failure) => {
                 run.waits(&session, &self.holder, &failure).await?;
@@ -141,7 +151,7 @@ impl ResendWork {
                 }
                 drop(session);
                 if run.job.is_canceled {
-                    keys.retain(|key| run.has_begun(key.key));
+                    keys.retain(|key| run.must_complete(&name, key.key));
                 }
                 keys.truncate(run.keys());
                 let Some(last) = keys.last().copied() else { break };
@@ -197,7 +207,7 @@ impl ResendWork {
         let mut next = 0;
         while let Some(row) = rows.get(next) {
             if run.job.is_canceled {
-                if !run.has_begun(row.key) {
+                if !run.must_complete(&table.table.name.sql(), row.key) {
                     return Ok(false);
                 }
             } else {

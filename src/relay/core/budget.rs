@@ -30,9 +30,9 @@ impl RetryBudget {
         has_token
     }
 
-    /// Adds a quarter of a token, so that the budget grows with the successful traffic.
-    pub(super) fn on_success(&mut self) {
-        self.full_at = self.full_at.and_then(|it| it.checked_sub(self.interval / 4));
+    /// Successes add tokens, so that the budget grows with the traffic.
+    pub(super) fn refill(&mut self, tokens: f64) {
+        self.full_at = self.full_at.and_then(|it| it.checked_sub(self.interval.mul_f64(tokens)));
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
             (0..100).filter(|_| budget.take(start + Duration::from_secs(seconds))).count()
         };
         assert_eq!([0, 2, 60].map(|seconds| drain(&mut budget, seconds)), [5, 2, 5]);
-        (0..8).for_each(|_| budget.on_success());
+        (0..8).for_each(|_| budget.refill(0.25));
         assert_eq!(drain(&mut budget, 60), 2);
     }
 }

@@ -82,6 +82,20 @@ async fn a_resend_keeps_order_through_a_failure_and_stops_only_a_dead_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_canceled_resend_says_so_if_it_cannot_complete_its_keys() {
+    let (server, outbox) = webhook(json!({})).await;
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert_many(0..40).await;
+    outbox.settle([]).await;
+    server.respond_with(|_| 401);
+    Relay::follow(&outbox.settings, "pgoutbox resend --all --no-wait");
+    relay.wait_for_log(&["cannot resend events"]).await;
+    let (_, output) = run(&outbox.settings, "resend", &["--cancel"]);
+    assert!(output.contains("keys in progress may end with an old event"), "{output}");
+    relay.wait_for_log(&["cannot complete the keys"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     let topics = Topics::new(&kafka_brokers(), "quota");
     topics.create("order", 6, 1, &[]).await;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::info;
 
 use super::{EVENTS, over};
@@ -32,6 +32,7 @@ pub(super) struct Progressing {
     pub(super) job: ResendJob,
     /// Something has been delivered.
     pub(super) has_moved: bool,
+    pub(super) has_failed_page: bool,
     /// Everything up to here was handed over.
     reached: Option<ResendCursor>,
     /// Pages on their way, each with what holds once it and those before it are delivered.
@@ -46,6 +47,7 @@ pub(super) struct Progressing {
     rate: Option<usize>,
     due: Instant,
     noted: Instant,
+    stored_start: Option<(String, i64)>,
 }
 
 impl Progressing {
@@ -57,12 +59,14 @@ impl Progressing {
             reached: job.progress.cursor.clone(),
             job,
             has_moved: false,
+            has_failed_page: false,
             out: VecDeque::new(),
             keys: usize::MAX,
             fitting: EVENTS,
             soon: EVENTS,
             due: Instant::now(),
             noted: Instant::now(),
+            stored_start: None,
         }
     }
 
@@ -76,7 +80,15 @@ impl Progressing {
         reached.is_some_and(|reached| reached.key == key && reached.place < i64::MAX)
     }
 
+    /// Whether a canceled job must still complete the key. After a restart, that includes those of the pages that were in flight.
+    pub(super) fn must_complete(&self, table: &str, key: i64) -> bool {
+        let started = self.job.progress.started.as_ref().map(|(table, key)| (table.as_str(), *key));
+        self.has_begun(key) || Some((table, key)) <= started
+    }
+
     pub(super) fn reaches(&mut self, cursor: ResendCursor) {
+        let started = &mut self.job.progress.started;
+        *started = started.take().max(Some((cursor.table.clone(), cursor.key)));
         let done = match self.out.back_mut() {
             Some((_, done)) => done,
             None => &mut self.job.progress.cursor,
@@ -132,10 +144,19 @@ impl Progressing {
         most: usize,
     ) -> Result<(), Failure> {
         while self.out.len() > most
-            && let Some((done, cursor)) = self.out.pop_front()
+            && let Some((mut done, cursor)) = self.out.pop_front()
         {
-            let PageOutcome { sent, not_sent, stopped, took } =
-                done.await.map_err(|_| over())??;
+            let outcome = loop {
+                match timeout(NOTE, &mut done).await {
+                    Ok(outcome) => break outcome,
+                    Err(_) if self.stored_start != self.job.progress.started => {
+                        self.note(session, holder).await?
+                    }
+                    Err(_) => {}
+                }
+            };
+            self.has_failed_page = matches!(outcome, Ok(Err(_)));
+            let PageOutcome { sent, not_sent, stopped, took } = outcome.map_err(|_| over())??;
             self.soon =
                 if took > SLOW { (self.soon / 2).max(1) } else { (self.soon * 2).min(EVENTS) };
             let progress = &mut self.job.progress;
@@ -187,6 +208,7 @@ impl Progressing {
             return Err(Failure::transient("another relay holds the slot").code(OTHER_HOLDER));
         };
         self.job.is_canceled = job.is_canceled;
+        self.stored_start.clone_from(&self.job.progress.started);
         self.noted = Instant::now();
         Ok(())
     }

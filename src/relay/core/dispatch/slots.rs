@@ -17,6 +17,10 @@ use crate::sink::DeliveryId;
 
 /// After this many destinations have begun to fail with no success in between, none counts as healthy.
 const ALL_FAILING: usize = 8;
+/// If paths contain IDs, only the sink's limit can adapt. A new path that succeeds on a retry suggests one rate limit for all
+/// of them, so this many further failures count against the sink.
+const SHARED_FAILURES: usize = 8;
+const SLOW_REQUEST: Duration = Duration::from_secs(1);
 const RECENT: Duration = Duration::from_secs(10);
 /// Beyond this many idle destinations, their limits are forgotten.
 const MAX_IDLE: usize = 4096;
@@ -33,8 +37,10 @@ pub(super) struct RequestSlots {
     doubtful: usize,
     /// Destinations that have begun to fail since the last success.
     failing: usize,
-    /// When a probe last succeeded, which suggests a rate limit rather than broken keys.
-    recovered_at: Option<Instant>,
+    /// How many more failures of unproven destinations count against the sink's limit.
+    shared_failures: usize,
+    /// Until then, the only slot is reserved for healthy events.
+    reserved_until: Option<Instant>,
     /// The last overload, and since when they have recurred.
     overload: Option<(Failure, Instant, Instant)>,
     next_due: Option<Instant>,
@@ -71,6 +77,8 @@ struct SlotRequest {
 pub(super) enum LoadSignal<'a> {
     Answered,
     Overloaded(&'a Failure),
+    /// The same for a key that had already failed.
+    Repeated(&'a Failure),
     Nothing,
 }
 
@@ -84,7 +92,8 @@ impl RequestSlots {
             in_flight: HashMap::default(),
             doubtful: 0,
             failing: 0,
-            recovered_at: None,
+            shared_failures: 0,
+            reserved_until: None,
             overload: None,
             next_due: None,
         }
@@ -103,8 +112,10 @@ impl RequestSlots {
             .destinations
             .entry(destination.clone())
             .or_insert_with(|| DestinationSlots::new(self.concurrency));
+        // If paths contain IDs, a retry would otherwise wait for the whole backlog.
         if !slots.has_queued() {
-            self.turns.push_back(destination.clone());
+            let turn = if is_probe { self.turns.len().min(ALL_FAILING) } else { self.turns.len() };
+            self.turns.insert(turn, destination.clone());
         }
         slots.queue(is_probe).queued.push_back(id);
     }
@@ -173,7 +184,8 @@ impl RequestSlots {
             && limit > 2
             && self.destinations.len() > 1
             && !sabotage::active(Fault::FixedConcurrency);
-        let admits_doubtful = self.doubtful < (limit / 2).max(1);
+        let admits_doubtful =
+            self.doubtful < (limit / 2).max(1) && self.reserved_until <= Some(now);
         let mut best = None;
         for (turn, slots) in self
             .turns
@@ -202,23 +214,41 @@ impl RequestSlots {
         let Some(slots) = self.destinations.get_mut(&request.destination) else { return };
         slots.queue(request.is_probe).in_flight -= 1;
         self.doubtful -= usize::from(request.is_doubtful);
+        let took = now - request.started_at;
+        if self.concurrency == 1
+            && request.is_doubtful
+            && took >= SLOW_REQUEST
+            && !matches!(signal, LoadSignal::Answered)
+        {
+            self.reserved_until = Some(now + took);
+        }
         let failure = match signal {
-            LoadSignal::Overloaded(failure) if !sabotage::active(Fault::FixedConcurrency) => {
+            LoadSignal::Overloaded(failure) | LoadSignal::Repeated(failure)
+                if !sabotage::active(Fault::FixedConcurrency) =>
+            {
                 failure
             }
             LoadSignal::Answered => {
+                if request.is_probe && slots.worked_at.is_none() {
+                    self.shared_failures = SHARED_FAILURES;
+                }
                 (slots.is_failing, self.failing) = (false, 0);
                 slots.worked_at = slots.worked_at.max(Some(request.started_at));
-                self.recovered_at = self.recovered_at.max(request.is_probe.then_some(now));
                 slots.limit.on_success();
                 return self.limit.on_success();
             }
             _ => return,
         };
+        let is_shared = self.shared_failures > 0 && slots.worked_at.is_none();
+        if is_shared {
+            self.shared_failures -= 1;
+            self.limit.on_overload(failure, now);
+        }
+        if let LoadSignal::Repeated(_) = signal {
+            return;
+        }
         // If a much later request has succeeded, only this key hangs.
-        if failure.kind() == FailureKind::TimedOut
-            && slots.worked_at > Some(now - (now - request.started_at) / 2)
-        {
+        if failure.kind() == FailureKind::TimedOut && slots.worked_at > Some(now - took / 2) {
             return;
         }
         if !slots.limit.is_reduced() {
@@ -226,9 +256,7 @@ impl RequestSlots {
             if self.failing >= ALL_FAILING {
                 self.limit.pause(failure, now);
             }
-            // If paths contain IDs, only the sink's limit can adapt to the receiver.
-            if self.failing >= ALL_FAILING || self.recovered_at.is_some_and(|at| now < at + RECENT)
-            {
+            if self.failing >= ALL_FAILING && !is_shared {
                 self.limit.on_overload(failure, now);
             }
         }

@@ -95,8 +95,11 @@ impl FailureGroup {
 
     /// Whether keys also have their own retries, because a probe says nothing about the others.
     pub(super) fn retries_each_key(&self) -> bool {
+        self.keys_fail_independently() && self.keys + self.retries > self.probes()
+    }
+
+    pub(super) fn keys_fail_independently(&self) -> bool {
         matches!(self.cause.failure.scope(), FailureScope::Event | FailureScope::Unknown)
-            && self.keys + self.retries > self.probes()
     }
 
     pub(super) fn may_retry(&self, now: Instant) -> bool {

@@ -126,6 +126,7 @@ impl Queues {
         let Some(retry) = origin.retry() else { return };
         let group = self.retry_mut(retry).group;
         self.groups.get_mut(group).on_success();
+        self.budgets.failing.refill(2.0);
         if let Some((id, key @ BlockedKey { state: KeyState::Sending(_), .. })) = self.owner(retry)
             && key.backoff != KeyBackoff::default()
         {

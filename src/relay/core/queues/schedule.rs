@@ -20,11 +20,13 @@ const MAX_DEFERRED: usize = 1000;
 /// The most retries in flight of a sink's groups that have not recovered, and of one such group.
 pub const MAX_PROBES: usize = 32;
 const MAX_PROBES_PER_GROUP: usize = 16;
+/// With more groups, destinations probably contain IDs, so that their probes are retries of single keys too.
+const MANY_GROUPS: usize = 100;
 
 /// For the retries that keys get by their own backoff. Each can cost a query and a write.
 #[derive(Debug)]
 pub(super) struct Budgets {
-    failing: RetryBudget,
+    pub(super) failing: RetryBudget,
     /// A rejection can also cost Kafka's producer.
     invalid: RetryBudget,
 }
@@ -83,6 +85,7 @@ impl Queues {
         let mut ready: Vec<_> =
             ready.map(|(id, it)| (it.failures > 1, it.retry_at, Reverse(*id))).collect();
         ready.sort_unstable();
+        let has_many_groups = self.groups.all.len() > MANY_GROUPS;
         for (.., Reverse(id)) in ready {
             let (group, before) = (self.groups.get_mut(id), batch.pages.len());
             let (allowance, untried) = (group.allowance(now), group.waiting.untried());
@@ -93,7 +96,14 @@ impl Queues {
                 *early = early.saturating_sub(started.saturating_sub(untried));
                 only_probes &= batch.pages.len() == before;
             } else if *probes < MAX_PROBES {
-                *probes += self.begin_listed(Candidates::Any(id), allowance, &mut batch);
+                let needs_token = has_many_groups && group.keys_fail_independently();
+                if !needs_token || self.budgets.failing.has_token(now) {
+                    let started = self.begin_listed(Candidates::Any(id), allowance, &mut batch);
+                    *probes += started;
+                    if needs_token && started > 0 {
+                        self.budgets.failing.take(now);
+                    }
+                }
             }
             while *probes < MAX_PROBES && self.begin_expired(id, now, &mut batch) {
                 *probes += 1;

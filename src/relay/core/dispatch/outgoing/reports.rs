@@ -123,10 +123,10 @@ impl Outgoing {
                     is_repeat = !self.breakers.on_failure(event, failure, now);
                     let is_overload = failure.kind() != FailureKind::Unavailable
                         || self.breakers.why_open(event, None).is_some();
-                    if is_overload && !is_repeat {
-                        LoadSignal::Overloaded(failure)
-                    } else {
-                        LoadSignal::Nothing
+                    match (is_overload, is_repeat) {
+                        (true, false) => LoadSignal::Overloaded(failure),
+                        (true, true) => LoadSignal::Repeated(failure),
+                        (false, _) => LoadSignal::Nothing,
                     }
                 }
                 // A sink can reject an invalid event without asking its destination.
@@ -175,7 +175,7 @@ impl Outgoing {
         let Unsettled { origin, place, ref event, .. } = settled;
         let closed = self.breakers.on_success(event, lane, now.instant);
         outcomes.freed.extend(closed.map(|name| (self.index, name)));
-        self.budget.on_success();
+        self.budget.refill(0.25);
         outcomes.settled.push((origin, place));
         if outcomes.counts_refusals {
             outcomes.took.push((self.index, event.destination.clone()));

@@ -75,3 +75,41 @@ fn paths_with_ids_take_bounded_memory() {
     }
     assert!(slots.destinations.len() <= MAX_IDLE);
 }
+
+#[test]
+fn a_hanging_probe_takes_the_only_slot_half_of_the_time() {
+    let (mut slots, now, timeout) = (RequestSlots::new(1), Instant::now(), Duration::from_secs(15));
+    push(&mut slots, 0..2, "/hangs", true);
+    assert_eq!(start_all(&mut slots, now), [0]);
+    slots.finish(DeliveryId(0), LoadSignal::Nothing, now + timeout);
+    assert!(start_all(&mut slots, now + timeout).is_empty());
+    assert_eq!(start_all(&mut slots, now + 2 * timeout), [1]);
+}
+
+#[test]
+fn paths_with_ids_share_one_rate_limit() {
+    let (mut slots, mut now, busy) =
+        (RequestSlots::new(32), Instant::now(), Failure::transient("busy"));
+    (0..1000).for_each(|id| push(&mut slots, id..id + 1, &format!("/{id}"), false));
+    let (mut attempts, mut accepts_at) = (vec![0; 1000], now);
+    while !slots.turns.is_empty() {
+        now += Duration::from_millis(1);
+        for id in start_all(&mut slots, now) {
+            attempts[id as usize] += 1;
+            if now >= accepts_at {
+                accepts_at = now + Duration::from_millis(50);
+                slots.finish(DeliveryId(id), LoadSignal::Answered, now);
+                continue;
+            }
+            let signal = if attempts[id as usize] == 1 {
+                LoadSignal::Overloaded
+            } else {
+                LoadSignal::Repeated
+            };
+            slots.finish(DeliveryId(id), signal(&busy), now);
+            push(&mut slots, id..id + 1, &format!("/{id}"), true);
+        }
+    }
+    let requests: u32 = attempts.iter().sum();
+    assert!(requests < 1500, "{requests}");
+}
