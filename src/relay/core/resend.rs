@@ -36,9 +36,6 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
     cx.resending.pages.open(page, &asked_at, events.len(), now, done);
     for ResentEvent { event, transaction } in events {
         let ticket = ResendTicket { page, row: fingerprint(&event) };
-        if cx.resending.pages.settle_if_known(ticket, now) {
-            continue;
-        }
         let place = Place::new(&transaction, cx.resending.next_number());
         let id = event.text(Role::Id).unwrap_or_default().to_vec();
         let routed = match cx.pipeline.router.route(event, &transaction) {
@@ -54,6 +51,7 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
             Routed::Undeliverable(event) => Err(event.reason),
         };
         match routed {
+            Ok(event) if cx.resending.pages.settle_if_known(ticket, event.ordering_key, now) => {}
             Err(reason) => cx.resending.pages.skip(ticket, &id, &reason, now),
             Ok(event)
                 if parker.blocking_group(&event, place).is_some()

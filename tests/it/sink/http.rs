@@ -220,7 +220,7 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
         &outbox.settings,
         &format!("pgoutbox drop --force --url {}", outbox.database.admin_url()),
     );
-    outbox.database.sql().run("ALTER TABLE outbox DROP created_at, ALTER payload TYPE text").await;
+    outbox.database.sql().run("ALTER TABLE outbox DROP created_at, ALTER payload TYPE text, ADD xid xid8 DEFAULT pg_current_xact_id()").await;
     Relay::init(&settings, &outbox.database.admin_url());
     let (sender, mut ids) = tokio::sync::mpsc::unbounded_channel();
     server.respond_with(move |it| {

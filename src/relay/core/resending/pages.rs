@@ -51,6 +51,8 @@ struct JobState {
     /// The outcomes of the latest rows, and those that were known at the last restart.
     outcomes: VecDeque<(u64, RowOutcome)>,
     before_restart: HashMap<u64, RowOutcome, FixedState>,
+    /// The keys that have had a new event since. It may be an earlier row that has changed, so all later ones must follow it.
+    resumed: HashSet<u64, FixedState>,
     /// By row: the attempts, and the time of the first failure.
     failures: HashMap<u64, (u32, Instant), FixedState>,
     paused: HashSet<u64, FixedState>,
@@ -84,12 +86,26 @@ impl ResendPages {
 
     pub fn on_restart(&mut self) {
         self.job.paused.clear();
+        self.job.resumed.clear();
         self.job.before_restart = self.job.outcomes.iter().cloned().collect();
     }
 
     /// Settles an event that got its outcome before a restart. Returns whether it did.
-    pub fn settle_if_known(&mut self, ticket: ResendTicket, now: Instant) -> bool {
-        let known = self.job.before_restart.remove(&ticket.row);
+    pub fn settle_if_known(
+        &mut self,
+        ticket: ResendTicket,
+        key: Option<u64>,
+        now: Instant,
+    ) -> bool {
+        let JobState { before_restart, resumed, .. } = &mut self.job;
+        if before_restart.is_empty()
+            || resumed.len() >= MAX_OUTCOMES
+            || key.is_some_and(|it| resumed.contains(&it))
+        {
+            return false;
+        }
+        let known = before_restart.remove(&ticket.row);
+        resumed.extend(key.filter(|_| known.is_none()));
         known.map(|outcome| self.settle(ticket, outcome, now)).is_some()
     }
 
@@ -219,4 +235,23 @@ fn report(id: &[u8], reason: &Failure) -> String {
     warn!(%event, %reason, "cannot resend an event");
     let fix = reason.known_fix().map_or_else(String::new, |fix| format!("; {fix}"));
     format!("`{event}`: {reason}{fix}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_that_changes_before_a_restart_is_followed_by_the_rest_of_its_key() {
+        let (mut pages, now) = (ResendPages::default(), Instant::now());
+        let ticket = |row| ResendTicket { page: 0, row };
+        pages.open(0, "job", 8, now, tokio::sync::oneshot::channel().0);
+        (1..=4).for_each(|row| pages.on_delivered(ticket(row), now));
+        pages.on_restart();
+        let again = [(1, 7), (22, 7), (3, 7), (4, 8)];
+        assert_eq!(
+            again.map(|(row, key)| pages.settle_if_known(ticket(row), Some(key), now)),
+            [true, false, false, true]
+        );
+    }
 }

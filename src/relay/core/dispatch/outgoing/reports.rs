@@ -117,8 +117,11 @@ impl Outgoing {
         let (mut signal, mut is_repeat) = (LoadSignal::Answered, false);
         if let Outcome::Returned(failure) | Outcome::Rejected(failure) = outcome {
             signal = match self.order.get(id).map(|it| &it.event.event) {
-                // The sink reports a lost connection itself.
-                _ if failure.scope() == FailureScope::Sink => LoadSignal::Nothing,
+                // A lost connection says nothing about the key or the load.
+                Some(event) if failure.scope() == FailureScope::Sink => {
+                    self.breakers.on_unavailable(&event.destination.name(), failure, now);
+                    LoadSignal::Nothing
+                }
                 Some(event) if failure.is_unavailability() => {
                     is_repeat = !self.breakers.on_failure(event, failure, now);
                     let is_overload = failure.kind() != FailureKind::Unavailable
