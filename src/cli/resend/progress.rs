@@ -95,7 +95,7 @@ fn lines(job: &ResendStatus, new: u64, seconds: f64) -> Vec<StatusLine> {
             lines.push(StatusLine::new("canceled", text).tone(Tone::Warning));
         }
         (Some(at), None) if job.is_canceled => {
-            lines.push(StatusLine::new("canceled", at.to_string()))
+            lines.push(StatusLine::new("canceled", at.to_string()));
         }
         (Some(at), _) => lines.push(StatusLine::new("done", at.to_string()).tone(Tone::Good)),
         (None, Some(why)) => lines.push(StatusLine::new("waiting", why).tone(Tone::Warning)),

@@ -51,7 +51,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_shortens_the_life_of_a_client() {
-        let (built, builds) = mpsc::channel();
+        let (built, builds) = mpsc::sync_channel(8);
         let build = move || {
             built.send(()).unwrap();
             Client::builder().tls_backend_preconfigured(trusting_nobody().unwrap()).build()

@@ -222,9 +222,9 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
     );
     outbox.database.sql().run("ALTER TABLE outbox DROP created_at, ALTER payload TYPE text, ADD xid xid8 DEFAULT pg_current_xact_id()").await;
     Relay::init(&settings, &outbox.database.admin_url());
-    let (sender, mut ids) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut ids) = tokio::sync::mpsc::channel(8);
     server.respond_with(move |it| {
-        sender.send(it.headers["webhook-id"].clone()).map_or(500, |()| HANG)
+        sender.try_send(it.headers["webhook-id"].clone()).map_or(500, |()| HANG)
     });
     let mut relay = Relay::streaming(&settings).await;
     outbox.database.insert("binary", "a", 0).await;
@@ -245,7 +245,7 @@ async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
         (Certificates::new("own", "127.0.0.1"), Certificates::new("hook", "127.0.0.1"));
     own.spoil("127.0.0.1", |it| it.not_after = rcgen::date_time_ymd(2020, 1, 1));
     receiver.spoil("127.0.0.1", |it| {
-        it.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained)
+        it.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     });
     let server = Nginx::start(&format!(
         "ssl_certificate {:?}; ssl_certificate_key {:?};",

@@ -26,7 +26,7 @@ impl Session<'_, '_> {
             Degradation::Hangs => self.beside_hanging(topic)?,
             Degradation::Slow => self.under_backpressure(topic, 20, TICK)?,
             Degradation::Throttles if is_webhook => {
-                self.under_backpressure(topic, 70, TICK / 10)?
+                self.under_backpressure(topic, 70, TICK / 10)?;
             }
             Degradation::FailsKeys(_) if is_webhook => self.beside_failing_keys(topic)?,
             _ => return Ok(()),

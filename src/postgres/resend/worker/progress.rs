@@ -150,7 +150,7 @@ impl Progressing {
                 match timeout(NOTE, &mut done).await {
                     Ok(outcome) => break outcome,
                     Err(_) if self.stored_start != self.job.progress.started => {
-                        self.note(session, holder).await?
+                        self.note(session, holder).await?;
                     }
                     Err(_) => {}
                 }

@@ -37,7 +37,7 @@ impl Parker {
             }
             Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
             Origin::Resent(ticket) => {
-                cx.resending.pages.withhold(ticket, &event.event, cx.now.instant)
+                cx.resending.pages.withhold(ticket, &event.event, cx.now.instant);
             }
             Origin::Probe => {}
         }

@@ -190,7 +190,7 @@ impl ResendPages {
             match &outcome {
                 RowOutcome::Sent => total.sent += 1,
                 RowOutcome::NotSent(why) | RowOutcome::Failed(why) => {
-                    total.not_sent.push(why.clone())
+                    total.not_sent.push(why.clone());
                 }
             }
         }
