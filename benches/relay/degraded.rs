@@ -32,14 +32,17 @@ struct Deployment {
 
 /// The scenarios mostly wait, so they run concurrently.
 pub(crate) async fn all(report: &mut Report) {
-    if !report.wants("degraded") {
+    if !report.wants_some("degraded") {
         return;
     }
     // Each has a thread, because the relay's commands block.
     let spawn = |(kind, _)| spawn_blocking(move || Handle::current().block_on(hanging(kind)));
-    let scenarios = try_join_all(HANGING.map(spawn));
+    let wanted = Vec::from_iter(
+        HANGING.into_iter().filter(|it| report.wants(&format!("degraded/{}", it.0))),
+    );
+    let scenarios = try_join_all(wanted.iter().copied().map(spawn));
     let ((requests, seconds), delays) = (rate_limit().await, scenarios.await.unwrap());
-    for ((kind, timeout), [first, p99, worst]) in HANGING.into_iter().zip(delays) {
+    for ((kind, timeout), [first, p99, worst]) in wanted.into_iter().zip(delays) {
         report.figure(&format!("degraded/{kind}/first"), first, "s", Some(timeout + 10.0));
         report.figure(&format!("degraded/{kind}/p99"), p99 * 1000.0, "ms", None);
         report.figure(&format!("degraded/{kind}/worst"), worst * 1000.0, "ms", None);

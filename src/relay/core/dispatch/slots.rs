@@ -54,6 +54,9 @@ struct DestinationSlots {
     /// The two queues take turns.
     was_probe: bool,
     is_failing: bool,
+    /// How many more repeated failures count against its limit. Retries that succeed show a rate limit, which could
+    /// otherwise reject only retries and go unnoticed.
+    counted_repeats: usize,
     /// The start of the latest request that succeeded.
     worked_at: Option<Instant>,
 }
@@ -232,6 +235,9 @@ impl RequestSlots {
                 if request.is_probe && slots.worked_at.is_none() {
                     self.shared_failures = SHARED_FAILURES;
                 }
+                if request.is_probe {
+                    slots.counted_repeats = SHARED_FAILURES.min(slots.counted_repeats + 2);
+                }
                 (slots.is_failing, self.failing) = (false, 0);
                 slots.worked_at = slots.worked_at.max(Some(request.started_at));
                 slots.limit.on_success();
@@ -245,6 +251,10 @@ impl RequestSlots {
             self.limit.on_overload(failure, now);
         }
         if let LoadSignal::Repeated(_) = signal {
+            if slots.counted_repeats > 0 && slots.limit.concurrency() == 1 {
+                slots.counted_repeats -= 1;
+                slots.limit.on_overload(failure, now);
+            }
             return;
         }
         // If a much later request has succeeded, only this key hangs.
@@ -282,6 +292,7 @@ impl DestinationSlots {
             first_attempts,
             probes,
             was_probe,
+            counted_repeats: 0,
             is_failing,
             worked_at,
         }

@@ -87,10 +87,15 @@ fn a_hanging_probe_takes_the_only_slot_half_of_the_time() {
 }
 
 #[test]
-fn paths_with_ids_share_one_rate_limit() {
+fn a_rate_limit_is_found_for_one_path_and_for_paths_with_ids() {
+    let requests = [1, 1000].map(requests_under_a_rate_limit);
+    assert!(requests.iter().all(|it| *it < 1500), "{requests:?}");
+}
+
+fn requests_under_a_rate_limit(paths: u64) -> u32 {
     let (mut slots, mut now, busy) =
         (RequestSlots::new(32), Instant::now(), Failure::transient("busy"));
-    (0..1000).for_each(|id| push(&mut slots, id..id + 1, &format!("/{id}"), false));
+    (0..1000).for_each(|id| push(&mut slots, id..id + 1, &format!("/{}", id % paths), false));
     let (mut attempts, mut accepts_at) = (vec![0; 1000], now);
     while !slots.turns.is_empty() {
         now += Duration::from_millis(1);
@@ -107,9 +112,8 @@ fn paths_with_ids_share_one_rate_limit() {
                 LoadSignal::Repeated
             };
             slots.finish(DeliveryId(id), signal(&busy), now);
-            push(&mut slots, id..id + 1, &format!("/{id}"), true);
+            push(&mut slots, id..id + 1, &format!("/{}", id % paths), true);
         }
     }
-    let requests: u32 = attempts.iter().sum();
-    assert!(requests < 1500, "{requests}");
+    attempts.iter().sum()
 }
