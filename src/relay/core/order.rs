@@ -132,6 +132,7 @@ impl<E> Order<E> {
     }
 
     /// The sink took what [`Order::next`] gave.
+    #[cfg(any(test, feature = "internals"))]
     pub fn sent(&mut self) {
         if let Some(id) = self.pop_ready() {
             self.mark_sent(id);
