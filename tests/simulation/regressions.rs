@@ -344,3 +344,12 @@ fn an_acknowledgement_after_a_reset_leaves_the_queue_for_request_slots() {
         Wait(60000),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_restarted_resend_does_not_retry_a_rejected_event() {
+    replay(&[Refused("drop"), SmallWindow], &[
+        Insert(2, 2, Valid), BrokerDown(RabbitMq), Insert(2, 1, Poison), Insert(2, 1, Valid),
+        RunSource, RunSink(Kafka), Resend(2), Resend(2), Run, Run, Run, Wait(60000),
+    ]);
+}

@@ -98,13 +98,13 @@ impl ResendPages {
         now: Instant,
     ) -> bool {
         let JobState { before_restart, resumed, .. } = &mut self.job;
-        if before_restart.is_empty()
-            || resumed.len() >= MAX_OUTCOMES
-            || key.is_some_and(|it| resumed.contains(&it))
-        {
+        if before_restart.is_empty() || resumed.len() >= MAX_OUTCOMES {
             return false;
         }
+        // A rejected event stays rejected, because later ones have passed it.
+        let has_resumed = key.is_some_and(|it| resumed.contains(&it));
         let known = before_restart.remove(&ticket.row);
+        let known = known.filter(|it| !has_resumed || !matches!(it, RowOutcome::Sent));
         resumed.extend(key.filter(|_| known.is_none()));
         known.map(|outcome| self.settle(ticket, outcome, now)).is_some()
     }
