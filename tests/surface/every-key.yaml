@@ -266,3 +266,8 @@ sinks: {example: {nats: {servers: 127.0.0.1, nkey: secret}}}
 ---
 source: {postgres: {url: postgres://relay@db/shop, slot: example}}
 sinks: {example: {nats: {servers: 127.0.0.1, credentials_file: relay.creds}}}
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks:
+  example:
+    nats: {servers: "nats:4222", inbox_prefix: _relay, tls: {handshake_first: true}, create_stream: {max_bytes: 1GiB}}
