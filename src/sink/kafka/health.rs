@@ -17,7 +17,7 @@ pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
 /// How long brokers may answer another client but not the producer. librdkafka waits up to 15 s between two attempts to
-/// connect, and stops for good once a broker says that the cluster has none.
+/// connect, and stops permanently once a broker says that the cluster has none.
 const DISCONNECTED_TIMEOUT: Duration = Duration::from_secs(15);
 /// Suspects whose partitions are idle for this long have been parked.
 const SUSPECT_TIMEOUT: Duration = Duration::from_millis(500);

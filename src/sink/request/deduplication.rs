@@ -9,7 +9,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::{RESENT, RoutedEvent};
 
 /// A receiver acknowledges and discards an ID that it has seen, so a collision is a silent loss. Event IDs repeat across
-/// tables and after a sequence restarts, so the hash covers the whole message. Resends, dead letters and the repeats of a
+/// tables and after a sequence restarts, so the hash covers the whole message, except a read time. Resends, dead letters and the repeats of a
 /// Cassandra sweep differ in a header.
 pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEvent) -> String {
     let read_at = is_polling.then(|| read_time(event)).flatten();
