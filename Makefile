@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help example test-frameworks check-examples check-release site demo demo-cassandra test test-slow test-upgrade test-cluster simulate chaos check bench compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
+.PHONY: help example test-frameworks check-examples check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -79,8 +79,14 @@ compare: ## Compare with Debezium, pg_recvlogical and a polling loop; write targ
 
 parity: export PGOUTBOX_SERVICES_SYNC := off
 parity: ## Record Debezium's output for the cases in tests/parity (PGOUTBOX_PARITY=case,case)
-	@dev/services install build postgres kafka debezium
-	dev/with-services parity postgres -- dev/run-tests $(FEATURES) --test it -- --ignored debezium_is_recorded
+	@dev/services install build postgres kafka debezium registry
+	dev/with-services parity postgres registry -- dev/run-tests $(FEATURES) --test it -- --ignored parity::
+
+test-collector: export PGOUTBOX_SERVICES_SYNC := off
+test-collector: ## Send spans to the OpenTelemetry Collector's receiver (requires Go)
+	@dev/services install build postgres kafka
+	cd dev/collector && go vet && go build -o ../../target/collector
+	dev/with-services test postgres kafka -- dev/run-tests $(FEATURES) --test it -- --ignored the_collector
 
 fuzz: ## Fuzz the protocol and configuration parsers (FUZZ_SECONDS=600 per target)
 	@dev/services install build

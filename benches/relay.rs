@@ -124,6 +124,8 @@ mod requests;
 mod routes;
 #[path = "relay/run.rs"]
 mod run;
+#[path = "relay/schemas.rs"]
+mod schemas;
 #[path = "relay/seen.rs"]
 mod seen;
 #[path = "relay/shards.rs"]
@@ -175,6 +177,7 @@ fn main() {
         gap::all(&bench, &mut report).await;
         receipts::all(&bench, &mut report).await;
         audit::all(&bench, &mut report).await;
+        schemas::all(&bench, &mut report).await;
         polling::all(&bench, &mut report).await;
         tenants::all(&bench, &mut report).await;
         many_tables::all(&bench, &mut report).await;

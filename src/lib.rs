@@ -3,6 +3,7 @@
 //! ARCHITECTURE.md describes the modules. Each uses only those above it in the list below.
 
 mod primitives;
+mod schema;
 mod config;
 mod net;
 mod outbox;
@@ -44,6 +45,8 @@ pub mod internals {
         pub use crate::postgres::client::fuzz::{connection_string, libpq_files};
         pub use crate::postgres::fuzz::{pgoutput, template};
         pub use crate::postgres::replication::fuzz::{NONCE, login, replication};
+        #[cfg(feature = "schemas")]
+        pub use crate::schema::fuzz::avro;
     }
     pub mod failure {
         pub use crate::primitives::failure::{Class, Failure, FailureKind, FailureScope};

@@ -8,6 +8,7 @@ pub mod aws;
 pub mod command;
 pub mod password;
 pub mod registry;
+pub mod otlp;
 
 /// Stands in where the feature is off. The configuration refuses the settings that lead here.
 #[cfg(not(feature = "aws"))]

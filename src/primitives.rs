@@ -16,3 +16,4 @@ pub mod window;
 pub mod metrics;
 #[cfg(test)]
 pub(crate) mod awkward;
+pub mod span;

@@ -23,6 +23,8 @@ mod headers_from;
 mod member;
 mod obstacle;
 mod ordering;
+mod schemas;
+mod trace_context;
 mod route;
 mod routes;
 mod dead_letter;

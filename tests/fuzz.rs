@@ -115,4 +115,4 @@ macro_rules! targets {
     )*};
 }
 
-targets!(pgoutput replication login connection_string libpq_files configuration template debezium);
+targets!(pgoutput replication login connection_string libpq_files configuration template debezium avro);

@@ -3,8 +3,8 @@
 # shellcheck shell=bash
 
 # With another Kafka than the one it was built on, classes are missing.
-readonly DEBEZIUM_VERSION=3.7.1.Final DEBEZIUM_KAFKA=4.3.1
-readonly DEBEZIUM_HOME=$DIST/debezium-$DEBEZIUM_VERSION
+readonly DEBEZIUM_VERSION=3.7.1.Final DEBEZIUM_KAFKA=4.3.1 DEBEZIUM_APICURIO=2.6.13.Final
+readonly DEBEZIUM_HOME=$DIST/debezium-$DEBEZIUM_VERSION-apicurio-$DEBEZIUM_APICURIO
 
 debezium_packages() {
     want_command "openjdk-$KAFKA_JAVA-jre-headless" find_java
@@ -19,7 +19,8 @@ debezium_download() (
     rm -rf "$part"
     mkdir "$part"
     maven_libraries "$part" "io.debezium:debezium-connector-postgres:$DEBEZIUM_VERSION" \
-        "org.apache.kafka:connect-runtime:$DEBEZIUM_KAFKA" "org.apache.logging.log4j:log4j-slf4j-impl:$KAFKA_LOG4J"
+        "org.apache.kafka:connect-runtime:$DEBEZIUM_KAFKA" "org.apache.logging.log4j:log4j-slf4j-impl:$KAFKA_LOG4J" \
+        "io.apicurio:apicurio-registry-utils-converter:$DEBEZIUM_APICURIO"
     ls "$part/libs/debezium-connector-postgres-$DEBEZIUM_VERSION.jar"
     chmod -R a+rX "$part"
     mv "$part" "$DEBEZIUM_HOME"

@@ -30,7 +30,7 @@ use crate::primitives::failure::Failure;
 use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
 use crate::report::finding::{Finding, Level};
 use crate::report::teardown::DropStep;
-use crate::routing::{Destination, RouteIndex, Routed, Router};
+use crate::routing::{Routed, Router};
 
 /// Fails at the first of the options that was given.
 fn refuse_options<const N: usize>(options: [(&str, bool); N]) -> Result<(), Failure> {
@@ -90,16 +90,11 @@ pub(super) async fn check(
     let (checks, heads) = connected.all_checks(config).await;
     let findings = checks.into_iter().map(finding).collect();
     // A failure to read has its own finding.
-    let destinations = destinations(config, &connected.outbox, &heads).await.unwrap_or_default();
-    (findings, RowSample { destinations, ..RowSample::default() })
+    (findings, sample(config, &connected.outbox, &heads).await.unwrap_or_default())
 }
 
-async fn destinations(
-    config: &Config,
-    outbox: &Outbox,
-    heads: &[Head],
-) -> Result<Vec<(RouteIndex, Destination)>, Failure> {
-    let (mut router, mut found) = (Router::new(config), HashSet::new());
+async fn sample(config: &Config, outbox: &Outbox, heads: &[Head]) -> Result<RowSample, Failure> {
+    let (mut router, mut found, mut recent) = (Router::new(config), HashSet::new(), Vec::new());
     for head in heads.iter().filter(|head| outbox.config.topics.contains(&head.topic)).take(50) {
         let Some(offset) = head.offset else { continue };
         let bucket = Arc::new(Bucket {
@@ -117,14 +112,18 @@ async fn destinations(
         for cells in outbox.client.run(&outbox.name, &query, outbox.consistency).await?.rows {
             let row =
                 Row { id: RowId::new(offset, head.partition), bucket: Arc::clone(&bucket), cells };
-            if let Routed::Deliver(event) =
-                router.route(outbox.event(&head.topic, &row, None), &Transaction::default())
-            {
+            let event = outbox.event(&head.topic, &row, None);
+            recent.push(event.clone());
+            if let Routed::Deliver(event) = router.route(event, &Transaction::default()) {
                 found.insert((event.route, event.destination));
             }
         }
     }
-    Ok(found.into_iter().collect())
+    Ok(RowSample {
+        destinations: found.into_iter().collect(),
+        recent: Some(Ok(recent)),
+        ..RowSample::default()
+    })
 }
 
 /// One report per topic. `keep` overrides the configured period.

@@ -15,6 +15,7 @@ mod cloudevents;
 mod surveyed;
 mod kafka;
 mod rabbitmq;
+mod schemas;
 mod sinks;
 mod rows;
 

@@ -13,6 +13,7 @@ use crate::config::route_test::{RouteTest, Sample, SampleKind};
 use crate::config::{Config, ConfigError, Inspection};
 use crate::outbox::Transaction;
 use crate::routing::{Destination, Routed, RoutedEvent, Router};
+use crate::schema::RecordPart;
 
 #[derive(Debug, Serialize)]
 pub struct TestResult {
@@ -36,7 +37,10 @@ pub fn routable(inspection: Inspection) -> Result<Config, ConfigError> {
     let affects_routing = |path: &str| {
         let sections =
             ["routes", "on_unmatched", "source.postgres.tables", "source.postgres.messages"];
-        sections.iter().any(|it| path.starts_with(it)) && !path.contains("].schema.")
+        sections.iter().any(|it| path.starts_with(it))
+            && !["].schema.", ".avro.registry", ".json_schema.registry"]
+                .iter()
+                .any(|it| path.contains(it))
     };
     let unresolved = inspection.unresolved.into_iter().filter(|it| affects_routing(&it.path));
     let unresolved = unresolved.map(|it| {
@@ -57,8 +61,16 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
         commit_time_micros: event.created_at_micros().unwrap_or(0),
         ..Transaction::default()
     };
+    let mut decoded = BTreeMap::new();
     let (outcome, detail, actual) = match Router::new(config).route(event, &transaction) {
         Routed::Deliver(event) => {
+            require_local_schemas(config, &event, test)?;
+            for part in [RecordPart::Key, RecordPart::Value] {
+                decoded.extend(
+                    event.decoded(&config.routes, part).map(|json| (part.name(), unquoted(json))),
+                );
+            }
+
             ("delivered", format!("to `{}`", event.destination.name()), fields(config, &event))
         }
         Routed::Dropped(_, route) => {
@@ -71,7 +83,16 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
         test.expected.iter().partition(|it| it.name == "outcome");
     let expected = outcomes.first().and_then(|it| it.text.as_deref()).unwrap_or("delivered");
     let differences = match expected == outcome {
-        true => others.into_iter().filter_map(|it| compare(it, actual.get(&it.name))).collect(),
+        true => others
+            .into_iter()
+            .filter_map(|it| {
+                // An Avro key or value matches by its bytes or by its decoded form.
+                let difference = compare(it, actual.get(&it.name))?;
+                decoded
+                    .get(&*it.name)
+                    .map_or(Some(difference), |decoded| compare(it, Some(decoded)))
+            })
+            .collect(),
         false => vec![FieldDifference {
             field: "outcome".to_owned(),
             expected: Some(expected.to_owned()),
@@ -84,6 +105,30 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
         line: test.location.line,
         differences,
     })
+}
+
+/// A test must not pass because a schema was skipped.
+fn require_local_schemas(
+    config: &Config,
+    event: &RoutedEvent,
+    test: &RouteTest,
+) -> Result<(), ConfigError> {
+    let route = config.routes.get(usize::from(event.route.0));
+    if route.is_some_and(|it| {
+        it.avro.iter().any(|it| it.codecs.is_none())
+            || it.json_schema.iter().any(|it| it.schema.is_none())
+    }) {
+        let message = format!(
+            "`routes[{}]` has a schema that is only in a registry, and `config test` works offline: give it a `file`",
+            event.route.0
+        );
+        return Err(ConfigError::invalid(test.location, message));
+    }
+    Ok(())
+}
+
+fn unquoted(json: String) -> Bytes {
+    serde_json::from_str::<String>(&json).unwrap_or(json).into()
 }
 
 /// The parts of a message that are not null, under their names in `expect`.

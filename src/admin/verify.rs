@@ -93,7 +93,10 @@ pub async fn verify(
         )
     })?;
     let logs = topic_logs(config).await?;
-    let (began, router) = (Timestamp::now(), Router::new(config));
+    // Records are matched by their encoded keys.
+    let mut encoding = config.clone();
+    Box::pin(crate::net::registry::load(&mut encoding.routes)).await?;
+    let (began, router) = (Timestamp::now(), Router::new(&encoding));
     let notes = RelayNotes::read(session, config).await?;
     let span = (wish.since, wish.until);
     let tables = ComparedTable::all(session, config, &router, &notes, span).await?;

@@ -58,6 +58,9 @@ struct DebeziumArgs {
     /// Set a connector option, or remove it with an empty value; repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
     set: Vec<(String, String)>,
+    /// Exit with code 1 and print no configuration if consumers would see a difference, or if a converter is unknown
+    #[arg(long)]
+    strict: bool,
 }
 
 pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
@@ -78,8 +81,15 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
         ],
         overrides: &arguments.set,
     })?;
-    io::stdout().write_all(imported.yaml.as_bytes()).map_err(unwritable)?;
+    let is_refused = arguments.strict && !imported.summary.is_exact();
+    if !is_refused {
+        io::stdout().write_all(imported.yaml.as_bytes()).map_err(unwritable)?;
+    }
     io::stderr().write_all(imported.summary.to_string().as_bytes()).map_err(unwritable)?;
+    if is_refused {
+        return Err(Failure::fixable("consumers may see different records")
+            .fix("resolve the items above, or accept them by omitting `--strict`"));
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -17,6 +17,7 @@ use super::screen::{Screen, print};
 use super::{ConfigArgs, duration, runtime, unwritable};
 use crate::admin::tail::start;
 use crate::config::{Config, PostgresConfig};
+use crate::net::registry;
 use crate::outbox::Transaction;
 use crate::primitives::failure::Failure;
 use crate::relay::source::Change;
@@ -75,8 +76,9 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Prints events until there are as many as were asked for.
-async fn tail(config: Config<PostgresConfig>, arguments: TailArgs) -> Result<(), Failure> {
+async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result<(), Failure> {
     let TailArgs { unconfirmed, count, filter, json, .. } = arguments;
+    Box::pin(registry::load(&mut config.routes)).await?;
     let (mut source, mut changes) = start(&config, unconfirmed).await?;
     let (mut router, mut screen) = (Router::new(&config), Screen::new(false));
     let (mut transaction, mut left) = (Transaction::default(), count.unwrap_or(u64::MAX));

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{ArgGroup, Args};
 use tokio::time::timeout;
 
@@ -112,18 +113,32 @@ fn lines(event: &TracedEvent) -> Vec<StatusLine> {
     lines
 }
 
-fn record_lines(StoredRecord { key, headers, value, is_base64 }: &StoredRecord) -> Vec<StatusLine> {
+fn record_lines(record: &StoredRecord) -> Vec<StatusLine> {
+    let StoredRecord { key, headers, value, is_base64, decoded_key, decoded_value } = record;
     let text = |value: &Option<String>| match value {
         Some(text) if *is_base64 => format!("{text} (base64)"),
         Some(text) => text.clone(),
         None => "null".to_owned(),
     };
-    let headers = headers
-        .iter()
-        .map(|(name, value)| StatusLine::new("header", format!("{name}: {}", text(value))));
-    [StatusLine::new("key", text(key))]
+    // Avro alone is no reason to show the headers in Base64.
+    let readable = |value: &Option<String>| {
+        let encoded = value
+            .as_ref()
+            .filter(|_| *is_base64 && (decoded_key.is_some() || decoded_value.is_some()))?;
+        String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()
+    };
+    let headers = headers.iter().map(|(name, value)| {
+        StatusLine::new(
+            "header",
+            format!("{name}: {}", readable(value).unwrap_or_else(|| text(value))),
+        )
+    });
+    let [key, value] = [(decoded_key, key), (decoded_value, value)].map(|(decoded, raw)| {
+        decoded.as_ref().map_or_else(|| text(raw), |it| format!("{it} (Avro)"))
+    });
+    [StatusLine::new("key", key)]
         .into_iter()
         .chain(headers)
-        .chain([StatusLine::new("value", text(value))])
+        .chain([StatusLine::new("value", value)])
         .collect()
 }

@@ -2,8 +2,9 @@
 
 use super::field::Field;
 use super::{ConfigError, TemplateText};
+use crate::schema::RecordPart;
 
-const KEYS: [&str; 9] = [
+const KEYS: [&str; 10] = [
     "key",
     "value",
     "headers",
@@ -13,6 +14,7 @@ const KEYS: [&str; 9] = [
     "time_precision",
     "decimals",
     "schema_name",
+    "raw_bytes",
 ];
 
 /// A part without a converter keeps pgoutbox's own format.
@@ -26,6 +28,8 @@ pub struct ConvertersConfig {
     pub types: TypeModes,
     /// The name of an envelope's schema.
     pub schema_name: Option<TemplateText>,
+    /// The parts in which a `bytea` bypasses the converter, as with BinaryDataConverter and a delegate.
+    pub raw_bytes: Vec<RecordPart>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +77,13 @@ pub enum Decimals {
 }
 
 impl ConvertersConfig {
+    pub fn of(&self, part: RecordPart) -> Option<Converter> {
+        match part {
+            RecordPart::Key => self.key,
+            RecordPart::Value => self.value,
+        }
+    }
+
     pub fn is_used(&self) -> bool {
         self.key.or(self.value).or(self.headers).is_some()
     }
@@ -122,6 +133,9 @@ pub(super) fn converters(field: &Field<'_>) -> Result<ConvertersConfig, ConfigEr
         keeps_nulls: flag("keep_nulls")?,
         keeps_empty_arrays: flag("keep_empty_arrays")?,
     };
+    let parts = [RecordPart::Key, RecordPart::Value].map(|it| (it.name(), it));
+    let raw_bytes = fields
+        .read("raw_bytes", |field| field.list()?.iter().map(|it| it.choice(&parts)).collect())?;
     Ok(ConvertersConfig {
         key: fields.read("key", |field| field.choice(&not_for_headers))?,
         value,
@@ -133,5 +147,6 @@ pub(super) fn converters(field: &Field<'_>) -> Result<ConvertersConfig, ConfigEr
             decimals: fields.read_or("decimals", "precise", |field| field.choice(&decimals))?,
         },
         schema_name: fields.read("schema_name", Field::template)?,
+        raw_bytes: raw_bytes.unwrap_or_default(),
     })
 }

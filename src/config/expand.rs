@@ -169,7 +169,7 @@ impl<'a> Expander<'a> {
     }
 
     /// The file's text without one newline at its end.
-    fn file(&self, path: &str) -> Result<String, String> {
+    pub(super) fn file(&self, path: &str) -> Result<String, String> {
         if path.is_empty() {
             return Err("`${file:…}` needs a path".to_owned());
         }

@@ -4,6 +4,7 @@ use super::condition::conditions;
 use super::field::{Field, Fields};
 use super::message::{self, MessageConfig};
 use super::parking::{drops_unroutable, refused};
+use super::payload_schema::{AvroConfig, JsonSchemaConfig, avro, json_schema};
 use super::schema::schema;
 use super::sink::{DESTINATION_KEYS, DeclaredSink};
 use super::target::target;
@@ -11,6 +12,7 @@ use super::{
     CloudEventsBinding, CloudEventsMode, Condition, ConfigError, Location, Refused, SchemaConfig,
     SinkConfig, TargetConfig, TemplatePart, TemplateText,
 };
+use crate::schema::RecordPart;
 
 /// Headers are numbered by a byte; two are there by default, and a CloudEvent may bring some thirty.
 const MAX_HEADERS: usize = 200;
@@ -41,8 +43,18 @@ pub(super) const CASSANDRA: RouteDefaults = RouteDefaults {
 };
 
 /// The keys of a route, but for those of its [`message`], its conditions and its destination.
-const KEYS: [&str; 7] =
-    ["key", "headers", "headers_from", "schema", "refused", "dead_letter", "unroutable"];
+const KEYS: [&str; 10] = [
+    "key",
+    "headers",
+    "headers_from",
+    "trace_context",
+    "schema",
+    "avro",
+    "json_schema",
+    "refused",
+    "dead_letter",
+    "unroutable",
+];
 
 #[derive(Clone, Debug)]
 pub struct RouteConfig {
@@ -58,6 +70,10 @@ pub struct RouteConfig {
     pub message: MessageConfig,
     /// Whose id goes in front of the value.
     pub schema: Option<SchemaConfig>,
+    pub avro: Vec<AvroConfig>,
+    pub json_schema: Option<JsonSchemaConfig>,
+    /// The column with the writer's trace context. An optional one has no location.
+    pub trace_context: Option<TemplateText>,
     pub refused: Refused,
     /// `unroutable: drop`: events for which RabbitMQ has no bound queue are discarded.
     pub drops_unroutable: bool,
@@ -73,6 +89,9 @@ impl RouteConfig {
             headers_from: None,
             message: MessageConfig::default(),
             schema: None,
+            avro: Vec::new(),
+            json_schema: None,
+            trace_context: None,
             refused: Refused::default(),
             drops_unroutable: false,
         }
@@ -82,6 +101,15 @@ impl RouteConfig {
     pub fn takes_table(&self, table: &str) -> bool {
         let mut for_table = self.matches.iter().filter(|condition| condition.is_for_table());
         for_table.all(|condition| condition.accepts.accepts(table.as_bytes()))
+    }
+
+    pub fn avro(&self, part: RecordPart) -> Option<&AvroConfig> {
+        self.avro.iter().find(|it| it.part == part)
+    }
+
+    /// Whether an event can violate a schema of the route.
+    pub fn has_schemas(&self) -> bool {
+        self.json_schema.is_some() || !self.avro.is_empty()
     }
 
     /// Where events go that were refused for good, if not only to the table.
@@ -97,7 +125,12 @@ impl RouteConfig {
         let conditions = self.matches.iter().filter(|condition| !condition.is_for_table());
         let conditions = conditions.map(|it| (it.column.as_str(), it.location, true));
         // A table may lack the column of a default header or attribute.
-        let headers = self.headers.iter().map(|(_, header)| header).chain(&self.headers_from);
+        let headers = self
+            .headers
+            .iter()
+            .map(|(_, header)| header)
+            .chain(&self.headers_from)
+            .chain(&self.trace_context);
         let contents = headers.chain(self.message.templates()).map(|template| (template, false));
         let contents = contents.filter(|(template, _)| template.location != Location::default());
         let templates = self.target.templates().into_iter().chain(dead_letter).chain(contents);
@@ -200,6 +233,14 @@ fn route(
         return Err(schema.invalid(must));
     }
     let target = target(&fields, name, kind, defaults.destination)?;
+    let avro = fields.read("avro", |field| avro(field, &target, &message))?.unwrap_or_default();
+    if let Some(schema) =
+        fields.get("schema").filter(|_| avro.iter().any(|it| it.part == RecordPart::Value))
+    {
+        return Err(
+            schema.invalid("cannot be combined with `avro.value`, which adds the schema ID itself")
+        );
+    }
     Ok(RouteConfig {
         matches,
         sink,
@@ -214,7 +255,21 @@ fn route(
         },
         message,
         schema: fields.read("schema", schema)?,
+        avro,
+        json_schema: fields.read("json_schema", json_schema)?,
+        trace_context: fields.read("trace_context", trace_context)?,
     })
+}
+
+fn trace_context(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
+    if !field.is_map() {
+        return field.column();
+    }
+    let fields = field.fields(&["column", "optional"])?;
+    let column = fields.need("column")?.column()?;
+    let is_optional =
+        fields.read_or("optional", "false", |it| it.choice(&[("true", true), ("false", false)]))?;
+    Ok(if is_optional { TemplateText { location: Location::default(), ..column } } else { column })
 }
 
 /// A route that drops what it takes; anything that tells of a destination contradicts that.

@@ -21,13 +21,6 @@ pub struct SchemaConfig {
 
 pub(super) fn schema(field: &Field<'_>) -> Result<SchemaConfig, ConfigError> {
     let fields = field.fields(&["registry", "subject", "version", "message_index"])?;
-    let version = |field: &Field<'_>| {
-        let must = "must be `latest` or a version number";
-        field.parsed(must, |text| match text {
-            "latest" => Some(None),
-            number => number.parse().ok().filter(|number| *number > 0).map(Some),
-        })
-    };
     let index = |field: &Field<'_>| {
         let must = "must be the zero-based index of the message in its Protobuf file, as in `2` or `[2, \
              0]`";
@@ -43,6 +36,14 @@ pub(super) fn schema(field: &Field<'_>) -> Result<SchemaConfig, ConfigError> {
         version: fields.read("version", version)?.flatten(),
         message_index: fields.read("message_index", index)?,
         prefix: Bytes::new(),
+    })
+}
+
+/// `None` is the latest.
+pub(super) fn version(field: &Field<'_>) -> Result<Option<u32>, ConfigError> {
+    field.parsed("must be `latest` or a version number", |text| match text {
+        "latest" => Some(None),
+        number => number.parse().ok().filter(|number| *number > 0).map(Some),
     })
 }
 

@@ -51,6 +51,17 @@ pub struct KafkaConfig {
 }
 
 impl SinkConfig {
+    /// OpenTelemetry's `messaging.system`.
+    pub fn messaging_system(&self) -> &'static str {
+        match self {
+            Self::Kafka(_) => "kafka",
+            Self::RabbitMq(_) => "rabbitmq",
+            Self::Http(_) => "http",
+            Self::Nats(_) => "nats",
+            Self::Stdout | Self::Null => "stdout",
+        }
+    }
+
     /// `None` if a destination is an exchange and a routing key.
     pub fn name_rules(&self) -> Option<&'static NameRules> {
         match self {

@@ -4,12 +4,15 @@
 //! place in its file follows. The id is asked for once, before the first event: so an event that is sent again is
 //! the same, as long as the relay runs, and beyond if the version is given.
 
+mod client;
+mod load;
+
 use bytes::Bytes;
-use hyper::StatusCode;
 use serde::Deserialize;
 
-use super::http_client::{HttpError, Peer, is_temporary, path_segment};
-use crate::config::{EndpointConfig, RouteConfig, SchemaConfig};
+use self::client::RegistryClient;
+pub use self::load::{avro_by_id, load};
+use crate::config::{RouteConfig, SchemaConfig};
 use crate::primitives::failure::Failure;
 
 /// A schema as its registry knows it.
@@ -22,7 +25,7 @@ pub struct Schema {
     kind: Option<String>,
 }
 
-/// Asks for the schemas of all routes that have one, and keeps what goes in front of their payloads.
+/// Asks for the schemas of all routes that have one, and keeps their prefixes and compiled schemas.
 ///
 /// # Errors
 ///
@@ -39,6 +42,9 @@ pub async fn ask(routes: &mut [RouteConfig]) -> Result<(), Failure> {
         );
         config.prefix = schema.prefix(config.message_index.as_deref());
     }
+    for loaded in load(routes).await? {
+        tracing::info!("{loaded}");
+    }
     Ok(())
 }
 
@@ -49,41 +55,7 @@ pub async fn ask(routes: &mut [RouteConfig]) -> Result<(), Failure> {
 /// Fixable: it is not there, or we may not read it. Transient: the registry does not answer.
 pub async fn find(config: &SchemaConfig) -> Result<Schema, Failure> {
     let SchemaConfig { registry, subject, version, message_index, .. } = config;
-    let number = version.map_or_else(|| "latest".to_owned(), |version| version.to_string());
-    let path = format!("/subjects/{}/versions/{number}", path_segment(subject));
-    let EndpointConfig { url, address, credentials, tls } = registry;
-    let url = url.expose();
-    let peer = Peer { url, name: "the schema registry", credentials: credentials.as_ref(), tls };
-    let answer = peer.get(&path).await.map_err(|error| no_answer(address, error))?;
-    let status = answer.status();
-    let refused = |message: &str| Failure::fixable(message).code(status.as_str());
-    match status {
-        StatusCode::OK => {}
-        // Where the path leads elsewhere, the answer is no JSON.
-        StatusCode::NOT_FOUND
-            if serde_json::from_slice::<RegistryRefusal>(answer.body()).is_ok() =>
-        {
-            let message = format!(
-                "schema registry `{address}` has no version `{number}` of subject `{subject}`"
-            );
-            return Err(
-                refused(&message).fix("register the schema, or correct `subject` or `version`")
-            );
-        }
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            let message =
-                format!("schema registry `{address}` denied access to subject `{subject}`");
-            return Err(refused(&message).fix("`registry: {url: …, username: …, password: …}`"));
-        }
-        _ if is_temporary(status) => {
-            let what =
-                if status.is_server_error() { "a server error" } else { "a rate limit error" };
-            let message = format!("schema registry `{address}` returned {what}");
-            return Err(Failure::transient(message).code(status.as_str()));
-        }
-        _ => return Err(no_registry(address)),
-    }
-    let schema: Schema = serde_json::from_slice(answer.body()).map_err(|_| no_registry(address))?;
+    let schema: Schema = RegistryClient::confluent(registry).version(subject, *version).await?;
     if message_index.is_some() && !schema.is_protobuf() {
         let message = format!(
             "subject `{subject}` is not a Protobuf schema, so `message_index` does not apply"
@@ -91,31 +63,6 @@ pub async fn find(config: &SchemaConfig) -> Result<Schema, Failure> {
         return Err(Failure::fixable(message).fix("remove `message_index`"));
     }
     Ok(schema)
-}
-
-/// The registry's own refusal.
-#[derive(Deserialize)]
-struct RegistryRefusal {
-    #[serde(rename = "error_code")]
-    _code: u32,
-}
-
-fn no_registry(address: &str) -> Failure {
-    let message = format!("`{address}` is not a Confluent-compatible schema registry");
-    Failure::fixable(message).fix(
-        "correct the URL path in `registry`: Apicurio uses `/apis/ccompat/v7`, Confluent uses no \
-         path",
-    )
-}
-
-fn no_answer(address: &str, error: HttpError) -> Failure {
-    match error {
-        HttpError::Tls(failure) => failure,
-        HttpError::Redirect(_) => {
-            Failure::fixable(format!("schema registry `{address}`")).cause(error)
-        }
-        error => Failure::transient(format!("schema registry `{address}`")).cause(error),
-    }
 }
 
 impl Schema {

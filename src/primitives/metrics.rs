@@ -60,8 +60,19 @@ pub struct Metrics {
     /// By `outcome`: `applied` or `refused`.
     pub reloads: IntCounterVec,
     pub cleaning: CleaningMetrics,
+    pub spans: SpanMetrics,
     failed: IntCounterVec,
     sinks: HashMap<String, SinkMetrics>,
+}
+
+#[derive(Clone, Debug)]
+pub struct SpanMetrics(IntCounterVec);
+
+impl SpanMetrics {
+    /// `outcome` is `exported`, `dropped` or `failed`.
+    pub fn count(&self, outcome: &str, spans: usize) {
+        self.0.with_label_values(&[outcome]).inc_by(spans as u64);
+    }
 }
 
 /// How often deliveries of one sink failed for one reason.
@@ -186,6 +197,11 @@ impl Metrics {
             source_connected: flag("source_connected", "1 while the source is connected")?,
             alerts: AlertMetrics::new(r)?,
             cleaning: CleaningMetrics::new(r)?,
+            spans: SpanMetrics(counters(
+                "spans_total",
+                "Sampled OpenTelemetry spans",
+                &["outcome"],
+            )?),
             reloads: counters("reloads_total", "Configuration reloads", &["outcome"])?,
             reconnects,
             failed,

@@ -26,6 +26,7 @@ use crate::net::registry;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::Metrics;
+use crate::primitives::span::SpanQueue;
 use crate::sink::{Mailbox, start};
 
 /// Backoff after a transient failure and in standby. Short, because it delays recovery from a failover.
@@ -58,9 +59,12 @@ pub struct Relay<B> {
     /// See [`Options::skip`].
     pub skip: Vec<String>,
     publisher: Publisher,
+    /// Set before [`Relay::run`] to record spans.
+    pub spans: Option<SpanQueue>,
     /// Notified by the mailbox of every sink.
     sink_reports: Arc<Notify>,
     has_streamed: bool,
+    has_schemas: bool,
     readiness: Readiness,
     desk: Desk,
     requests: Asks,
@@ -87,8 +91,10 @@ impl<B: Backend> Relay<B> {
             liveness: Liveness::new(),
             journal: options.journal,
             skip: options.skip,
+            spans: None,
             sink_reports: Arc::default(),
             has_streamed: options.is_reload,
+            has_schemas: false,
             readiness: Readiness::default(),
             desk,
             requests,
@@ -109,7 +115,7 @@ impl<B: Backend> Relay<B> {
     /// # Errors
     ///
     /// The first fault, except a sink's fault that the `running` configuration has too: that must not block an unrelated fix.
-    pub async fn try_start(&self, running: &Config) -> Result<(), Failure> {
+    pub async fn try_start(&mut self, running: &Config) -> Result<(), Failure> {
         self.backend.preflight(&self.config).await?;
         let found = start::faults(&self.config).await?;
         if !found.is_empty() {
@@ -117,7 +123,16 @@ impl<B: Backend> Relay<B> {
             let new = found.into_iter().find(|fault| !known.iter().any(|it| it.is_same_as(fault)));
             new.map_or(Ok(()), |fault| Err(fault.failure))?;
         }
-        registry::ask(&mut self.config.routes.clone()).await
+        self.load_schemas().await
+    }
+
+    /// Loads them once, so that a registry outage after a reload's validation does not stop delivery.
+    async fn load_schemas(&mut self) -> Result<(), Failure> {
+        if !self.has_schemas {
+            Box::pin(registry::ask(&mut self.config.routes)).await?;
+            self.has_schemas = true;
+        }
+        Ok(())
     }
 
     /// Runs until `stop` is requested.
@@ -160,8 +175,7 @@ impl<B: Backend> Relay<B> {
                 }
             }
         }
-        let mut routes = self.config.routes.clone();
-        registry::ask(&mut routes).await?;
+        self.load_schemas().await?;
         let mut dispatch =
             Dispatch::new(self.config.max_rate, self.journal.clone(), rand::random());
         for (index, (name, config)) in self.config.sinks.iter().enumerate() {
@@ -171,11 +185,13 @@ impl<B: Backend> Relay<B> {
             let sink = start::start(&self.config, index, &mailbox, &metrics, false).await;
             let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;
             dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
+            if let Some(queue) = &self.spans {
+                dispatch.record_spans(queue.clone(), config.messaging_system());
+            }
             if self.config.source.batches_adaptively() && config.batches_adaptively() {
                 dispatch.batch_adaptively(self.config.max_sink_delay());
             }
         }
-        self.config.routes = routes;
         Ok(Pipeline::new(
             &self.config,
             dispatch,

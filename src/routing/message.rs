@@ -11,15 +11,18 @@ use super::row::{Row, ValueSource};
 use super::time::Time;
 use crate::config::{Converter, Filter, JsonConfig, MessageConfig, TemplateText};
 use crate::outbox::{Role, Shape, Transaction, types};
+use crate::schema::RecordPart;
 
 /// A route's messages for rows of one shape.
 #[derive(Debug)]
 pub(super) struct MessageParts {
-    payload: ValueSource,
+    pub(super) payload: ValueSource,
     /// What the payload is.
     content: Content,
     /// The value is JSON, whatever the payload is.
     is_json: bool,
+    /// The value is sent as Avro or raw bytes, which overrides both.
+    pub(super) is_binary: bool,
     /// In place of the payload.
     value: Option<Json>,
     /// Replaces both, if the value has a converter.
@@ -57,12 +60,15 @@ impl MessageParts {
         let partition = config.partition.as_ref().and_then(|column| column.parts.first());
         let partition = partition.map(|part| ValueSource::of_part(part, shape));
         let cloudevents = config.cloudevents.as_ref();
+        let is_raw = config.converters.raw_bytes.contains(&RecordPart::Value);
         Self {
             payload: payload.into_payload(),
             content,
             is_json: config.value.is_some()
                 || config.converters.value.is_some_and(Converter::is_json),
-            converted: Encoder::bind_value(&value, &config.converters, shape),
+            is_binary: is_raw && content == Content::Binary && config.value.is_none(),
+            converted: Encoder::bind_value(&value, &config.converters, shape)
+                .map(|it| it.with_raw_bytes(is_raw)),
             value: config.value.as_ref().map(|value| Json::bind(value, shape)),
             makes_tombstones: config.makes_tombstones,
             time: Time::bind(&config.timestamp, shape),
@@ -82,6 +88,7 @@ impl MessageParts {
         let timestamp_micros = self.time.micros(row, transaction)?;
         let micros = timestamp_micros.unwrap_or(transaction.commit_time_micros);
         let content = if self.is_json { Content::Json } else { self.content };
+        let content = if self.is_binary { Content::Binary } else { content };
         if let Some(cloudevents) = &self.cloudevents {
             cloudevents.add_headers(row, micros, content, headers)?;
         }

@@ -4,6 +4,7 @@ use super::row::{subject, table_name};
 use crate::config::NameRules;
 use crate::outbox::Shape;
 use crate::primitives::failure::{Class, Failure};
+use crate::schema::Violation;
 
 /// The error code of an event that no route matches.
 pub const UNMATCHED: &str = "unmatched";
@@ -49,6 +50,10 @@ pub(super) enum Obstacle {
     NotSent(String),
     /// A column that rows of this shape lack.
     Missing(String),
+    /// A part of the event, and the kind of schema that it violates.
+    Violates(&'static str, &'static str, Box<Violation>),
+    /// Why the event's topic has no Avro schema.
+    NoSchema(String),
 }
 
 impl Obstacle {
@@ -127,6 +132,18 @@ impl Obstacle {
             ),
             Self::NotSent(column) => {
                 ("not_sent", format!("`{column}` was not sent by the server"), None)
+            }
+            Self::Violates(part, schema, violation) => (
+                "schema_violation",
+                format!("the {part} violates its {schema}: {violation}"),
+                Some("correct the schema and reload the relay, or skip the event".to_owned()),
+            ),
+            // Not poison: no policy may discard the event.
+            Self::NoSchema(reason) => {
+                return (
+                    "no_schema",
+                    Failure::fixable(reason).fix("register a usable schema, and reload the relay"),
+                );
             }
             Self::Missing(column) => return ("missing_column", missing(shape, column)),
         };

@@ -5,13 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::Destination;
 use super::cloudevents::CloudEvents;
 use super::connect::Encoder;
 use super::message::MessageParts;
 use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource};
+use super::schemas::RouteSchemas;
 use super::target::Target;
 use super::template::Template;
+use super::trace_context::TraceContext;
 use super::{Content, Headers, RouteIndex, SinkIndex, headers_from};
 use crate::config::{Filter, Location, MatchConfig, RouteConfig, TemplateText};
 use crate::outbox::{Role, Shape, types};
@@ -35,6 +38,8 @@ pub(super) struct Route {
     pub(super) message: MessageParts,
     /// What goes in front of values; mostly nothing.
     prefix: Bytes,
+    pub(super) schemas: RouteSchemas,
+    trace_context: Option<TraceContext>,
 }
 
 #[derive(Debug)]
@@ -73,16 +78,25 @@ impl Route {
         let id = TemplateText::placeholder(Role::Id.name());
         let id_converter = converters.headers.filter(|_| config.id_header() != Some("ce_id"));
         let own_headers = u8::try_from(config.headers.len()).unwrap_or(u8::MAX);
-        let message = MessageParts::bind(&config.message, shape, own_headers);
+        let mut message = MessageParts::bind(&config.message, shape, own_headers);
         let names = config.headers.iter().map(|(name, _)| name.as_str().into());
         let more_names = message.cloudevents.iter().flat_map(CloudEvents::header_names);
+        let mut header_names = names.chain(more_names).collect();
+        let schemas = RouteSchemas::bind(config, &mut header_names);
+        message.is_binary |= schemas.value.is_some();
+        let trace_context = config.trace_context.as_ref().and_then(|column| column.parts.first());
+        let trace_context = trace_context
+            .map(|part| ValueSource::of_part(part, shape))
+            .filter(|it| !it.is_missing());
         Self {
             index,
             conditions: conditions.collect(),
             // The configuration has no more sinks than a byte can number.
             sink: SinkIndex(u8::try_from(config.sink).unwrap_or(u8::MAX)),
             target: Target::bind(&config.target, converters, shape),
-            header_names: names.chain(more_names).collect(),
+            trace_context: trace_context.map(|it| TraceContext::bind(it, &mut header_names)),
+            schemas,
+            header_names: header_names.into(),
             headers: headers.collect(),
             header_id: Encoder::bind(&id, id_converter, converters, shape),
             headers_from: headers_from.filter(|column| !column.is_missing()),
@@ -116,6 +130,26 @@ impl Route {
         unread.map_or(Ok(true), Err)
     }
 
+    /// Validates the payload, and encodes the key and the value. A tombstone is not validated.
+    pub(super) fn apply_schemas(
+        &self,
+        row: &Row<'_>,
+        destination: &Destination,
+        [key, value]: [&mut Option<Bytes>; 2],
+        headers: &mut Headers,
+    ) -> Result<(), Obstacle> {
+        if let Some(schema) = self.schemas.json.as_ref().filter(|_| value.is_some()) {
+            let payload = row.content(&self.message.payload)?;
+            schema
+                .validate(payload.as_deref().unwrap_or(b"null"))
+                .map_err(|it| Obstacle::Violates("payload", "JSON Schema", it.into()))?;
+        }
+        for (avro, bytes) in [(&self.schemas.key, key), (&self.schemas.value, value)] {
+            avro.iter().try_for_each(|it| it.encode(bytes, destination, Some(headers)))?;
+        }
+        Ok(())
+    }
+
     /// The value as it is sent, and what it is then: behind the id of its schema, if the route has one.
     pub(super) fn framed(
         &self,
@@ -141,6 +175,9 @@ impl Route {
             values.push((*index, value.encode(row)?));
         }
         let mut headers = Headers { names: Arc::clone(&self.header_names), values };
+        if let Some(context) = &self.trace_context {
+            context.add_headers(row, &mut headers);
+        }
         if let Some(index) = self.source_headers {
             headers_from::add_pairs(row, index, &[], &mut headers)?;
         }

@@ -267,10 +267,11 @@ fn make(
     let Some(target) = &route.target else { return Ok(Break(Some(route.index))) };
     let (index, sink, transaction) = (route.index, route.sink, *row.transaction);
     let destination = target.destination(row, names)?;
-    let key = target.key(row)?;
+    let mut key = target.key(row)?;
     let mut headers = route.headers(row)?;
-    let Made { value, content, timestamp_micros, partition } =
+    let Made { mut value, content, timestamp_micros, partition } =
         route.message.make(row, &transaction, &mut headers)?;
+    route.apply_schemas(row, &destination, [&mut key, &mut value], &mut headers)?;
     let (value, content) = route.framed(value, content);
     let ordering_key = plan.ordering.of(row)?;
     Ok(Continue(move |event| RoutedEvent {

@@ -14,6 +14,7 @@ use crate::config::{
     ConvertersConfig, MAX_AMQP_NAME, NameRules, Rename, TargetConfig, TemplateText,
 };
 use crate::outbox::Shape;
+use crate::schema::RecordPart;
 
 /// Names of one alphabet that are kept. When there are more, all are forgotten: a route that makes
 /// names without end gains nothing from remembering them.
@@ -36,7 +37,10 @@ impl Target {
         match config {
             TargetConfig::Topic { topic, key, rules } => Some(Self::Topic {
                 topic: Name::bind(NameOf::Topic(rules), topic, shape),
-                key: key.as_ref().map(|key| Encoder::bind(key, converters.key, converters, shape)),
+                key: key.as_ref().map(|key| {
+                    Encoder::bind(key, converters.key, converters, shape)
+                        .with_raw_bytes(converters.raw_bytes.contains(&RecordPart::Key))
+                }),
             }),
             TargetConfig::Exchange { exchange, routing_key } => Some(Self::Exchange {
                 exchange: Name::bind(NameOf::Exchange, exchange, shape),

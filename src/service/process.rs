@@ -23,6 +23,7 @@ use super::signals::{Asked, SignalAsk};
 use super::status::{ProblemTracker, Status};
 use crate::admin::validate;
 use crate::config::{Config, InputFile};
+use crate::net::otlp::SpanExport;
 use crate::primitives::failure::Failure;
 use crate::relay::report::journal::Tone;
 use crate::relay::report::state::State;
@@ -69,8 +70,15 @@ impl Service {
         loop {
             let (metrics, config) = (Arc::clone(&relay.metrics), relay.config.clone());
             let listen = self.server.as_ref().and(config.http_listen);
+            let export = export_spans(&mut relay);
             let ended = Box::pin(run_one(relay, &config, listen, &mut asked)).await?;
-            let Some((next, bound, certificate)) = ended else { return Ok(()) };
+            let Some((next, bound, certificate)) = ended else {
+                // A reload does not wait: a hanging collector would delay the next relay.
+                if let Some(export) = export {
+                    export.flushed().await;
+                }
+                return Ok(());
+            };
             relay = next;
             for (outcome, more) in [("applied", 1), ("refused", 0)] {
                 let before = metrics.reloads.with_label_values(&[outcome]).get();
@@ -96,6 +104,18 @@ impl Service {
             }
         }
     }
+}
+
+/// Platforms inject `OTEL_*` variables, so an unusable one must not stop the relay.
+fn export_spans(relay: &mut Relay<AnyBackend>) -> Option<SpanExport> {
+    let started = SpanExport::start(&relay.config, &relay.metrics.spans);
+    let started = started.inspect_err(
+        |failure| warn!(%failure, fix = failure.known_fix(), "spans are not exported"),
+    );
+    let (queue, export) = started.ok()??;
+    info!("exporting spans over OTLP/HTTP");
+    relay.spans = Some(queue);
+    Some(export)
 }
 
 /// The status of `relay`, and its alerts, which go on from those `before`.
@@ -213,7 +233,7 @@ async fn prepare(
     }
     let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
     let backend = AnyBackend::new(&config)?;
-    let next = Relay::new(config, backend, options)?;
+    let mut next = Relay::new(config, backend, options)?;
     next.try_start(&running).await?;
     let bound = match next.config.http_listen {
         Some(new) if listen.is_none_or(|listen| !overlap(new, listen)) => {

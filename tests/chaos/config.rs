@@ -60,10 +60,28 @@ impl Walk<'_> {
             "name": format!("r{index}"),
             "source": {"postgres": source},
             "sinks": sinks,
-            "routes": [route],
+            "routes": self.with_schema_route(route),
             "grace_period": "1s",
             "monitor": {"interval": "1s"},
         })
+    }
+
+    /// Adds the route of [`Kind::Invalid`](crate::ledger::Kind::Invalid), unless an old binary may read the file.
+    fn with_schema_route(&self, route: Value) -> Value {
+        if self.options.old_binary.is_some() {
+            return json!([route]);
+        }
+        let (mut checked, file) =
+            (route.clone(), self.logs.join(format!("schema-{}.json", self.generation)));
+        if !file.exists() {
+            let schema = json!({"prefixItems": [{"exclusiveMaximum": self.generation}]});
+            std::fs::write(&file, schema.to_string()).expect("the log directory is writable");
+        }
+        let string = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas/string.json");
+        checked["match"] = json!({"event_type": {"regex": "checked-[0-9]+"}});
+        checked["json_schema"] = json!({"file": file});
+        checked["avro"] = json!({"framing": "none", "value": {"file": string}});
+        json!([route, checked])
     }
 
     fn table_configs(&self, relay: usize) -> Vec<Value> {

@@ -17,6 +17,8 @@ pub enum Kind {
     Unrouted(usize),
     /// Exceeds `max_event_size` until the configuration passes this generation.
     Oversized(usize),
+    /// Violates its JSON Schema until the configuration passes this generation, and is then sent as an Avro string.
+    Invalid(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -85,6 +87,7 @@ impl Event {
     pub fn event_type(&self) -> String {
         match self.kind {
             Kind::Unrouted(generation) => format!("new{generation}-{}", self.number),
+            Kind::Invalid(_) => format!("checked-{}", self.number),
             _ => format!("event-{}", self.number),
         }
     }
@@ -99,8 +102,16 @@ impl Event {
             Kind::Oversized(generation) => {
                 format!("{}{}", self.number, "x".repeat(size_limit(generation) + 100))
             }
+            Kind::Invalid(generation) => format!("[{generation},{}]", self.number),
             _ => format!("body {}", self.number),
         }
+    }
+
+    /// The message's value.
+    pub fn value(&self) -> Vec<u8> {
+        let payload = self.payload();
+        let avro_length = matches!(self.kind, Kind::Invalid(_)).then(|| payload.len() as u8 * 2);
+        avro_length.into_iter().chain(payload.bytes()).collect()
     }
 
     pub fn has_row(&self) -> bool {
@@ -108,7 +119,7 @@ impl Event {
     }
 
     pub fn is_undeliverable(&self, generation: usize) -> bool {
-        self.kind == Kind::Unrouted(generation) || self.kind == Kind::Oversized(generation)
+        matches!(self.kind, Kind::Unrouted(it) | Kind::Oversized(it) | Kind::Invalid(it) if it == generation)
     }
 
     pub fn is_pending(&self, relay: usize) -> bool {

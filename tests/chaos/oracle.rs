@@ -123,7 +123,7 @@ impl Walk<'_> {
         let event = &self.events[number];
         if event.outcome == Outcome::Uncommitted {
             self.reject("phantom: an uncommitted event was delivered", &[owed])?;
-        } else if record.payload != event.payload().as_bytes() || header("id") != event.id {
+        } else if record.payload != event.value() || header("id") != event.id {
             self.reject("corrupted: the payload or ID differs", &[owed])?;
         } else if !resent && event.duties.get(&relay).is_some_and(|duty| duty.skipped) {
             self.reject("unskipped: a skipped event was delivered", &[owed])?;

@@ -17,6 +17,7 @@ pub(crate) mod namespace;
 pub(crate) mod postgres;
 pub(crate) mod binary;
 pub(crate) mod blocking;
+pub(crate) mod collector;
 pub(crate) mod received;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;

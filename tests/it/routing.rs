@@ -4,3 +4,6 @@ pub(crate) mod events;
 pub(crate) mod schema;
 pub(crate) mod parity;
 pub(crate) mod frameworks;
+pub(crate) mod avro;
+pub(crate) mod validation;
+pub(crate) mod spans;

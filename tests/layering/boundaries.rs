@@ -4,7 +4,11 @@ use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source, is_within};
 
 /// Crates, and the only modules that may use them.
-const OWNERS: [(&str, &[&str]); 13] = [
+const OWNERS: [(&str, &[&str]); 17] = [
+    ("apache_avro", &["schema/avro"]),
+    ("boon", &["schema/json", "config/json_schema"]),
+    ("opentelemetry", &["net/otlp"]),
+    ("opentelemetry_otlp", &["net/otlp"]),
     ("async_nats", &["sink/nats"]),
     ("lapin", &["sink/rabbitmq"]),
     ("rdkafka", &["sink/kafka"]),
@@ -12,7 +16,16 @@ const OWNERS: [(&str, &[&str]); 13] = [
     ("tokio_postgres", &["postgres", "admin"]),
     ("scylla", &["cassandra/client", "cassandra/offset"]),
     ("clap", &["cli"]),
-    ("reqwest", &["net/http_client", "net/aws/connector", "net/aws/container", "sink/http"]),
+    (
+        "reqwest",
+        &[
+            "net/http_client",
+            "net/aws/connector",
+            "net/aws/container",
+            "net/otlp/client",
+            "sink/http",
+        ],
+    ),
     ("aws_config", &["net/aws"]),
     ("aws_credential_types", &["net/aws"]),
     ("aws_sigv4", &["net/aws"]),

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source, is_within};
 
-const FOLDERS: [&str; 13] = [
+const FOLDERS: [&str; 14] = [
     "primitives",
+    "schema",
     "config",
     "net",
     "outbox",

@@ -72,7 +72,7 @@ pub enum Kind {
     Poison,
     /// The same, but the client rejects it without sending it.
     Unsendable,
-    /// Above `max_event_size`.
+    /// The router rejects it. An even ID is above `max_event_size`, and an odd one violates the JSON Schema.
     Oversized,
     /// No route matches it.
     Unmatched,

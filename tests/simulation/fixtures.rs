@@ -22,6 +22,10 @@ type Variant = (Vec<Setting>, Routing);
 thread_local! {
     pub static METRICS: Arc<Metrics> = Arc::new(Metrics::new("simulation", SINKS.into_iter()).unwrap());
     static CONFIGS: RefCell<HashMap<Variant, Rc<Config>>> = RefCell::default();
+    static VALIDATING: Config = {
+        let text = "source: {postgres: {url: unused}}\nroutes: [{json_schema: {file: tests/schemas/string.json}}]";
+        Config::parse(text, None, &|_| None).unwrap()
+    };
     static SHAPE: Arc<Shape> = {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
         let columns = names.map(|name| Column { name: name.to_owned(), type_oid: 25 });
@@ -75,6 +79,9 @@ routes:
 {rest}"
     );
     let mut config = Config::parse(&text, None, &|_| None).unwrap();
+    for route in &mut config.routes {
+        route.json_schema = VALIDATING.with(|it| it.routes[0].json_schema.clone());
+    }
     let SourceConfig::Postgres(source) = &mut config.source else { unreachable!() };
     (source.limits.window_events, source.limits.window_bytes) = (window, window * 2048);
     if routing.has_short_key {
@@ -86,9 +93,9 @@ routes:
 /// The payload tells the simulated brokers how to treat the event.
 pub fn payload(kind: Kind) -> &'static [u8] {
     match kind {
-        Kind::Poison => b"poison",
-        Kind::Unsendable => b"unsendable",
-        _ => b"valid",
+        Kind::Poison => b"\"poison\"",
+        Kind::Unsendable => b"\"unsendable\"",
+        _ => b"\"valid\"",
     }
 }
 
@@ -98,13 +105,18 @@ pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
         Kind::Filtered => "filtered",
         _ => TOPIC_NAMES[topic],
     };
+    let payload = match kind {
+        Kind::Oversized if id % 2 == 1 => Value::Text(b"[]"),
+        Kind::Oversized => Value::Omitted(1 << 30),
+        _ => Value::Text(payload(kind)),
+    };
     let (id, key_text) = (id.to_string(), [b'0' + key]);
     let values = [
         Value::Text(id.as_bytes()),
         Value::Text(b"order"),
         if key == NO_KEY { Value::Null } else { Value::Text(&key_text) },
         Value::Text(event_type.as_bytes()),
-        if kind == Kind::Oversized { Value::Omitted(1 << 30) } else { Value::Text(payload(kind)) },
+        payload,
     ];
     OutboxEvent { shape: SHAPE.with(Arc::clone), tuple: Tuple::from_values(values) }
 }

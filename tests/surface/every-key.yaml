@@ -65,6 +65,15 @@ routes:
       subject: a
       version: 1
       message_index: [0]
+  - match: {example: e}
+    avro:
+      {registry: "http://127.0.0.1/apis/registry/v2", group: a, framing: apicurio, id_type: content, key: &subject {shared: true, subject: a, version: 1}, value: *subject}
+    json_schema: {registry: "http://127.0.0.1/apis/registry/v2", group: a, subject: a, version: 1}
+    trace_context: {column: a, optional: true}
+    converters: {raw_bytes: [key]}
+  - match: {example: f}
+    avro: {key: &local {file: &string "${env:CARGO_MANIFEST_DIR}/tests/schemas/string.json", references: [], id: 1}, value: *local}
+    json_schema: {file: *string, references: []}
   - schema: {registry: &bearer {url: "https://127.0.0.1:2", bearer_token: secret}, subject: a}
 on_unmatched: halt
 parking: {max_events: 1000, max_bytes: 1GiB}

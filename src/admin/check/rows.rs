@@ -7,12 +7,14 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::scatter::scatters;
 use super::{RowSample, within};
-use crate::config::{Config, PostgresConfig};
+use crate::config::{Config, PostgresConfig, RouteConfig};
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::table::columns;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::table::Catalog;
+use crate::postgres::table::page::{PageLimits, PageQuery, select};
 use crate::primitives::failure::Failure;
 use crate::routing::{Destination, RouteIndex, Routed, RoutedEvent, Router};
 
@@ -23,6 +25,10 @@ const MAX_ROWS: usize = 10_000;
 const MAX_DIFFERENT: usize = 1_000;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Rows that the schemas are tried on, from each of at most so many tables.
+const RECENT_ROWS: usize = 100;
+const RECENT_TABLES: usize = 10;
 
 pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession) -> RowSample {
     let mut sample = RowSample::default();
@@ -35,7 +41,48 @@ pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession
             Err(failure) => sample.failure = Some(failure),
         }
     }
+    if config.routes.iter().any(RouteConfig::has_schemas) {
+        sample.recent = Some(recent(&config.source, session).await);
+    }
     sample
+}
+
+/// The newest rows of each table, or arbitrary ones if no index makes them quick to find.
+async fn recent(
+    source: &PostgresConfig,
+    session: &SqlSession,
+) -> Result<Vec<OutboxEvent>, Failure> {
+    let (tables, mut events) =
+        (Catalog::read(session, source, Vec::new()).await?.readable(source)?, Vec::new());
+    for table in tables.iter().take(RECENT_TABLES) {
+        let read = async |order: String| {
+            // The page needs distinct places, and numbering the rows would sort the whole table.
+            let rows = format!(
+                "{} {order} LIMIT {RECENT_ROWS}",
+                select(table, "(random() * 1e15)::bigint", None)
+            );
+            let limits = PageLimits {
+                rows: RECENT_ROWS,
+                bytes: 16 << 20,
+                event: source.limits.max_event_size,
+            };
+            PageQuery { statement_timeout: "2s", ..PageQuery::new(rows) }
+                .read(session, table, None, limits)
+                .await
+        };
+        let column = table.order_sql().or_else(|| table.created_at_sql());
+        let page = match read(format!(
+            "ORDER BY {} DESC",
+            column.as_deref().unwrap_or("-age(xmin)")
+        ))
+        .await
+        {
+            Ok(page) => page,
+            Err(_) => read(String::new()).await?,
+        };
+        events.extend(page.rows.into_iter().map(|row| row.event));
+    }
+    Ok(events)
 }
 
 /// The columns and roles of each outbox table.

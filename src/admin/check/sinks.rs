@@ -9,7 +9,7 @@ use super::surveyed::Surveyed;
 use super::{kafka, rabbitmq};
 use crate::config::{Config, SchemaConfig, SinkConfig};
 use crate::net::registry;
-use crate::outbox::Shape;
+use crate::outbox::{OutboxEvent, Shape};
 use crate::primitives::failure::{Class, Failure};
 use crate::report::finding::Finding;
 use crate::routing::{Destination, RouteIndex};
@@ -24,6 +24,8 @@ pub(in crate::admin) struct RowSample {
     pub destinations: Vec<(RouteIndex, Destination)>,
     /// Why the destinations are unknown.
     pub failure: Option<Failure>,
+    /// Whole rows, for the routes' schemas.
+    pub recent: Option<Result<Vec<OutboxEvent>, Failure>>,
 }
 
 /// Starts every sink and stops it again, and checks the routes and every broker. Fails only where the configuration cannot
@@ -34,6 +36,7 @@ pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Findin
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
         findings.push(of_schema(schema).await);
     }
+    findings.extend(super::schemas::check(config, sample.recent).await);
     let (mut required, mut optional) = (Vec::new(), Vec::new());
     for (index, destination) in sample.destinations {
         let Some(route) = config.routes.get(usize::from(index.0)) else { continue };

@@ -22,6 +22,12 @@ impl DebeziumConnector {
         self.summary.borrow_mut().assume(text);
     }
 
+    /// Records an assumption on which the records' format depends.
+    pub(super) fn assume_encoding(&self, text: String) {
+        self.assume(text);
+        self.summary.borrow_mut().assumes_encoding = true;
+    }
+
     /// Records something that consumers will see differently, as full sentences.
     pub(super) fn differs(&self, text: String) {
         self.summary.borrow_mut().differs(text);

@@ -3,7 +3,7 @@
 use super::connector::{DebeziumConnector, Setting};
 use super::event_router::{EventRouter, FieldPlace};
 use super::reference;
-use super::yaml::Mapping;
+use super::yaml::{Mapping, Node};
 use crate::config::Converter;
 use crate::outbox::Role;
 
@@ -12,6 +12,8 @@ use crate::outbox::Role;
 pub(super) enum Encoding {
     Supported(Converter),
     CloudEvents,
+    /// With the option that names the converter.
+    Avro(String),
     /// By its class name.
     Unsupported(String),
 }
@@ -26,13 +28,51 @@ const MODES: [(&str, &[&str]); 6] = [
     ("value.converter.decimal.format", &["base64"]),
 ];
 
-/// `part` is `key`, `value` or `header`.
+/// The option that names the converter of `part`: `key`, `value` or `header`.
+fn option(connector: &DebeziumConnector, part: &str) -> String {
+    if connector.get("sink.type").is_some() {
+        format!("format.{part}")
+    } else {
+        format!("{part}.converter")
+    }
+}
+
+/// The option that names the converter to which a binary converter passes everything but bytes.
+fn delegate(connector: &DebeziumConnector, part: &str) -> Option<String> {
+    let option = option(connector, part);
+    let class = &connector.get(&option)?.value;
+    let delegates = class == "binary"
+        || class.starts_with("io.debezium.converters.B")
+        || class == "BinaryDataConverter";
+    Some(format!("{option}.delegate.converter.type"))
+        .filter(|it| delegates && connector.get(it).is_some())
+}
+
 pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
+    let Some(delegate) = delegate(connector, part) else {
+        return encoding_of(connector, part, option(connector, part));
+    };
+    match encoding_of(connector, part, delegate.clone()) {
+        // The usual reason for this pair is a payload that the application has serialized.
+        Encoding::Avro(_) | Encoding::Unsupported(_) if part == "value" => {
+            connector.assume_encoding(format!(
+                "Assumed a `bytea` payload, which bypasses the delegate converter. To confirm that, pass `--set {delegate}=`. \
+                 Otherwise, make the delegate the value converter."
+            ));
+            Encoding::Supported(Converter::String)
+        }
+        encoding => encoding,
+    }
+}
+
+fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Encoding {
     let is_server = connector.get("sink.type").is_some();
-    let option = if is_server { format!("format.{part}") } else { format!("{part}.converter") };
     let own = connector.below(&format!("{option}."));
     let is_utf8 = |it: &Setting| it.value.replace('-', "").eq_ignore_ascii_case("utf8");
-    for (name, _) in own.iter().filter(|(name, it)| name.ends_with("encoding") && !is_utf8(it)) {
+    for (name, _) in own
+        .iter()
+        .filter(|(name, it)| name.ends_with("encoding") && !name.contains("avro") && !is_utf8(it))
+    {
         connector.differs(format!("`{option}.{name}` is ignored: pgoutbox sends UTF-8."));
     }
     let schemas = own.iter().find(|(name, _)| *name == "schemas.enable").map(|(_, it)| *it);
@@ -44,7 +84,7 @@ pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
         None if part == "header" => "SimpleHeaderConverter",
         None => {
             let schemas = if has_schema { "with" } else { "without" };
-            connector.assume(format!(
+            connector.assume_encoding(format!(
                 "`{option}` is not set, so the worker's applies. Assumed JsonConverter {schemas} \
                  schemas. If the worker differs, pass `--worker FILE` or `--{part}-converter`."
             ));
@@ -58,6 +98,7 @@ pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
         "JsonConverter" | "json" | "jsonbytearray" if has_schema => Converter::JsonWithSchema,
         "JsonConverter" | "json" | "jsonbytearray" => Converter::Json,
         "CloudEventsConverter" | "cloudevents" if part == "value" => return Encoding::CloudEvents,
+        "AvroConverter" | "avro" if part != "header" => return Encoding::Avro(option),
         other => return Encoding::Unsupported(other.to_owned()),
     })
 }
@@ -82,13 +123,33 @@ pub(super) fn converters(
         match encoding(connector, part) {
             Encoding::Supported(converter) => converters.set(key, converter.name()),
             Encoding::CloudEvents => {}
+// It supplies Connect's types and column defaults to the Avro encoder.
+Encoding::Avro(_) => converters.set(key, if part == "value" && router.makes_struct() { "json" } else { "string" }),
             Encoding::Unsupported(name) => connector.differs(format!(
                 "Debezium encodes the {part} with `{name}`; pgoutbox sends it as stored.{consequence}"
             )),
         }
     }
-    if let Encoding::Supported(converter) = encoding(connector, "value") {
-        value(connector, router, converter, &mut converters);
+    let is_raw = |part: &&str| {
+        delegate(connector, part).is_some()
+            && matches!(encoding(connector, part), Encoding::Supported(it) if it.is_json())
+    };
+    let raw: Vec<Node> = ["key", "value"].into_iter().filter(is_raw).map(Node::from).collect();
+    if !raw.is_empty() {
+        converters.set("raw_bytes", raw);
+    }
+    match encoding(connector, "value") {
+        Encoding::Supported(converter) => value(connector, router, converter, &mut converters),
+        Encoding::Avro(_) if router.makes_struct() => {
+            value(connector, router, Converter::Json, &mut converters);
+            if connector
+                .get("decimal.handling.mode")
+                .is_none_or(|it| !["double", "string"].contains(&&*it.value.to_ascii_lowercase()))
+            {
+                converters.set("decimals", "string");
+            }
+        }
+        _ => {}
     }
     modes(connector, &mut converters);
     if router.placements.iter().any(|it| it.place != FieldPlace::Partition) {

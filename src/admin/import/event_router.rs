@@ -1,6 +1,7 @@
 //! The EventRouter of a connector: which columns it reads, and where it puts them.
 
 use super::connector::{DebeziumConnector, Setting};
+use super::regex_router::RegexRouter;
 use crate::config::{ConfigError, Location};
 use crate::outbox::Role;
 
@@ -50,6 +51,8 @@ pub(super) struct EventRouter<'a> {
     pub(super) takes_messages: bool,
     /// The other transforms of the chain, which nothing is made of.
     pub(super) strangers: Vec<String>,
+    /// The first RegexRouter after the EventRouter.
+    pub(super) rename: Option<RegexRouter<'a>>,
 }
 
 impl<'a> EventRouter<'a> {
@@ -67,7 +70,14 @@ impl<'a> EventRouter<'a> {
         let chain = connector.get("transforms");
         let names: Vec<&str> = chain.into_iter().flat_map(Setting::items).collect();
         let (mut prefix, mut takes_messages, mut strangers) = (None, false, Vec::new());
+        let mut rename = None;
         for name in names {
+            if prefix.is_some() && rename.is_none() {
+                rename = RegexRouter::of(connector, name);
+                if rename.is_some() {
+                    continue;
+                }
+            }
             let options = format!("transforms.{name}.");
             match connector.get(&format!("{options}type")).map(|class| class.value.as_str()) {
                 Some(ROUTER) if prefix.is_some() => return Err(several_routers(chain)),
@@ -88,6 +98,7 @@ impl<'a> EventRouter<'a> {
             placements: Vec::new(),
             takes_messages,
             strangers,
+            rename,
         };
         router.columns = router.columns();
         router.placements = router.placements()?;
@@ -102,6 +113,12 @@ impl<'a> EventRouter<'a> {
     pub(super) fn first(&self, names: &[&str]) -> Option<&'a Setting> {
         let found: Vec<&Setting> = names.iter().filter_map(|name| self.get(name)).collect();
         found.first().copied()
+    }
+
+    /// Whether the value is a structure rather than the payload column itself.
+    pub(super) fn makes_struct(&self) -> bool {
+        self.is_true("table.expand.json.payload")
+            || self.placements.iter().any(|it| it.place == FieldPlace::Envelope)
     }
 
     pub(super) fn is_true(&self, name: &str) -> bool {

@@ -53,7 +53,7 @@ const REASONS: [(&str, &str); 19] = [
         "a missing column is an error at startup; remove the line that refers to it",
         "table.field.additional.missing table.fields.additional.error.on.missing",
     ),
-    ("the writer's trace context is propagated, and no span is added", "tracing.*"),
+    ("`OTEL_*` variables configure the spans; see docs/tracing.md", "tracing.*"),
     (
         "only inserts into the outbox are events, and each becomes one record",
         "tombstones.on.delete skipped.operations message.* \

@@ -33,10 +33,18 @@ pub(super) fn route(
             "There is no snapshot: rows older than the slot's position are not sent.".to_owned(),
         );
     }
-    if !router.strangers.is_empty() {
+    let mut strangers = router.strangers.clone();
+    strangers.extend(
+        router
+            .rename
+            .as_ref()
+            .filter(|_| !topic.is_renamed)
+            .map(|it| format!("`{}` (RegexRouter)", it.name)),
+    );
+    if !strangers.is_empty() {
         let note = format!(
             "These transforms were not imported: {}. Check whether the route must replace them.",
-            router.strangers.join(", ")
+            strangers.join(", ")
         );
         connector.differs(note.clone());
         route.notes.push(note);
@@ -51,9 +59,13 @@ pub(super) fn route(
     }
     route.value(connector, router);
     route.fields.set("headers", headers(connector, router));
+    route.fields.set("trace_context", trace_context(router));
     let converters = converters(connector, router, is_kafka);
     if !converters.is_empty() {
         route.fields.set("converters", converters);
+    }
+    if let Some(avro) = super::avro::avro(connector, router, is_kafka) {
+        route.fields.set("avro", avro);
     }
     Ok(route)
 }
@@ -82,6 +94,7 @@ impl NotedRoute {
         }
         let payload = match encoding(connector, "value") {
             Encoding::CloudEvents => return self.cloudevents(connector),
+            Encoding::Avro(_) => "${payload}",
             Encoding::Supported(converter) if converter.is_json() => "${payload}",
             _ if router.is_true("table.expand.json.payload") => "${payload|json}",
             _ => "${payload|text}",
@@ -120,13 +133,17 @@ fn headers(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Mapping {
         Some(_) => connector.differs("The `eventType` header directly follows `id`.".to_owned()),
     }
     placements.iter().for_each(|it| headers.set(&it.alias, router.template(&it.column)));
-    if let Some(column) = router.get("tracing.span.context.field")
-        && placements.iter().all(|placement| placement.alias != "traceparent")
-    {
-        let column = router.name(column.value.trim());
-        headers.set("traceparent", format!("${{{column}|traceparent}}"));
-    }
     headers
+}
+
+/// Debezium reads its default column without any option, if the table has it.
+fn trace_context(router: &EventRouter<'_>) -> Node {
+    let Some(column) = router.get("tracing.span.context.field") else {
+        let mut default = Mapping::of("column", "tracingspancontext");
+        default.set("optional", "true");
+        return default.into();
+    };
+    router.name(column.value.trim()).into()
 }
 
 /// The placements in `place`, one for each name. The last one wins, as with Kafka's `lastHeader`; `reserved` is taken.

@@ -12,9 +12,15 @@ pub(crate) struct Summary {
     variables: Vec<String>,
     assumptions: Vec<String>,
     differences: Vec<String>,
+    pub(super) assumes_encoding: bool,
 }
 
 impl Summary {
+    /// Whether consumers are known to see the same records.
+    pub(crate) fn is_exact(&self) -> bool {
+        self.differences.is_empty() && !self.assumes_encoding
+    }
+
     /// Records the variables without a default in `yaml`.
     pub(super) fn require_variables(&mut self, yaml: &str) {
         let lines = yaml.lines().filter(|line| !line.trim_start().starts_with('#'));

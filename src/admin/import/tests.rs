@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 mod forms;
+mod encodings;
 mod options;
 mod workers;
 
@@ -130,6 +131,7 @@ fn a_connector_becomes_its_twin() {
         // The examples are plain: they omit what the import spells out.
         let mut imported = imported.unwrap();
         imported.routes.iter_mut().for_each(|it| it.message.converters = Default::default());
+        imported.routes.iter_mut().for_each(|it| it.trace_context = None);
         let is_default = |role: &String, column: &mut ColumnConfig| {
             *column == ColumnConfig::Name(role.replace('_', ""))
         };

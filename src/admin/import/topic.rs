@@ -3,6 +3,7 @@
 
 use super::event_router::EventRouter;
 use super::reference;
+use super::regex_router::RegexRouter;
 use super::yaml::{Mapping, Node};
 use crate::config::{ConfigError, compile_regex};
 use crate::outbox::Role;
@@ -18,6 +19,8 @@ pub(super) struct TopicOf {
     pub(super) depends_on_type: bool,
     /// Whether different values of the routing column always give different names.
     pub(super) is_one_per_value: bool,
+    /// Whether the name includes the RegexRouter.
+    pub(super) is_renamed: bool,
 }
 
 /// A part of the replacement.
@@ -61,15 +64,35 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<TopicOf, ConfigError> {
                 name: Some(name.into()),
                 depends_on_type,
                 is_one_per_value: false,
+                is_renamed: false,
             });
         }
     };
+    if let Some(renamed) = router.rename.as_ref().and_then(|it| renamed(&name, it)) {
+        return Ok(TopicOf {
+            name: Some(renamed.into()),
+            depends_on_type,
+            is_one_per_value: false,
+            is_renamed: true,
+        });
+    }
     let is_default = name == format!("outbox.event.{source}");
     Ok(TopicOf {
         name: (!is_default).then(|| name.into()),
         depends_on_type,
         is_one_per_value: depends_on_type,
+        is_renamed: false,
     })
+}
+
+/// `None` if a route cannot express the transform.
+fn renamed(from: &str, router: &RegexRouter<'_>) -> Option<Mapping> {
+    let (groups, parts) = (groups(router.regex).ok()?, parts(router.replacement));
+    let is_unknown = |part: &NamePart| matches!(part, NamePart::Group(name) if !groups.contains(name) && reference::ours(name).is_none());
+    let mut name = Mapping::of("from", from);
+    name.set("regex", router.regex);
+    name.set("replace", template(&parts, &groups, &group_reference));
+    (!parts.iter().any(is_unknown)).then_some(name)
 }
 
 /// As Java writes it in a replacement.

@@ -3,10 +3,14 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
+use serde_json::value::RawValue;
+use tracing::warn;
 
 use super::TracedEvent;
-use crate::config::{Config, PostgresConfig, SinkConfig};
+use crate::config::{AvroConfig, Config, PostgresConfig, RouteConfig, SinkConfig, TargetConfig};
+use crate::net::registry;
 use crate::primitives::failure::Failure;
+use crate::schema::RecordPart;
 use crate::sink::RecordOffset;
 use crate::sink::kafka::log::{TopicLogs, WholeRecord};
 
@@ -17,6 +21,11 @@ pub struct StoredRecord {
     pub value: Option<String>,
     /// Set unless the key, the value and all header values are UTF-8. It then applies to all of them.
     pub is_base64: bool,
+    /// Avro as JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decoded_key: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decoded_value: Option<Box<RawValue>>,
 }
 
 /// `None` if the event was not delivered to Kafka.
@@ -41,13 +50,16 @@ pub async fn read_record(
         )));
     };
     let logs = TopicLogs::find(kafka, "pgoutbox-trace").await?;
-    let Some(WholeRecord { key, value, headers, .. }) =
+    let Some(record) =
         logs.record(topic, RecordOffset { partition: *partition, offset: *offset }).await?
     else {
         return Err(Failure::definite(format!(
             "topic `{topic}` no longer has offset {offset} of partition {partition}: retention or compaction has removed it, or the topic was recreated"
         )));
     };
+    let decoded_key = Box::pin(decode(config, topic, &record, RecordPart::Key)).await;
+    let decoded_value = Box::pin(decode(config, topic, &record, RecordPart::Value)).await;
+    let WholeRecord { key, value, headers, .. } = record;
     let mut all =
         key.iter().chain(&value).chain(headers.iter().filter_map(|(_, value)| value.as_ref()));
     let is_base64 = all.any(|bytes| str::from_utf8(bytes).is_err());
@@ -59,5 +71,54 @@ pub async fn read_record(
         }
     };
     let headers = headers.into_iter().map(|(name, value)| (name, value.map(text))).collect();
-    Ok(Some(StoredRecord { key: key.map(text), headers, value: value.map(text), is_base64 }))
+    Ok(Some(StoredRecord {
+        key: key.map(text),
+        headers,
+        value: value.map(text),
+        is_base64,
+        decoded_key,
+        decoded_value,
+    }))
+}
+
+/// Tries each Avro route that can lead to `topic`.
+async fn decode(
+    config: &Config<PostgresConfig>,
+    topic: &str,
+    record: &WholeRecord,
+    part: RecordPart,
+) -> Option<Box<RawValue>> {
+    for route in &config.routes {
+        let leads_here = matches!(&route.target, TargetConfig::Topic { topic: own, .. } if own.literal().is_none_or(|it| it == topic));
+        let Some(avro) = route.avro(part).filter(|_| leads_here) else { continue };
+        match decode_with(route, avro, topic, record).await {
+            Ok(Some(json)) => return RawValue::from_string(json).ok(),
+            Ok(None) => {}
+            Err(failure) => warn!(%failure, "cannot decode the record's {}", part.name()),
+        }
+    }
+    None
+}
+
+/// Uses the schema that the record names, which may be older than the route's.
+async fn decode_with(
+    route: &RouteConfig,
+    avro: &AvroConfig,
+    topic: &str,
+    record: &WholeRecord,
+) -> Result<Option<String>, Failure> {
+    let bytes = if avro.part == RecordPart::Key { &record.key } else { &record.value };
+    let [id_header, _] = avro.part.header_names(avro.id_type);
+    let Some((id, data)) =
+        bytes.as_ref().and_then(|it| avro.framing.split(it, record.header(&id_header).flatten()))
+    else {
+        return Ok(None);
+    };
+    if let Some((registry, id)) = avro.registry.as_ref().zip(id) {
+        return Ok(registry::avro_by_id(registry, avro.id_type, id).await?.decode(data));
+    }
+    let mut route = route.clone();
+    registry::load(std::slice::from_mut(&mut route)).await?;
+    let codec = route.avro(avro.part).and_then(|it| it.codec(topic).ok()?);
+    Ok(codec.filter(|it| id.is_none_or(|id| id == it.id)).and_then(|it| it.schema.decode(data)))
 }

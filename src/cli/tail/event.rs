@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use clap::Args;
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use crate::cli::screen::{StatusLine, Tone};
 use crate::config::{Config, NameRules, PostgresConfig, Refused};
@@ -13,6 +14,7 @@ use crate::primitives::terminal::cut;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_bytes;
 use crate::routing::{Destination, Headers, Routed, RoutedEvent, Router, Undeliverable};
+use crate::schema::RecordPart;
 use crate::sink::stdout::Line;
 
 /// Characters of a payload that are shown to people.
@@ -39,6 +41,9 @@ pub(super) struct Seen<'a> {
     /// The sink's name, and what it would get.
     routed: Result<(&'a str, RoutedEvent), Withheld>,
     rules: Option<&'static NameRules>,
+    /// Avro as JSON.
+    decoded_key: Option<Box<RawValue>>,
+    decoded_payload: Option<Box<RawValue>>,
 }
 
 /// Why no sink gets an event, and what becomes of it, if that is not the same.
@@ -70,7 +75,17 @@ impl<'a> Seen<'a> {
         };
         let sink =
             routed.as_ref().ok().and_then(|(_, event)| config.sinks.get(usize::from(event.sink.0)));
-        Self { row, transaction, routed, rules: sink.and_then(|(_, it)| it.name_rules()) }
+        let [decoded_key, decoded_payload] = [RecordPart::Key, RecordPart::Value].map(|part| {
+            RawValue::from_string(routed.as_ref().ok()?.1.decoded(&config.routes, part)?).ok()
+        });
+        Self {
+            row,
+            transaction,
+            routed,
+            decoded_key,
+            decoded_payload,
+            rules: sink.and_then(|(_, it)| it.name_rules()),
+        }
     }
 
     fn committed(&self) -> Timestamp {
@@ -85,10 +100,16 @@ impl<'a> Seen<'a> {
         let mut lines = vec![StatusLine::new("event", event)];
         match &self.routed {
             Ok((sink, event)) => {
-                let to = format!("{sink}: {}", destination(event, self.rules));
+                let [key, value] =
+                    [(&self.decoded_key, &event.key), (&self.decoded_payload, &event.value)].map(
+                        |(decoded, sent)| {
+                            decoded.as_ref().map(|it| it.get().as_bytes()).or(sent.as_deref())
+                        },
+                    );
+                let to = format!("{sink}: {}", destination(event, key, self.rules));
                 lines.push(StatusLine::new("to", to).tone(Tone::Good));
                 lines.push(StatusLine::new("headers", headers(&event.headers)));
-                lines.push(StatusLine::new("payload", beginning(event.value.as_deref())));
+                lines.push(StatusLine::new("payload", beginning(value)));
             }
             Err(Withheld { reason, then }) => {
                 lines.push(StatusLine::new("not sent", reason.to_string()).tone(Tone::Bad));
@@ -105,7 +126,12 @@ impl<'a> Seen<'a> {
     pub(super) fn json(&self) -> String {
         let of = |role| self.row.text(role).map(String::from_utf8_lossy);
         let line = match &self.routed {
-            Ok((sink, event)) => serde_json::to_string(&Sent { sink, event: Line(event) }),
+            Ok((sink, event)) => serde_json::to_string(&Sent {
+                sink,
+                event: Line(event),
+                decoded_key: self.decoded_key.as_deref(),
+                decoded_payload: self.decoded_payload.as_deref(),
+            }),
             Err(Withheld { reason, then }) => serde_json::to_string(&UnsentLine {
                 not_sent: reason.to_string(),
                 then: then.map(|(value, _)| value),
@@ -128,6 +154,10 @@ struct Sent<'a> {
     sink: &'a str,
     #[serde(flatten)]
     event: Line<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_key: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_payload: Option<&'a RawValue>,
 }
 
 #[derive(Serialize)]
@@ -183,11 +213,11 @@ fn becomes(refused: &Refused, reason: &Failure) -> (&'static str, &'static str) 
     }
 }
 
-fn destination(event: &RoutedEvent, rules: Option<&NameRules>) -> String {
+fn destination(event: &RoutedEvent, key: Option<&[u8]>, rules: Option<&NameRules>) -> String {
     if let Some(NameRules { word, has_key: false, .. }) = rules {
         return format!("{word} {}", event.destination.name());
     }
-    match (&event.destination, &event.key) {
+    match (&event.destination, key) {
         (Destination::Topic(topic), Some(key)) => {
             format!("topic {topic}, key {}", String::from_utf8_lossy(key))
         }

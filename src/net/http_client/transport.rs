@@ -27,7 +27,7 @@ pub(in crate::net) struct Transport<'a> {
     client: Client,
     /// The proxy's host and port, and a client that does not use it.
     proxy: Option<(String, Client)>,
-    url: &'a Url,
+    url: Url,
     /// What messages about TLS call the server.
     name: &'a str,
 }
@@ -35,7 +35,7 @@ pub(in crate::net) struct Transport<'a> {
 impl<'a> Transport<'a> {
     /// `adjust` sets at least the policy for redirects.
     pub(in crate::net) fn new(
-        url: &'a Url,
+        url: &Url,
         name: &'a str,
         files: &TlsFiles,
         may_use_proxy: bool,
@@ -63,7 +63,7 @@ impl<'a> Transport<'a> {
         let proxy = proxy_for(url).filter(|_| may_use_proxy).map(|proxy| {
             Ok((proxy, build(builder().no_proxy().connect_timeout(DIRECT_CONNECT_TIMEOUT))?))
         });
-        Ok(Self { client, proxy: proxy.transpose()?, url, name })
+        Ok(Self { client, proxy: proxy.transpose()?, url: url.clone(), name })
     }
 
     /// `complete` adds the headers and the body. Unless the request `is_repeatable`, the server gets it at most once.

@@ -7,6 +7,7 @@ mod limit;
 mod slots;
 mod rate;
 mod returned;
+mod spans;
 mod outgoing;
 
 use std::slice;
@@ -19,9 +20,11 @@ use tokio::time::Instant;
 pub(super) use self::batching::Load;
 pub(super) use self::outgoing::{Outcomes, Outgoing};
 use self::rate::Rate;
+use self::spans::SinkSpans;
 use super::interface::Now;
 use super::recorder::Recorder;
 use crate::primitives::metrics::SinkMetrics;
+use crate::primitives::span::SpanQueue;
 use crate::relay::report::board::Board;
 use crate::relay::report::journal::Journal;
 use crate::relay::report::state::SinkStatus;
@@ -61,6 +64,13 @@ impl Dispatch {
     /// Enables [adaptive batching](batching) for the sink that was added last.
     pub fn batch_adaptively(&mut self, max_delay: Duration) {
         self.sinks.last_mut().into_iter().for_each(|it| it.batch_adaptively(max_delay));
+    }
+
+    /// Records spans for the sink that was added last. `system` is its `messaging.system`.
+    pub fn record_spans(&mut self, queue: SpanQueue, system: &'static str) {
+        if let Some(sink) = self.sinks.last_mut() {
+            sink.spans = Some(SinkSpans { queue, system });
+        }
     }
 
     pub fn into_sinks(self) -> impl Iterator<Item = Sink> {

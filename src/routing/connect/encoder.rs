@@ -56,6 +56,17 @@ impl Encoder {
         Some(Self::Converted(converter, Node(Tree::bind(value, name, config, shape))))
     }
 
+    /// If `is_enabled`, a `bytea` bypasses the converter.
+    pub(in crate::routing) fn with_raw_bytes(mut self, is_enabled: bool) -> Self {
+        if let Self::Converted(converter, Node(Tree::Field(field))) = &mut self
+            && is_enabled
+            && field.is_bytes()
+        {
+            *converter = Converter::String;
+        }
+        self
+    }
+
     /// `None` is a null key, value or header.
     pub(in crate::routing) fn encode(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
         match self {

@@ -58,6 +58,10 @@ impl Field {
         Self { expansion: expansion.zip(name.map(str::to_owned)), ..self }
     }
 
+    pub(super) fn is_bytes(&self) -> bool {
+        self.kind == ConnectType::Bytes
+    }
+
     pub(super) fn lacks_a_column(&self) -> bool {
         self.template.lacks_a_column()
     }

@@ -48,13 +48,15 @@ impl Router {
             None => return Ok(Placed::Nowhere),
         };
         let Some(target) = &route.target else { return Ok(Placed::Dropped) };
+        let (destination, mut key) = (target.destination(row, &mut self.names)?, target.key(row)?);
+        route.schemas.key.iter().try_for_each(|it| it.encode(&mut key, &destination, None))?;
         Ok(Placed::At(EventPlace {
             id: row.id().ok_or(Obstacle::NoId)?,
             header_id: route.header_id.encode(row)?.ok_or(Obstacle::NoId)?,
             route: route.index,
             sink: route.sink,
-            destination: target.destination(row, &mut self.names)?,
-            key: target.key(row)?,
+            destination,
+            key,
             partition: route.message.partition(row)?,
             ordering_key: plan.ordering.of(row)?,
         }))

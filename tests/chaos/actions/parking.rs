@@ -28,6 +28,10 @@ pub fn oversized(walk: &mut Walk, _: usize) -> Result<bool> {
     write(walk, Kind::Oversized(walk.generation))
 }
 
+pub fn invalid(walk: &mut Walk, _: usize) -> Result<bool> {
+    Ok(walk.options.old_binary.is_none() && write(walk, Kind::Invalid(walk.generation))?)
+}
+
 pub fn unpark(walk: &mut Walk, _: usize) -> Result<bool> {
     if !walk.events.iter().any(|event| event.is_undeliverable(walk.generation)) {
         return Ok(false);

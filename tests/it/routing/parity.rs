@@ -6,6 +6,7 @@ mod case;
 mod stage;
 mod relays;
 mod verified;
+mod avro;
 
 use std::fs;
 use std::process::Command;

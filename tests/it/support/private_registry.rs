@@ -45,8 +45,12 @@ impl PrivateRegistry {
 
     /// Registers the next version of a subject, and gives its id.
     pub(crate) async fn register(&self, subject: &str, kind: &str, schema: &str) -> u32 {
+        self.register_with(subject, json!({"schemaType": kind, "schema": schema})).await
+    }
+
+    pub(crate) async fn register_with(&self, subject: &str, body: Value) -> u32 {
         let path = format!("{API}/subjects/{subject}/versions");
-        let body = json!({"schemaType": kind, "schema": schema}).to_string();
+        let body = body.to_string();
         // The first request can time out on a busy machine, and a retry that overlaps it gets a 500. Registering the same
         // schema again returns the same ID.
         let post = async || http::post(self.port, &path, &body).await.filter(|it| it.0 != 500);

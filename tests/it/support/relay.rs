@@ -43,6 +43,7 @@ impl Relay {
     ) -> Self {
         let file = ConfigFile::new(settings);
         let mut command = file.command("run");
+        command.envs(settings.environment.clone());
         command.args(arguments).envs(environment.iter().copied()).stdin(Stdio::null());
         Self::spawn(command, settings.http_port(), Some(file))
     }

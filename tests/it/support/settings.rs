@@ -21,6 +21,7 @@ pub(crate) struct Settings {
     /// The fault to inject into the relay and its commands.
     pub(crate) sabotage: Option<&'static str>,
     pub(crate) has_short_waits: bool,
+    pub(crate) environment: Vec<(&'static str, String)>,
 }
 
 impl Settings {
@@ -159,6 +160,7 @@ impl From<Value> for Settings {
             written: None,
             sabotage: None,
             has_short_waits: false,
+            environment: Vec::new(),
             program: program.into(),
         }
     }

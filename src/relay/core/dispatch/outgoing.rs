@@ -16,6 +16,7 @@ use super::breakers::Breakers;
 use super::rate::Rate;
 use super::returned;
 use super::slots::RequestSlots;
+use super::spans::SinkSpans;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
@@ -63,6 +64,7 @@ pub struct Outgoing {
     is_emptied: bool,
     /// Lines about events that were refused and are sent again.
     refusals: LogLimit,
+    pub(super) spans: Option<SinkSpans>,
     board: Board,
 }
 
@@ -95,6 +97,7 @@ impl Outgoing {
             rate,
             is_limited: false,
             batching: None,
+            spans: None,
             is_emptied: false,
             refusals: LogLimit::new(REFUSALS_EVERY),
             board,

@@ -20,7 +20,7 @@ pub(super) struct Case {
     pub(super) name: String,
     /// Settings beyond [`Case::common`]; null takes one of those away.
     #[serde(default)]
-    connector: BTreeMap<String, Option<String>>,
+    pub(super) connector: BTreeMap<String, Option<String>>,
     /// Statements that change the table, before there is a slot.
     #[serde(default)]
     pub(super) tables: Vec<String>,
@@ -81,7 +81,7 @@ impl Case {
         cases
     }
 
-    fn read(file: &Path) -> Self {
+    pub(super) fn read(file: &Path) -> Self {
         let text = fs::read_to_string(file).unwrap();
         let case = serde_saphyr::from_str(&text);
         let case: Self = case.unwrap_or_else(|error| panic!("{}: {error}", file.display()));
@@ -204,7 +204,7 @@ impl Case {
     }
 }
 
-fn directory() -> PathBuf {
+pub(super) fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parity")
 }
 

@@ -81,7 +81,7 @@ fn produce(brokers: &str, records: &[Value]) {
     producer.flush(Duration::from_secs(60)).unwrap();
 }
 
-fn bytes(recorded: &Value) -> Option<Vec<u8>> {
+pub(super) fn bytes(recorded: &Value) -> Option<Vec<u8>> {
     let Some(hex) = recorded["hex"].as_str() else { return recorded.as_str().map(Vec::from) };
     let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
     Some((0..hex.len()).step_by(2).map(byte).collect())

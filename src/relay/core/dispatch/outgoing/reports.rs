@@ -201,6 +201,7 @@ impl Outgoing {
         // How long it took at first says nothing now.
         if !matches!(origin, Origin::Resent { .. }) {
             self.observe_latency(&event, created, now);
+            self.spans.iter().for_each(|it| it.record(&event, Ok(record), now.wall));
         }
     }
 
@@ -224,6 +225,10 @@ impl Outgoing {
     fn refused(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
         if let Some(Delivery { event, returns, .. }) = self.order.settle(id, false, now.instant) {
             self.board.failed(&event.event.destination, &failure);
+            // Retries of a parked event would add spans to its trace without limit.
+            if matches!(event.origin, Origin::Live { .. }) && event.refusal.is_none() {
+                self.spans.iter().for_each(|it| it.record(&event.event, Err(&failure), now.wall));
+            }
             outcomes.refused.push((event, failure, u32::from(returns) + 1));
         }
     }

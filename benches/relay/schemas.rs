@@ -1,0 +1,112 @@
+//! The backlog rate with Avro, validation and tracing, against the same rows without them.
+
+use serde_json::{Value, json};
+
+use crate::common::collector::MockCollector;
+use crate::drain::{self, Place, Socket, Target};
+use crate::load::{Bench, Workload, create_slot, create_table_with, insert_with};
+use crate::report::{Report, median};
+use crate::run::{drop_slot, old_build};
+
+const TABLE: &str = "schemas";
+/// Every row has a context, and 1% are sampled.
+const TRACE: &str = ", trace text DEFAULT concat('00-', md5(random()::text), '-b7ad6b7169203331-0', (random() < 0.01)::int)";
+/// About 400 bytes in 15 values.
+const ORDER: &str = "jsonb_build_object('id', n, 'customer', gen_random_uuid(), 'status', 'PAID', 'at', now(), 'total', n * 1.25,
+    'note', repeat(md5(n::text), 2), 'lines', (SELECT jsonb_agg(jsonb_build_object('sku', 'sku-' || n + k, 'quantity', k, 'price', k * 9.99))
+    FROM generate_series(1, 3) AS k))";
+
+pub(crate) async fn all(bench: &Bench, report: &mut Report) {
+    if !report.wants_some("schemas") {
+        return;
+    }
+    let (sql, folder, collector) =
+        (bench.database.sql(), tempfile::tempdir().unwrap(), MockCollector::start().await);
+    sql.run(&create_table_with(TABLE, TRACE)).await;
+    create_slot(sql, TABLE, TABLE).await;
+    sql.run(&insert_with(TABLE, bench.rows, 10, ORDER)).await;
+    let workload = Workload {
+        size: 10,
+        table: TABLE.into(),
+        publication: TABLE.into(),
+        slot: TABLE.into(),
+        end: String::new(),
+    };
+    let file = |name: &str, schema: Value| {
+        std::fs::write(folder.path().join(name), schema.to_string()).unwrap();
+        folder.path().join(name)
+    };
+    let mut plain = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
+    plain.environment.push(("OTEL_EXPORTER_OTLP_ENDPOINT", collector.url.clone()));
+    let avro = json!({"key": {"file": file("key", json!("string")), "id": 1}, "value": {"file": file("value", avro_schema()), "id": 2}});
+    let mut variants = vec![
+        ("plain", plain.clone()),
+        ("tracing", plain.clone().with("routes.0.trace_context", "trace")),
+        ("avro", plain.clone().with("routes.0.avro", avro)),
+        (
+            "validation",
+            plain
+                .clone()
+                .with("routes.0.json_schema", json!({"file": file("json", json_schema())})),
+        ),
+    ];
+    // Warms up the servers.
+    drain::relay(bench, &workload, &plain, Place::Slot).await;
+    if let Some(program) = old_build() {
+        plain.program = program;
+        variants.push(("old", plain));
+    }
+    let mut runs = Vec::from_iter(variants.iter().map(|_| Vec::new()));
+    for _ in 0..bench.runs {
+        for ((_, settings), runs) in variants.iter().zip(&mut runs) {
+            runs.push(drain::relay(bench, &workload, settings, Place::Slot).await);
+        }
+    }
+    assert!(!collector.requests.lock().is_empty(), "no span was exported");
+    let rate = |runs: &[drain::Run]| median(runs.iter().map(|it| it.rows_a_second).collect());
+    let cpu = |runs: &[drain::Run]| {
+        median(runs.iter().map(|it| it.cpu[0] * 1e6 / bench.rows as f64).collect())
+    };
+    for ((name, _), own) in variants.iter().zip(&runs).skip(1) {
+        report.figure(&format!("schemas/{name}"), rate(own), "rows/s", Some(rate(&runs[0])));
+        report.figure(&format!("schemas/{name}/cpu"), cpu(own), "us/event", Some(cpu(&runs[0])));
+    }
+    drop_slot(bench, TABLE).await;
+}
+
+fn avro_schema() -> Value {
+    let record = |name: &str, fields: Value| {
+        let fields = fields
+            .as_object()
+            .unwrap()
+            .iter()
+            .map(|(name, kind)| json!({"name": name, "type": kind}));
+        json!({"type": "record", "name": name, "fields": Vec::from_iter(fields)})
+    };
+    let money = json!({"type": "bytes", "logicalType": "decimal", "precision": 12, "scale": 2});
+    record(
+        "Order",
+        json!({
+            "id": "long", "note": ["null", "string"], "total": money,
+            "customer": {"type": "string", "logicalType": "uuid"},
+            "status": {"type": "enum", "name": "Status", "symbols": ["NEW", "PAID"]},
+            "at": {"type": "long", "logicalType": "timestamp-micros"},
+            "lines": {"type": "array", "items": record("Line", json!({"sku": "string", "quantity": "int", "price": money}))},
+        }),
+    )
+}
+
+fn json_schema() -> Value {
+    let object = |properties: Value| {
+        let required = Vec::from_iter(properties.as_object().unwrap().keys());
+        json!({"type": "object", "required": required, "properties": properties, "additionalProperties": false})
+    };
+    let money = json!({"type": "number", "minimum": 0});
+    object(json!({
+        "id": {"type": "integer"}, "note": {"type": ["null", "string"]}, "total": money,
+        "customer": {"type": "string", "format": "uuid"},
+        "status": {"enum": ["NEW", "PAID"]},
+        "at": {"type": "string", "format": "date-time"},
+        "lines": {"type": "array", "items": object(json!({"sku": {"type": "string"}, "quantity": {"type": "integer"}, "price": money}))},
+    }))
+}

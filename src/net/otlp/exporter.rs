@@ -1,0 +1,115 @@
+//! The thread that batches and sends spans. It replaces the SDK's batch processor, which does not report what it drops.
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::{Duration, Instant};
+
+use opentelemetry::trace::{SpanContext, SpanKind, TraceContextExt as _, TraceFlags, TraceState};
+use opentelemetry::{Context, KeyValue};
+use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as _};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::trace::{SamplingDecision, SpanData, SpanExporter as _};
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use super::client::CollectorClient;
+use super::convert::span_data;
+use super::variable;
+use crate::primitives::failure::Failure;
+use crate::primitives::log_limit::LogLimit;
+use crate::primitives::metrics::SpanMetrics;
+use crate::primitives::span::{SendSpan, SpanQueue};
+
+/// `done` is dropped when the thread ends.
+pub(super) fn spawn(
+    relay: &str,
+    metrics: &SpanMetrics,
+    done: oneshot::Sender<()>,
+) -> Result<SpanQueue, Failure> {
+    let failure = || Failure::fixable("cannot start the OTLP exporter");
+    let client = CollectorClient::from_environment()?;
+    // The client has the real URL, which the builder's errors would print.
+    let builder = SpanExporter::builder().with_http().with_endpoint("http://collector.invalid");
+    let mut exporter =
+        builder.with_http_client(client.clone()).build().map_err(|error| failure().cause(error))?;
+    exporter.set_resource(&resource(relay));
+    let (sender, spans) = sync_channel(number("OTEL_BSP_MAX_QUEUE_SIZE", 2048));
+    let queue = SpanQueue { sender, sampler: Arc::new(sampler()), metrics: metrics.clone() };
+    let (metrics, log_context) = (metrics.clone(), tracing::Span::current());
+    let export = move || -> std::io::Result<()> {
+        let (_done, _entered) = (done, log_context.enter());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut warnings = LogLimit::new(Duration::from_secs(60));
+        while let Some(batch) = next_batch(&spans) {
+            let (count, result) = (batch.len(), runtime.block_on(exporter.export(batch)));
+            metrics.count(if result.is_ok() { "exported" } else { "failed" }, count);
+            if let Err(error) = result
+                && let Some(suppressed) = warnings.admit(Instant::now().into())
+            {
+                let error = client.last_error.lock().take().unwrap_or_else(|| error.to_string());
+                warn!(
+                    error,
+                    suppressed,
+                    "cannot export spans to the OTLP collector; events are not affected"
+                );
+            }
+        }
+        Ok(())
+    };
+    std::thread::Builder::new()
+        .name("otlp".to_owned())
+        .spawn(export)
+        .map_err(|error| failure().cause(error))?;
+    Ok(queue)
+}
+
+/// `None` once the queue is closed and empty.
+fn next_batch(spans: &Receiver<SendSpan>) -> Option<Vec<SpanData>> {
+    let first = spans.recv().ok()?;
+    let deadline =
+        Instant::now() + Duration::from_millis(number("OTEL_BSP_SCHEDULE_DELAY", 5000) as u64);
+    let more = std::iter::from_fn(|| {
+        spans.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
+    });
+    Some(
+        [first]
+            .into_iter()
+            .chain(more)
+            .take(number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512))
+            .map(span_data)
+            .collect(),
+    )
+}
+
+/// `OTEL_TRACES_SAMPLER`, for a span with a sampled remote parent.
+fn sampler() -> impl Fn(u128) -> bool {
+    let sampler = opentelemetry_sdk::trace::Config::default().sampler;
+    let parent =
+        SpanContext::new(1_u128.into(), 1_u64.into(), TraceFlags::SAMPLED, true, TraceState::NONE);
+    let parent = Context::new().with_remote_span_context(parent);
+    move |trace_id| {
+        sampler
+            .should_sample(Some(&parent), trace_id.into(), "send", &SpanKind::Client, &[], &[])
+            .decision
+            == SamplingDecision::RecordAndSample
+    }
+}
+
+/// The service is named after the relay, unless the environment names it.
+fn resource(relay: &str) -> Resource {
+    let name = Resource::builder().build().get(&"service.name".into()).map(|it| it.to_string());
+    let name =
+        variable("OTEL_SERVICE_NAME").or(name.filter(|it| !it.starts_with("unknown_service")));
+    Resource::builder()
+        .with_service_name(name.unwrap_or_else(|| relay.to_owned()))
+        .with_attribute(KeyValue::new("pgoutbox.relay", relay.to_owned()))
+        .build()
+}
+
+/// The specification says to ignore an invalid value.
+fn number(name: &str, default: usize) -> usize {
+    variable(name)
+        .and_then(|it| it.parse().ok())
+        .filter(|it| (1..=1_000_000).contains(it))
+        .unwrap_or(default)
+}

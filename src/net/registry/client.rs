@@ -1,0 +1,231 @@
+//! Read-only requests to Confluent's API, or to version 2 of Apicurio's own.
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::config::{EndpointConfig, RegistryConfig};
+use crate::net::http_client::{HttpError, Peer, is_temporary, path_segment};
+use crate::primitives::failure::Failure;
+use crate::schema::{IdType, SchemaTexts};
+
+/// Apicurio lists artifacts in pages.
+const PAGE: usize = 500;
+const MAX_ARTIFACTS: usize = 100_000;
+
+#[derive(Clone, Copy)]
+pub(super) struct RegistryClient<'a> {
+    endpoint: &'a EndpointConfig,
+    /// Set for Apicurio's API.
+    group: Option<&'a str>,
+    id_type: IdType,
+}
+
+/// One version of a subject. A lookup by ID has only the text and the references.
+#[derive(Deserialize)]
+pub(super) struct RegisteredSchema {
+    #[serde(default)]
+    pub(super) id: u32,
+    #[serde(default, deserialize_with = "number_or_text")]
+    pub(super) version: String,
+    #[serde(rename = "schemaType")]
+    pub(super) kind: Option<String>,
+    schema: String,
+    references: Option<Vec<SchemaReference>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SchemaReference {
+    name: String,
+    group_id: Option<String>,
+    #[serde(alias = "artifactId")]
+    subject: String,
+    #[serde(deserialize_with = "number_or_text")]
+    version: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ArtifactVersion {
+    global_id: u32,
+    content_id: u32,
+    version: String,
+    #[serde(rename = "type")]
+    kind: String,
+}
+
+#[derive(Deserialize)]
+struct ArtifactPage {
+    artifacts: Vec<Artifact>,
+}
+
+#[derive(Deserialize)]
+struct Artifact {
+    id: String,
+}
+
+impl<'a> RegistryClient<'a> {
+    pub(super) fn new(config: &'a RegistryConfig, id_type: IdType) -> Self {
+        Self { endpoint: &config.endpoint, group: config.group.as_deref(), id_type }
+    }
+
+    pub(super) fn confluent(endpoint: &'a EndpointConfig) -> Self {
+        Self { endpoint, group: None, id_type: IdType::Global }
+    }
+
+    /// The API's description of a version; `None` is the latest.
+    pub(super) async fn version<T: DeserializeOwned>(
+        self,
+        subject: &str,
+        version: Option<impl ToString>,
+    ) -> Result<T, Failure> {
+        let number = version.map_or_else(|| "latest".to_owned(), |it| it.to_string());
+        let (name, segment) = (path_segment(subject), path_segment(&number));
+        let path = match self.group.map(path_segment) {
+            None => format!("/subjects/{name}/versions/{segment}"),
+            Some(group) if number == "latest" => format!("/groups/{group}/artifacts/{name}/meta"),
+            Some(group) => format!("/groups/{group}/artifacts/{name}/versions/{segment}/meta"),
+        };
+        self.get_json(&path, &format!("version `{number}` of subject `{subject}`")).await
+    }
+
+    pub(super) async fn schema(
+        self,
+        subject: &str,
+        version: Option<impl ToString>,
+    ) -> Result<RegisteredSchema, Failure> {
+        if self.group.is_none() {
+            return self.version(subject, version).await;
+        }
+        let ArtifactVersion { global_id, content_id, version, kind } =
+            self.version(subject, version).await?;
+        let id = if self.id_type == IdType::Global { global_id } else { content_id };
+        Ok(RegisteredSchema { version, kind: Some(kind), ..self.by_id(id).await? })
+    }
+
+    pub(super) async fn by_id(self, id: u32) -> Result<RegisteredSchema, Failure> {
+        let what = format!("schema ID {id}");
+        if self.group.is_none() {
+            return self.get_json(&format!("/schemas/ids/{id}"), &what).await;
+        }
+        let path = format!("/ids/{}s/{id}", self.id_type.name());
+        let schema = String::from_utf8_lossy(&self.get(&path, &what).await?).into_owned();
+        let references = self.get_json(&format!("{path}/references"), &what).await?;
+        Ok(RegisteredSchema { id, version: String::new(), kind: None, schema, references })
+    }
+
+    /// Fetches the references of `root` from the same registry, and compiles it.
+    pub(super) async fn compile<S>(
+        self,
+        name: &str,
+        root: RegisteredSchema,
+        compile: fn(&SchemaTexts) -> Result<S, String>,
+    ) -> Result<S, Failure> {
+        let unusable = |reason| {
+            Failure::fixable(format!("`{name}` is not a usable schema: {reason}"))
+                .fix("register a corrected version")
+        };
+        let (mut texts, mut pending) =
+            (SchemaTexts::default(), root.references.unwrap_or_default());
+        texts.add(&path_segment(name), &root.schema).map_err(unusable)?;
+        while let Some(SchemaReference { name, group_id, subject, version }) = pending.pop() {
+            if !texts.contains(&name) {
+                let group = self.group.map(|_| group_id.as_deref().unwrap_or("default"));
+                let found =
+                    RegistryClient { group, ..self }.schema(&subject, Some(version)).await?;
+                texts.add(&name, &found.schema).map_err(unusable)?;
+                pending.extend(found.references.unwrap_or_default());
+            }
+        }
+        compile(&texts).map_err(unusable)
+    }
+
+    pub(super) async fn subjects(self) -> Result<Vec<String>, Failure> {
+        let what = "list of subjects";
+        let Some(group) = self.group.map(path_segment) else {
+            return self.get_json("/subjects", what).await;
+        };
+        let mut subjects = Vec::new();
+        loop {
+            let path = format!(
+                "/groups/{group}/artifacts?orderby=createdOn&limit={PAGE}&offset={}",
+                subjects.len()
+            );
+            let ArtifactPage { artifacts } = self.get_json(&path, what).await?;
+            if artifacts.is_empty() || subjects.len() >= MAX_ARTIFACTS {
+                return Ok(subjects);
+            }
+            subjects.extend(artifacts.into_iter().map(|it| it.id));
+        }
+    }
+
+    async fn get_json<T: DeserializeOwned>(self, path: &str, what: &str) -> Result<T, Failure> {
+        serde_json::from_slice(&self.get(path, what).await?)
+            .map_err(|_| no_registry(&self.endpoint.address))
+    }
+
+    async fn get(self, path: &str, what: &str) -> Result<Bytes, Failure> {
+        let EndpointConfig { url, address, credentials, tls } = self.endpoint;
+        let peer = Peer {
+            url: url.expose(),
+            name: "the schema registry",
+            credentials: credentials.as_ref(),
+            tls,
+        };
+        let answer = peer.get(path).await.map_err(|error| no_answer(address, error))?;
+        let (status, registry) = (answer.status(), format!("schema registry `{address}`"));
+        let failure = match status {
+            StatusCode::OK => return Ok(answer.into_body()),
+            // A wrong base URL gives a 404 without this JSON.
+            StatusCode::NOT_FOUND
+                if serde_json::from_slice::<RegistryRefusal>(answer.body()).is_ok() =>
+            {
+                Failure::fixable(format!("{registry} has no {what}"))
+                    .fix("register the schema, or correct `subject` or `version`")
+            }
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                Failure::fixable(format!("{registry} denied access to {what}"))
+                    .fix("`registry: {url: …, username: …, password: …}`")
+            }
+            _ if !is_temporary(status) => return Err(no_registry(address)),
+            _ if status.is_server_error() => {
+                Failure::transient(format!("{registry} returned a server error for {what}"))
+            }
+            _ => Failure::transient(format!("{registry} returned a rate limit error")),
+        };
+        Err(failure.code(status.as_str()))
+    }
+}
+
+fn number_or_text<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Value::deserialize(deserializer)
+        .map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned))
+}
+
+/// The registry's own refusal.
+#[derive(Deserialize)]
+struct RegistryRefusal {
+    #[serde(rename = "error_code")]
+    _code: u32,
+}
+
+fn no_registry(address: &str) -> Failure {
+    let message = format!("`{address}` is not a Confluent-compatible schema registry");
+    Failure::fixable(message).fix(
+        "correct the URL path in `registry`: Apicurio uses `/apis/ccompat/v7`, Confluent uses no \
+         path",
+    )
+}
+
+fn no_answer(address: &str, error: HttpError) -> Failure {
+    match error {
+        HttpError::Tls(failure) => failure,
+        HttpError::Redirect(_) => {
+            Failure::fixable(format!("schema registry `{address}`")).cause(error)
+        }
+        error => Failure::transient(format!("schema registry `{address}`")).cause(error),
+    }
+}

@@ -1,0 +1,158 @@
+//! Loads the registered schemas of `avro` and `json_schema`. It runs before the first event, so a registry's failure is never
+//! an event's.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tracing::warn;
+
+use super::client::RegistryClient;
+use crate::config::{
+    AvroCodec, AvroCodecs, AvroConfig, JsonSchemaConfig, RegistryConfig, RouteConfig, TargetConfig,
+    TemplatePart, TemplateText,
+};
+use crate::primitives::failure::{Class, Failure};
+use crate::schema::{AvroSchema, IdType, JsonSchema, SchemaTexts};
+
+/// The most subjects that one topic template may match.
+const MAX_SUBJECTS: usize = 1000;
+const CONCURRENCY: usize = 16;
+
+/// Returns a description of each version that was loaded.
+pub async fn load(routes: &mut [RouteConfig]) -> Result<Vec<String>, Failure> {
+    let loader = SchemaLoader::default();
+    for route in routes {
+        if let Some(JsonSchemaConfig { registered: Some((registry, subject, version)), schema }) =
+            &mut route.json_schema
+        {
+            let client = RegistryClient::new(registry, IdType::Global);
+            *schema =
+                Some(loader.fetch(client, subject, *version, "JSON", JsonSchema::compile).await?.1);
+        }
+        for config in &mut route.avro {
+            let Some(registry) = &config.registry else { continue };
+            let client = RegistryClient::new(registry, config.id_type);
+            let codecs = match &config.subject {
+                Some(subject) => AvroCodecs::Fixed(loader.codec(client, config, subject).await?),
+                None => loader.codecs_by_topic(client, config, &route.target).await?,
+            };
+            config.codecs = Some(codecs.into());
+        }
+    }
+    Ok(loader.loaded.into_inner().into_iter().collect())
+}
+
+pub async fn avro_by_id(
+    registry: &RegistryConfig,
+    id_type: IdType,
+    id: u32,
+) -> Result<AvroSchema, Failure> {
+    let client = RegistryClient::new(registry, id_type);
+    client.compile(&id.to_string(), client.by_id(id).await?, AvroSchema::compile).await
+}
+
+#[derive(Default)]
+struct SchemaLoader {
+    loaded: Mutex<BTreeSet<String>>,
+}
+
+impl SchemaLoader {
+    /// A template can match other teams' subjects, so an unusable one affects only its own topic.
+    async fn codecs_by_topic(
+        &self,
+        client: RegistryClient<'_>,
+        config: &AvroConfig,
+        target: &TargetConfig,
+    ) -> Result<AvroCodecs, Failure> {
+        let (subjects, suffix) = (client.subjects().await?, format!("-{}", config.part.name()));
+        let is_wanted = |name: &&str| matches!(target, TargetConfig::Topic { topic, .. } if may_produce(topic, name));
+        let topics: Vec<&str> =
+            subjects.iter().filter_map(|it| it.strip_suffix(&suffix)).filter(is_wanted).collect();
+        if topics.len() > MAX_SUBJECTS {
+            let message =
+                format!("the topic of an Avro route matches more than {MAX_SUBJECTS} subjects");
+            return Err(
+                Failure::fixable(message).fix("set `subject`, or write one route per topic")
+            );
+        }
+        let mut codecs = HashMap::new();
+        for topics in topics.chunks(CONCURRENCY) {
+            let subjects: Vec<_> = topics.iter().map(|topic| format!("{topic}{suffix}")).collect();
+            let requests: Vec<_> =
+                subjects.iter().map(|subject| self.codec(client, config, subject)).collect();
+            for (topic, codec) in topics.iter().zip(join_all(requests).await) {
+                match &codec {
+                    Err(failure) if failure.class() == Class::Transient => {
+                        return Err(failure.clone());
+                    }
+                    Err(failure) => {
+                        warn!(topic, %failure, "a subject is unusable, so events for its topic would be parked")
+                    }
+                    Ok(_) => {}
+                }
+                codecs.insert((*topic).to_owned(), codec.map_err(|it| it.to_string()));
+            }
+        }
+        let oldest = codecs.values().flatten().min_by_key(|it| it.id).filter(|_| config.is_shared);
+        let shared = oldest
+            .filter(|oldest| codecs.values().flatten().all(|it| it.schema == oldest.schema))
+            .cloned();
+        Ok(AvroCodecs::ByTopic(codecs, shared))
+    }
+
+    async fn codec(
+        &self,
+        client: RegistryClient<'_>,
+        config: &AvroConfig,
+        subject: &str,
+    ) -> Result<AvroCodec, Failure> {
+        let (id, schema) =
+            self.fetch(client, subject, config.version, "AVRO", AvroSchema::compile).await?;
+        if config.file.as_ref().is_some_and(|file| *file != schema) {
+            let message = format!(
+                "`avro.{}.file` differs from the schema of subject `{subject}`",
+                config.part.name()
+            );
+            return Err(Failure::fixable(message)
+                .fix("register the file, and set `version` to its version"));
+        }
+        Ok(AvroCodec::new(schema, id, config.framing))
+    }
+
+    /// The ID and the schema, which must be of the registry's type `kind`.
+    async fn fetch<S>(
+        &self,
+        client: RegistryClient<'_>,
+        subject: &str,
+        version: Option<u32>,
+        kind: &str,
+        compile: fn(&SchemaTexts) -> Result<S, String>,
+    ) -> Result<(u32, Arc<S>), Failure> {
+        let found = client.schema(subject, version).await?;
+        let (id, actual) = (found.id, found.kind.as_deref().unwrap_or("AVRO"));
+        if actual != kind {
+            return Err(Failure::fixable(format!(
+                "subject `{subject}` has the schema type {actual}, not {kind}"
+            ))
+            .fix("correct `subject`"));
+        }
+        let unpinned =
+            if version.is_none() { "; each start or reload uses the latest version" } else { "" };
+        let description = format!(
+            "version {} of subject `{subject}` has schema ID {id}{unpinned}",
+            found.version
+        );
+        let schema = client.compile(subject, found, compile).await?;
+        self.loaded.lock().insert(description);
+        Ok((id, schema.into()))
+    }
+}
+
+fn may_produce(template: &TemplateText, topic: &str) -> bool {
+    let has =
+        |part: &TemplatePart| !matches!(part, TemplatePart::Literal(text) if !topic.contains(text));
+    template.parts.iter().all(has)
+        || template.rename.as_ref().is_some_and(|it| it.literals().all(|text| topic.contains(text)))
+}

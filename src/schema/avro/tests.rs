@@ -1,0 +1,243 @@
+//! The encoder against `apache-avro`'s decoder, with which it shares only the schema parser.
+
+use apache_avro::reader::datum::GenericDatumReader;
+use apache_avro::types::Value as Avro;
+use base64::Engine as _;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+
+use super::*;
+
+fn compile(documents: &[Value]) -> Result<AvroSchema, String> {
+    let mut texts = SchemaTexts::default();
+    documents.iter().try_for_each(|it| texts.add("test", &it.to_string()))?;
+    AvroSchema::compile(&texts)
+}
+
+/// The decoded value, or the violation.
+fn round_trip(schema: Value, json: &str) -> String {
+    let schema = compile(&[schema]).unwrap();
+    schema
+        .encode_json(&[], json.as_bytes())
+        .map_or_else(|it| it.to_string(), |it| schema.decode(&it).unwrap())
+}
+
+fn record(name: &str, fields: Value) -> Value {
+    json!({"type": "record", "name": name, "fields": fields})
+}
+
+fn logical(base: &str, name: &str) -> Value {
+    json!({"type": base, "logicalType": name, "precision": 21, "scale": 2})
+}
+
+/// A schema that depends only on `seed`, and a random value of it as JSON and as the reference decoder must return it.
+fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
+    let mut shape = SmallRng::seed_from_u64(seed);
+    let (name, inner) = (format!("n{seed}"), shape.random());
+    let long = rng.random::<i64>() >> rng.random_range(0..64);
+    let text: String = (0..rng.random_range(0..5))
+        .map(|_| if rng.random() { rng.random() } else { rng.random_range('\0'..'z') })
+        .collect();
+    let base64 = |bytes: &[u8]| json!(base64::prelude::BASE64_STANDARD.encode(bytes));
+    match shape.random_range(if depth == 0 {
+        12..17
+    } else if depth < 4 {
+        0..17
+    } else {
+        0..12
+    }) {
+        0 => (json!("boolean"), json!(long > 0), Avro::Boolean(long > 0)),
+        1 => (json!("int"), json!(long as i32), Avro::Int(long as i32)),
+        2 => (json!("long"), json!(long), Avro::Long(long)),
+        3 => (json!("float"), json!(long as f32 / 7.0), Avro::Float(long as f32 / 7.0)),
+        4 => (json!("double"), json!(long as f64 / 7.0), Avro::Double(long as f64 / 7.0)),
+        5 => (json!("string"), json!(text), Avro::String(text)),
+        6 => (json!("bytes"), base64(text.as_bytes()), Avro::Bytes(text.into())),
+        7 => (
+            json!({"type": "fixed", "name": name, "size": 8}),
+            base64(&long.to_be_bytes()),
+            Avro::Fixed(8, long.to_be_bytes().into()),
+        ),
+        8 => (
+            json!({"type": "enum", "name": name, "symbols": ["A", "B"]}),
+            json!("B"),
+            Avro::Enum(1, "B".into()),
+        ),
+        9 => {
+            let mut schema = logical(if shape.random() { "bytes" } else { "fixed" }, "decimal");
+            (schema["name"], schema["size"]) = (json!(name), json!(10));
+            let text = format!(
+                "{}{}.{:02}",
+                if long < 0 { "-" } else { "" },
+                long.unsigned_abs() / 100,
+                long.unsigned_abs() % 100
+            );
+            (
+                schema,
+                json!(text),
+                Avro::Decimal(apache_avro::Decimal::new(long.to_be_bytes()).unwrap()),
+            )
+        }
+        10 => {
+            let uuid = uuid::Uuid::from_u128(rng.random());
+            let schema = json!({"type": if shape.random() { "string" } else { "fixed" }, "logicalType": "uuid", "name": name, "size": 16});
+            (schema, json!(uuid.to_string()), Avro::Uuid(uuid))
+        }
+        11 => {
+            let time = crate::primitives::timestamp::Timestamp::from_micros(long >> 12);
+            (
+                logical("long", "timestamp-micros"),
+                json!(time.to_string()),
+                Avro::TimestampMicros(long >> 12),
+            )
+        }
+        kind @ (12 | 13) => {
+            let schema = generate(inner, depth + 1, rng).0;
+            let (json, avro): (Vec<_>, Vec<_>) = (0..rng.random_range(0..4))
+                .map(|_| generate(inner, depth + 1, rng))
+                .map(|it| (it.1, it.2))
+                .unzip();
+            let keys = || (0..).map(|n| format!("{text}{n}"));
+            match kind {
+                12 => (json!({"type": "array", "items": schema}), json.into(), Avro::Array(avro)),
+                _ => (
+                    json!({"type": "map", "values": schema}),
+                    keys().zip(json).collect(),
+                    Avro::Map(keys().zip(avro).collect()),
+                ),
+            }
+        }
+        14 => match (generate(inner, depth + 1, rng), rng.random_range(0..3)) {
+            (nested, _) if nested.0.is_array() || nested.0 == "boolean" => nested,
+            ((schema, ..), 0) => {
+                (json!(["null", schema, "boolean"]), json!(null), Avro::Union(0, Avro::Null.into()))
+            }
+            ((schema, ..), 1) => (
+                json!(["null", schema, "boolean"]),
+                json!(true),
+                Avro::Union(2, Avro::Boolean(true).into()),
+            ),
+            ((schema, json, avro), _) => {
+                (json!(["null", schema, "boolean"]), json, Avro::Union(1, avro.into()))
+            }
+        },
+        _ => {
+            let mut fields = vec![json!({"name": "z", "type": "bytes", "default": "ÿ"})];
+            let (mut json, mut avro) = (json!({}), vec![("z".to_owned(), Avro::Bytes(vec![255]))]);
+            for name in ["c", "aa", "b"] {
+                let field = generate(shape.random(), depth + 1, rng);
+                fields.push(json!({"name": name, "type": field.0}));
+                json[name] = field.1;
+                avro.push((name.to_owned(), field.2));
+            }
+            (record(&name, fields.into()), json, Avro::Record(avro))
+        }
+    }
+}
+
+#[test]
+fn an_independent_decoder_reads_random_values_of_random_schemas() {
+    for seed in 0..2000 {
+        let (schema, json, expected) = generate(seed, 0, &mut SmallRng::seed_from_u64(!seed));
+        let (theirs, ours) = (
+            apache_avro::Schema::parse_str(&schema.to_string()).unwrap(),
+            compile(&[schema]).unwrap(),
+        );
+        let data = ours.encode_json(&[], format!("{json:#}").as_bytes()).unwrap();
+        let mut rest = &data[..];
+        let decoded =
+            GenericDatumReader::builder(&theirs).build().unwrap().read_value(&mut rest).unwrap();
+        assert_eq!((decoded, rest.len()), (expected, 0), "seed {seed}: {json}");
+        assert_eq!(
+            ours.encode_json(&[], ours.decode(&data).unwrap().as_bytes()).unwrap(),
+            data,
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn member_order_and_spelling_do_not_change_the_bytes() {
+    let schema = compile(&[json!({"type": "map", "values": "int"})]).unwrap();
+    for json in [r#"{"a":1,"b":2}"#, r#" {"\u0062": 2.0, "a": 1e0} "#] {
+        assert_eq!(
+            schema.encode_json(&[9], json.as_bytes()).unwrap(),
+            [9, 4, 2, b'a', 2, 2, b'b', 4, 0]
+        );
+    }
+}
+
+#[test]
+fn dates_and_times_count_whole_units() {
+    for (base, name, text, count) in [
+        ("int", "date", "1969-12-30", -2),
+        ("int", "time-millis", "00:00:01.5", 1500),
+        ("long", "timestamp-millis", "1970-01-01T02:00:00.001999+02:00", 1),
+        ("long", "local-timestamp-nanos", "1970-01-01 00:00:01", 1_000_000_000),
+    ] {
+        let data =
+            compile(&[logical(base, name)]).unwrap().encode_text(&[], text.as_bytes()).unwrap();
+        assert_eq!(binary::read_long(&mut &data[..]), Some(count), "{name}");
+    }
+}
+
+#[test]
+fn a_decimal_is_never_rounded() {
+    let decimal = |json| round_trip(logical("bytes", "decimal"), json);
+    assert_eq!(decimal("1234567890123456789.010"), r#""1234567890123456789.01""#);
+    assert_eq!(decimal("-5e-2"), r#""-0.05""#);
+    for wrong in ["0.001", "1e19", "1e2000000000", r#""1,5""#, r#""""#] {
+        assert_eq!(decimal(wrong), "`$` must be a decimal with precision 21 and scale 2");
+    }
+}
+
+#[test]
+fn a_violation_names_the_path_and_the_rule_but_not_the_value() {
+    let line = record("Line", json!([{"name": "n", "type": "int"}]));
+    for (json, reason) in [
+        (r#"[null, {"n": "secret"}]"#, "`$[1].n` must be a 32-bit integer"),
+        (r#"[{"n": 2147483648}]"#, "`$[0].n` must be a 32-bit integer"),
+        (r#"[{"n": 1, "m": "secret"}]"#, "`$[0].m` is not a field of its record"),
+        (r#"[{"n": 1, "n": 2}]"#, "`$[0].n` occurs twice"),
+        ("[{}]", "`$[0].n` is missing and has no default"),
+        ("[] secret", "`$` is not valid JSON"),
+    ] {
+        assert_eq!(round_trip(json!({"type": "array", "items": ["null", line]}), json), reason);
+    }
+}
+
+#[test]
+fn an_ambiguous_union_needs_the_name_of_a_branch() {
+    let branch = |name| record(name, json!([{"name": "n", "type": "int"}]));
+    let schema = compile(&[json!(["double", "long", branch("x.A"), branch("x.B")])]).unwrap();
+    let encode = |json: &str| schema.encode_json(&[], json.as_bytes());
+    assert!(encode(r#"{"n": 1}"#).unwrap_err().to_string().contains("several branches"));
+    assert_eq!(encode(r#"{"x.B": {"n": 1}}"#).unwrap(), [6, 2]);
+    assert_eq!(encode("3").unwrap(), [2, 6]);
+}
+
+#[test]
+fn references_equal_inline_definitions_and_defaults_are_checked() {
+    let money = |default| {
+        record(
+            "x.Money",
+            json!([{"name": "sum", "type": logical("bytes", "decimal"), "default": default}]),
+        )
+    };
+    let order = |total| record("x.Order", json!([{"name": "total", "type": total, "default": {}}]));
+    assert_eq!(
+        compile(&[order(json!("Money")), money(json!("d"))]).unwrap(),
+        compile(&[order(money(json!("d")))]).unwrap()
+    );
+    assert_eq!(round_trip(order(money(json!("d"))), "{}"), r#"{"total":{"sum":"1.00"}}"#);
+    assert_eq!(round_trip(money(json!(1)), "{}"), "`$.sum` is missing, and its default is invalid");
+}
+
+#[test]
+fn nesting_is_limited() {
+    let list = || record("L", json!([{"name": "n", "type": ["null", "L"]}]));
+    let nested = |depth| r#"{"n":"#.repeat(depth) + "null" + &"}".repeat(depth);
+    assert_eq!(round_trip(list(), &nested(64)), nested(64));
+    assert!(round_trip(list(), &nested(5000)).ends_with("64 levels deep"));
+}

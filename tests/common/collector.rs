@@ -1,0 +1,52 @@
+//! An OTLP/HTTP endpoint that accepts and keeps every request.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+pub(crate) struct MockCollector {
+    pub url: String,
+    pub requests: Arc<Mutex<Vec<Request<Bytes>>>>,
+    task: JoinHandle<()>,
+}
+
+impl MockCollector {
+    pub(crate) async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (url, requests) = (
+            format!("http://{}", listener.local_addr().unwrap()),
+            Arc::new(Mutex::new(Vec::new())),
+        );
+        let kept = Arc::clone(&requests);
+        let task = tokio::spawn(async move {
+            let keep = |request: Request<Incoming>| async {
+                let (head, body) = request.into_parts();
+                let body = body.collect().await?.to_bytes();
+                kept.lock().push(Request::from_parts(head, body));
+                hyper::Result::Ok(Response::new(String::new()))
+            };
+            while let Ok((socket, _)) = listener.accept().await {
+                http1::Builder::new()
+                    .serve_connection(TokioIo::new(socket), service_fn(keep))
+                    .await
+                    .ok();
+            }
+        });
+        Self { url, requests, task }
+    }
+}
+
+impl Drop for MockCollector {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

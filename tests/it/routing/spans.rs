@@ -1,0 +1,138 @@
+//! Trace propagation and span export. The writer and the consumer use the OpenTelemetry SDK.
+
+use std::collections::HashMap;
+
+use base64::Engine as _;
+use opentelemetry::Context;
+use opentelemetry::propagation::TextMapPropagator as _;
+use opentelemetry::trace::{
+    Span as _, SpanContext, TraceContextExt as _, Tracer as _, TracerProvider as _,
+};
+use opentelemetry_proto::tonic::trace::v1::TracesData;
+use opentelemetry_sdk::propagation::TraceContextPropagator;
+use opentelemetry_sdk::trace::SdkTracerProvider;
+use prost::Message as _;
+use serde_json::json;
+
+use crate::common::collector::MockCollector;
+use crate::common::port::free_port;
+use crate::common::process::{Process, command};
+use crate::support::{
+    Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
+};
+
+quick!(the_writer_the_relay_and_the_consumer_share_one_trace);
+on_postgres!(a_hanging_collector_costs_only_spans);
+
+const INSERT: &str =
+    "INSERT INTO outbox (aggregate_type, aggregate_id, type, trace) SELECT 'order', 'k', 'x',";
+const IDS: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331";
+
+async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
+    let collector = MockCollector::start().await;
+    let (writer, _relay, _database) = relay_traced_events(server, &collector.url, "none").await;
+    let request = wait_until("a span", async || collector.requests.lock().pop()).await;
+    assert_eq!(
+        (request.uri().path(), request.headers()["token"].to_str().unwrap()),
+        ("/v1/traces", "t")
+    );
+    assert_one_child(request.body(), &writer);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it needs Go: make test-collector"]
+async fn the_collectors_receiver_accepts_the_spans() {
+    let (address, log) =
+        (format!("127.0.0.1:{}", free_port()), tempfile::NamedTempFile::new().unwrap());
+    let mut program = command(concat!(env!("CARGO_MANIFEST_DIR"), "/target/collector"));
+    program.arg(&address);
+    let mut collector = Process::start(program, log.path());
+    collector.wait_ready(async |log: &str| log.contains("ready")).await;
+    let (writer, _relay, _database) =
+        relay_traced_events(Server::Oldest, &format!("http://{address}"), "gzip").await;
+    let line =
+        wait_until("a span", async || collector.output().1.lines().nth(1).map(str::to_owned)).await;
+    assert_one_child(&base64::prelude::BASE64_STANDARD.decode(line).unwrap(), &writer);
+}
+
+async fn a_hanging_collector_costs_only_spans(server: Server) {
+    let (database, topics, settings) = set_up(server).await;
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let environment = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &*url),
+        ("OTEL_BSP_MAX_QUEUE_SIZE", "2"),
+        ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "1"),
+    ];
+    let mut relay = Relay::start_with(&settings, &[], &environment);
+    database.sql().run(&format!("{INSERT} '{IDS}-01' FROM generate_series(1, 100)")).await;
+    Reader::new(&topics).read_count(100);
+    wait_until("dropped spans", async || {
+        (relay.counter("pgoutbox_spans_total", &["dropped"]).await > 50.0).then_some(())
+    })
+    .await;
+    assert!(relay.terminate().await.success());
+}
+
+async fn set_up(server: Server) -> (Database, Topics, Settings) {
+    let (database, topics) =
+        (Database::create(server, "spans").await, Topics::new(&kafka_brokers(), "spans"));
+    database.create_outbox().await;
+    database.sql().run("ALTER TABLE outbox ADD trace text").await;
+    topics.create("order", 1, 1, &[]).await;
+    let settings = Settings::new(&database, &topics).with("routes.0.trace_context", "trace");
+    Relay::init(&settings, &database.admin_url());
+    (database, topics, settings)
+}
+
+/// Sends events with a malformed, an unsampled and a sampled context. Returns the context of the last one's writer.
+async fn relay_traced_events(
+    server: Server,
+    url: &str,
+    compression: &str,
+) -> (SpanContext, Relay, Database) {
+    let (database, topics, settings) = set_up(server).await;
+    let (tracer, propagator) =
+        (SdkTracerProvider::builder().build().tracer("shop"), TraceContextPropagator::new());
+    let (writer, mut carrier) = (
+        Context::new().with_span(tracer.start("write")),
+        HashMap::from([("baggage".to_owned(), "a=1".to_owned())]),
+    );
+    propagator.inject_context(&writer, &mut carrier);
+    database
+        .sql()
+        .run(&format!("{INSERT} unnest(ARRAY['00-nonsense', '{IDS}-00', '{}'])", json!(carrier)))
+        .await;
+    let environment = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", url),
+        ("OTEL_EXPORTER_OTLP_HEADERS", "token=t"),
+        ("OTEL_EXPORTER_OTLP_COMPRESSION", compression),
+        ("OTEL_SERVICE_NAME", "shop-relay"),
+        ("OTEL_BSP_SCHEDULE_DELAY", "200"),
+    ];
+    let relay = Relay::start_with(&settings, &[], &environment);
+    let records = Reader::new(&topics).read_count(3).to_vec();
+    assert_eq!(
+        (records[0].header("traceparent"), records[2].header("baggage")),
+        (None, Some("a=1"))
+    );
+    let received = HashMap::from([(
+        "traceparent".to_owned(),
+        records[2].header("traceparent").unwrap().to_owned(),
+    )]);
+    let consumer = tracer.start_with_context("consume", &propagator.extract(&received));
+    let writer = writer.span().span_context().clone();
+    assert_eq!(consumer.span_context().trace_id(), writer.trace_id());
+    (writer, relay, database)
+}
+
+fn assert_one_child(request: &[u8], writer: &SpanContext) {
+    let exported = TracesData::decode(request).unwrap().resource_spans.remove(0);
+    assert!(format!("{:?}", exported.resource).contains("shop-relay"));
+    let [span] = &*exported.scope_spans[0].spans else { panic!("{exported:?}") };
+    assert_eq!(span.trace_id, writer.trace_id().to_bytes());
+    assert_eq!(span.parent_span_id, writer.span_id().to_bytes());
+    assert_eq!(span.links[0].span_id, span.parent_span_id);
+    assert!(span.name.starts_with("send ") && span.start_time_unix_nano < span.end_time_unix_nano);
+    assert!(span.attributes.iter().any(|it| it.key == "messaging.kafka.offset"));
+}

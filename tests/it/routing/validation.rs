@@ -1,0 +1,66 @@
+//! Local schemas in a relay and in `config test`.
+
+use std::fs;
+
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use crate::admin::setup::check;
+use crate::support::{Database, Relay, Server, Settings};
+
+quick!(
+    an_invalid_event_is_delivered_in_order_after_the_schema_is_corrected,
+    config_test_applies_local_schemas_offline
+);
+
+async fn an_invalid_event_is_delivered_in_order_after_the_schema_is_corrected(server: Server) {
+    let (database, schema) =
+        (Database::create(server, "validation").await, NamedTempFile::new().unwrap());
+    database.create_outbox().await;
+    fs::write(&schema, r#"{"properties": {"n": {"maximum": 9}}}"#).unwrap();
+    let settings = Settings::stdout(&database)
+        .with("routes", json!([{"json_schema": {"file": schema.path()}}]))
+        .with_short_waits();
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    for (key, n) in [("a", 987_654_321), ("a", 2), ("b", 3)] {
+        database.insert("order", key, n).await;
+    }
+    database.wait_parked([987_654_321, 2]).await;
+    let status = relay
+        .wait_status("the reason", |it| it.to_string().contains("`$.n` fails `maximum`"))
+        .await;
+    assert!(!format!("{status}{}", relay.log()).contains("987654321"));
+    check(&settings).await.fix("warning", &["1 recent row", "`$.n` fails `maximum`"]);
+
+    fs::write(&schema, r#"{"required": ["n"]}"#).unwrap();
+    relay.reload(&settings);
+    let payloads: Vec<_> =
+        relay.wait_printed(3).await.into_iter().map(|mut it| it["payload"].take()).collect();
+    assert_eq!(payloads, [r#"{"n": 3}"#, r#"{"n": 987654321}"#, r#"{"n": 2}"#]);
+}
+
+fn config_test_applies_local_schemas_offline() {
+    let (folder, file) =
+        (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas"), NamedTempFile::new().unwrap());
+    let case = |payload, expect| json!({"name": "case", "row": {"id": 1, "aggregate_type": "a", "aggregate_id": "k", "payload": payload}, "expect": expect});
+    let tests = [
+        case(json!({"n": 1}), json!({"value": {"n": 1, "total": null}})),
+        case(json!({"n": 1}), json!({"value": "\\x00000000000200"})),
+        case(json!(null), json!({"value": null})),
+        case(json!({"n": "1"}), json!({"outcome": "undeliverable"})),
+    ];
+    fs::write(&file, json!({"tests": tests}).to_string()).unwrap();
+    let run = |value| {
+        let route = json!({"avro": {"registry": "${env:UNSET_REGISTRY}", "value": value}});
+        let settings = Settings::from(
+            json!({"source": {"postgres": {"url": "postgres://unused/unused"}}, "routes": [route]}),
+        );
+        Relay::subcommand(&settings, "config", &["test", file.path().to_str().unwrap()])
+    };
+    let local = run(
+        json!({"file": format!("{folder}/order.avsc"), "references": [format!("{folder}/money.avsc")]}),
+    );
+    assert!(local.status.success(), "{local:?}");
+    assert!(String::from_utf8_lossy(&run(json!({})).stderr).contains("only in a registry"));
+}
