@@ -57,9 +57,12 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
         variants.push(("old", plain));
     }
     let mut runs = Vec::from_iter(variants.iter().map(|_| Vec::new()));
-    for _ in 0..bench.runs {
-        for ((_, settings), runs) in variants.iter().zip(&mut runs) {
-            runs.push(drain::relay(bench, &workload, settings, Place::Slot).await);
+    for round in 0..bench.runs {
+        // Each round starts with another variant, so that none always follows the same one's cleanup.
+        for index in (0..variants.len()).map(|it| (it + round) % variants.len()) {
+            let run = drain::relay(bench, &workload, &variants[index].1, Place::Slot).await;
+            report.note(&format!("{}: {:.0} rows/s", variants[index].0, run.rows_a_second));
+            runs[index].push(run);
         }
     }
     assert!(!collector.requests.lock().is_empty(), "no span was exported");

@@ -26,7 +26,7 @@ pub(super) async fn check(
     match recent.filter(|_| config.routes.iter().any(RouteConfig::has_schemas)) {
         Some(Ok(rows)) => findings.extend(try_rows(&config, rows)),
         Some(Err(failure)) => {
-            findings.push(Finding::not_checked(SUBJECT, "recent rows are", &failure))
+            findings.push(Finding::not_checked(SUBJECT, "recent rows are", &failure));
         }
         None => {}
     }
@@ -43,7 +43,7 @@ fn try_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
                     .get(usize::from(it.route.0))
                     .is_some_and(RouteConfig::has_schemas) =>
             {
-                valid += 1
+                valid += 1;
             }
             Routed::Undeliverable(it) if ["schema_violation", "no_schema"].contains(&it.word) => {
                 invalid.entry(it.reason.to_string()).or_insert((0, it)).0 += 1;

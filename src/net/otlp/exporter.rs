@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use opentelemetry::trace::{SpanContext, SpanKind, TraceContextExt as _, TraceFlags, TraceState};
 use opentelemetry::{Context, KeyValue};
@@ -10,6 +10,7 @@ use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as 
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{SamplingDecision, SpanData, SpanExporter as _};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::client::CollectorClient;
@@ -44,7 +45,7 @@ pub(super) fn spawn(
             let (count, result) = (batch.len(), runtime.block_on(exporter.export(batch)));
             metrics.count(if result.is_ok() { "exported" } else { "failed" }, count);
             if let Err(error) = result
-                && let Some(suppressed) = warnings.admit(Instant::now().into())
+                && let Some(suppressed) = warnings.admit(Instant::now())
             {
                 let error = client.last_error.lock().take().unwrap_or_else(|| error.to_string());
                 warn!(

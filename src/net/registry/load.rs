@@ -88,7 +88,7 @@ impl SchemaLoader {
                         return Err(failure.clone());
                     }
                     Err(failure) => {
-                        warn!(topic, %failure, "a subject is unusable, so events for its topic would be parked")
+                        warn!(topic, %failure, "a subject is unusable, so events for its topic would be parked");
                     }
                     Ok(_) => {}
                 }

@@ -28,7 +28,7 @@ impl Decoder<'_> {
                 self.read(*branch, depth)?;
             }
             AvroType::Array(items) => {
-                self.read_blocks(['[', ']'], |it| it.read(*items, depth + 1))?
+                self.read_blocks(['[', ']'], |it| it.read(*items, depth + 1))?;
             }
             AvroType::Map(values) => self.read_blocks(['{', '}'], |it| {
                 it.json.extend([&Scalar::String.read(&mut it.data)?, ":"]);

@@ -80,10 +80,10 @@ impl Scalar {
             Self::Decimal { .. } => self.write_literal(text, out)?,
             Self::Temporal(kind, unit) => write_long(kind.parse(text, *unit)?, out),
             Self::Float if NOT_FINITE.contains(&text) => {
-                out.extend(text.parse::<f32>().ok()?.to_le_bytes())
+                out.extend(text.parse::<f32>().ok()?.to_le_bytes());
             }
             Self::Double if NOT_FINITE.contains(&text) => {
-                out.extend(text.parse::<f64>().ok()?.to_le_bytes())
+                out.extend(text.parse::<f64>().ok()?.to_le_bytes());
             }
             _ => return None,
         }
@@ -99,10 +99,10 @@ impl Scalar {
             Self::Int => write_long(i32::try_from(integer()?).ok()?.into(), out),
             Self::Long => write_long(integer()?, out),
             Self::Float => {
-                out.extend(text.parse::<f32>().ok().filter(|it| it.is_finite())?.to_le_bytes())
+                out.extend(text.parse::<f32>().ok().filter(|it| it.is_finite())?.to_le_bytes());
             }
             Self::Double => {
-                out.extend(text.parse::<f64>().ok().filter(|it| it.is_finite())?.to_le_bytes())
+                out.extend(text.parse::<f64>().ok().filter(|it| it.is_finite())?.to_le_bytes());
             }
             Self::Decimal { precision, scale, size } => {
                 write_sized(
@@ -112,7 +112,7 @@ impl Scalar {
                 )?;
             }
             Self::Temporal(kind, unit) => {
-                write_long(integer().filter(|it| kind.holds(*it, *unit))?, out)
+                write_long(integer().filter(|it| kind.holds(*it, *unit))?, out);
             }
             _ => return None,
         }
