@@ -124,6 +124,8 @@ mod requests;
 mod routes;
 #[path = "relay/run.rs"]
 mod run;
+#[path = "relay/schedule.rs"]
+mod schedule;
 #[path = "relay/schemas.rs"]
 mod schemas;
 #[path = "relay/seen.rs"]
@@ -178,6 +180,7 @@ fn main() {
         receipts::all(&bench, &mut report).await;
         audit::all(&bench, &mut report).await;
         schemas::all(&bench, &mut report).await;
+        schedule::all(&bench, &mut report).await;
         polling::all(&bench, &mut report).await;
         tenants::all(&bench, &mut report).await;
         many_tables::all(&bench, &mut report).await;

@@ -44,6 +44,7 @@ mod rabbitmq;
 mod regexes;
 mod route;
 mod schema;
+mod schedule;
 mod payload_schema;
 mod scalars;
 mod shard;
@@ -118,6 +119,7 @@ pub use route::RouteConfig;
 #[cfg(any(test, feature = "internals"))]
 pub(crate) use scalars::scalars;
 pub(crate) use scalars::{Branch, Scalar, Tree, documents};
+pub use schedule::{ScheduleConfig, is_schedule_table};
 pub use schema::SchemaConfig;
 pub use shard::{MAX_SHARDS, Shard, Sharding};
 pub use sink::{KafkaConfig, SinkConfig};

@@ -19,6 +19,7 @@ pub mod poll;
 pub mod resend;
 pub mod audit;
 pub mod retention;
+pub mod schedule;
 pub mod preflight;
 pub mod backend;
 pub mod monitor;

@@ -447,6 +447,48 @@ tests:
       - eval_time: 30m
         alertname: PgoutboxAuditOverdue
         exp_alerts: []
+  - name: PgoutboxScheduleOverdue
+    interval: 1m
+    input_series:
+      - series: 'pgoutbox_schedule_overdue_seconds{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "400x5"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: PgoutboxScheduleOverdue
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: scheduled events are overdue"
+              description: "The events wait in their schedule table. `pgoutbox status` names the table and the cause."
+              runbook_url: docs/runbooks/schedule.md
+      - eval_time: 1m
+        alertname: PgoutboxScheduleOverdue
+        exp_alerts: []
+  - name: PgoutboxScheduleFailed
+    interval: 1m
+    input_series:
+      - series: 'pgoutbox_schedule_errors{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "1x5"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: PgoutboxScheduleFailed
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: scheduled events cannot enter the outbox"
+              description: "The events wait in their schedule table. `pgoutbox status` names the table and the cause."
+              runbook_url: docs/runbooks/schedule.md
+      - eval_time: 1m
+        alertname: PgoutboxScheduleFailed
+        exp_alerts: []
   - name: PgoutboxUnreadBuckets
     interval: 15s
     input_series:

@@ -160,6 +160,24 @@ groups:
           summary: "{{ $labels.relay }}: the audit is more than a day behind"
           description: "Receipts do not expire until their rows are audited. `pgoutbox audit` names a table that cannot be read."
           runbook_url: docs/runbooks/audit-overdue.md
+      - alert: PgoutboxScheduleOverdue
+        expr: pgoutbox_schedule_overdue_seconds > 300
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: scheduled events are overdue"
+          description: "The events wait in their schedule table. `pgoutbox status` names the table and the cause."
+          runbook_url: docs/runbooks/schedule.md
+      - alert: PgoutboxScheduleFailed
+        expr: pgoutbox_schedule_errors > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: scheduled events cannot enter the outbox"
+          description: "The events wait in their schedule table. `pgoutbox status` names the table and the cause."
+          runbook_url: docs/runbooks/schedule.md
       - alert: PgoutboxUnreadBuckets
         expr: pgoutbox_unread_buckets > 0
         for: 0s

@@ -13,7 +13,7 @@ pub(super) use self::database::{PendingStep, pending};
 use super::connection::administrator;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::Settings;
-use crate::postgres::setup::migration::migration;
+use crate::postgres::setup::migration::{migration, schedule_migration};
 use crate::postgres::setup::script::{ScriptOptions, script};
 pub use crate::postgres::store::SkipNotice;
 use crate::primitives::advice::INIT;
@@ -83,6 +83,10 @@ impl InitPlan<'_> {
     /// The part of the plan that belongs in the application's migrations.
     pub fn migration(&self) -> Result<String, Failure> {
         migration(&self.config.source, &self.script_options())
+    }
+
+    pub fn schedule_migration(&self) -> Result<String, Failure> {
+        schedule_migration(&self.config.source)
     }
 
     fn script_options(&self) -> ScriptOptions {

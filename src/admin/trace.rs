@@ -1,4 +1,4 @@
-//! `pgoutbox trace`: what happened to an event, according to its row, the relay's memory, `pgoutbox.parked` and the receipts.
+//! `pgoutbox trace`: what happened to an event, according to its schedule, its row, the relay's memory, `pgoutbox.parked` and the receipts.
 //!
 //! An event moves through these in that order, so reading them in that order cannot miss it.
 
@@ -13,8 +13,9 @@ pub use self::record::{StoredRecord, read_record};
 use self::rows::OutboxRow;
 use super::connection;
 use crate::config::{Config, PostgresConfig};
-use crate::outbox::Place;
+use crate::outbox::{Place, Role};
 use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::schedule::ScheduleTable;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{
     Findings, ReceiptSource, UnaccountedRow, WantedReceipt, latest_receipts,
@@ -80,6 +81,7 @@ where
         });
     }
     let selected = ParkedFilter { table: table.clone(), ..ParkedFilter::default() };
+    let scheduled = scheduled(&session, &config.source, target, &selected).await?;
     let rows = rows::find(&session, &shards, &views, target, &selected).await?;
     let tracer = Tracer { session, relay, views, table, locate, audit };
     let mut events = Vec::new();
@@ -88,6 +90,29 @@ where
     }
     if let TraceTarget::Id(id) = target {
         events.extend(tracer.without_row(id, &rows).await?);
+    }
+    events.retain(|it| scheduled.is_empty() || it.state != EventState::Unknown || it.has_row);
+    Ok([events, scheduled].concat())
+}
+
+async fn scheduled(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    target: &TraceTarget,
+    selected: &ParkedFilter,
+) -> Result<Vec<TracedEvent>, Failure> {
+    let (role, value) = match target {
+        TraceTarget::Id(id) => (Role::Id, id),
+        TraceTarget::Key(key) => (Role::AggregateId, key),
+    };
+    let mut events = Vec::new();
+    for table in ScheduleTable::all(source) {
+        if selected.includes_table(&table.outbox.schema, &table.outbox.table)
+            || selected.includes_table(&table.name.schema, &table.name.table)
+        {
+            let rows = table.find(session, role, value).await?;
+            events.extend(rows.into_iter().map(|row| TracedEvent::scheduled(&table, row)));
+        }
     }
     Ok(events)
 }

@@ -11,6 +11,7 @@ use super::connection;
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, functions, renew_after};
 use crate::postgres::replication::slot;
+use crate::postgres::schedule::ScheduleTable;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{Findings, current_horizon};
 use crate::postgres::store::state::Source;
@@ -52,6 +53,8 @@ struct Committed {
     session: RenewedSession,
     shards: Vec<(PostgresConfig, CommittedRows)>,
     lagging_shard: usize,
+    /// Empty once the events that were due at the call are in their outboxes.
+    schedules: Vec<ScheduleTable>,
     progress: Progress,
     time: Timestamp,
     /// `None` until a shard needs it: polling calls no WAL function.
@@ -115,6 +118,7 @@ impl Committed {
         Ok(Self {
             shards: shards.map(|it| (it.source, CommittedRows::new(progress.clone()))).collect(),
             lagging_shard: 0,
+            schedules: ScheduleTable::all(&config.source),
             progress,
             time: current_horizon(&session).await?.time,
             wal_end: match config.source.mode {
@@ -125,7 +129,40 @@ impl Committed {
         })
     }
 
+    /// Why events that were due at the call are not in the outbox yet. Once they are, the target advances past their move.
+    async fn unmoved(&mut self) -> Result<Option<String>, Failure> {
+        let session = self.session.get().await?;
+        for table in &self.schedules {
+            if table.has_due(session, self.time).await.is_ok_and(|has_due| !has_due) {
+                continue;
+            }
+            let status = table.status(session).await?;
+            return match status.error() {
+                Some((cause, fix)) => {
+                    Err(fix.into_iter().fold(Failure::fixable(cause), Failure::fix))
+                }
+                None => Ok(Some(
+                    status
+                        .delay()
+                        .unwrap_or_else(|| format!("`{}` still has due events", table.name)),
+                )),
+            };
+        }
+        self.progress = Progress::now(session).await?;
+        self.shards
+            .iter_mut()
+            .for_each(|(_, rows)| *rows = CommittedRows::new(self.progress.clone()));
+        (self.time, self.wal_end, self.schedules) =
+            (current_horizon(session).await?.time, None, Vec::new());
+        Ok(None)
+    }
+
     async fn check(&mut self) -> Result<Option<String>, Failure> {
+        if !self.schedules.is_empty()
+            && let Some(obstacle) = self.unmoved().await?
+        {
+            return Ok(Some(obstacle));
+        }
         let (session, mut obstacle) = (self.session.get().await?, None);
         for (index, (source, rows)) in self.shards.iter_mut().enumerate() {
             let view = View::require(session, source).await?;

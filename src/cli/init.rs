@@ -47,6 +47,9 @@ pub(super) struct InitArgs {
     /// With `--print`: print only the outbox tables, as SQL that a migration tool can run in its transaction
     #[arg(long, requires = "print", conflicts_with_all = ["url", "inbox", "example", "prune", "share_publication", "existing", "existing_where"])]
     migration: bool,
+    /// With `--migration`: print only the schedule tables, for outbox tables that exist
+    #[arg(long, requires = "migration")]
+    schedule_only: bool,
     /// Only print a commented configuration for the database at `--url`
     #[arg(long, group = "direct", requires = "url", conflicts_with_all = ["config", "print"])]
     example: bool,
@@ -125,7 +128,8 @@ pub(super) enum Existing {
 }
 
 pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
-    let InitArgs { config, print, migration, example, inbox, role, direct, setup } = arguments;
+    let InitArgs { config, print, migration, schedule_only, example, inbox, role, direct, setup } =
+        arguments;
     let mut out = io::stdout();
     if inbox && print {
         write(&mut out, &inbox::script(role.as_deref()))?;
@@ -153,7 +157,12 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
             Failure::configuration("`--migration` requires PostgreSQL")
                 .fix("omit it; `--print` prints plain CQL")
         })?;
-        write(&mut out, &init::plan(&config.for_postgres(source), &options)?.migration()?)?;
+        let config = config.for_postgres(source);
+        let plan = init::plan(&config, &options)?;
+        write(
+            &mut out,
+            &if schedule_only { plan.schedule_migration()? } else { plan.migration()? },
+        )?;
     } else if print {
         write(&mut out, &script(&config, &options)?)?;
     } else {

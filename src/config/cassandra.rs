@@ -120,6 +120,11 @@ impl CassandraConfig {
 }
 
 pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigError> {
+    if let Some(schedule) = field.open()?.get("schedule") {
+        return Err(schedule.invalid(
+            "requires PostgreSQL: Cassandra cannot move a row to the outbox in one transaction",
+        ));
+    }
     let fields = &field.fields(&KEYS)?;
     let keyspace = fields.require("keyspace", "unset", identifier)?;
     let table = fields.read_or("table", "outbox_events", identifier)?;

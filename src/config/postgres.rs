@@ -118,6 +118,9 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
     let modes = [("wal", SourceMode::Wal), ("table", SourceMode::Table)];
     let mode = fields.read_or("mode", "wal", |field| field.choice(&modes))?;
     let slot = fields.get("slot").map(|_| fields.require("slot", "unset", slot)).transpose()?;
+    if let Some(must) = super::schedule::conflict(&tables, &patterns, slot.is_some()) {
+        return Err(fields.need("tables")?.invalid(&must));
+    }
     if mode == SourceMode::Table {
         polled(&fields, slot.as_deref(), &messages)?;
     }
@@ -219,7 +222,11 @@ impl PostgresConfig {
     pub fn kind(&self, schema: &str, table: &str) -> Option<&TableConfig> {
         let messages = self.messages.iter().map(|messages| &messages.table);
         let mut named = self.tables.iter().chain(messages);
-        let pattern = || self.patterns.iter().find(|pattern| pattern.fits(schema, table));
+        let pattern = || {
+            self.patterns.iter().find(|pattern| {
+                pattern.fits(schema, table) && !super::is_schedule_table(schema, table)
+            })
+        };
         named
             .find(|it| it.schema == schema && it.table == table)
             .or_else(|| pattern().map(|pattern| &pattern.like))

@@ -4,13 +4,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::field::{Field, Fields};
-use super::{ConfigError, TablePattern};
+use super::schedule::schedule;
+use super::{ConfigError, ScheduleConfig, TablePattern};
 
 /// The roles of columns, as `outbox::Role::name` gives them.
 const ROLES: [&str; 5] = ["id", "aggregate_type", "aggregate_id", "event_type", "payload"];
 
-const KEYS: [&str; 8] =
-    ["table", "columns", "order_by", "mark", "retention", "on_update", "on_delete", "on_truncate"];
+const KEYS: [&str; 9] = [
+    "table",
+    "columns",
+    "order_by",
+    "mark",
+    "retention",
+    "schedule",
+    "on_update",
+    "on_delete",
+    "on_truncate",
+];
 
 /// The shortest `keep`: with less, rows could as well be deleted at once.
 const LEAST_KEPT: Duration = Duration::from_secs(60);
@@ -28,6 +38,7 @@ pub struct TableConfig {
     pub mark: Option<MarkConfig>,
     /// When its rows go; `None` leaves that to others.
     pub retention: Option<RetentionConfig>,
+    pub schedule: Option<ScheduleConfig>,
     /// What each [`Operation`] does.
     pub on: [OnOperation; 3],
 }
@@ -119,6 +130,7 @@ impl Default for TableConfig {
             order_by: Vec::new(),
             mark: None,
             retention: None,
+            schedule: None,
             on: Default::default(),
         }
     }
@@ -168,7 +180,8 @@ fn table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
         ));
     }
     let retention = fields.read("retention", retention)?;
-    let table = TableConfig { schema, table, columns, order_by, mark, retention, on };
+    let schedule = fields.read("schedule", |it| schedule(it, &schema, &table))?.flatten();
+    let table = TableConfig { schema, table, columns, order_by, mark, retention, schedule, on };
     if let Some(field) = fields.get("retention")
         && table.on(Operation::Delete) != OnOperation::Ignore
     {

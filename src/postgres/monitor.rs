@@ -252,6 +252,7 @@ impl Monitor {
                 gaps,
                 backfill: self.tables.backfill,
                 receipts: self.tables.receipts.clone(),
+                schedules: self.tables.schedules.clone(),
                 shards: set_status(&session, config).await?,
                 inbox_duplicates: inbox_duplicates(&session).await?,
                 ..SlotReport::default()
@@ -291,6 +292,7 @@ impl Monitor {
             }
         }
         report.receipts.clone_from(&self.tables.receipts);
+        report.schedules.clone_from(&self.tables.schedules);
         report.standbys = self.standbys(job, &looker.session, report.slot.as_ref()).await;
         report.shards = match set_status(&looker.session, &job.config).await {
             Ok(status) => status,

@@ -4,6 +4,8 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch::Receiver;
+
 #[cfg(feature = "cassandra")]
 use crate::cassandra::backend::{Cassandra, CassandraSource};
 use crate::config::{Config, SourceConfig};
@@ -11,9 +13,11 @@ use crate::outbox::Position;
 use crate::postgres::audit::Auditor;
 use crate::postgres::backend::{Postgres, PostgresSource};
 use crate::postgres::retention::Cleaner;
+use crate::postgres::schedule::start_mover;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled};
+use crate::relay::report::state::{RelayStatus, State};
 use crate::relay::source::{Health, Source};
 
 #[derive(Debug)]
@@ -53,18 +57,25 @@ impl AnyBackend {
         }
     }
 
-    /// Applies the configured retention, and audits the receipts, until the result is dropped.
-    pub fn start_cleaner(
+    /// Runs retention, the audit and the schedule until the result is dropped.
+    pub fn start_tasks(
         &self,
         config: &Config,
         metrics: Arc<Metrics>,
-        stands_by: impl Fn() -> bool + Clone + Send + 'static,
+        status: Receiver<RelayStatus>,
     ) -> Box<dyn Any> {
+        let watched = status.clone();
+        let stands_by = move || matches!(watched.borrow().state, State::Standby { .. });
         match self {
             Self::Postgres(postgres) => {
                 let config = &config.for_postgres(&postgres.source);
                 let auditor = Auditor::start(config, &postgres.settings, stands_by.clone());
-                Box::new((Cleaner::start(config, &postgres.settings, metrics, stands_by), auditor))
+                let mover = start_mover(config, &postgres.settings, Arc::clone(&metrics), status);
+                Box::new((
+                    Cleaner::start(config, &postgres.settings, metrics, stands_by),
+                    auditor,
+                    mover,
+                ))
             }
             #[cfg(feature = "cassandra")]
             Self::Cassandra(it) => {

@@ -26,7 +26,6 @@ use crate::config::{Config, InputFile};
 use crate::net::otlp::SpanExport;
 use crate::primitives::failure::Failure;
 use crate::relay::report::journal::Tone;
-use crate::relay::report::state::State;
 use crate::relay::{Options, Relay, Stop};
 
 /// Between two looks at the files that the configuration names.
@@ -169,9 +168,7 @@ async fn run_one(
 ) -> Result<Option<Next>, Failure> {
     let (metrics, journal) = (Arc::clone(&relay.metrics), relay.journal.clone());
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
-    let status = relay.status();
-    let stands_by = move || matches!(status.borrow().state, State::Standby { .. });
-    let _cleaner = relay.backend.start_cleaner(config, Arc::clone(&metrics), stands_by);
+    let _tasks = relay.backend.start_tasks(config, Arc::clone(&metrics), relay.status());
     let prepare = || tokio::spawn(prepare(config.clone(), listen, options.clone()));
     let (ask, stop) = Stop::new();
     let mut relay = pin!(relay.run(stop));

@@ -9,6 +9,7 @@ mod degraded;
 mod parking;
 mod processes;
 mod releases;
+pub mod scheduling;
 mod serial_ids;
 mod servers;
 mod shards;
@@ -71,6 +72,9 @@ pub static ACTIONS: &[Action] = actions![
     parking::unpark 12,
     parking::skip 50,
     parking::retry 20,
+    scheduling::schedule 35,
+    scheduling::reschedule 35,
+    scheduling::cancel 30,
     outage::sink_outage 7,
     degraded::slow_sink 10,
     degraded::throttle 15,

@@ -103,6 +103,9 @@ impl Walk<'_> {
                 let keep = if self.scenario.retention { "1m" } else { "1h" };
                 config["retention"] = json!({"keep": keep, "column": table.shape.time_column});
             }
+            if table.index == 0 && self.has_schedule() {
+                config["schedule"] = json!({"table": "scheduled_events", "allow_published": true});
+            }
             configs.insert(name, config);
         }
         configs.into_values().collect()

@@ -13,6 +13,8 @@ pub enum Kind {
     /// Inserted and deleted in one transaction.
     Deleted,
     Message,
+    /// Written to the schedule table, with a key of its own.
+    Scheduled,
     /// Has no route until the configuration passes this generation.
     Unrouted(usize),
     /// Exceeds `max_event_size` until the configuration passes this generation.
@@ -23,7 +25,7 @@ pub enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outcome {
-    /// Still open, or rolled back.
+    /// Still open, rolled back, cancelled, or scheduled for after the walk.
     Uncommitted,
     Committed,
     LostInFailover,
@@ -40,6 +42,8 @@ pub struct Event {
     /// Its sequence hands out blocks to sessions, so the values do not follow insertion order.
     pub has_cached_sequence: bool,
     pub outcome: Outcome,
+    /// A lower bound of `deliver_at`, once that is within the walk.
+    pub due: Option<time::OffsetDateTime>,
     pub history: Vec<String>,
     /// By relay.
     pub duties: BTreeMap<usize, Duty>,

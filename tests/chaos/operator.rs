@@ -196,10 +196,12 @@ impl Walk<'_> {
     pub fn settle(&mut self) -> Result {
         self.begin_step("settle");
         self.clear_obstacles()?;
+        self.release_scheduled()?;
         for source in self.sources() {
             self.write_to(source, Kind::Plain, 1)?;
         }
         self.await_delivery()?;
+        self.await_empty_schedule()?;
         for relay in &mut self.relays {
             relay.exposed = None;
             relay.exposed_tables.clear();

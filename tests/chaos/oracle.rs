@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Result;
+use crate::actions::scheduling::SCHEDULE;
 use crate::brokers::Record;
 use crate::ledger::{Event, Exposure, Kind, Outcome};
 use crate::walk::Walk;
@@ -61,7 +62,11 @@ impl Walk<'_> {
     }
 
     pub fn present(&self, table: usize) -> Result<BTreeSet<usize>> {
-        let rows = self.sql.rows(&format!("SELECT event_type FROM {}", self.tables[table].name))?;
+        let mut sql = format!("SELECT event_type FROM {}", self.tables[table].name);
+        if table == 0 && self.has_schedule() && self.step > 0 {
+            sql += &format!(" UNION ALL SELECT event_type FROM {SCHEDULE}");
+        }
+        let rows = self.sql.rows(&sql)?;
         Ok(rows.iter().filter_map(|row| Event::number_in(&row[0])).collect())
     }
 
@@ -122,7 +127,12 @@ impl Walk<'_> {
         self.events[number].history.push(entry);
         let event = &self.events[number];
         if event.outcome == Outcome::Uncommitted {
-            self.reject("phantom: an uncommitted event was delivered", &[owed])?;
+            self.reject(
+                "phantom: an uncommitted, cancelled or pending event was delivered",
+                &[owed],
+            )?;
+        } else if event.due.is_some_and(|due| time::OffsetDateTime::now_utc() < due) {
+            self.reject("early: a scheduled event was delivered before its time", &[owed])?;
         } else if record.payload != event.value() || header("id") != event.id {
             self.reject("corrupted: the payload or ID differs", &[owed])?;
         } else if !resent && event.duties.get(&relay).is_some_and(|duty| duty.skipped) {

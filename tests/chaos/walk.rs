@@ -45,6 +45,8 @@ pub struct Walk<'a> {
     pub relays: Vec<Relay>,
     pub tables: Vec<Table>,
     pub events: Vec<Event>,
+    /// The scheduled events that actions may still change.
+    pub scheduled: Vec<usize>,
     /// The latest event delivered, by relay, sink and key.
     pub newest: BTreeMap<(usize, usize, String), usize>,
     /// Each with the step that ends it.
@@ -109,6 +111,7 @@ impl<'a> Walk<'a> {
             relays: Vec::new(),
             tables: Vec::new(),
             events: Vec::new(),
+            scheduled: Vec::new(),
             newest: BTreeMap::new(),
             faults: Vec::new(),
             generation: 0,
@@ -171,6 +174,7 @@ impl<'a> Walk<'a> {
         let may_send = self.options.enabled.iter().any(|action| action.name == "init");
         let send = self.rng.random() && may_send;
         self.add_relay(polls, 0, send)?;
+        self.prepare_schedule()?;
         self.await_streaming();
         Ok(())
     }

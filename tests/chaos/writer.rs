@@ -6,6 +6,7 @@ use rand::Rng;
 use serde_json::json;
 
 use crate::Result;
+use crate::actions::scheduling::SCHEDULE;
 use crate::faults::{Fault, POSTGRES_LINK};
 use crate::ledger::{Duty, Event, Kind, Outcome, Source};
 use crate::postgres::LOCK_TIMEOUT;
@@ -30,6 +31,8 @@ impl Walk<'_> {
     pub fn append(&mut self, batch: &mut Batch, source: Source, kind: Kind) {
         let prefix = source.map_or("m".to_owned(), |table| format!("t{table}"));
         let key = format!("{prefix}k{}", self.rng.random_range(0..KEYS_PER_SOURCE));
+        let key =
+            if kind == Kind::Scheduled { format!("{prefix}s{}", self.events.len()) } else { key };
         if self.is_key_held(&key) || source.is_some_and(|table| self.is_unavailable(table)) {
             return;
         }
@@ -57,6 +60,7 @@ impl Walk<'_> {
             has_sequence: table.is_some_and(|table| table.shape.seq),
             has_cached_sequence: table.is_some_and(|table| table.has_cached_sequence),
             outcome: Outcome::Uncommitted,
+            due: None,
             history: vec![format!("written {}", self.now())],
             duties: BTreeMap::new(),
         };
@@ -73,6 +77,11 @@ impl Walk<'_> {
                 "event_type": event_type, "payload": payload});
             return format!("SELECT pg_logical_emit_message(true, 'outbox', '{content}');");
         };
+        if event.kind == Kind::Scheduled {
+            return format!(
+                "INSERT INTO {SCHEDULE} (id, aggregate_id, event_type, payload, part, deliver_at) VALUES ('{id}', '{key}', '{event_type}', '{payload}', 0, now() + '1 day');"
+            );
+        }
         let part = self.rng.random_range(0..=table.children);
         let is_child = part > 0 && table.shape.layout == Layout::Inherited;
         let name = if is_child { table.child(part) } else { table.name.clone() };

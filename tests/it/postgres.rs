@@ -15,3 +15,4 @@ pub(crate) mod cleaning;
 pub(crate) mod receipts;
 pub(crate) mod recorded;
 pub(crate) mod shards;
+pub(crate) mod schedule;

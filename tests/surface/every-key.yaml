@@ -21,6 +21,7 @@ source:
         columns: &columns {id: a, aggregate_type: {value: b}, aggregate_id: {value: c}, event_type: {value: d}, payload: e}
         order_by: [a]
         retention: {keep: 3d, column: created_at}
+        schedule: {table: scheduled_a, allow_published: true}
         on_update: warn
         on_delete: ignore
         on_truncate: ignore
@@ -173,6 +174,8 @@ alerts:
     - manual_table_gaps: {above: 0}
     - unaccounted_rows: {above: 0}
     - audit_lag_seconds: {above: 1d}
+    - schedule_errors: {above: 0}
+    - schedule_overdue_seconds: {above: 5m}
     - holding_transaction_seconds: {above: 1m}
     - monitor_up: {above: 0}
 ---

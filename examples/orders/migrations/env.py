@@ -7,7 +7,7 @@ from shop.models import Base, connect
 
 def is_compared(name: str | None, kind: str) -> bool:
     """Keeps autogenerate away from the outbox table, its partitions and the relay's state."""
-    is_outbox = kind == "table" and f"{name}_".startswith("outbox_")
+    is_outbox = kind == "table" and f"{name}_".startswith(("outbox_", "scheduled_outbox_"))
     return not is_outbox and (kind, name) != ("schema", "pgoutbox")
 
 

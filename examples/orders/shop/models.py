@@ -1,9 +1,10 @@
 """The tables of the order service and of billing, which share one database in this example."""
 
 import os
+from datetime import datetime
 from uuid import UUID, uuid4
 
-from sqlalchemy import Engine, create_engine, make_url
+from sqlalchemy import DateTime, Engine, create_engine, make_url
 from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
@@ -29,6 +30,20 @@ class OutboxEvent(Base):
     aggregate_id: Mapped[str]
     event_type: Mapped[str]
     payload: Mapped[dict[str, object]] = mapped_column(JSONB)
+
+
+class ScheduledEvent(Base):
+    """The relay moves it to the outbox at `deliver_at`."""
+
+    __tablename__ = "scheduled_outbox"
+    __table_args__ = ({"schema": "pgoutbox"},)
+
+    id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+    aggregate_type: Mapped[str]
+    aggregate_id: Mapped[str]
+    event_type: Mapped[str]
+    payload: Mapped[dict[str, object]] = mapped_column(JSONB)
+    deliver_at: Mapped[datetime] = mapped_column(DateTime(timezone=True))
 
 
 class Invoice(Base):

@@ -63,4 +63,4 @@ def relay(running_relay, database):
             break
         running_relay("parked", "skip", "--all", "--reason", "test cleanup")
     with database.begin() as connection:
-        connection.execute(text("TRUNCATE orders, invoices, outbox"))
+        connection.execute(text("TRUNCATE orders, invoices, outbox, pgoutbox.scheduled_outbox"))

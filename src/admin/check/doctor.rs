@@ -19,6 +19,7 @@ mod default_partition;
 mod cleaning;
 mod other_status;
 mod receipts;
+mod schedule;
 
 use std::time::Duration;
 
@@ -72,6 +73,7 @@ pub(super) async fn in_any_mode(context: &Context<'_>) -> Vec<Finding> {
     collect(&mut findings, "cleaning", cleaning::ask(context)).await;
     collect(&mut findings, "status values", other_status::ask(context)).await;
     collect(&mut findings, "receipts", receipts::ask(context)).await;
+    collect(&mut findings, "schedule", schedule::ask(context)).await;
     findings
 }
 

@@ -2,6 +2,7 @@
 
 mod state;
 mod receipts;
+mod schedule;
 mod polling;
 mod existing;
 mod register;
@@ -72,6 +73,7 @@ pub(super) async fn prepare(
             init.grants().await?;
         }
         init.partitions().await?;
+        init.schedules().await?;
         return init.polling().await;
     }
     for shard in &config.all_shards() {
@@ -88,6 +90,7 @@ pub(super) async fn prepare(
         init.grants().await?;
     }
     init.marked_tables().await?;
+    init.schedules().await?;
     if config.source.slot.is_some() {
         init.partitions().await?;
     }

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::StoredRecord;
+use crate::postgres::schedule::{ScheduleTable, ScheduledRow};
 use crate::postgres::store::receipts::UnaccountedRow;
 use crate::primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, WAIT};
 use crate::primitives::timestamp::Timestamp;
@@ -14,6 +15,8 @@ use crate::report::parked::ParkedLine;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventState {
+    /// It is in a schedule table, possibly with an error.
+    Scheduled,
     NotRead,
     InFlight,
     Parked,
@@ -54,6 +57,8 @@ pub struct TracedEvent {
     /// For an unknown event: earlier events may have no receipt.
     pub expired_before: Option<Timestamp>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub deliver_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub record: Option<StoredRecord>,
     /// The ID alone could select rows of other tables in the next step.
     #[serde(skip)]
@@ -63,6 +68,23 @@ pub struct TracedEvent {
 impl TracedEvent {
     pub(super) fn new(id: &str, table: Option<&str>) -> Self {
         Self { id: id.to_owned(), table: table.map(str::to_owned), ..Self::default() }
+    }
+
+    pub(super) fn scheduled(table: &ScheduleTable, row: ScheduledRow) -> Self {
+        let ScheduledRow { id, deliver_at, error, has_failed } = row;
+        let what = match (&error, has_failed) {
+            (None, _) => format!("scheduled for {deliver_at}"),
+            (_, false) => format!("scheduled for {deliver_at}, and retried after an error"),
+            (_, true) => format!("scheduled for {deliver_at}, but the outbox rejected it"),
+        };
+        let event = Self {
+            has_row: true,
+            deliver_at: Some(deliver_at),
+            reason: error,
+            next_step: has_failed.then(|| table.retry_fix()),
+            ..Self::new(&id, Some(&table.name.to_string()))
+        };
+        event.described(EventState::Scheduled, &what)
     }
 
     /// An event in `pgoutbox.parked`. `ahead` is the ID of the first one in its queue, and why that was rejected.

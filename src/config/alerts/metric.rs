@@ -73,6 +73,10 @@ pub enum AlertMetric {
     UnaccountedRows,
     /// How far the audit is behind the published rows.
     AuditLagSeconds,
+    /// How long the oldest overdue scheduled event has been due.
+    ScheduleOverdueSeconds,
+    /// Schedule tables that have failed rows or cannot be used.
+    ScheduleErrors,
     /// Age of the oldest transaction that holds the slot back.
     HoldingTransactionSeconds,
     /// 1 while the slot monitor can query the server.
@@ -103,7 +107,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 44] = {
+const METRICS: [(AlertMetric, &str, Unit); 46] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -146,6 +150,8 @@ const METRICS: [(AlertMetric, &str, Unit); 44] = {
         (M::ManualTableGaps, "manual_table_gaps", Unit::Count),
         (M::UnaccountedRows, "unaccounted_rows", Unit::Count),
         (M::AuditLagSeconds, "audit_lag_seconds", Unit::Seconds),
+        (M::ScheduleOverdueSeconds, "schedule_overdue_seconds", Unit::Seconds),
+        (M::ScheduleErrors, "schedule_errors", Unit::Count),
         (M::HoldingTransactionSeconds, "holding_transaction_seconds", Unit::Seconds),
         (M::MonitorUp, "monitor_up", Unit::Flag),
         (M::InactiveShards, "inactive_shards", Unit::Count),
@@ -183,6 +189,8 @@ impl AlertMetric {
                     | Self::ManualTableGaps
                     | Self::UnaccountedRows
                     | Self::AuditLagSeconds
+                    | Self::ScheduleOverdueSeconds
+                    | Self::ScheduleErrors
                     | Self::HoldingTransactionSeconds
             );
         if is_cassandra {

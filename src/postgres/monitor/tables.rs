@@ -9,6 +9,7 @@ use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::gap::TableGap;
 use crate::postgres::poll::{Backlog, BacklogCounter};
+use crate::postgres::schedule::ScheduleStatus;
 use crate::postgres::store::Stored;
 use crate::postgres::store::receipts::{Findings, ReceiptStatus};
 use crate::postgres::store::state::{Registry, Source, State};
@@ -27,6 +28,7 @@ pub(super) struct TableMonitor {
     gaps: Option<(Vec<TableGap>, Registry, Instant)>,
     /// As of the last look.
     pub(super) receipts: Option<ReceiptStatus>,
+    pub(super) schedules: Vec<ScheduleStatus>,
     meter: BackfillMeter,
     pub(super) backfill: Option<BackfillProgress>,
 }
@@ -41,6 +43,7 @@ impl TableMonitor {
     ) -> Result<(Vec<TableGap>, Option<Backlog>), Failure> {
         let (source, polls) = (&config.source, config.source.mode == SourceMode::Table);
         let Some(slot) = &source.slot else { return Ok((Vec::new(), None)) };
+        self.schedules = ScheduleStatus::read_all(session, source, &self.schedules).await;
         let Some(stored) = Stored::read(session, slot).await? else {
             self.backfill = None;
             return Ok((Vec::new(), None));

@@ -9,6 +9,7 @@ use super::script::{ScriptOptions, index_name};
 use super::statements::table_sql;
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::replication::quote::qualified;
+use crate::postgres::schedule::ScheduleTable;
 use crate::primitives::failure::Failure;
 
 pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<String, Failure> {
@@ -31,6 +32,7 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
         }
         sql.push('\n');
     }
+    sql.extend(ScheduleTable::all(source).iter().map(|it| it.create_sql() + "\n"));
     let objects = if source.mode == SourceMode::Wal {
         "publication, slot, state tables"
     } else {
@@ -43,4 +45,16 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
         "{sql}-- After this migration, create the relay's {objects} and grants:\n\
          --   pgoutbox init --url ADMIN{existing}{partitioned}{notify}\n"
     ))
+}
+
+/// Only the schedule tables, for outbox tables that exist.
+pub fn schedule_migration(source: &PostgresConfig) -> Result<String, Failure> {
+    let sql: String = ScheduleTable::all(source).iter().map(|it| it.create_sql() + "\n").collect();
+    if sql.is_empty() {
+        return Err(Failure::configuration("`--schedule-only` has no table to create")
+            .fix("set `schedule: true` on an item of `source.postgres.tables`"));
+    }
+    Ok(
+        sql + "-- After this migration, grant the relay its privileges:\n--   pgoutbox init --url ADMIN\n"
+    )
 }

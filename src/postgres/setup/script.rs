@@ -13,6 +13,7 @@ use crate::postgres::replication::quote::{
     TableName, comment, dollar_quote, fill, literal, qualified,
 };
 use crate::postgres::retention::AHEAD;
+use crate::postgres::schedule::ScheduleTable;
 use crate::postgres::store::format;
 use crate::postgres::store::receipts::schema;
 use crate::postgres::table::mark_grant_sql;
@@ -86,6 +87,7 @@ pub fn script(
     );
     script.push_str(&mark_grants(&source.tables, settings));
     script.push_str(&schema::script(source, &settings.user));
+    script.push_str(&schedules(source, settings));
     if options.partitioned {
         script.push_str(&partitions(&source.tables, settings));
     }
@@ -130,6 +132,7 @@ fn polling(
     script.extend(grants.into_iter().map(|(grant, _)| grant + ";\n"));
     script.push_str(&mark_grants(&source.tables, settings));
     script.push_str(&schema::script(source, &settings.user));
+    script.push_str(&schedules(source, settings));
     if options.partitioned {
         script.push_str(&partitions(&source.tables, settings));
     }
@@ -181,6 +184,11 @@ pub(super) fn index_name(table: &str) -> String {
         table.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
     let prefix = (0..=42).rev().find_map(|end| table.get(..end)).unwrap_or_default();
     format!("{prefix}_{hash:08x}_xid_seq_idx")
+}
+
+fn schedules(source: &PostgresConfig, settings: &Settings) -> String {
+    let tables = ScheduleTable::all(source).into_iter().map(|it| it.for_role(&settings.user));
+    tables.map(|it| it.guarded_create_sql(source) + &it.grant_sql()).collect()
 }
 
 /// What lets the relay mark rows as sent.

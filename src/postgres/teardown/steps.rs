@@ -8,6 +8,7 @@ use super::leaving::Leaving;
 use crate::postgres::client::SqlSession;
 use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::schedule;
 use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::store::relays;
 use crate::primitives::failure::Failure;
@@ -86,6 +87,13 @@ pub async fn steps(
         steps.extend(first.receipts(session, &names).await?);
     }
     if let Some(first) = all.first().filter(|it| others == 0 && !it.tables.is_empty()) {
+        let kept = |name| {
+            DropStep::Keep(
+                format!("table {name}"),
+                "the application's scheduled events wait there for a relay".to_owned(),
+            )
+        };
+        steps.extend(schedule::existing_tables(session).await?.into_iter().map(kept));
         steps.push(first.schema(session, has_receipts).await?);
     }
     steps.extend(all.iter().flat_map(Leaving::reader_and_slot));

@@ -10,6 +10,7 @@ use tracing::debug;
 
 use super::Subscription;
 use crate::config::TableConfig;
+use crate::config::is_schedule_table;
 use crate::outbox::{Column, Shape, types};
 use crate::postgres::pgoutput::Relation;
 use crate::postgres::replication::publication::Stranger;
@@ -77,6 +78,7 @@ impl Relations {
         debug!(schema = relation.schema, table = relation.name, "relation");
         let table = self.configured(&relation);
         let known = match &table {
+            None if is_schedule_table(&relation.schema, &relation.name) => TableKind::Other,
             None if self.may_be_outbox(&relation) => TableKind::Stranger(relation.clone()),
             None => TableKind::Other,
             Some(table) => {

@@ -7,6 +7,7 @@ use super::readings::Readings;
 use crate::config::{AlertMetric as M, WAL_STATUSES};
 use crate::postgres::danger::{limit_wal, retain_more_wal};
 use crate::postgres::monitor::SlotFigures;
+use crate::postgres::schedule::ScheduleStatus;
 use crate::primitives::advice::AUDIT;
 use crate::primitives::advice::CHECK;
 use crate::primitives::unit::show_bytes;
@@ -86,6 +87,10 @@ impl Readings {
             M::UnaccountedRows => {
                 Some(monitor?.receipts.as_ref().map_or(0, |it| it.unaccounted_rows) as f64)
             }
+            M::ScheduleOverdueSeconds => {
+                Some(ScheduleStatus::totals(&monitor?.schedules).overdue_seconds)
+            }
+            M::ScheduleErrors => Some(ScheduleStatus::totals(&monitor?.schedules).errors),
             M::AuditLagSeconds => {
                 Some(monitor?.receipts.as_ref().map_or(0, |it| it.audit_lag_seconds) as f64)
             }
@@ -315,6 +320,14 @@ impl Readings {
             M::UnaccountedRows => {
                 let (headline, fix) = report.receipts.as_ref()?.problem()?;
                 (headline, Vec::new(), Some(fix))
+            }
+            M::ScheduleOverdueSeconds => {
+                let causes = report.schedules.iter().filter_map(|it| Some((it.delay()?, None)));
+                (format!("scheduled events are {shown} overdue"), causes.collect(), None)
+            }
+            M::ScheduleErrors => {
+                let causes = report.schedules.iter().filter_map(ScheduleStatus::error);
+                ("scheduled events cannot enter the outbox".to_owned(), causes.collect(), None)
             }
             M::AuditLagSeconds => (
                 format!("the audit is {shown} behind the published rows"),

@@ -6,6 +6,7 @@ use prometheus::{Error, GaugeVec, Opts};
 use super::{RankedGaps, confirmed_lag, oldest_age};
 use crate::config::WAL_STATUSES;
 use crate::postgres::monitor::{SlotFigures, SlotReport};
+use crate::postgres::schedule::ScheduleStatus;
 use crate::postgres::store::state::LossCause;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{ParkedStatus, RelayStatus, SinkStatus, State};
@@ -40,6 +41,7 @@ pub(super) fn gauges(
             of_server(monitor),
             of_gaps(monitor),
             of_receipts(monitor, now),
+            of_schedules(&monitor.schedules),
             of_shards(monitor),
             of_cluster(monitor),
         ]);
@@ -246,6 +248,19 @@ fn of_gaps(monitor: &SlotReport) -> Gauges {
         one("table_gaps", "Gaps that wait for a backfill or an operator", seen(Some(all.count()))),
         one("manual_table_gaps", "Gaps that need an operator", seen(Some(manual.count()))),
         one("table_gap_rows", "Lower bound of the unpublished rows in gaps", seen(all.rows())),
+    ]
+}
+
+fn of_schedules(all: &[ScheduleStatus]) -> Gauges {
+    let totals = ScheduleStatus::totals(all);
+    let [overdue, seconds, failed, errors] =
+        [totals.overdue_rows, totals.overdue_seconds, totals.failed_rows, totals.errors]
+            .map(|it| (!all.is_empty()).then_some(it));
+    vec![
+        one("schedule_overdue_rows", "Scheduled events that have been due for over 10 s", overdue),
+        one("schedule_overdue_seconds", "How long the oldest overdue event has been due", seconds),
+        one("schedule_failed_rows", "Scheduled events that the outbox has rejected", failed),
+        one("schedule_errors", "Schedule tables that have failed rows or cannot be used", errors),
     ]
 }
 

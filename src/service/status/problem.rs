@@ -32,6 +32,8 @@ pub enum ProblemKind {
     UnaccountedRows,
     UnreadRows,
     Parked,
+    ScheduleFailed,
+    ScheduleOverdue,
     Resharding,
     ReceiptsDiscarded,
     Retention,

@@ -82,6 +82,8 @@ pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
     let standby = walk.server.standby()?;
+    // The old primary may still move a row that the standby has as pending.
+    walk.scheduled.retain(|&number| walk.events[number].due.is_none());
     let replicated = walk.events.len();
     for _ in 0..walk.rng.random_range(0..8) {
         walk.write()?;

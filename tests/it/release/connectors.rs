@@ -39,6 +39,7 @@ examples! {
     orders_kafka: "orders-kafka.yaml" => rows_with_an_aggregate,
     payments_rabbitmq: "payments-rabbitmq.yaml" => payments_for_rabbitmq,
     plain_messages: "plain-messages.yaml" => messages_for_rabbitmq,
+    scheduled: "scheduled.yaml" => rows_with_an_aggregate,
     polled_outbox: "polled-outbox.yaml" => rows_with_an_aggregate_that_are_polled,
     polled_partitions: "polled-partitions.yaml" => partitions_that_are_polled,
     shop: "shop.yaml" => rows_for_both_brokers,

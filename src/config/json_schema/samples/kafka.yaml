@@ -17,6 +17,7 @@ source:
           aggregate_id: {value: 1}
           event_type: {value: changed}
         retention: {keep: 3d, column: written_at}
+        schedule: {table: scheduled_a, allow_published: true}
         on_update: warn
         on_delete: ignore
         on_truncate: halt

@@ -139,11 +139,15 @@ pub fn removal_sql(relay: &str) -> String {
     format!("SET LOCAL statement_timeout = '1h'; {}", each.join("; "))
 }
 
-/// The relay's own publication counts only if the database has another logical slot.
 fn obstruction_sql(source: &PostgresConfig) -> String {
     if source.receipts == ReceiptMode::On {
         return "SELECT '' WHERE false".to_owned();
     }
+    subscribed_publication_sql(source)
+}
+
+/// Selects a publication that includes new tables in `pgoutbox`. The relay's own counts only if the database has another logical slot.
+pub fn subscribed_publication_sql(source: &PostgresConfig) -> String {
     format!(
         "SELECT pubname::text FROM pg_publication
     WHERE (puballtables OR oid IN (SELECT pnpubid FROM pg_publication_namespace WHERE pnnspid = to_regnamespace('pgoutbox')))

@@ -83,6 +83,8 @@ fn relations(metric: M) -> (Vec<Kind>, &'static str) {
         M::ManualTableGaps => (&[Kind::Gap], DELAYED),
         M::UnaccountedRows => (&[Kind::UnaccountedRows], DELAYED),
         M::AuditLagSeconds => (&[], "delivery is unaffected, but receipts accumulate"),
+        M::ScheduleOverdueSeconds => (&[Kind::ScheduleOverdue], DELAYED),
+        M::ScheduleErrors => (&[Kind::ScheduleFailed], DELAYED),
         M::UnreadBuckets => (&[Kind::UnreadRows], DELAYED),
         M::InactiveShards => (&[Kind::ShardStopped], DELAYED),
         M::Resharding => (&[Kind::Resharding], "unused slots may retain WAL"),

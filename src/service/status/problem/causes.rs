@@ -3,6 +3,7 @@
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::{Critical, Info, Warning};
 use crate::postgres::monitor::{SlotFigures, SlotReport};
+use crate::postgres::schedule::ScheduleStatus;
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::{CHECK, CLEAN, PARKED_LIST};
@@ -29,7 +30,12 @@ pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
         parked(relay),
         retention(status),
     ];
-    own.into_iter().chain(sinks).chain(of_database(current)).flatten().collect()
+    own.into_iter()
+        .chain(sinks)
+        .chain(of_database(current))
+        .chain(current.schedules.iter().flat_map(of_schedule))
+        .flatten()
+        .collect()
 }
 
 fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
@@ -204,6 +210,20 @@ fn retention(status: &StatusAnswer) -> Option<Problem> {
     );
     (status.overdue_rows > 0)
         .then(|| problem.with_fix(format!("`{CLEAN}` names the cause and the fix")))
+}
+
+fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
+    let fix = "resolve the other problems first; a burst drains by itself, and a locked row waits for its transaction";
+    let overdue = status.delay().map(|cause| (cause, Some(fix.to_owned())));
+    [(Kind::ScheduleFailed, status.error()), (Kind::ScheduleOverdue, overdue)].map(
+        |(kind, found)| {
+            let (cause, fix) = found?;
+            let problem =
+                Problem::new(kind, Warning, cause, "these events wait in the schedule table")
+                    .with_fix(fix);
+            Some(Problem { subject: Some(status.table.clone()), ..problem })
+        },
+    )
 }
 
 fn of_database(monitor: &SlotReport) -> [Option<Problem>; 5] {

@@ -20,6 +20,7 @@ macro_rules! scenarios {
 
 mod backfill;
 mod receipts;
+mod schedule;
 mod takeover;
 
 use super::deployment::{Deployment, SHIPMENTS, stop};

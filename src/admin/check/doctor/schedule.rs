@@ -1,0 +1,49 @@
+//! Schedule tables whose rows do not reach their outbox.
+
+use crate::postgres::preflight::Context;
+use crate::postgres::schedule::{ScheduleTable, existing_tables};
+use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
+
+const SUBJECT: &str = "schedule";
+
+/// Only warnings, because the relay still starts and delivers live events.
+pub(super) async fn ask(
+    Context { config, session, .. }: &Context<'_>,
+) -> Result<Vec<Finding>, Failure> {
+    let (configured, mut findings) = (ScheduleTable::all(&config.source), Vec::new());
+    for table in &configured {
+        let status = table.status(session).await?;
+        findings.push(match status.error().or_else(|| Some((status.delay()?, None))) {
+            Some((cause, fix)) => {
+                fix.into_iter().fold(Finding::warning(SUBJECT, cause), Finding::fix)
+            }
+            None => {
+                Finding::ok(SUBJECT, format!("`{}` has no overdue or failed events", table.name))
+            }
+        });
+    }
+    for name in existing_tables(session)
+        .await?
+        .into_iter()
+        .filter(|name| configured.iter().all(|it| it.name != *name))
+    {
+        let sql = format!(
+            "SELECT FROM {} WHERE error IS NULL AND deliver_at < now() - interval '1 min' LIMIT 1",
+            name.sql()
+        );
+        // Another relay's table may be unreadable.
+        if session.texts("reading a schedule table", &sql).await.is_ok_and(|rows| !rows.is_empty())
+        {
+            let warning = Finding::warning(
+                SUBJECT,
+                format!("`{name}` has overdue events, and is not in this configuration"),
+            );
+            findings.push(warning.fix(format!(
+                "start the relay that uses it, or set `schedule: {{table: {:?}}}` on its outbox",
+                name.table
+            )));
+        }
+    }
+    Ok(findings)
+}

@@ -1,0 +1,48 @@
+-- One row: the INSERT's column and value lists, or the first obstacle to moving and its fix. No table is locked.
+WITH pair AS (
+    SELECT max(class.oid) FILTER (WHERE is_outbox) AS outbox, max(class.oid) FILTER (WHERE NOT is_outbox) AS schedule,
+           bool_or(relrowsecurity) AS has_policies, bool_and(has_schema_privilege($role$, relnamespace, 'USAGE')) AS has_usage
+    FROM (VALUES (true, parse_ident($outbox_name$)), (false, parse_ident($schedule_name$))) AS wanted (is_outbox, parts)
+    JOIN pg_namespace AS schema ON nspname = parts[1]::name
+    JOIN pg_class AS class ON relnamespace = schema.oid AND relname = parts[2]::name
+), target AS (
+    SELECT attname, attnum, atttypid, format_type(atttypid, atttypmod) AS type_name, $is_fresh$ AS is_fresh,
+           attnotnull AND NOT atthasdef AS is_required,
+           CASE WHEN attname = $mark$ THEN $unsent$ WHEN NOT atthasdef AND attidentity = '' THEN 'now()' END AS fresh_value
+    FROM pg_attribute, pair WHERE attrelid = outbox AND attnum > 0 AND NOT attisdropped
+), source AS (
+    SELECT attname, atttypid AS source_type FROM pg_attribute, pair
+    WHERE attrelid = schedule AND attnum > 0 AND NOT attisdropped
+      AND attname NOT IN ('error', 'schedule_id', 'schedule_created_at', 'schedule_retry_at')
+), paired AS (
+    SELECT *, CASE WHEN is_fresh THEN fresh_value WHEN source_type IS NOT NULL THEN quote_ident(attname) END AS expression
+    FROM target FULL JOIN source USING (attname)
+), obstacles (rank, obstacle, fix) AS (
+    SELECT 1, 'the table or its outbox does not exist', NULL FROM pair WHERE outbox IS NULL OR schedule IS NULL
+    UNION ALL
+    SELECT 2, 'the table or its outbox has row-level security', 'disable row-level security, or remove `schedule`' FROM pair WHERE has_policies
+    UNION ALL
+    SELECT 3, 'the relay''s role lacks privileges', NULL FROM pair
+    WHERE NOT has_usage OR NOT has_table_privilege($role$, outbox, 'INSERT')
+       OR EXISTS (SELECT FROM unnest('{SELECT,UPDATE,DELETE}'::text[]) AS needed WHERE NOT has_table_privilege($role$, schedule, needed))
+       OR EXISTS ($denied_sequences$)
+    UNION ALL
+    SELECT 4, format('the outbox has no column `%s`', attname),
+           format('rename the column as in the outbox, or discard its values: `ALTER TABLE %s DROP %I`', $schedule_name$, attname)
+    FROM paired WHERE atttypid IS NULL AND attname <> 'deliver_at'
+    UNION ALL
+    SELECT 5, format('column `%s` has another type in the outbox', attname),
+           format('`ALTER TABLE %s ALTER %I TYPE %s USING %2$I::%3$s`', $schedule_name$, attname, type_name)
+    FROM paired WHERE NOT is_fresh AND atttypid <> source_type AND attname <> 'deliver_at'
+      AND NOT ARRAY[atttypid, source_type] <@ ARRAY['text'::regtype::oid, 'varchar'::regtype::oid]
+    UNION ALL
+    SELECT 6, format('the outbox requires column `%s`', attname),
+           format('`ALTER TABLE %s ADD %I %s`, and fill it in the same transaction', $schedule_name$, attname, type_name)
+    FROM paired WHERE is_required AND NOT is_fresh AND expression IS NULL
+)
+SELECT obstacle, fix, targets, sources,
+       -- A trigger may redirect the rows to an inheritance child, and PostgreSQL then reports none as inserted.
+       (SELECT relkind = 'r' AND relhassubclass FROM pg_class, pair WHERE oid = outbox) AS may_redirect
+FROM (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) AS targets, string_agg(expression, ', ' ORDER BY attnum) AS sources
+      FROM paired WHERE attnum > 0 AND expression IS NOT NULL) AS lists
+LEFT JOIN (SELECT obstacle, fix FROM obstacles ORDER BY rank, obstacle LIMIT 1) AS first ON true

@@ -1,0 +1,71 @@
+-- Moves a batch of due rows to the outbox, and leaves their number in the setting `pgoutbox.moved`.
+#variable_conflict use_variable
+DECLARE
+    layout record;
+    due tid[];
+    chunk tid[];
+    chunk_size integer := $limit$;
+    retries integer;
+    done integer := 0;
+    moved integer := 0;
+    inserted bigint;
+    violated text;
+    violated_table text;
+    lacks_partition boolean;
+    is_temporary boolean;
+BEGIN
+    -- One mover at a time, so that rows enter the outbox in due order. The first key is the bytes of `pgob`.
+    IF NOT pg_try_advisory_xact_lock(1885826914, $schedule_name$::regclass::oid::integer) THEN
+        RETURN;
+    END IF;
+    -- The lock of any writer. It keeps the columns from changing after the check.
+    LOCK TABLE ONLY $outbox$, $schedule$ IN ROW EXCLUSIVE MODE;
+    SELECT * INTO layout FROM ($layout$) AS described;
+    IF layout.obstacle IS NOT NULL THEN
+        RAISE USING MESSAGE = layout.obstacle;
+    END IF;
+
+    SET LOCAL enable_sort = off;
+    due := ARRAY($retried_rows$ LIMIT least($limit$, 25) FOR UPDATE SKIP LOCKED);
+    retries := pg_catalog.cardinality(due);
+    due := due || ARRAY($due_rows$ LIMIT $limit$ FOR UPDATE SKIP LOCKED);
+    -- The outbox's triggers expect the usual settings, and a deferred constraint must fail its row instead of the commit.
+    SET LOCAL enable_sort = on;
+    SET LOCAL search_path TO DEFAULT;
+    SET CONSTRAINTS ALL IMMEDIATE;
+
+    -- More than 64 subtransactions would slow down every snapshot on the server.
+    FOR attempt IN 1..50 LOOP
+        EXIT WHEN done >= pg_catalog.cardinality(due) OR attempt > 1 AND clock_timestamp() > now() + interval '300 ms';
+        chunk := due[done + 1 : done + CASE WHEN done < retries THEN 1 ELSE chunk_size END];
+        BEGIN
+            EXECUTE pg_catalog.format('INSERT INTO %s (%s) SELECT %s FROM %s WHERE ctid = ANY ($1) ORDER BY deliver_at, schedule_id',
+                                      $outbox_name$, layout.targets, layout.sources, $schedule_name$) USING chunk;
+            GET DIAGNOSTICS inserted = ROW_COUNT;
+            IF inserted < pg_catalog.cardinality(chunk) AND NOT layout.may_redirect THEN
+                RAISE 'a trigger or rule of the outbox discarded the row';
+            END IF;
+            DELETE FROM $schedule$ WHERE ctid = ANY (chunk);
+            moved := moved + pg_catalog.cardinality(chunk);
+            chunk_size := least(chunk_size * 2, $limit$);
+        EXCEPTION WHEN OTHERS OR query_canceled OR assert_failure THEN
+            GET STACKED DIAGNOSTICS violated = CONSTRAINT_NAME, violated_table = TABLE_NAME;
+            lacks_partition := SQLSTATE = '23514' AND violated = '' AND violated_table <> '';
+            is_temporary := SQLSTATE ~ '^(08|0A|25|3F|40|42|53|55|57|58|XX)';
+            -- Retrying the whole batch keeps the order. The relay shrinks it, and only a batch of one defers its row.
+            IF is_temporary AND $limit$ > 1 AND done >= retries THEN
+                RAISE;
+            END IF;
+            IF pg_catalog.cardinality(chunk) > 1 THEN
+                chunk_size := greatest(pg_catalog.cardinality(chunk) / 4, 1);
+                CONTINUE;
+            END IF;
+            UPDATE $schedule$ SET error = SQLSTATE || ': ' || left(SQLERRM, 500),
+                schedule_retry_at = CASE WHEN is_temporary OR lacks_partition THEN
+                    clock_timestamp() + interval '1 s' + least((now() - $due_since$) / 4, interval '1 min') END
+            WHERE ctid = ANY (chunk);
+        END;
+        done := done + pg_catalog.cardinality(chunk);
+    END LOOP;
+    PERFORM set_config('pgoutbox.moved', moved::text, true);
+END

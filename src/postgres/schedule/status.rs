@@ -1,0 +1,198 @@
+//! What the monitor, `check`, `wait` and `trace` read from a schedule table. Only `trace` reads rows that are not due.
+
+use postgres_protocol::escape::escape_identifier;
+use serde::{Deserialize, Serialize};
+
+use super::table::ScheduleTable;
+use crate::config::PostgresConfig;
+use crate::outbox::Role;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::{counted, show_seconds};
+
+/// Stale statistics must not make the planner scan or sort the pending rows.
+pub(super) const BY_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; \
+    SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = '5s';";
+
+/// A serial event ID does not exist before the move.
+const EVENT_ID: &str = "coalesce(to_jsonb(found.*) ->> $id$, 'schedule_id ' || schedule_id)";
+
+const STATUS: &str = "
+WITH due AS (
+    (SELECT $due_since$ AS since FROM $schedule$ WHERE error IS NULL AND deliver_at <= now() ORDER BY deliver_at, schedule_id LIMIT 10000)
+    UNION ALL
+    (SELECT $due_since$ FROM $schedule$ WHERE error IS NOT NULL AND schedule_retry_at IS NOT NULL AND deliver_at <= now() LIMIT 10000))
+SELECT json_build_object(
+    'overdue_rows', count(*), 'overdue_seconds', coalesce(extract(epoch FROM now() - min(since)), 0),
+    'failed_rows', (SELECT count(*) FROM (SELECT FROM $schedule$ WHERE error IS NOT NULL AND schedule_retry_at IS NULL LIMIT 10000) AS failed),
+    'failure', (SELECT format('`%s`: %s', $event_id$, error) FROM $schedule$ AS found WHERE error IS NOT NULL AND schedule_retry_at IS NULL LIMIT 1),
+    'retry_error', (SELECT error FROM $schedule$ WHERE error IS NOT NULL AND schedule_retry_at IS NOT NULL LIMIT 1))
+FROM due WHERE since < now() - interval '10 s'";
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ScheduleStatus {
+    pub table: String,
+    pub overdue_rows: u64,
+    pub overdue_seconds: f64,
+    pub failed_rows: u64,
+    /// The ID and error of one failed row.
+    pub failure: Option<String>,
+    /// The error of one row that is retried.
+    pub retry_error: Option<String>,
+    /// Why no row can be moved.
+    pub obstacle: Option<String>,
+    /// For the obstacle, or else for the failed rows.
+    pub fix: Option<String>,
+}
+
+/// The values of the metrics.
+pub struct ScheduleTotals {
+    pub overdue_rows: f64,
+    pub overdue_seconds: f64,
+    pub failed_rows: f64,
+    pub errors: f64,
+}
+
+#[derive(Debug)]
+pub struct ScheduledRow {
+    pub id: String,
+    /// As text, because it may be `infinity`.
+    pub deliver_at: String,
+    pub error: Option<String>,
+    pub has_failed: bool,
+}
+
+impl ScheduleStatus {
+    /// A table that cannot be read keeps its `previous` counts.
+    pub async fn read_all(
+        session: &SqlSession,
+        source: &PostgresConfig,
+        previous: &[Self],
+    ) -> Vec<Self> {
+        let mut all = Vec::new();
+        for schedule in ScheduleTable::all(source) {
+            all.push(schedule.status(session).await.unwrap_or_else(|failure| {
+                let table = schedule.name.to_string();
+                let known =
+                    previous.iter().find(|it| it.table == table).cloned().unwrap_or_default();
+                Self { table, obstacle: Some(failure.to_string()), fix: None, ..known }
+            }));
+        }
+        all
+    }
+
+    /// The cause and the fix of what needs an operator.
+    pub fn error(&self) -> Option<(String, Option<String>)> {
+        let failed = || {
+            Some(format!(
+                "the outbox rejected {} in `{}`, such as {}",
+                counted(self.failed_rows, "scheduled event"),
+                self.table,
+                self.failure.as_ref()?
+            ))
+        };
+        Some((self.obstacle.clone().or_else(failed)?, self.fix.clone()))
+    }
+
+    pub fn delay(&self) -> Option<String> {
+        let retried = self
+            .retry_error
+            .as_ref()
+            .map(|it| format!("; retrying after {it}"))
+            .unwrap_or_default();
+        (self.overdue_rows > 0).then(|| {
+            format!(
+                "`{}` has {}, the oldest by {}{retried}",
+                self.table,
+                counted(self.overdue_rows, "overdue event"),
+                show_seconds(self.overdue_seconds)
+            )
+        })
+    }
+
+    pub fn totals(all: &[Self]) -> ScheduleTotals {
+        ScheduleTotals {
+            overdue_rows: all.iter().map(|it| it.overdue_rows).sum::<u64>() as f64,
+            overdue_seconds: all.iter().map(|it| it.overdue_seconds).fold(0.0, f64::max),
+            failed_rows: all.iter().map(|it| it.failed_rows).sum::<u64>() as f64,
+            errors: all.iter().filter_map(Self::error).count() as f64,
+        }
+    }
+}
+
+impl ScheduleTable {
+    pub async fn status(&self, session: &SqlSession) -> Result<ScheduleStatus, Failure> {
+        let obstacle = self.obstacle(session).await?;
+        let sql = self.sql(&[BY_INDEX, &STATUS.replace("$event_id$", EVENT_ID)].concat());
+        let counts: ScheduleStatus = match session.texts(&self.doing(), &sql).await {
+            Ok(rows) => {
+                serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
+                    .map_err(|error| Failure::definite(self.doing()).cause(error))?
+            }
+            Err(_) if obstacle.is_some() => ScheduleStatus::default(),
+            Err(failure) => return Err(failure),
+        };
+        let fix = obstacle.as_ref().and_then(Failure::known_fix).map(str::to_owned);
+        Ok(ScheduleStatus {
+            table: self.name.to_string(),
+            fix: fix.or_else(|| counts.failure.as_ref().map(|_| self.retry_fix())),
+            obstacle: obstacle.map(|it| it.to_string()),
+            ..counts
+        })
+    }
+
+    pub fn retry_fix(&self) -> String {
+        format!(
+            "correct or delete the rows, then `UPDATE {} SET error = NULL WHERE error IS NOT NULL`",
+            self.name.sql()
+        )
+    }
+
+    /// Whether a row that was due at `time` is still in the table, with or without an error.
+    pub async fn has_due(&self, session: &SqlSession, time: Timestamp) -> Result<bool, Failure> {
+        let each = ["error IS NULL", "error IS NOT NULL"].map(|index| {
+            format!("EXISTS (SELECT FROM $schedule$ WHERE {index} AND deliver_at <= '{time}' AND schedule_created_at <= '{time}')")
+        });
+        let sql = self.sql(&format!("{BY_INDEX} SELECT WHERE {}", each.join(" OR ")));
+        Ok(!session.texts(&self.doing(), &sql).await?.is_empty())
+    }
+
+    /// The first 20 rows with this event ID or aggregate ID.
+    pub async fn find(
+        &self,
+        session: &SqlSession,
+        role: Role,
+        value: &str,
+    ) -> Result<Vec<ScheduledRow>, Failure> {
+        let select = self.sql(&format!("SELECT {EVENT_ID}, to_json(deliver_at) #>> '{{}}', error, schedule_retry_at FROM $schedule$ AS found"));
+        for column in self.columns(role) {
+            let sql = format!(
+                "{select} WHERE {} = {} ORDER BY deliver_at, schedule_id LIMIT 20",
+                escape_identifier(column),
+                literal(value)
+            );
+            let rows = match session.texts(&self.doing(), &sql).await {
+                // The value is not of the column's type, or there is no such column or table.
+                Err(failure)
+                    if failure.peer_code().is_some_and(|it| {
+                        it.starts_with("22") || ["42703", "42P01"].contains(&it)
+                    }) =>
+                {
+                    continue;
+                }
+                rows => rows?,
+            };
+            let rows = rows.iter().map(|row| ScheduledRow {
+                id: row.get(0).unwrap_or_default().to_owned(),
+                deliver_at: row.get(1).unwrap_or_default().to_owned(),
+                error: row.get(2).map(str::to_owned),
+                has_failed: row.get(2).is_some() && row.get(3).is_none(),
+            });
+            return Ok(rows.collect());
+        }
+        Ok(Vec::new())
+    }
+}
