@@ -472,7 +472,7 @@ fn every_connector_is_a_configuration_in_an_environment_that_sets_nothing() {
         let text = std::fs::read_to_string(&path).unwrap();
         Config::parse(&text, Some(path), &|_| None).unwrap()
     };
-    assert_eq!(yaml.map(read).count(), 16);
+    assert_eq!(yaml.map(read).count(), 17);
 }
 
 pub(super) const RABBITMQ: &str = r#"

@@ -8,6 +8,7 @@ WITH pair AS (
 ), target AS (
     SELECT attname, attnum, atttypid, format_type(atttypid, atttypmod) AS type_name, $is_fresh$ AS is_fresh,
            attnotnull AND NOT atthasdef AS is_required,
+           (SELECT CASE attgenerated WHEN '' THEN pg_get_expr(adbin, 0) END FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum) AS own_default,
            CASE WHEN attname = $mark$ THEN $unsent$ WHEN NOT atthasdef AND attidentity = '' THEN 'now()' END AS fresh_value
     FROM pg_attribute, pair WHERE attrelid = outbox AND attnum > 0 AND NOT attisdropped
 ), source AS (
@@ -32,7 +33,8 @@ WITH pair AS (
     FROM paired WHERE atttypid IS NULL AND attname <> 'deliver_at'
     UNION ALL
     SELECT 5, format('column `%s` has another type in the outbox', attname),
-           format('`ALTER TABLE %s ALTER %I TYPE %s USING %2$I::%3$s`', $schedule_name$, attname, type_name)
+           format('`ALTER TABLE %s ALTER %I DROP DEFAULT, ALTER %2$I TYPE %3$s USING %2$I::%3$s, ALTER %2$I SET DEFAULT %4$s`',
+                  $schedule_name$, attname, type_name, coalesce(own_default, 'NULL'))
     FROM paired WHERE NOT is_fresh AND atttypid <> source_type AND attname <> 'deliver_at'
       AND NOT ARRAY[atttypid, source_type] <@ ARRAY['text'::regtype::oid, 'varchar'::regtype::oid]
     UNION ALL

@@ -1,4 +1,5 @@
--- Moves a batch of due rows to the outbox, and leaves their number in the setting `pgoutbox.moved`.
+-- Moves a batch of due rows to the outbox, and leaves their number in the setting `pgoutbox.moved`. `pgoutbox.deferred` says
+-- whether a lock has made it defer a row.
 #variable_conflict use_variable
 DECLARE
     layout record;
@@ -38,6 +39,8 @@ BEGIN
     FOR attempt IN 1..50 LOOP
         EXIT WHEN done >= pg_catalog.cardinality(due) OR attempt > 1 AND clock_timestamp() > now() + interval '300 ms';
         chunk := due[done + 1 : done + CASE WHEN done < retries THEN 1 ELSE chunk_size END];
+        -- A row that can be deferred does not wait: many may share one lock, and a long move could meet a canceller's deadlock check.
+        PERFORM set_config('lock_timeout', CASE WHEN $skips_locked$ OR $limit$ = 1 OR done < retries THEN '1ms' ELSE '100ms' END, true);
         BEGIN
             EXECUTE pg_catalog.format('INSERT INTO %s (%s) SELECT %s FROM %s WHERE ctid = ANY ($1) ORDER BY deliver_at, schedule_id',
                                       $outbox_name$, layout.targets, layout.sources, $schedule_name$) USING chunk;
@@ -52,14 +55,16 @@ BEGIN
             GET STACKED DIAGNOSTICS violated = CONSTRAINT_NAME, violated_table = TABLE_NAME;
             lacks_partition := SQLSTATE = '23514' AND violated = '' AND violated_table <> '';
             is_temporary := SQLSTATE ~ '^(08|0A|25|3F|40|42|53|55|57|58|XX)';
-            -- Retrying the whole batch keeps the order. The relay shrinks it, and only a batch of one defers its row.
-            IF is_temporary AND $limit$ > 1 AND done >= retries THEN
+            -- Retrying the whole batch keeps the order. If the error persists, the relay skips locked rows or shrinks the batch to one.
+            IF is_temporary AND $limit$ > 1 AND done >= retries AND NOT ($skips_locked$ AND SQLSTATE = '55P03') THEN
                 RAISE;
             END IF;
             IF pg_catalog.cardinality(chunk) > 1 THEN
                 chunk_size := greatest(pg_catalog.cardinality(chunk) / 4, 1);
                 CONTINUE;
             END IF;
+            SET LOCAL lock_timeout = '100ms';
+            PERFORM set_config('pgoutbox.deferred', 'on', true) WHERE SQLSTATE = '55P03';
             UPDATE $schedule$ SET error = SQLSTATE || ': ' || left(SQLERRM, 500),
                 schedule_retry_at = CASE WHEN is_temporary OR lacks_partition THEN
                     clock_timestamp() + interval '1 s' + least((now() - $due_since$) / 4, interval '1 min') END

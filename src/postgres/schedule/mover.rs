@@ -12,7 +12,7 @@ use super::pace::{INTERVAL, MovePace};
 use super::status::BY_INDEX;
 use super::table::{ScheduleTable, block};
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{Settings, SqlSession, renew_after};
+use crate::postgres::client::{LOCKED, Settings, SqlSession, renew_after};
 use crate::postgres::store::RenewedSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
@@ -24,6 +24,8 @@ const MAX_BATCH: u64 = 2500;
 /// A batch that takes longer on the server is too large: a cancellation of one of its rows waits for it.
 const TARGET_SECONDS: f64 = 0.25;
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// After this many lock timeouts in a row, other rows may overtake the blocked ones.
+const MAX_LOCK_TIMEOUTS: u32 = 3;
 
 /// The task ends when the result is dropped.
 pub fn start_mover(
@@ -93,6 +95,7 @@ struct TableMover {
     probe: String,
     /// The largest batch that the server is expected to move in time.
     limit: u64,
+    lock_timeouts: u32,
     paused_until: Instant,
     warnings: LogLimit,
 }
@@ -105,6 +108,7 @@ impl TableMover {
             table,
             probe,
             limit: MAX_BATCH,
+            lock_timeouts: 0,
             paused_until: Instant::now(),
             warnings: LogLimit::new(LOG_INTERVAL),
         }
@@ -128,15 +132,23 @@ impl TableMover {
         if session.texts(&doing, &self.probe).await?.is_empty() {
             return Ok(0);
         }
+        let skips_locked = self.lock_timeouts >= MAX_LOCK_TIMEOUTS;
+        let body = MOVE
+            .replace("$limit$", &batch.to_string())
+            .replace("$skips_locked$", &skips_locked.to_string());
         // The lock timeout is below `deadlock_timeout`, so the relay yields in a deadlock.
         let sql = format!(
             "SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = '{}'; SET LOCAL client_min_messages = error;
-             SET LOCAL pgoutbox.moved = 0; {} SELECT current_setting('pgoutbox.moved'), extract(epoch FROM clock_timestamp() - now())",
+             SET LOCAL pgoutbox.moved = 0; SET LOCAL pgoutbox.deferred = off; {}
+             SELECT current_setting('pgoutbox.moved'), extract(epoch FROM clock_timestamp() - now()), current_setting('pgoutbox.deferred')",
             if batch > 1 { "800ms" } else { "10s" },
-            block(&self.table.sql(&MOVE.replace("$limit$", &batch.to_string()))),
+            block(&self.table.sql(&body)),
         );
         let rows =
-            session.texts(&doing, &sql).await.inspect_err(|_| self.limit = batch.div_ceil(8))?;
+            session.texts(&doing, &sql).await.inspect_err(|failure| match failure.peer_code() {
+                Some(LOCKED) => self.lock_timeouts = self.lock_timeouts.saturating_add(1),
+                _ => self.limit = batch.div_ceil(8),
+            })?;
         let value =
             |column: usize| rows.first().and_then(|row| row.get(column)).unwrap_or_default();
         let (moved, seconds) = (value(0).parse().unwrap_or(0), value(1).parse().unwrap_or(0.0));
@@ -145,6 +157,9 @@ impl TableMover {
         } else {
             (self.limit * 2).min(MAX_BATCH)
         };
+        if moved > 0 && value(2) != "on" {
+            self.lock_timeouts = 0;
+        }
         debug!(table = %self.table.name, moved, seconds, "moved scheduled events");
         Ok(moved)
     }

@@ -142,7 +142,7 @@ async fn a_polled_event_gets_fresh_values(server: Server) {
 
 async fn a_row_in_an_open_transaction_delays_no_other(server: Server) {
     let it = Schedule::new(server, "", |it| it).await;
-    it.add("held,conflicting,free", "0").await;
+    it.add(&format!("held,{}free", "conflicting,".repeat(100)), "0").await;
     let application = it.database.connect().await;
     application.run(&format!(
         "BEGIN; DELETE FROM {TABLE} WHERE event_type = 'held';
@@ -151,7 +151,7 @@ async fn a_row_in_an_open_transaction_delays_no_other(server: Server) {
     let mut relay = Relay::start(&it.settings);
     assert_eq!(types(&mut relay, 1).await, ["free"]);
     application.run("ROLLBACK").await;
-    relay.wait_printed(3).await;
+    relay.wait_printed(102).await;
 }
 
 async fn shards_move_each_row_once_and_in_order(server: Server) {

@@ -213,7 +213,14 @@ fn retention(status: &StatusAnswer) -> Option<Problem> {
 }
 
 fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
-    let fix = "resolve the other problems first; a burst drains by itself, and a locked row waits for its transaction";
+    let fix = match status.retry_error {
+        Some(_) => {
+            "remove the cause of that error; the outbox's triggers run as the relay's role, which needs their privileges"
+        }
+        None => {
+            "resolve any other problem first; a burst drains by itself, and a locked row waits for its transaction"
+        }
+    };
     let overdue = status.delay().map(|cause| (cause, Some(fix.to_owned())));
     [(Kind::ScheduleFailed, status.error()), (Kind::ScheduleOverdue, overdue)].map(
         |(kind, found)| {

@@ -120,6 +120,7 @@ fn threshold(rule: &AlertRule) -> String {
         AlertMetric::InactiveShards => "(pgoutbox_inactive_shards) > 0".to_owned(),
         AlertMetric::UnaccountedRows => "pgoutbox_unaccounted_rows > 0".to_owned(),
         AlertMetric::UnreadBuckets => "pgoutbox_unread_buckets > 0".to_owned(),
+        AlertMetric::ScheduleErrors => "pgoutbox_schedule_errors > 0".to_owned(),
         // Yes or no.
         _ if sign == '>' && *threshold == 0.0 => "== 1".to_owned(),
         _ if sign == '<' && *threshold == 1.0 => "== 0".to_owned(),
