@@ -133,6 +133,15 @@ impl Obstacle {
             Self::NotSent(column) => {
                 ("not_sent", format!("`{column}` was not sent by the server"), None)
             }
+            // Not poison: the event may be valid.
+            Self::Violates(part, schema, violation) if violation.is_inconclusive => {
+                let message = format!(
+                    "{}: the {part} cannot be checked against its {schema}: {violation}",
+                    subject(shape)
+                );
+                let fix = "replace the schema's recursive `oneOf` or `anyOf` with `if` and `then`, and reload the relay";
+                return ("validation_limit", Failure::fixable(message).fix(fix));
+            }
             Self::Violates(part, schema, violation) => (
                 "schema_violation",
                 format!("the {part} violates its {schema}: {violation}"),

@@ -1,21 +1,28 @@
 //! JSON Schema validation with `boon`, whose own messages would quote the payload.
 
+mod budget;
+
 use std::fmt;
 
 use boon::{
     CompileError, Compiler, ErrorKind, InstanceToken, SchemaIndex, Schemas, SchemeUrlLoader,
     ValidationError,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{MAX_DEPTH, SchemaTexts, Violation};
 
 /// The base of relative names. No loader serves this scheme.
 const BASE: &str = "schema:///";
+/// The steps for a verdict, and for a violation's path, which keeps the errors of every step in memory. Both grow with the payload.
+const VERDICT_STEPS: usize = 250_000;
+const PATH_STEPS: usize = 5_000;
 
 pub struct JsonSchema {
     schemas: Schemas,
     root: SchemaIndex,
+    /// The root as a condition, where `boon` stops at the first error and records none.
+    verdict: SchemaIndex,
 }
 
 impl JsonSchema {
@@ -25,7 +32,9 @@ impl JsonSchema {
         // The default loader reads any file.
         compiler.use_loader(Box::new(SchemeUrlLoader::new()));
         compiler.enable_format_assertions();
-        let documents = texts.parsed()?;
+        compiler.register_format(budget::STEP);
+        let mut documents = texts.parsed()?;
+        documents.iter_mut().for_each(|(_, document)| budget::instrument(document));
         let root_id = documents.first().and_then(|(_, it)| absolute_id(it)?.rsplit_once('/'));
         for (name, document) in &documents {
             let url = if name.contains(':') {
@@ -44,9 +53,13 @@ impl JsonSchema {
             }
             root.get_or_insert(url);
         }
-        let root =
-            compiler.compile(&root.unwrap_or_default(), &mut schemas).map_err(|it| explain(&it))?;
-        Ok(Self { schemas, root })
+        let (url, condition) = (root.unwrap_or_default(), "verdict:///");
+        let root = compiler.compile(&url, &mut schemas).map_err(|it| explain(&it))?;
+        let verdict = compiler
+            .add_resource(condition, json!({"if": {"$ref": url}, "else": false}))
+            .and_then(|()| compiler.compile(condition, &mut schemas))
+            .map_err(|it| explain(&it))?;
+        Ok(Self { schemas, root, verdict })
     }
 
     pub fn validate(&self, json: &[u8]) -> Result<(), Violation> {
@@ -58,7 +71,19 @@ impl JsonSchema {
         if depth(&value) > MAX_DEPTH {
             return Err(Violation::too_deep());
         }
-        self.schemas.validate(&value, self.root).map_err(|error| violation(&error))
+        let steps = VERDICT_STEPS + json.len();
+        if budget::within(steps, || self.schemas.validate(&value, self.verdict).is_ok())
+            .ok_or_else(|| Violation::inconclusive(steps))?
+        {
+            return Ok(());
+        }
+        let error = budget::within(PATH_STEPS + json.len() / 4, || {
+            self.schemas.validate(&value, self.root).err()
+        });
+        Err(error.flatten().map_or_else(
+            || Violation::new("fails a recursive `oneOf`, `anyOf` or `allOf`"),
+            |it| violation(&it),
+        ))
     }
 }
 
@@ -170,6 +195,27 @@ mod tests {
         ] {
             assert!(compile(&[root, other]).unwrap().validate(b"1").is_err());
         }
+    }
+
+    #[test]
+    fn a_recursive_union_is_limited_in_steps() {
+        let branch = |op| json!({"properties": {"arg": {"$ref": "#"}, "op": {"const": op}}});
+        let tree = json!({"oneOf": [branch(0), branch(1), branch(2)]}).to_string();
+        let schema = compile(&[("a", &tree)]).unwrap();
+        let nested = |depth, leaf| {
+            let payload = (0..depth).fold(json!({"op": leaf}), |it, _| json!({"arg": it, "op": 2}));
+            schema.validate(payload.to_string().as_bytes())
+        };
+        assert!(nested(20, 0).unwrap_err().is_inconclusive);
+        nested(8, 0).unwrap();
+        for (depth, reason) in [(1, "fails `oneOf` of `a#`"), (8, "fails a recursive `oneOf`")] {
+            let error = nested(depth, 3).unwrap_err();
+            assert!(!error.is_inconclusive && error.to_string().contains(reason), "{error}");
+        }
+
+        let data = r#"{"oneOf": []}"#;
+        let constant = compile(&[("a", &format!(r#"{{"const": {data}}}"#))]).unwrap();
+        constant.validate(data.as_bytes()).unwrap();
     }
 
     #[test]

@@ -6,6 +6,8 @@ pub struct Violation {
     /// A JSON path without its `$`.
     path: String,
     rule: String,
+    /// Validation reached its limit, so the document may be valid.
+    pub is_inconclusive: bool,
 }
 
 #[cfg(feature = "schemas")]
@@ -15,7 +17,11 @@ impl Violation {
 
     /// `rule` continues a sentence whose subject is the path.
     pub(super) fn new(rule: impl Into<String>) -> Self {
-        Self { path: String::new(), rule: rule.into() }
+        Self { path: String::new(), rule: rule.into(), is_inconclusive: false }
+    }
+
+    pub(super) fn inconclusive(steps: usize) -> Self {
+        Self { is_inconclusive: true, ..Self::new(format!("needs more than {steps} steps")) }
     }
 
     pub(super) fn not_json() -> Self {

@@ -11,6 +11,7 @@ use crate::report::finding::Finding;
 use crate::routing::{Routed, Router};
 
 const SUBJECT: &str = "schemas";
+const SCHEMA_CODES: [&str; 3] = ["schema_violation", "no_schema", "validation_limit"];
 const MAX_REASONS: usize = 5;
 
 /// A violation is only a warning, because the row may have been delivered under an earlier schema.
@@ -45,7 +46,7 @@ fn try_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
             {
                 valid += 1;
             }
-            Routed::Undeliverable(it) if ["schema_violation", "no_schema"].contains(&it.word) => {
+            Routed::Undeliverable(it) if SCHEMA_CODES.contains(&it.word) => {
                 invalid.entry(it.reason.to_string()).or_insert((0, it)).0 += 1;
             }
             _ => {}
