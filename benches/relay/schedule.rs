@@ -1,4 +1,5 @@
 //! A schedule with `BENCH_ROWS` pending rows: its idle cost, its lateness, and live events beside a burst of a tenth as many.
+//! Then an old snapshot keeps as many cancelled rows from being vacuumed.
 
 use std::time::{Duration, Instant};
 
@@ -6,12 +7,14 @@ use crate::load::{Bench, PAYLOAD};
 use crate::receipts::number;
 use crate::report::Report;
 use crate::run::{drop_slot, reached};
-use crate::steady::{self, last_phase};
+use crate::steady;
 use crate::support::{Relay, Settings};
 use crate::usage::pids_of;
 
 const OUTBOX: &str = "timers";
 const DELIVERED: &str = "pgoutbox_events_delivered_total";
+/// 1,000 events/s.
+const STEADY: &str = "interval '2 s' + n * interval '1 ms'";
 const IDLE: Duration = Duration::from_secs(40);
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
@@ -38,7 +41,7 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     let timed = format!(
         "{PAYLOAD} || jsonb_build_object('at', (extract(epoch FROM due) * 1000000)::bigint)"
     );
-    total += schedule(bench, 15_000, "interval '2 s' + n * interval '1 ms'", &timed).await;
+    total += schedule(bench, 15_000, STEADY, &timed).await;
     reached(&relay, DELIVERED, total as f64).await;
     total += schedule(bench, bench.rows / 10, "interval '0'", PAYLOAD).await;
     consumer.say("begin");
@@ -51,13 +54,33 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     };
     let (seconds, live) =
         tokio::join!(drained, steady::write(bench, OUTBOX, 1000, 1, steady::SECONDS));
-    reached(&relay, DELIVERED, (total + live) as f64).await;
+    total += live;
+    reached(&relay, DELIVERED, total as f64).await;
     relay.terminate().await;
+
+    let dump = bench.database.connect().await;
+    dump.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
+    schedule(bench, bench.rows, "interval '-1 hour'", PAYLOAD).await;
+    bench
+        .database
+        .sql()
+        .run("DELETE FROM pgoutbox.scheduled_timers WHERE deliver_at < now()")
+        .await;
+    let cpu = idle(bench, &settings).await.0;
+    report.figure("schedule/snapshot/server", cpu, "% of a core", Some(own.0));
+    let mut relay = Relay::streaming(&settings).await;
+    consumer.say("begin");
+    let count = schedule(bench, 15_000, STEADY, &timed).await;
+    reached(&relay, DELIVERED, count as f64).await;
+    relay.terminate().await;
+    dump.run("ROLLBACK").await;
+
     let seen = consumer.finish().await;
-    assert_eq!(last_phase(&seen)["count"], live);
+    assert_eq!(seen["phases"][3]["count"], live);
     let p99 = |phase: usize| steady::number(&seen["phases"][phase], "p99");
     report.figure("schedule/lateness/p99", p99(2), "ms", Some(p99(1)));
     report.figure("schedule/burst/live/p99", p99(3), "ms", Some(p99(1)));
+    report.figure("schedule/snapshot/lateness/p99", p99(4), "ms", Some(p99(2)));
     report.figure("schedule/burst/drain", seconds, "s", None);
     drop_slot(bench, OUTBOX).await;
 }

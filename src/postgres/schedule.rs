@@ -6,6 +6,8 @@ mod table;
 mod setup;
 mod status;
 mod pace;
+mod cursor;
+mod round;
 mod mover;
 
 pub use mover::start_mover;

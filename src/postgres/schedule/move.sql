@@ -1,12 +1,13 @@
--- Moves a batch of due rows to the outbox, and leaves their number in the setting `pgoutbox.moved`. `pgoutbox.deferred` says
--- whether a lock has made it defer a row.
+-- Moves the rows that `select.sql` has locked to the outbox, and leaves their number in the setting `pgoutbox.moved`.
+-- `pgoutbox.deferred` says whether a lock has made it defer a row.
 #variable_conflict use_variable
 DECLARE
     layout record;
-    due tid[];
+    began timestamptz := clock_timestamp();
+    retries integer := cardinality(current_setting('pgoutbox.retried')::tid[]);
+    due tid[] := current_setting('pgoutbox.retried')::tid[] || current_setting('pgoutbox.due')::tid[];
     chunk tid[];
     chunk_size integer := $limit$;
-    retries integer;
     done integer := 0;
     moved integer := 0;
     inserted bigint;
@@ -15,8 +16,7 @@ DECLARE
     lacks_partition boolean;
     is_temporary boolean;
 BEGIN
-    -- One mover at a time, so that rows enter the outbox in due order. The first key is the bytes of `pgob`.
-    IF NOT pg_try_advisory_xact_lock(1885826914, $schedule_name$::regclass::oid::integer) THEN
+    IF cardinality(due) = 0 THEN
         RETURN;
     END IF;
     -- The lock of any writer. It keeps the columns from changing after the check.
@@ -26,18 +26,13 @@ BEGIN
         RAISE USING MESSAGE = layout.obstacle;
     END IF;
 
-    SET LOCAL enable_sort = off;
-    due := ARRAY($retried_rows$ LIMIT least($limit$, 25) FOR UPDATE SKIP LOCKED);
-    retries := pg_catalog.cardinality(due);
-    due := due || ARRAY($due_rows$ LIMIT $limit$ FOR UPDATE SKIP LOCKED);
     -- The outbox's triggers expect the usual settings, and a deferred constraint must fail its row instead of the commit.
-    SET LOCAL enable_sort = on;
     SET LOCAL search_path TO DEFAULT;
     SET CONSTRAINTS ALL IMMEDIATE;
 
     -- More than 64 subtransactions would slow down every snapshot on the server.
     FOR attempt IN 1..50 LOOP
-        EXIT WHEN done >= pg_catalog.cardinality(due) OR attempt > 1 AND clock_timestamp() > now() + interval '300 ms';
+        EXIT WHEN done >= pg_catalog.cardinality(due) OR attempt > 1 AND clock_timestamp() > began + interval '300 ms';
         chunk := due[done + 1 : done + CASE WHEN done < retries THEN 1 ELSE chunk_size END];
         -- A row that can be deferred does not wait: many may share one lock, and a long move could meet a canceller's deadlock check.
         PERFORM set_config('lock_timeout', CASE WHEN $skips_locked$ OR $limit$ = 1 OR done < retries THEN '1ms' ELSE '100ms' END, true);
@@ -73,4 +68,6 @@ BEGIN
         done := done + pg_catalog.cardinality(chunk);
     END LOOP;
     PERFORM set_config('pgoutbox.moved', moved::text, true);
+    -- No due row is left, so the next scan need not return to this batch.
+    PERFORM set_config('pgoutbox.position', $recent$, true) WHERE done = pg_catalog.cardinality(due) AND done - retries < $limit$;
 END

@@ -8,9 +8,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, warn};
 
+use super::cursor::ScanCursor;
 use super::pace::{INTERVAL, MovePace};
-use super::status::BY_INDEX;
-use super::table::{ScheduleTable, block};
+use super::round::{MovedBatch, Round, RoundOutcome, SCAN_TIMEOUT};
+use super::table::ScheduleTable;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{LOCKED, Settings, SqlSession, renew_after};
 use crate::postgres::store::RenewedSession;
@@ -19,10 +20,9 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::Metrics;
 use crate::relay::report::state::{RelayStatus, State};
 
-const MOVE: &str = include_str!("move.sql");
 const MAX_BATCH: u64 = 2500;
 /// A batch that takes longer on the server is too large: a cancellation of one of its rows waits for it.
-const TARGET_SECONDS: f64 = 0.25;
+const TARGET_TIME: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// After this many lock timeouts in a row, other rows may overtake the blocked ones.
 const MAX_LOCK_TIMEOUTS: u32 = 3;
@@ -92,7 +92,7 @@ async fn run(
 
 struct TableMover {
     table: ScheduleTable,
-    probe: String,
+    cursor: ScanCursor,
     /// The largest batch that the server is expected to move in time.
     limit: u64,
     lock_timeouts: u32,
@@ -102,11 +102,9 @@ struct TableMover {
 
 impl TableMover {
     fn new(table: ScheduleTable) -> Self {
-        let probe = table
-            .sql(&format!("{BY_INDEX} ($due_rows$ LIMIT 1) UNION ALL ($retried_rows$ LIMIT 1)"));
         Self {
             table,
-            probe,
+            cursor: ScanCursor::new(Instant::now()),
             limit: MAX_BATCH,
             lock_timeouts: 0,
             paused_until: Instant::now(),
@@ -116,52 +114,48 @@ impl TableMover {
 
     /// Returns the number of moved rows.
     async fn advance(&mut self, session: &SqlSession, allowance: u64) -> u64 {
-        if Instant::now() < self.paused_until {
+        let began = Instant::now();
+        if began < self.paused_until {
             return 0;
         }
         // A batch of one may defer its row, so only the limit leads there.
-        self.move_due(session, allowance.max(2).min(self.limit)).await.unwrap_or_else(|failure| {
-            log_failure(&failure, &mut self.warnings);
-            self.paused_until = Instant::now() + Duration::from_secs(1);
-            0
-        })
+        let batch = allowance.max(2).min(self.limit);
+        let round = Round {
+            table: &self.table,
+            start: self.cursor.start(began),
+            batch,
+            skips_locked: self.lock_timeouts >= MAX_LOCK_TIMEOUTS,
+        };
+        match round.run(session).await {
+            Ok(RoundOutcome { position, scan_time, batch: moved }) => {
+                self.cursor.advance(began, scan_time, position);
+                moved.map_or(0, |moved| self.on_moved(batch, &moved))
+            }
+            Err(failure) => {
+                match failure.peer_code() {
+                    Some(LOCKED) => self.lock_timeouts = self.lock_timeouts.saturating_add(1),
+                    _ => self.limit = batch.div_ceil(8),
+                }
+                // A full scan that times out must not keep the others from running.
+                if began.elapsed() >= SCAN_TIMEOUT {
+                    self.cursor.advance(began, began.elapsed(), None);
+                }
+                log_failure(&failure, &mut self.warnings);
+                self.paused_until = Instant::now() + Duration::from_secs(1);
+                0
+            }
+        }
     }
 
-    async fn move_due(&mut self, session: &SqlSession, batch: u64) -> Result<u64, Failure> {
-        let doing = format!("moving scheduled events from `{}`", self.table.name);
-        if session.texts(&doing, &self.probe).await?.is_empty() {
-            return Ok(0);
-        }
-        let skips_locked = self.lock_timeouts >= MAX_LOCK_TIMEOUTS;
-        let body = MOVE
-            .replace("$limit$", &batch.to_string())
-            .replace("$skips_locked$", &skips_locked.to_string());
-        // The lock timeout is below `deadlock_timeout`, so the relay yields in a deadlock.
-        let sql = format!(
-            "SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = '{}'; SET LOCAL client_min_messages = error;
-             SET LOCAL pgoutbox.moved = 0; SET LOCAL pgoutbox.deferred = off; {}
-             SELECT current_setting('pgoutbox.moved'), extract(epoch FROM clock_timestamp() - now()), current_setting('pgoutbox.deferred')",
-            if batch > 1 { "800ms" } else { "10s" },
-            block(&self.table.sql(&body)),
-        );
-        let rows =
-            session.texts(&doing, &sql).await.inspect_err(|failure| match failure.peer_code() {
-                Some(LOCKED) => self.lock_timeouts = self.lock_timeouts.saturating_add(1),
-                _ => self.limit = batch.div_ceil(8),
-            })?;
-        let value =
-            |column: usize| rows.first().and_then(|row| row.get(column)).unwrap_or_default();
-        let (moved, seconds) = (value(0).parse().unwrap_or(0), value(1).parse().unwrap_or(0.0));
-        self.limit = if seconds > TARGET_SECONDS {
-            batch.div_ceil(2)
-        } else {
-            (self.limit * 2).min(MAX_BATCH)
-        };
-        if moved > 0 && value(2) != "on" {
+    fn on_moved(&mut self, batch: u64, moved: &MovedBatch) -> u64 {
+        let MovedBatch { rows, time, has_deferred } = *moved;
+        self.limit =
+            if time > TARGET_TIME { batch.div_ceil(2) } else { (self.limit * 2).min(MAX_BATCH) };
+        if rows > 0 && !has_deferred {
             self.lock_timeouts = 0;
         }
-        debug!(table = %self.table.name, moved, seconds, "moved scheduled events");
-        Ok(moved)
+        debug!(table = %self.table.name, moved = rows, seconds = time.as_secs_f64(), "moved scheduled events");
+        rows
     }
 }
 

@@ -12,7 +12,7 @@ use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 /// Expanded in this order, so each may use the later ones.
-const FRAGMENTS: [(&str, &str); 6] = [
+const FRAGMENTS: [(&str, &str); 4] = [
     ("$layout$", include_str!("layout.sql")),
     // Polling would skip an old `xid` or sequence value, and the audit a backdated row.
     ("$is_fresh$", "(attidentity <> '' OR attgenerated <> '' OR attname = $mark$
@@ -22,8 +22,6 @@ const FRAGMENTS: [(&str, &str); 6] = [
     ("$denied_sequences$", "SELECT seqrelid::regclass FROM pg_attrdef
         JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass
         JOIN pg_sequence ON seqrelid = refobjid WHERE adrelid = outbox AND NOT has_sequence_privilege($role$, seqrelid, 'USAGE, UPDATE')"),
-    ("$due_rows$", "SELECT ctid FROM $schedule$ WHERE error IS NULL AND deliver_at <= now() ORDER BY deliver_at, schedule_id"),
-    ("$retried_rows$", "SELECT ctid FROM $schedule$ WHERE error IS NOT NULL AND schedule_retry_at <= now() AND deliver_at <= now() ORDER BY schedule_retry_at"),
     // A row that is inserted with a past time is not late yet.
     ("$due_since$", "greatest(deliver_at, schedule_created_at)"),
 ];

@@ -11,6 +11,7 @@ quick!(an_event_is_sent_when_due_unless_it_was_cancelled);
 on_postgres!(
     a_polled_event_gets_fresh_values,
     a_row_in_an_open_transaction_delays_no_other,
+    rows_behind_dead_index_entries_are_found,
     shards_move_each_row_once_and_in_order
 );
 
@@ -152,6 +153,24 @@ async fn a_row_in_an_open_transaction_delays_no_other(server: Server) {
     assert_eq!(types(&mut relay, 1).await, ["free"]);
     application.run("ROLLBACK").await;
     relay.wait_printed(102).await;
+}
+
+/// The dead entries make a full scan expensive, so most rounds start after them.
+async fn rows_behind_dead_index_entries_are_found(server: Server) {
+    let it = Schedule::new(server, "", |it| it).await;
+    it.add("locked", "-2 hours").await;
+    let (dump, application) = (it.database.connect().await, it.database.connect().await);
+    dump.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
+    it.add(&["cancelled"; 50_000].join(","), "-1 hour").await;
+    it.run(&format!("DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
+    application.run(&format!("BEGIN; DELETE FROM {TABLE}")).await;
+    it.add("first", "0").await;
+    let mut relay = Relay::start(&it.settings);
+    relay.wait_printed(1).await;
+    it.add("backdated", "-1 day").await;
+    relay.wait_printed(2).await;
+    application.run("ROLLBACK").await;
+    assert_eq!(types(&mut relay, 3).await, ["first", "backdated", "locked"]);
 }
 
 async fn shards_move_each_row_once_and_in_order(server: Server) {
