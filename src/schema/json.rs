@@ -1,6 +1,7 @@
 //! JSON Schema validation with `boon`, whose own messages would quote the payload.
 
 mod budget;
+mod multiple;
 
 use std::fmt;
 
@@ -8,8 +9,9 @@ use boon::{
     CompileError, Compiler, ErrorKind, InstanceToken, SchemaIndex, Schemas, SchemeUrlLoader,
     ValidationError,
 };
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
+use self::multiple::Divisors;
 use super::{MAX_DEPTH, SchemaTexts, Violation};
 
 /// The base of relative names. No loader serves this scheme.
@@ -23,6 +25,7 @@ pub struct JsonSchema {
     root: SchemaIndex,
     /// The root as a condition, where `boon` stops at the first error and records none.
     verdict: SchemaIndex,
+    divisors: Divisors,
 }
 
 impl JsonSchema {
@@ -32,9 +35,16 @@ impl JsonSchema {
         // The default loader reads any file.
         compiler.use_loader(Box::new(SchemeUrlLoader::new()));
         compiler.enable_format_assertions();
-        compiler.register_format(budget::STEP);
-        let mut documents = texts.parsed()?;
-        documents.iter_mut().for_each(|(_, document)| budget::instrument(document));
+        for format in [budget::STEP].into_iter().chain(multiple::FORMATS) {
+            compiler.register_format(format);
+        }
+        let (mut documents, mut divisors) = (texts.parsed()?, Divisors::default());
+        for (_, document) in &mut documents {
+            each_subschema(document, &mut |subschema| {
+                budget::instrument(subschema);
+                divisors.instrument(subschema);
+            });
+        }
         let root_id = documents.first().and_then(|(_, it)| absolute_id(it)?.rsplit_once('/'));
         for (name, document) in &documents {
             let url = if name.contains(':') {
@@ -59,7 +69,7 @@ impl JsonSchema {
             .add_resource(condition, json!({"if": {"$ref": url}, "else": false}))
             .and_then(|()| compiler.compile(condition, &mut schemas))
             .map_err(|it| explain(&it))?;
-        Ok(Self { schemas, root, verdict })
+        Ok(Self { schemas, root, verdict, divisors })
     }
 
     pub fn validate(&self, json: &[u8]) -> Result<(), Violation> {
@@ -71,6 +81,7 @@ impl JsonSchema {
         if depth(&value) > MAX_DEPTH {
             return Err(Violation::too_deep());
         }
+        self.divisors.activate();
         let steps = VERDICT_STEPS + json.len();
         if budget::within(steps, || self.schemas.validate(&value, self.verdict).is_ok())
             .ok_or_else(|| Violation::inconclusive(steps))?
@@ -93,6 +104,21 @@ impl fmt::Debug for JsonSchema {
     }
 }
 
+/// It also visits maps such as `properties`, whose members are objects or booleans even if they are named like a keyword.
+fn each_subschema(schema: &mut Value, visit: &mut impl FnMut(&mut Map<String, Value>)) {
+    match schema {
+        Value::Array(items) => items.iter_mut().for_each(|it| each_subschema(it, visit)),
+        Value::Object(members) => {
+            let is_data = |name: &str| matches!(name, "const" | "enum");
+            for (_, member) in members.iter_mut().filter(|it| !is_data(it.0)) {
+                each_subschema(member, visit);
+            }
+            visit(members);
+        }
+        _ => {}
+    }
+}
+
 fn absolute_id(document: &Value) -> Option<&str> {
     document.get("$id").or(document.get("id"))?.as_str().filter(|id| id.contains(':'))
 }
@@ -112,6 +138,10 @@ fn explain(error: &CompileError) -> String {
                 "it refers to `{url}`, which is not among its `references`; pgoutbox never fetches a `$ref`"
             )
         }
+        // `boon` has no other error for a valid pattern that is too large to compile.
+        CompileError::Bug(cause) if cause.is::<regex::Error>() => format!(
+            "a `pattern` is too large: replace its counted repetition, such as `{{1,255}}`, with `+` and `maxLength` ({cause})"
+        ),
         other => Vec::from_iter(format!("{other:#}").split_whitespace().take(60)).join(" "),
     };
     text.replace(BASE, "")
@@ -133,6 +163,11 @@ fn violation(error: &ValidationError<'_, '_>) -> Violation {
         (ErrorKind::AdditionalProperties { got }, _) => {
             Violation::new("fails `additionalProperties`")
                 .in_member(got.first().map_or("", |it| it))
+        }
+        (ErrorKind::Format { want, .. }, _) if want.starts_with(multiple::PREFIX) => {
+            let url = error.schema_url.trim_start_matches(BASE);
+            let url = url.rsplit_once("/allOf/").map_or(url, |it| it.0);
+            Violation::new(format!("fails `multipleOf` of `{url}`"))
         }
         (kind, _) => {
             let rule = kind.keyword_path().map_or("false", |it| it.keyword);
@@ -216,6 +251,32 @@ mod tests {
         let data = r#"{"oneOf": []}"#;
         let constant = compile(&[("a", &format!(r#"{{"const": {data}}}"#))]).unwrap();
         constant.validate(data.as_bytes()).unwrap();
+    }
+
+    #[test]
+    fn multiples_are_decimal() {
+        let of = |divisor: &str| {
+            compile(&[("a", &format!(r#"{{"format": "double", "multipleOf": {divisor}}}"#))])
+        };
+        let (cents, nickels) = (of("0.01").unwrap(), of("0.05").unwrap());
+        for (n, zeros) in (0..2000).zip((0..20).cycle()) {
+            let price = format!("-{}.{:02}{}", n / 100, n % 100, "0".repeat(zeros));
+            assert!(cents.validate(price.as_bytes()).is_ok(), "{price}");
+            assert_eq!(nickels.validate(price.as_bytes()).is_ok(), n % 5 == 0, "{price}");
+        }
+        let error = cents.validate(b"19.991").unwrap_err().to_string();
+        assert_eq!(error, "`$` fails `multipleOf` of `a#`");
+        let even = of("2").unwrap();
+        let verdicts =
+            ["9007199254740993", "1e300", r#""a""#].map(|it| even.validate(it.as_bytes()).is_ok());
+        assert_eq!(verdicts, [false, true, true]);
+        assert!(of("0").is_err());
+    }
+
+    #[test]
+    fn an_oversized_pattern_has_a_fix() {
+        let error = compile(&[("a", r#"{"pattern": "^\\p{L}{1,255}$"}"#)]).unwrap_err();
+        assert!(error.contains("`maxLength`"), "{error}");
     }
 
     #[test]

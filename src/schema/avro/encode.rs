@@ -118,18 +118,24 @@ impl<'s> Encoder<'s> {
         let optional = self.schema.optional_branch(branches).filter(|_| json != "null");
         let optional = optional.map(|(position, kind)| Choice { position, kind, json });
         let members = json.starts_with('{').then(|| Members::parse(json)).transpose()?;
-        if let Some(only) =
-            optional.filter(|it| members.is_none() || self.fits(it, members.as_ref()))
-        {
+        // Avro's own JSON encoding names the branch: `{"long": 1}`.
+        let named = members.as_ref().filter(|it| it.0.len() == 1).and_then(|members| {
+            branches.iter().enumerate().find_map(|(position, (name, kind))| {
+                Some(Choice { position, kind: *kind, json: members.get(name)? })
+            })
+        });
+        let fits = |choice: &Choice<'_>| match (&self.schema[choice.kind], named) {
+            // That is also a map, but only if the map can hold the value.
+            (AvroType::Map(values), Some(named)) => self.may_hold(*values, named.json),
+            _ => self.fits(choice, members.as_ref()),
+        };
+        if let Some(only) = optional.filter(|it| members.is_none() || fits(it)) {
             return Ok(only);
         }
         let mut fitting = SmallVec::<[Choice<'_>; 2]>::new();
-        for (position, (name, kind)) in branches.iter().enumerate() {
-            let choice = Choice { position, kind: *kind, json };
-            fitting.extend(self.fits(&choice, members.as_ref()).then_some(choice));
-            // Avro's own JSON encoding names the branch: `{"long": 1}`.
-            let named = members.as_ref().filter(|it| it.0.len() == 1).and_then(|it| it.get(name));
-            fitting.extend(named.map(|json| Choice { json, ..choice }));
+        for (position, (_, kind)) in branches.iter().enumerate() {
+            fitting.extend(Some(Choice { position, kind: *kind, json }).filter(fits));
+            fitting.extend(named.filter(|it| it.position == position));
         }
         let rank = |it: &&Choice<'_>| {
             if let AvroType::Scalar(it) = &self.schema[it.kind] { it.numeric_rank() } else { None }
@@ -150,6 +156,11 @@ impl<'s> Encoder<'s> {
                     )
                 }),
         }
+    }
+
+    fn may_hold(self, kind: TypeIndex, json: &str) -> bool {
+        matches!(self.schema[kind], AvroType::Union(_))
+            || self.fits(&Choice { position: 0, kind, json }, Members::parse(json).ok().as_ref())
     }
 
     /// Looks at one level only. `members` is set if the JSON is an object.

@@ -218,6 +218,20 @@ fn an_ambiguous_union_needs_the_name_of_a_branch() {
 }
 
 #[test]
+fn a_branch_can_be_named_beside_a_map() {
+    let map = json!({"type": "map", "values": "string"});
+    let fields = json!([{"name": "a", "type": "string"}]);
+    let schema = compile(&[json!([map, record("x.A", fields)])]).unwrap();
+    let branch = |json: &str| schema.encode_json(&[], json.as_bytes()).unwrap()[0];
+    assert_eq!([r#"{"map": {"a": "b"}}"#, r#"{"x.A": {"a": "b"}}"#].map(branch), [0, 2]);
+    for (json, decoded) in
+        [(r#"{"map": {"a": "b"}}"#, r#"{"a":"b"}"#), (r#"{"map": "b"}"#, r#"{"map":"b"}"#)]
+    {
+        assert_eq!(round_trip(json!(["null", map]), json), decoded);
+    }
+}
+
+#[test]
 fn references_equal_inline_definitions_and_defaults_are_checked() {
     let money = |default| {
         record(

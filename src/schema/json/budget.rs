@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use boon::Format;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 pub(super) const STEP: Format = Format { name: "pgoutbox.step", func: step };
 
@@ -18,20 +18,11 @@ thread_local! {
 
 struct Exhausted;
 
-/// Adds [`STEP`] to the subschemas that apply several schemas to one value.
-pub(super) fn instrument(schema: &mut Value) {
-    match schema {
-        Value::Array(items) => items.iter_mut().for_each(instrument),
-        Value::Object(members) => {
-            let is_data = |name: &str| matches!(name, "const" | "enum");
-            members.iter_mut().filter(|it| !is_data(it.0)).for_each(|it| instrument(it.1));
-            // A property with one of these names has an object or a boolean.
-            let has_list = |name| members.get(name).is_some_and(Value::is_array);
-            if ["oneOf", "anyOf", "allOf"].into_iter().any(has_list) {
-                members.entry("format").or_insert(STEP.name.into());
-            }
-        }
-        _ => {}
+/// Adds [`STEP`] to a subschema that applies several schemas to one value.
+pub(super) fn instrument(subschema: &mut Map<String, Value>) {
+    let has_list = |name| subschema.get(name).is_some_and(Value::is_array);
+    if ["oneOf", "anyOf", "allOf"].into_iter().any(has_list) {
+        subschema.entry("format").or_insert(STEP.name.into());
     }
 }
 
