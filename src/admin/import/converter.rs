@@ -123,8 +123,9 @@ pub(super) fn converters(
         match encoding(connector, part) {
             Encoding::Supported(converter) => converters.set(key, converter.name()),
             Encoding::CloudEvents => {}
-// It supplies Connect's types and column defaults to the Avro encoder.
-Encoding::Avro(_) => converters.set(key, if part == "value" && router.makes_struct() { "json" } else { "string" }),
+            // It supplies Connect's types and column defaults to the Avro encoder.
+            Encoding::Avro(_) if part == "value" && router.makes_struct() => converters.set(key, "json"),
+            Encoding::Avro(_) => converters.set(key, "string"),
             Encoding::Unsupported(name) => connector.differs(format!(
                 "Debezium encodes the {part} with `{name}`; pgoutbox sends it as stored.{consequence}"
             )),
@@ -152,7 +153,8 @@ Encoding::Avro(_) => converters.set(key, if part == "value" && router.makes_stru
         _ => {}
     }
     modes(connector, &mut converters);
-    if router.placements.iter().any(|it| it.place != FieldPlace::Partition) {
+    // Debezium's own column `type` is text.
+    if router.placements.iter().any(|it| it.place != FieldPlace::Partition && it.column != "type") {
         connector.differs(
             "If an additional column is an array, an interval or of another uncommon type, it is \
              sent in PostgreSQL's text format."
