@@ -18,7 +18,7 @@ BEGIN
     CREATE TABLE $schedule$ (LIKE $outbox$ INCLUDING DEFAULTS)
         WITH (autovacuum_vacuum_scale_factor = 0.02, vacuum_index_cleanup = on);
     FOR item IN SELECT attname FROM pg_attribute WHERE attrelid = outbox.oid AND attnum > 0 AND NOT attisdropped
-        AND (attname IN ('deliver_at', 'error') OR $is_fresh$)
+        AND (attname IN ('deliver_at', $own_columns$) OR $is_fresh$)
     LOOP
         EXECUTE concat('ALTER TABLE ', schedule, ' DROP ', quote_ident(item));
     END LOOP;
@@ -28,6 +28,8 @@ BEGIN
         ADD schedule_id         bigint      GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
         ADD schedule_created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
         ADD schedule_retry_at   timestamptz;
+    -- A relay for another outbox refuses to use it.
+    COMMENT ON TABLE $schedule$ IS $comment$;
     CREATE INDEX ON $schedule$ (deliver_at, schedule_id) WHERE error IS NULL;
     CREATE INDEX ON $schedule$ (schedule_retry_at) WHERE error IS NOT NULL;
     -- For cancelling by event ID or aggregate ID.

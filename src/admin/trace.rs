@@ -8,6 +8,8 @@ mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tracing::warn;
+
 pub use self::answer::{EventState, TracedEvent};
 pub use self::record::{StoredRecord, read_record};
 use self::rows::OutboxRow;
@@ -81,7 +83,7 @@ where
         });
     }
     let selected = ParkedFilter { table: table.clone(), ..ParkedFilter::default() };
-    let scheduled = scheduled(&session, &config.source, target, &selected).await?;
+    let scheduled = scheduled(&session, &config.source, target, &selected).await;
     let rows = rows::find(&session, &shards, &views, target, &selected).await?;
     let tracer = Tracer { session, relay, views, table, locate, audit };
     let mut events = Vec::new();
@@ -91,7 +93,15 @@ where
     if let TraceTarget::Id(id) = target {
         events.extend(tracer.without_row(id, &rows).await?);
     }
-    events.retain(|it| scheduled.is_empty() || it.state != EventState::Unknown || it.has_row);
+    let is_found = |it: &TracedEvent| it.state != EventState::Unknown || it.has_row;
+    let scheduled = match scheduled {
+        Err(failure) if events.iter().any(is_found) => {
+            warn!(%failure, "scheduled events are not listed");
+            Vec::new()
+        }
+        other => other?,
+    };
+    events.retain(|it| scheduled.is_empty() || is_found(it));
     Ok([events, scheduled].concat())
 }
 

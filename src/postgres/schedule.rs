@@ -12,4 +12,4 @@ mod mover;
 
 pub use mover::start_mover;
 pub use status::{ScheduleStatus, ScheduledRow};
-pub use table::{ScheduleTable, existing_tables};
+pub use table::{ScheduleTable, existing_tables, orphaned_tables};

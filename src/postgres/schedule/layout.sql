@@ -14,12 +14,19 @@ WITH pair AS (
 ), source AS (
     SELECT attname, atttypid AS source_type FROM pg_attribute, pair
     WHERE attrelid = schedule AND attnum > 0 AND NOT attisdropped
-      AND attname NOT IN ('error', 'schedule_id', 'schedule_created_at', 'schedule_retry_at')
+      AND attname NOT IN ($own_columns$)
 ), paired AS (
     SELECT *, CASE WHEN is_fresh THEN fresh_value WHEN source_type IS NOT NULL THEN quote_ident(attname) END AS expression
     FROM target FULL JOIN source USING (attname)
 ), obstacles (rank, obstacle, fix) AS (
     SELECT 1, 'the table or its outbox does not exist', NULL FROM pair WHERE outbox IS NULL OR schedule IS NULL
+    UNION ALL
+    SELECT 1, format('it belongs to the outbox `%s`', substr(comment, length($comment_prefix$) + 1)),
+           format('set `schedule: {table: scheduled_NAME}` and run `init`, or take it over: `COMMENT ON TABLE %s IS NULL`', $schedule_name$)
+    FROM pair, obj_description(schedule, 'pg_class') AS comment
+    WHERE CASE WHEN outbox IS NOT NULL AND comment <> $comment$ THEN EXISTS (
+        SELECT FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = relnamespace
+        WHERE comment = concat($comment_prefix$, nspname, '.', relname) AND relkind IN ('r', 'p')) END
     UNION ALL
     SELECT 2, 'the table or its outbox has row-level security', 'disable row-level security, or remove `schedule`' FROM pair WHERE has_policies
     UNION ALL
@@ -33,13 +40,17 @@ WITH pair AS (
     FROM paired WHERE atttypid IS NULL AND attname <> 'deliver_at'
     UNION ALL
     SELECT 5, format('column `%s` has another type in the outbox', attname),
-           format('`ALTER TABLE %s ALTER %I DROP DEFAULT, ALTER %2$I TYPE %3$s USING %2$I::%3$s, ALTER %2$I SET DEFAULT %4$s`',
-                  $schedule_name$, attname, type_name, coalesce(own_default, 'NULL'))
+           format('`ALTER TABLE %s ALTER %I DROP DEFAULT, ALTER %2$I TYPE %3$s USING %2$I%5$s::%3$s, ALTER %2$I SET DEFAULT %4$s`',
+                  $schedule_name$, attname, type_name, coalesce(own_default, 'NULL'),
+                  -- There is no cast between two enums.
+                  (SELECT '::text' FROM pg_type WHERE oid = atttypid AND typcategory IN ('E', 'A')))
     FROM paired WHERE NOT is_fresh AND atttypid <> source_type AND attname <> 'deliver_at'
       AND NOT ARRAY[atttypid, source_type] <@ ARRAY['text'::regtype::oid, 'varchar'::regtype::oid]
     UNION ALL
     SELECT 6, format('the outbox requires column `%s`', attname),
-           format('`ALTER TABLE %s ADD %I %s`, and fill it in the same transaction', $schedule_name$, attname, type_name)
+           CASE WHEN attname IN ($own_columns$)
+                THEN format('the schedule reserves that name: give the column a default, or `ALTER TABLE %s ALTER %I DROP NOT NULL`', $outbox_name$, attname)
+                ELSE format('`ALTER TABLE %s ADD %I %s`, and fill it in the same transaction', $schedule_name$, attname, type_name) END
     FROM paired WHERE is_required AND NOT is_fresh AND expression IS NULL
 )
 SELECT obstacle, fix, targets, sources,

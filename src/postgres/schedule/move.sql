@@ -1,5 +1,6 @@
 -- Moves the rows that `select.sql` has locked to the outbox, and leaves their number in the setting `pgoutbox.moved`.
--- `pgoutbox.deferred` says whether a lock has made it defer a row.
+-- `pgoutbox.deferred` says whether a lock has made it defer a row, `pgoutbox.recovered` whether a retry has succeeded, and
+-- `pgoutbox.set_aside` whether a row has failed for the first time.
 #variable_conflict use_variable
 DECLARE
     layout record;
@@ -10,7 +11,8 @@ DECLARE
     chunk_size integer := $limit$;
     done integer := 0;
     moved integer := 0;
-    inserted bigint;
+    ids bigint[];
+    affected bigint;
     violated text;
     violated_table text;
     lacks_partition boolean;
@@ -36,15 +38,24 @@ BEGIN
         chunk := due[done + 1 : done + CASE WHEN done < retries THEN 1 ELSE chunk_size END];
         -- A row that can be deferred does not wait: many may share one lock, and a long move could meet a canceller's deadlock check.
         PERFORM set_config('lock_timeout', CASE WHEN $skips_locked$ OR $limit$ = 1 OR done < retries THEN '1ms' ELSE '100ms' END, true);
+        -- A trigger may have cancelled some.
+        ids := ARRAY(SELECT schedule_id FROM $schedule$ WHERE ctid = ANY (chunk));
         BEGIN
             EXECUTE pg_catalog.format('INSERT INTO %s (%s) SELECT %s FROM %s WHERE ctid = ANY ($1) ORDER BY deliver_at, schedule_id',
                                       $outbox_name$, layout.targets, layout.sources, $schedule_name$) USING chunk;
-            GET DIAGNOSTICS inserted = ROW_COUNT;
-            IF inserted < pg_catalog.cardinality(chunk) AND NOT layout.may_redirect THEN
+            GET DIAGNOSTICS affected = ROW_COUNT;
+            IF affected < pg_catalog.cardinality(ids) AND NOT layout.may_redirect THEN
                 RAISE 'a trigger or rule of the outbox discarded the row';
             END IF;
             DELETE FROM $schedule$ WHERE ctid = ANY (chunk);
-            moved := moved + pg_catalog.cardinality(chunk);
+            GET DIAGNOSTICS affected = ROW_COUNT;
+            IF affected < pg_catalog.cardinality(ids) THEN
+                IF EXISTS (SELECT FROM $schedule$ WHERE schedule_id = ANY (ids)) THEN
+                    RAISE 'a trigger or rule of the schedule table prevented the deletion of the row';
+                END IF;
+            END IF;
+            moved := moved + pg_catalog.cardinality(ids);
+            PERFORM set_config('pgoutbox.recovered', 'on', true) WHERE done < retries;
             chunk_size := least(chunk_size * 2, $limit$);
         EXCEPTION WHEN OTHERS OR query_canceled OR assert_failure THEN
             GET STACKED DIAGNOSTICS violated = CONSTRAINT_NAME, violated_table = TABLE_NAME;
@@ -60,6 +71,7 @@ BEGIN
             END IF;
             SET LOCAL lock_timeout = '100ms';
             PERFORM set_config('pgoutbox.deferred', 'on', true) WHERE SQLSTATE = '55P03';
+            PERFORM set_config('pgoutbox.set_aside', 'on', true) WHERE done >= retries;
             UPDATE $schedule$ SET error = SQLSTATE || ': ' || left(SQLERRM, 500),
                 schedule_retry_at = CASE WHEN is_temporary OR lacks_partition THEN
                     clock_timestamp() + interval '1 s' + least((now() - $due_since$) / 4, interval '1 min') END

@@ -112,11 +112,29 @@ impl TableMover {
         }
     }
 
-    /// Returns the number of moved rows.
+    /// Returns the number of moved rows. One round handles only a few failing or retried rows, so more rounds may follow.
     async fn advance(&mut self, session: &SqlSession, allowance: u64) -> u64 {
+        let (began, mut moved, mut includes_retries) = (Instant::now(), 0, true);
+        while let Some(batch) = self.run_round(session, allowance - moved, includes_retries).await {
+            moved += batch.rows;
+            includes_retries = batch.has_recovered;
+            let has_more = batch.has_recovered || batch.has_set_aside;
+            if !has_more || moved >= allowance || began.elapsed() >= INTERVAL / 2 {
+                break;
+            }
+        }
+        moved
+    }
+
+    async fn run_round(
+        &mut self,
+        session: &SqlSession,
+        allowance: u64,
+        includes_retries: bool,
+    ) -> Option<MovedBatch> {
         let began = Instant::now();
         if began < self.paused_until {
-            return 0;
+            return None;
         }
         // A batch of one may defer its row, so only the limit leads there.
         let batch = allowance.max(2).min(self.limit);
@@ -125,11 +143,12 @@ impl TableMover {
             start: self.cursor.start(began),
             batch,
             skips_locked: self.lock_timeouts >= MAX_LOCK_TIMEOUTS,
+            includes_retries,
         };
         match round.run(session).await {
             Ok(RoundOutcome { position, scan_time, batch: moved }) => {
                 self.cursor.advance(began, scan_time, position);
-                moved.map_or(0, |moved| self.on_moved(batch, &moved))
+                moved.inspect(|moved| self.on_moved(batch, moved))
             }
             Err(failure) => {
                 match failure.peer_code() {
@@ -142,20 +161,19 @@ impl TableMover {
                 }
                 log_failure(&failure, &mut self.warnings);
                 self.paused_until = Instant::now() + Duration::from_secs(1);
-                0
+                None
             }
         }
     }
 
-    fn on_moved(&mut self, batch: u64, moved: &MovedBatch) -> u64 {
-        let MovedBatch { rows, time, has_deferred } = *moved;
+    fn on_moved(&mut self, batch: u64, moved: &MovedBatch) {
+        let MovedBatch { rows, time, has_deferred, .. } = *moved;
         self.limit =
             if time > TARGET_TIME { batch.div_ceil(2) } else { (self.limit * 2).min(MAX_BATCH) };
         if rows > 0 && !has_deferred {
             self.lock_timeouts = 0;
         }
         debug!(table = %self.table.name, moved = rows, seconds = time.as_secs_f64(), "moved scheduled events");
-        rows
     }
 }
 

@@ -12,6 +12,9 @@ use crate::primitives::failure::Failure;
 /// As in [`BY_INDEX`].
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Each retry takes a subtransaction, and half of those are left for the other rows.
+const MAX_RETRIES: &str = "25";
+
 const SELECT: &str = include_str!("select.sql");
 const MOVE: &str = include_str!("move.sql");
 const PROBE: &str = "SELECT coalesce(($due_rows$ LIMIT 1), ($retried_rows$ LIMIT 1)) IS NOT NULL, $recent$, $elapsed$";
@@ -33,6 +36,7 @@ pub(super) struct Round<'a> {
     pub(super) start: &'a str,
     pub(super) batch: u64,
     pub(super) skips_locked: bool,
+    pub(super) includes_retries: bool,
 }
 
 #[derive(Debug)]
@@ -52,6 +56,10 @@ pub(super) struct MovedBatch {
     pub(super) time: Duration,
     /// A lock has made it defer a row.
     pub(super) has_deferred: bool,
+    /// A retry has succeeded.
+    pub(super) has_recovered: bool,
+    /// A row has failed for the first time.
+    pub(super) has_set_aside: bool,
 }
 
 impl Round<'_> {
@@ -64,7 +72,8 @@ impl Round<'_> {
             return Ok(RoundOutcome { position, scan_time, batch: None });
         }
         let moved = session.texts(&doing, &self.move_sql()).await?;
-        let [position, scan_time, rows, deferred, total_time] = values(&moved);
+        let [position, scan_time, rows, deferred, recovered, set_aside, total_time] =
+            values(&moved);
         Ok(RoundOutcome {
             position: (!position.is_empty()).then(|| position.to_owned()),
             scan_time: duration(probe_time) + duration(scan_time),
@@ -72,6 +81,8 @@ impl Round<'_> {
                 rows: rows.parse().unwrap_or(0),
                 time: duration(total_time).saturating_sub(duration(scan_time)),
                 has_deferred: deferred == "on",
+                has_recovered: recovered == "on",
+                has_set_aside: set_aside == "on",
             }),
         })
     }
@@ -83,9 +94,10 @@ impl Round<'_> {
             "SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = {}; SET LOCAL client_min_messages = error;
              SET LOCAL pgoutbox.due = '{{}}'; SET LOCAL pgoutbox.retried = '{{}}'; SET LOCAL pgoutbox.position = '';
              SET LOCAL pgoutbox.scanned = 0; SET LOCAL pgoutbox.moved = 0; SET LOCAL pgoutbox.deferred = off;
+             SET LOCAL pgoutbox.recovered = off; SET LOCAL pgoutbox.set_aside = off;
              {} SET LOCAL statement_timeout = '{}'; {}
              SELECT current_setting('pgoutbox.position'), current_setting('pgoutbox.scanned'), current_setting('pgoutbox.moved'),
-                    current_setting('pgoutbox.deferred'), {}",
+                    current_setting('pgoutbox.deferred'), current_setting('pgoutbox.recovered'), current_setting('pgoutbox.set_aside'), {}",
             SCAN_TIMEOUT.as_millis(),
             block(&self.sql(SELECT)),
             if self.batch > 1 { "800ms" } else { "10s" },
@@ -101,6 +113,7 @@ impl Round<'_> {
             &template
                 .replace("$start$", self.start)
                 .replace("$limit$", &self.batch.to_string())
+                .replace("$retries$", if self.includes_retries { MAX_RETRIES } else { "0" })
                 .replace("$skips_locked$", &self.skips_locked.to_string()),
         )
     }

@@ -11,7 +11,7 @@ BEGIN
     SET LOCAL enable_sort = off;
     due := ARRAY($due_rows$ LIMIT $limit$ FOR UPDATE SKIP LOCKED);
     PERFORM set_config('pgoutbox.due', due::text, true),
-            set_config('pgoutbox.retried', ARRAY($retried_rows$ LIMIT least($limit$, 25) FOR UPDATE SKIP LOCKED)::text, true),
+            set_config('pgoutbox.retried', ARRAY($retried_rows$ LIMIT least($limit$, $retries$) FOR UPDATE SKIP LOCKED)::text, true),
             set_config('pgoutbox.position', coalesce((SELECT format('%L, %s', deliver_at, schedule_id) FROM $schedule$
                                                       WHERE ctid = due[1] AND deliver_at < $lookback$), $recent$), true);
     PERFORM set_config('pgoutbox.scanned', $elapsed$::text, true);

@@ -12,9 +12,9 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_seconds};
 
-/// Stale statistics must not make the planner scan or sort the pending rows.
+/// Stale statistics must not make the planner scan or sort the pending rows, and a policy must not hide them.
 pub(super) const BY_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; \
-    SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = '5s';";
+    SET LOCAL row_security = off; SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = '5s';";
 
 /// A serial event ID does not exist before the move.
 const EVENT_ID: &str = "coalesce(to_jsonb(found.*) ->> $id$, 'schedule_id ' || schedule_id)";
@@ -170,7 +170,7 @@ impl ScheduleTable {
         let select = self.sql(&format!("SELECT {EVENT_ID}, to_json(deliver_at) #>> '{{}}', error, schedule_retry_at FROM $schedule$ AS found"));
         for column in self.columns(role) {
             let sql = format!(
-                "{select} WHERE {} = {} ORDER BY deliver_at, schedule_id LIMIT 20",
+                "SET LOCAL row_security = off; {select} WHERE {} = {} ORDER BY deliver_at, schedule_id LIMIT 20",
                 escape_identifier(column),
                 literal(value)
             );

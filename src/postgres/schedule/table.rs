@@ -11,9 +11,13 @@ use crate::postgres::replication::quote::{
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
+/// A schedule table's comment has its outbox after this. Names survive a dump, and a conversion to partitions.
+const COMMENT: &str = "Scheduled events for ";
+
 /// Expanded in this order, so each may use the later ones.
-const FRAGMENTS: [(&str, &str); 4] = [
+const FRAGMENTS: [(&str, &str); 5] = [
     ("$layout$", include_str!("layout.sql")),
+    ("$own_columns$", "'error', 'schedule_id', 'schedule_created_at', 'schedule_retry_at'"),
     // Polling would skip an old `xid` or sequence value, and the audit a backdated row.
     ("$is_fresh$", "(attidentity <> '' OR attgenerated <> '' OR attname = $mark$
             OR attname = ANY ($times$) AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)
@@ -106,6 +110,11 @@ impl ScheduleTable {
                 ("$outbox_name$", &literal(&outbox)),
                 ("$schedule$", &schedule),
                 ("$schedule_name$", &literal(&schedule)),
+                ("$comment_prefix$", &literal(COMMENT)),
+                (
+                    "$comment$",
+                    &literal(&format!("{COMMENT}{}.{}", self.outbox.schema, self.outbox.table)),
+                ),
                 ("$mark$", &literal(mark.as_ref().map_or("processed_at", |it| &it.column))),
                 ("$unsent$", unsent.as_deref().unwrap_or("NULL")),
                 ("$times$", &text_array(times)),
@@ -126,6 +135,18 @@ pub async fn existing_tables(session: &SqlSession) -> Result<Vec<TableName>, Fai
     let sql = "SELECT 'pgoutbox' AS schema, relname AS table FROM pg_class
                WHERE relnamespace = to_regnamespace('pgoutbox') AND relkind = 'r' AND relname ~ '^scheduled_' ORDER BY 2";
     session.read("listing schedule tables", sql, &[]).await
+}
+
+/// The schedule tables whose outbox was renamed or dropped.
+pub async fn orphaned_tables(session: &SqlSession) -> Result<Vec<TableName>, Failure> {
+    let prefix = literal(COMMENT);
+    let sql = format!(
+        "SELECT 'pgoutbox' AS schema, relname AS table FROM pg_class AS schedule, obj_description(schedule.oid, 'pg_class') AS comment
+         WHERE relnamespace = to_regnamespace('pgoutbox') AND starts_with(comment, {prefix}) AND NOT EXISTS (
+             SELECT FROM pg_class JOIN pg_namespace AS schema ON schema.oid = relnamespace WHERE comment = concat({prefix}, nspname, '.', relname))
+         ORDER BY 2"
+    );
+    session.read("listing schedule tables", &sql, &[]).await
 }
 
 pub(super) fn block(body: &str) -> String {

@@ -34,7 +34,8 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     let Context { config, settings, session } = context;
     let row = session.query_one("reading role attributes", ROLE, &[]).await?;
     let limits = [row.get(1), row.get(2)];
-    let mut findings = of_role(settings, row.get(0), limits, row.get(3));
+    let has_schedule = config.source.tables.iter().any(|it| it.schedule.is_some());
+    let mut findings = of_role(settings, row.get(0), limits, has_schedule, row.get(3));
     if findings.is_empty() {
         let subject = format!("role `{}`", settings.user);
         findings.push(Finding::ok(subject, "has the privileges required for slot monitoring"));
@@ -53,6 +54,7 @@ fn of_role(
     Settings { user, dbname, .. }: &Settings,
     may_monitor: bool,
     limits: [i32; 2],
+    has_schedule: bool,
     expires_in: Option<f64>,
 ) -> Vec<Finding> {
     let (role, database) = (escape_identifier(user), escape_identifier(dbname));
@@ -68,10 +70,12 @@ fn of_role(
         (subject.clone(), format!("ROLE {role}")),
         (format!("database `{dbname}`"), format!("DATABASE {database}")),
     ];
+    let needed = CONNECTIONS + i32::from(has_schedule);
     for ((subject, owner), limit) in owners.into_iter().zip(limits) {
-        if (0..CONNECTIONS).contains(&limit) {
+        if (0..needed).contains(&limit) {
             let message = format!(
-                "is limited to {limit} connections; a relay uses 5, and more for retention, a resend or a handover"
+                "is limited to {limit} connections; a relay uses {}, and more for retention, a resend or a handover",
+                needed - 1
             );
             let fix = format!("`ALTER {owner} CONNECTION LIMIT -1`");
             findings.push(Finding::warning(subject, message).fix(fix));
@@ -133,7 +137,7 @@ mod tests {
     #[track_caller]
     fn check(may_monitor: bool, limits: [i32; 2], expires_in: Option<f64>, fixes: &[&str]) {
         let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
-        let found = of_role(&settings, may_monitor, limits, expires_in);
+        let found = of_role(&settings, may_monitor, limits, false, expires_in);
         let found: Vec<_> = found.into_iter().filter_map(|finding| finding.fix).collect();
         assert_eq!(found, fixes);
     }
@@ -151,7 +155,7 @@ mod tests {
     fn a_password_that_ends_is_reported_in_time() {
         let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
         let message = |left| {
-            let found = of_role(&settings, true, [-1, -1], Some(left)).pop();
+            let found = of_role(&settings, true, [-1, -1], false, Some(left)).pop();
             found.map(|finding| finding.message)
         };
         assert!(message(86_400.0 * 3.0).unwrap().contains("in 3d"));

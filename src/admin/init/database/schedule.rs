@@ -2,7 +2,7 @@
 
 use super::Init;
 use crate::postgres::preflight::Context;
-use crate::postgres::schedule::{ScheduleTable, existing_tables};
+use crate::postgres::schedule::{ScheduleTable, existing_tables, orphaned_tables};
 use crate::postgres::setup::live;
 use crate::primitives::failure::Failure;
 
@@ -17,6 +17,9 @@ impl Init<'_> {
                 live::migrate(session, &table.guarded_create_sql(&config.source)).await?;
             }
             self.say(if exists { "exists" } else { "created" }, &format!("table {}", table.name))?;
+            if !exists {
+                self.warn_of_orphans().await?;
+            }
             if table.obstacle(session).await?.is_none() {
                 continue;
             }
@@ -33,6 +36,21 @@ impl Init<'_> {
                         table.name, settings.user
                     ),
                 )?,
+            }
+        }
+        Ok(())
+    }
+
+    /// A renamed outbox gets a new schedule table, and no relay reads the old one.
+    async fn warn_of_orphans(&mut self) -> Result<(), Failure> {
+        let configured = ScheduleTable::all(&self.context.config.source);
+        for name in orphaned_tables(self.context.session).await? {
+            if configured.iter().all(|it| it.name != name) {
+                let warning = format!(
+                    "the outbox of {name} was renamed or dropped; unless a relay has `schedule: {{table: {:?}}}`, its pending events are not sent",
+                    name.table
+                );
+                self.say("warning", &warning)?;
             }
         }
         Ok(())

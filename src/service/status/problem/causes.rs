@@ -213,12 +213,15 @@ fn retention(status: &StatusAnswer) -> Option<Problem> {
 }
 
 fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
-    let fix = match status.retry_error {
+    let fix = match &status.retry_error {
+        Some(error) if !error.starts_with("42501") => {
+            "remove the cause of that error; the rows are retried automatically"
+        }
         Some(_) => {
             "remove the cause of that error; the outbox's triggers run as the relay's role, which needs their privileges"
         }
         None => {
-            "resolve any other problem first; a burst drains by itself, and a locked row waits for its transaction"
+            "resolve any other problem first; a burst drains automatically, and a locked row waits for its transaction"
         }
     };
     let overdue = status.delay().map(|cause| (cause, Some(fix.to_owned())));

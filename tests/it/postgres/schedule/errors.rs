@@ -7,7 +7,13 @@ use crate::admin::setup::check;
 use crate::support::{Browser, Relay, Server, wait_until};
 
 on_each_postgres!(a_rejected_row_is_kept_and_reported_and_stops_no_other);
-on_postgres!(a_missing_partition_is_retried, moving_stops_while_the_columns_differ);
+on_postgres!(
+    a_missing_partition_is_retried,
+    moving_stops_while_the_columns_differ,
+    a_row_that_cannot_be_deleted_does_not_enter_the_outbox,
+    an_unreadable_schedule_fails_wait_but_not_trace,
+    the_fix_for_a_replaced_enum_works
+);
 
 /// Its trigger depends on the default `search_path`.
 const REJECTING: &str = "
@@ -51,12 +57,52 @@ async fn a_missing_partition_is_retried(server: Server) {
                      PARTITION BY LIST (event_type);
                  CREATE TABLE b PARTITION OF outbox FOR VALUES IN ('b')";
     let it = Schedule::new(server, table, |it| it).await;
-    it.add("a,b", "0").await;
+    // More than one round can set aside or retry.
+    it.add(&format!("{}b", "a,".repeat(120)), "0").await;
     let mut relay = Relay::start(&it.settings);
     it.wait_for_row("schedule_retry_at IS NOT NULL").await;
     assert_eq!(types(&mut relay, 1).await, ["b"]);
     it.run("CREATE TABLE a PARTITION OF outbox FOR VALUES IN ('a')").await;
-    assert_eq!(types(&mut relay, 2).await, ["b", "a"]);
+    assert_eq!(types(&mut relay, 121).await[120], "a");
+}
+
+async fn a_row_that_cannot_be_deleted_does_not_enter_the_outbox(server: Server) {
+    let it = Schedule::new(server, "", |it| it).await;
+    // The outbox's trigger cancels rows that are being moved, which is no error.
+    it.run(&format!(
+        "CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+         CREATE TRIGGER keep BEFORE DELETE ON {TABLE} FOR EACH ROW WHEN (OLD.event_type = 'kept') EXECUTE FUNCTION keep();
+         CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM {TABLE} WHERE id = NEW.id; RETURN NEW; END';
+         CREATE TRIGGER cancel AFTER INSERT ON outbox FOR EACH ROW EXECUTE FUNCTION cancel()"
+    ))
+    .await;
+    it.add("kept,other", "0").await;
+    let mut relay = Relay::start(&it.settings);
+    assert_eq!(types(&mut relay, 1).await[0], "other");
+    it.wait_for_row("event_type = 'kept' AND error LIKE '%prevented the deletion%'").await;
+}
+
+async fn an_unreadable_schedule_fails_wait_but_not_trace(server: Server) {
+    let it = Schedule::new(server, "", |it| it).await;
+    let _relay = Relay::streaming(&it.settings).await;
+    it.add("sent", "0").await;
+    it.command("wait", &[]).unwrap();
+    it.run(&format!("ALTER TABLE {TABLE} ENABLE ROW LEVEL SECURITY")).await;
+    it.add("hidden", "0").await;
+    assert!(it.command("wait", &[]).unwrap_err().contains("row-level security"));
+    assert!(it.command("trace", &["--key", "k"]).unwrap().contains("delivered"));
+    assert!(it.command("trace", &["--key", "other"]).unwrap_err().contains(TABLE));
+}
+
+async fn the_fix_for_a_replaced_enum_works(server: Server) {
+    let table = "CREATE TYPE kind AS ENUM ('a');
+                 CREATE TABLE outbox (id serial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
+                     kind kind DEFAULT 'a', schedule_id text)";
+    let it = Schedule::new(server, table, |it| it).await;
+    it.add("a", "0").await;
+    it.run("ALTER TYPE kind RENAME TO old; CREATE TYPE kind AS ENUM ('a', 'b'); ALTER TABLE outbox ALTER kind DROP DEFAULT, ALTER kind TYPE kind USING kind::text::kind").await;
+    it.run(check(&it.settings).await.fix("warning", &["column `kind`"]).trim_matches('`')).await;
+    Relay::start(&it.settings).wait_printed(1).await;
 }
 
 async fn moving_stops_while_the_columns_differ(server: Server) {
