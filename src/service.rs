@@ -7,4 +7,5 @@ pub mod http;
 pub mod signals;
 pub mod backend;
 mod monitor;
+mod standby_schemas;
 pub mod process;

@@ -1,7 +1,8 @@
 //! Settings that are valid, but probably not what was meant.
 
 use super::{
-    ColumnConfig, Config, Location, RouteConfig, TargetConfig, TemplatePart, TemplateText,
+    AvroConfig, ColumnConfig, Config, Location, RouteConfig, TargetConfig, TemplatePart,
+    TemplateText,
 };
 
 /// The default columns, ours and Debezium's.
@@ -42,7 +43,16 @@ impl Config {
             .filter(|(_, it)| it.location != Location::default());
         let mistakes =
             templates.filter_map(|(setting, template)| mistake(&setting, template, &known));
-        mistakes.chain(self.exposed_payloads()).collect()
+        mistakes.chain(self.exposed_payloads()).chain(self.unstable_keys()).collect()
+    }
+
+    fn unstable_keys(&self) -> Option<ConfigWarning> {
+        self.routes.iter().flat_map(|it| &it.avro).any(AvroConfig::has_unstable_key).then(|| ConfigWarning {
+            location: Location::default(),
+            message: "with `avro.key.shared`, registering a topic's own key subject changes the schema ID in its keys, which moves \
+                      them to other partitions".to_owned(),
+            fix: "replace `shared` with the `subject` whose ID the keys have, in one route per ID".to_owned(),
+        })
     }
 
     fn exposed_payloads(&self) -> Option<ConfigWarning> {

@@ -9,6 +9,7 @@ use super::alerts::{EndpointConfig, endpoint};
 use super::field::{Field, Fields};
 use super::schema::version;
 use super::{ConfigError, Converter, Decimals, MessageConfig, TargetConfig};
+use crate::primitives::failure::Failure;
 use crate::schema::{AvroSchema, Framing, IdType, JsonSchema, RecordPart, SchemaTexts};
 
 #[derive(Clone, Debug)]
@@ -48,7 +49,7 @@ pub struct AvroConfig {
 pub enum AvroCodecs {
     Fixed(AvroCodec),
     /// A subject that cannot be used has the reason. The second field serves the other topics.
-    ByTopic(HashMap<String, Result<AvroCodec, String>>, Option<AvroCodec>),
+    ByTopic(HashMap<String, Result<AvroCodec, Failure>>, Option<AvroCodec>),
 }
 
 /// A schema with its ID in the route's framing.
@@ -67,18 +68,35 @@ impl AvroCodec {
 }
 
 impl AvroConfig {
+    /// Whether a new version or subject in the registry can change what is loaded.
+    pub(super) fn follows_registry(&self) -> bool {
+        self.registry.is_some()
+            && (self.subject.is_none() || self.version.is_none() && self.file.is_none())
+    }
+
+    /// Whether a key's bytes change when its topic gets a subject. Only Apicurio's global IDs differ for equal schemas.
+    pub(super) fn has_unstable_key(&self) -> bool {
+        self.part == RecordPart::Key
+            && self.is_shared
+            && self.subject.is_none()
+            && matches!(self.framing, Framing::Confluent | Framing::Apicurio)
+            && self.id_type == IdType::Global
+            && self.registry.as_ref().is_some_and(|it| it.group.is_some())
+    }
+
     /// The codec for `topic`, or why there is none. `Ok(None)` if the schemas are not loaded.
-    pub fn codec(&self, topic: &str) -> Result<Option<&AvroCodec>, String> {
+    pub fn codec(&self, topic: &str) -> Result<Option<&AvroCodec>, Failure> {
         match self.codecs.as_deref() {
             None => Ok(None),
             Some(AvroCodecs::Fixed(codec)) => Ok(Some(codec)),
             Some(AvroCodecs::ByTopic(codecs, shared)) => match codecs.get(topic) {
-                Some(found) => found.as_ref().map(Some).map_err(String::clone),
+                Some(found) => found.as_ref().map(Some).map_err(Failure::clone),
                 None if shared.is_some() => Ok(shared.as_ref()),
-                None => Err(format!(
+                None => Err(Failure::fixable(format!(
                     "subject `{topic}-{}` was not registered when the schemas were loaded",
                     self.part.name()
-                )),
+                ))
+                .fix("register a usable schema")),
             },
         }
     }

@@ -112,6 +112,15 @@ impl RouteConfig {
         self.json_schema.is_some() || !self.avro.is_empty()
     }
 
+    /// Whether a new version or subject in a registry can change the route's schemas.
+    pub fn follows_registry(&self) -> bool {
+        self.avro.iter().any(AvroConfig::follows_registry)
+            || self
+                .json_schema
+                .as_ref()
+                .is_some_and(|it| matches!(it.registered, Some((_, _, None))))
+    }
+
     /// Where events go that were refused for good, if not only to the table.
     pub fn dead_letter(&self) -> Option<&TargetConfig> {
         if let Refused::DeadLetter(target) = &self.refused { target.as_ref() } else { None }

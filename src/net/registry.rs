@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use self::client::RegistryClient;
-pub use self::load::{avro_by_id, load};
+pub use self::load::{LoadedSchemas, avro_by_id, load};
 use crate::config::{RouteConfig, SchemaConfig};
 use crate::primitives::failure::Failure;
 
@@ -30,7 +30,7 @@ pub struct Schema {
 /// # Errors
 ///
 /// As [`find`].
-pub async fn ask(routes: &mut [RouteConfig]) -> Result<(), Failure> {
+pub async fn ask(routes: &mut [RouteConfig]) -> Result<LoadedSchemas, Failure> {
     for config in routes.iter_mut().filter_map(|route| route.schema.as_mut()) {
         let schema = find(config).await?;
         let Schema { id, version, .. } = schema;
@@ -42,10 +42,14 @@ pub async fn ask(routes: &mut [RouteConfig]) -> Result<(), Failure> {
         );
         config.prefix = schema.prefix(config.message_index.as_deref());
     }
-    for loaded in load(routes).await? {
-        tracing::info!("{loaded}");
+    let loaded = load(routes).await?;
+    for version in &loaded.versions {
+        tracing::info!("{version}");
     }
-    Ok(())
+    for (topic, failure) in &loaded.unusable {
+        tracing::warn!(topic, %failure, "a subject is unusable, so events for its topic would be parked");
+    }
+    Ok(loaded)
 }
 
 /// Asks for a route's schema.

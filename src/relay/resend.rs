@@ -76,7 +76,7 @@ pub struct PageOutcome {
     pub sent: u64,
     /// For each event that was not: which, and why.
     pub not_sent: Vec<String>,
-    /// Keys that were stopped after repeated failures.
+    /// Keys that were stopped after repeated failures, or have an event that the schema does not accept.
     pub stopped: u64,
     /// From handing the page over to its last acknowledgement: live events may have waited behind it for so long.
     pub took: Duration,

@@ -4,7 +4,7 @@
 //! resumes automatically once it is fixed.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -22,7 +22,7 @@ use super::report::state::{BlockedDestination, RelayStatus, SinkStatus, State};
 use super::standby::Readiness;
 use super::stop::Stop;
 use crate::config::{Config, OnHalt};
-use crate::net::registry;
+use crate::net::registry::{self, LoadedSchemas};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::Metrics;
@@ -61,10 +61,11 @@ pub struct Relay<B> {
     publisher: Publisher,
     /// Set before [`Relay::run`] to record spans.
     pub spans: Option<SpanQueue>,
+    /// Set once the registered schemas are loaded.
+    pub schemas: Arc<OnceLock<LoadedSchemas>>,
     /// Notified by the mailbox of every sink.
     sink_reports: Arc<Notify>,
     has_streamed: bool,
-    has_schemas: bool,
     readiness: Readiness,
     desk: Desk,
     requests: Asks,
@@ -94,7 +95,7 @@ impl<B: Backend> Relay<B> {
             spans: None,
             sink_reports: Arc::default(),
             has_streamed: options.is_reload,
-            has_schemas: false,
+            schemas: Arc::default(),
             readiness: Readiness::default(),
             desk,
             requests,
@@ -128,9 +129,9 @@ impl<B: Backend> Relay<B> {
 
     /// Loads them once, so that a registry outage after a reload's validation does not stop delivery.
     async fn load_schemas(&mut self) -> Result<(), Failure> {
-        if !self.has_schemas {
-            Box::pin(registry::ask(&mut self.config.routes)).await?;
-            self.has_schemas = true;
+        if self.schemas.get().is_none() {
+            let loaded = Box::pin(registry::ask(&mut self.config.routes)).await?;
+            self.schemas.get_or_init(|| loaded);
         }
         Ok(())
     }

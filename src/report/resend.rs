@@ -24,7 +24,7 @@ pub struct ResendProgress {
     pub refused: Vec<String>,
     /// Keys that were left out since they have parked events.
     pub left_out: u64,
-    /// Keys that were stopped after repeated failures, and so may end with an old event.
+    /// Keys that may end with an old event, after repeated failures or a schema violation.
     #[serde(skip_serializing_if = "is_zero")]
     pub stopped: u64,
     pub cursor: Option<ResendCursor>,

@@ -9,6 +9,9 @@ use crate::schema::Violation;
 /// The error code of an event that no route matches.
 pub const UNMATCHED: &str = "unmatched";
 
+/// The error codes of events that another schema may accept.
+pub const SCHEMA_CODES: [&str; 3] = ["schema_violation", "no_schema", "validation_limit"];
+
 #[derive(Debug)]
 pub(super) enum Obstacle {
     NoId,
@@ -53,7 +56,7 @@ pub(super) enum Obstacle {
     /// A part of the event, and the kind of schema that it violates.
     Violates(&'static str, &'static str, Box<Violation>),
     /// Why the event's topic has no Avro schema.
-    NoSchema(String),
+    NoSchema(Box<Failure>),
 }
 
 impl Obstacle {
@@ -149,10 +152,11 @@ impl Obstacle {
             ),
             // Not poison: no policy may discard the event.
             Self::NoSchema(reason) => {
-                return (
-                    "no_schema",
-                    Failure::fixable(reason).fix("register a usable schema, and reload the relay"),
+                let fix = format!(
+                    "{}, and reload the relay",
+                    reason.known_fix().unwrap_or("correct the subject")
                 );
+                return ("no_schema", Failure::fixable(reason.to_string()).fix(fix));
             }
             Self::Missing(column) => return ("missing_column", missing(shape, column)),
         };

@@ -56,7 +56,8 @@ impl AvroPart {
     ) -> Result<(), Obstacle> {
         bytes.take_if(|it| self.is_json && **it == *b"null");
         let Some(bytes) = bytes else { return Ok(()) };
-        let Some(codec) = self.config.codec(topic(destination)).map_err(Obstacle::NoSchema)? else {
+        let codec = self.config.codec(topic(destination));
+        let Some(codec) = codec.map_err(|it| Obstacle::NoSchema(it.into()))? else {
             return Ok(());
         };
         let encoded = match self.is_json {

@@ -20,6 +20,7 @@ use super::certificate::ServerCertificate;
 use super::http::{self, HttpServer};
 use super::monitor::Monitor;
 use super::signals::{Asked, SignalAsk};
+use super::standby_schemas;
 use super::status::{ProblemTracker, Status};
 use crate::admin::validate;
 use crate::config::{Config, InputFile};
@@ -170,6 +171,7 @@ async fn run_one(
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
     let _tasks = relay.backend.start_tasks(config, Arc::clone(&metrics), relay.status());
     let prepare = || tokio::spawn(prepare(config.clone(), listen, options.clone()));
+    let (status, schemas) = (relay.status(), Arc::clone(&relay.schemas));
     let (ask, stop) = Stop::new();
     let mut relay = pin!(relay.run(stop));
     let (mut trial, mut next, mut pause) = (None, None, LOOK);
@@ -190,6 +192,7 @@ async fn run_one(
                 pause = LOOK_AGAIN;
                 trial = Some(prepare());
             }
+            () = standby_schemas::outdated(config, &status, &schemas), if is_steady => trial = Some(prepare()),
             prepared = prepared(&mut trial) => {
                 trial = None;
                 match prepared {

@@ -8,10 +8,9 @@ use crate::outbox::{OutboxEvent, Transaction};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::report::finding::Finding;
-use crate::routing::{Routed, Router};
+use crate::routing::{Routed, Router, SCHEMA_CODES};
 
 const SUBJECT: &str = "schemas";
-const SCHEMA_CODES: [&str; 3] = ["schema_violation", "no_schema", "validation_limit"];
 const MAX_REASONS: usize = 5;
 
 /// A violation is only a warning, because the row may have been delivered under an earlier schema.
@@ -21,7 +20,7 @@ pub(super) async fn check(
 ) -> Vec<Finding> {
     let mut config = config.clone();
     let mut findings: Vec<_> = match Box::pin(registry::load(&mut config.routes)).await {
-        Ok(loaded) => loaded.into_iter().map(|it| Finding::ok(SUBJECT, it)).collect(),
+        Ok(loaded) => loaded.versions.into_iter().map(|it| Finding::ok(SUBJECT, it)).collect(),
         Err(failure) => return vec![Finding::from_failure(SUBJECT, &failure)],
     };
     match recent.filter(|_| config.routes.iter().any(RouteConfig::has_schemas)) {

@@ -49,7 +49,7 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
             return Err(Failure::fixable(format!(
                 "{keys} kept failing, and may end with an old event"
             ))
-            .fix("fix the receiver, then resend the events that were not sent"));
+            .fix("fix the receiver or the schema, then resend the events that were not sent"));
         } else if is_over {
             return Ok(());
         }

@@ -21,6 +21,8 @@ pub(super) struct RegistryClient<'a> {
     /// Set for Apicurio's API.
     group: Option<&'a str>,
     id_type: IdType,
+    /// The URL has answered as a registry, so any other answer comes from a proxy during an outage.
+    is_proven: bool,
 }
 
 /// One version of a subject. A lookup by ID has only the text and the references.
@@ -69,11 +71,20 @@ struct Artifact {
 
 impl<'a> RegistryClient<'a> {
     pub(super) fn new(config: &'a RegistryConfig, id_type: IdType) -> Self {
-        Self { endpoint: &config.endpoint, group: config.group.as_deref(), id_type }
+        Self {
+            endpoint: &config.endpoint,
+            group: config.group.as_deref(),
+            id_type,
+            is_proven: false,
+        }
     }
 
     pub(super) fn confluent(endpoint: &'a EndpointConfig) -> Self {
-        Self { endpoint, group: None, id_type: IdType::Global }
+        Self { endpoint, group: None, id_type: IdType::Global, is_proven: false }
+    }
+
+    pub(super) fn proven(self) -> Self {
+        Self { is_proven: true, ..self }
     }
 
     /// The API's description of a version; `None` is the latest.
@@ -163,8 +174,7 @@ impl<'a> RegistryClient<'a> {
     }
 
     async fn get_json<T: DeserializeOwned>(self, path: &str, what: &str) -> Result<T, Failure> {
-        serde_json::from_slice(&self.get(path, what).await?)
-            .map_err(|_| no_registry(&self.endpoint.address))
+        serde_json::from_slice(&self.get(path, what).await?).map_err(|_| self.unexpected_answer())
     }
 
     async fn get(self, path: &str, what: &str) -> Result<Bytes, Failure> {
@@ -190,13 +200,23 @@ impl<'a> RegistryClient<'a> {
                 Failure::fixable(format!("{registry} denied access to {what}"))
                     .fix("`registry: {url: …, username: …, password: …}`")
             }
-            _ if !is_temporary(status) => return Err(no_registry(address)),
+            _ if !is_temporary(status) => return Err(self.unexpected_answer()),
             _ if status.is_server_error() => {
                 Failure::transient(format!("{registry} returned a server error for {what}"))
             }
             _ => Failure::transient(format!("{registry} returned a rate limit error")),
         };
         Err(failure.code(status.as_str()))
+    }
+
+    fn unexpected_answer(self) -> Failure {
+        let address = &self.endpoint.address;
+        match self.is_proven {
+            true => Failure::transient(format!(
+                "schema registry `{address}` returned an unexpected response"
+            )),
+            false => no_registry(address),
+        }
     }
 }
 

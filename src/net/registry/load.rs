@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tracing::warn;
 
 use super::client::RegistryClient;
 use crate::config::{
@@ -20,16 +19,27 @@ use crate::schema::{AvroSchema, IdType, JsonSchema, SchemaTexts};
 const MAX_SUBJECTS: usize = 1000;
 const CONCURRENCY: usize = 16;
 
-/// Returns a description of each version that was loaded.
-pub async fn load(routes: &mut [RouteConfig]) -> Result<Vec<String>, Failure> {
+/// How many versions before the latest are compared with a local file.
+const EARLIER_VERSIONS: usize = 20;
+
+#[derive(Debug, Default)]
+pub struct LoadedSchemas {
+    /// A description of each version.
+    pub versions: BTreeSet<String>,
+    /// The topics whose subject matches a template but cannot be used.
+    pub unusable: Vec<(String, Failure)>,
+}
+
+pub async fn load(routes: &mut [RouteConfig]) -> Result<LoadedSchemas, Failure> {
     let loader = SchemaLoader::default();
     for route in routes {
         if let Some(JsonSchemaConfig { registered: Some((registry, subject, version)), schema }) =
             &mut route.json_schema
         {
             let client = RegistryClient::new(registry, IdType::Global);
-            *schema =
-                Some(loader.fetch(client, subject, *version, "JSON", JsonSchema::compile).await?.1);
+            let found = fetch(client, subject, *version, "JSON", JsonSchema::compile).await?;
+            loader.record(subject, &found, version.is_none());
+            *schema = Some(found.schema);
         }
         for config in &mut route.avro {
             let Some(registry) = &config.registry else { continue };
@@ -41,7 +51,7 @@ pub async fn load(routes: &mut [RouteConfig]) -> Result<Vec<String>, Failure> {
             config.codecs = Some(codecs.into());
         }
     }
-    Ok(loader.loaded.into_inner().into_iter().collect())
+    Ok(loader.loaded.into_inner())
 }
 
 pub async fn avro_by_id(
@@ -55,7 +65,13 @@ pub async fn avro_by_id(
 
 #[derive(Default)]
 struct SchemaLoader {
-    loaded: Mutex<BTreeSet<String>>,
+    loaded: Mutex<LoadedSchemas>,
+}
+
+struct SchemaVersion<S> {
+    id: u32,
+    version: String,
+    schema: Arc<S>,
 }
 
 impl SchemaLoader {
@@ -67,6 +83,7 @@ impl SchemaLoader {
         target: &TargetConfig,
     ) -> Result<AvroCodecs, Failure> {
         let (subjects, suffix) = (client.subjects().await?, format!("-{}", config.part.name()));
+        let client = client.proven();
         let is_wanted = |name: &&str| matches!(target, TargetConfig::Topic { topic, .. } if may_produce(topic, name));
         let topics: Vec<&str> =
             subjects.iter().filter_map(|it| it.strip_suffix(&suffix)).filter(is_wanted).collect();
@@ -88,11 +105,11 @@ impl SchemaLoader {
                         return Err(failure.clone());
                     }
                     Err(failure) => {
-                        warn!(topic, %failure, "a subject is unusable, so events for its topic would be parked");
+                        self.loaded.lock().unusable.push(((*topic).to_owned(), failure.clone()));
                     }
                     Ok(_) => {}
                 }
-                codecs.insert((*topic).to_owned(), codec.map_err(|it| it.to_string()));
+                codecs.insert((*topic).to_owned(), codec);
             }
         }
         let oldest = codecs.values().flatten().min_by_key(|it| it.id).filter(|_| config.is_shared);
@@ -108,9 +125,24 @@ impl SchemaLoader {
         config: &AvroConfig,
         subject: &str,
     ) -> Result<AvroCodec, Failure> {
-        let (id, schema) =
-            self.fetch(client, subject, config.version, "AVRO", AvroSchema::compile).await?;
-        if config.file.as_ref().is_some_and(|file| *file != schema) {
+        let version = |number| fetch(client, subject, number, "AVRO", AvroSchema::compile);
+        let mut found = version(config.version).await?;
+        let differs =
+            |it: &SchemaVersion<_>| config.file.as_ref().is_some_and(|file| *file != it.schema);
+        // Registering a newer version must not prevent the next start.
+        let latest = found.version.parse().ok().filter(|_| config.version.is_none());
+        for number in (1..latest.unwrap_or(0)).rev().take(EARLIER_VERSIONS) {
+            if !differs(&found) {
+                break;
+            }
+            match version(Some(number)).await {
+                Ok(earlier) => found = earlier,
+                Err(failure) if failure.class() == Class::Transient => return Err(failure),
+                // It was deleted, or is not usable.
+                Err(_) => {}
+            }
+        }
+        if differs(&found) {
             let message = format!(
                 "`avro.{}.file` differs from the schema of subject `{subject}`",
                 config.part.name()
@@ -118,36 +150,37 @@ impl SchemaLoader {
             return Err(Failure::fixable(message)
                 .fix("register the file, and set `version` to its version"));
         }
-        Ok(AvroCodec::new(schema, id, config.framing))
+        self.record(subject, &found, config.version.is_none() && config.file.is_none());
+        Ok(AvroCodec::new(found.schema, found.id, config.framing))
     }
 
-    /// The ID and the schema, which must be of the registry's type `kind`.
-    async fn fetch<S>(
-        &self,
-        client: RegistryClient<'_>,
-        subject: &str,
-        version: Option<u32>,
-        kind: &str,
-        compile: fn(&SchemaTexts) -> Result<S, String>,
-    ) -> Result<(u32, Arc<S>), Failure> {
-        let found = client.schema(subject, version).await?;
-        let (id, actual) = (found.id, found.kind.as_deref().unwrap_or("AVRO"));
-        if actual != kind {
-            return Err(Failure::fixable(format!(
-                "subject `{subject}` has the schema type {actual}, not {kind}"
-            ))
-            .fix("correct `subject`"));
-        }
-        let unpinned =
-            if version.is_none() { "; each start or reload uses the latest version" } else { "" };
-        let description = format!(
-            "version {} of subject `{subject}` has schema ID {id}{unpinned}",
-            found.version
-        );
-        let schema = client.compile(subject, found, compile).await?;
-        self.loaded.lock().insert(description);
-        Ok((id, schema.into()))
+    fn record<S>(&self, subject: &str, found: &SchemaVersion<S>, is_latest: bool) {
+        let SchemaVersion { id, version, .. } = found;
+        let note = if is_latest { "; each start or reload uses the latest version" } else { "" };
+        let description =
+            format!("version {version} of subject `{subject}` has schema ID {id}{note}");
+        self.loaded.lock().versions.insert(description);
     }
+}
+
+/// The schema must be of the registry's type `kind`.
+async fn fetch<S>(
+    client: RegistryClient<'_>,
+    subject: &str,
+    version: Option<u32>,
+    kind: &str,
+    compile: fn(&SchemaTexts) -> Result<S, String>,
+) -> Result<SchemaVersion<S>, Failure> {
+    let found = client.schema(subject, version).await?;
+    let (id, actual) = (found.id, found.kind.as_deref().unwrap_or("AVRO"));
+    if actual != kind {
+        return Err(Failure::fixable(format!(
+            "subject `{subject}` has the schema type {actual}, not {kind}"
+        ))
+        .fix("correct `subject`"));
+    }
+    let version = found.version.clone();
+    Ok(SchemaVersion { id, version, schema: client.compile(subject, found, compile).await?.into() })
 }
 
 fn may_produce(template: &TemplateText, topic: &str) -> bool {

@@ -9,7 +9,7 @@ use crate::outbox::{Place, Role};
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
 use crate::relay::resend::{NotedKey, ResendOrder, ResendPage, ResentEvent, WatchedKeys};
-use crate::routing::Routed;
+use crate::routing::{Routed, SCHEMA_CODES};
 
 pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOrder) {
     // Dropping the order tells the resender that there is no reply.
@@ -47,6 +47,10 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
             Routed::Unmatched(event) => {
                 cx.receipts.discarded(&event, cx.now, || dropped_by(None, None));
                 Err(no_route())
+            }
+            Routed::Undeliverable(event) if SCHEMA_CODES.contains(&event.word) => {
+                cx.resending.pages.skip_invalid(ticket, &event, now);
+                continue;
             }
             Routed::Undeliverable(event) => Err(event.reason),
         };

@@ -8,7 +8,10 @@ use crate::support::{
     Database, PrivateRegistry, Reader, Relay, Server, Settings, Topics, kafka_brokers,
 };
 
-on_postgres!(each_topic_is_encoded_with_its_registered_schemas);
+on_postgres!(
+    each_topic_is_encoded_with_its_registered_schemas,
+    a_new_version_reaches_a_standby_and_resends
+);
 
 async fn each_topic_is_encoded_with_its_registered_schemas(server: Server) {
     let (registry, topics) =
@@ -66,4 +69,53 @@ async fn each_topic_is_encoded_with_its_registered_schemas(server: Server) {
     let traced = json_of("trace", &[records[0].header("id").unwrap(), "--record", "--json"]);
     let record = &traced["events"][0]["record"];
     assert_eq!((&record["decoded_key"], &record["decoded_value"]), (&json!("k"), &decoded));
+}
+
+async fn a_new_version_reaches_a_standby_and_resends(server: Server) {
+    let (registry, topics) =
+        (PrivateRegistry::start().await, Topics::new(&kafka_brokers(), "avro"));
+    let record = |field| {
+        json!({"type": "record", "name": "R", "fields": [{"name": field, "type": "int", "default": 0}]}).to_string()
+    };
+    let old_id = registry.register("order", "AVRO", &record("n")).await;
+    let database = Database::create(server, "avro").await;
+    database.create_outbox().await;
+    let avro =
+        json!({"registry": PrivateRegistry::url(registry.port()), "value": {"subject": "order"}});
+    let settings = Settings::new(&database, &topics).with("routes.0.avro", avro).with_short_waits();
+    Relay::init(&settings, &database.admin_url());
+    let mut active = Relay::streaming(&settings).await;
+    let mut standby = Relay::start(&settings.clone().with_free_http_port());
+    standby.wait_state("standby").await;
+    database.insert("order", "k", 1).await;
+    Relay::follow(&settings, "pgoutbox wait");
+
+    let new_id = registry.register("order", "AVRO", &record("m")).await;
+    standby.wait_for_log(&["configuration reloaded"]).await;
+    active.terminate().await;
+    database.sql().run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'k', 'x', '{"m": 2}')"#).await;
+    Relay::follow(&settings, "pgoutbox wait");
+    let records = Reader::new(&topics).read_count(2).to_vec();
+    assert_eq!(records[1].value.as_ref().unwrap()[1..5], new_id.to_be_bytes());
+
+    standby.terminate().await;
+    let _relay = Relay::streaming(&settings).await;
+    let resent =
+        tokio::task::block_in_place(|| Relay::command(&settings, "resend", &["--key", "k"]));
+    assert!(
+        String::from_utf8_lossy(&resent.stderr).contains("may end with an old event"),
+        "{resent:?}"
+    );
+
+    // A local file keeps selecting its own version.
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, record("n")).unwrap();
+    let pinned =
+        settings.with("routes.0.avro.value.file", json!(file.path())).with_free_http_port();
+    let passed = check(&pinned).await.of("ok");
+    assert!(passed.iter().any(|it| it.ends_with(&format!("has schema ID {old_id}"))), "{passed:?}");
+
+    let other_id = json!({"value": {"file": file.path(), "id": 999}});
+    let (_, report) = verify(&pinned.with("routes.0.avro", other_id), &["--migration"]);
+    assert!(report.to_string().contains("routes[0].avro.value.version"), "{report}");
 }

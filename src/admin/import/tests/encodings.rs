@@ -30,6 +30,18 @@ fn apicurios_framing_follows_its_version_and_options() {
 }
 
 #[test]
+fn a_shared_global_id_in_the_key_is_a_warning() {
+    for (headers, count) in [("true", 0), ("false", 1)] {
+        let (_, config) = import(&[
+            ("key.converter", "io.apicurio.registry.utils.converter.AvroConverter"),
+            ("key.converter.apicurio.registry.url", "http://r/apis/registry/v2"),
+            ("key.converter.apicurio.registry.headers.enabled", headers),
+        ]);
+        assert_eq!(config.warnings(&[]).len(), count);
+    }
+}
+
+#[test]
 fn a_registrys_password_is_not_copied() {
     let (imported, config) = import(&[
         ("key.converter", "io.confluent.connect.avro.AvroConverter"),
@@ -57,6 +69,9 @@ fn only_an_import_without_differences_or_assumed_converters_is_exact() {
     ];
     let is_exact = |parts: &[&[(&str, &str)]]| import(&parts.concat()).0.summary.is_exact();
     assert!(is_exact(&[&exact]) && is_exact(&[&exact, &renamed]));
+    let placed =
+        |it| is_exact(&[&exact, &[("transforms.outbox.table.fields.additional.placement", it)]]);
+    assert!(placed("type:header:eventType") && !placed("tags:header"));
     assert!(!is_exact(&[&exact[1..]]) && !is_exact(&[&exact[..4]]));
     for option in [
         ("transforms.r.predicate", "p"),

@@ -11,6 +11,7 @@ use crate::config::{RouteConfig, TargetConfig};
 use crate::outbox::Transaction;
 use crate::primitives::lsn::Lsn;
 use crate::routing::RoutedEvent;
+use crate::schema::RecordPart;
 use crate::sink::kafka::log::{TopicLogs, WholeRecord};
 
 /// Two records of one event.
@@ -98,6 +99,9 @@ impl<'p> Pair<'p, '_> {
         if self.matches(part, self.ours) {
             return Vec::new();
         }
+        if let Some(difference) = self.schema_id(part) {
+            return vec![difference];
+        }
         let (theirs, ours) = (WireFormat::of(self.their(part)), WireFormat::of(part.of(self.ours)));
         let name = part.name();
         let message = if theirs == ours {
@@ -113,6 +117,24 @@ impl<'p> Pair<'p, '_> {
             fix,
         };
         causes.into_iter().map(difference).collect()
+    }
+
+    /// The difference, if the part depends on an Avro schema and the two records name different ones.
+    fn schema_id(&self, part: Part<'_>) -> Option<Difference> {
+        self.route.avro.iter().find_map(|avro| {
+            let [header, _] = avro.part.header_names(avro.id_type);
+            let data = if avro.part == RecordPart::Key { Part::Key } else { Part::Value };
+            let header = Part::Header(&header);
+            let theirs = avro.framing.split(self.their(data)?, self.their(header))?.0?;
+            let ours = avro.framing.split(data.of(self.ours)?, header.of(self.ours))?.0?;
+            let name = avro.part.name();
+            ((part == data || part == header) && theirs != ours).then(|| Difference {
+                part: part.word(),
+                message: format!("Debezium's {name} has the schema ID {theirs}, pgoutbox's {ours}"),
+                setting: self.setting(&format!("avro.{name}.version")),
+                fix: None,
+            })
+        })
     }
 
     fn matches(&self, part: Part<'_>, event: &RoutedEvent) -> bool {

@@ -18,7 +18,7 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::relay::core::queues::behind;
 use crate::relay::core::unsettled::ResendTicket;
 use crate::relay::resend::{PageOutcome, Reply};
-use crate::routing::RoutedEvent;
+use crate::routing::{RoutedEvent, Undeliverable};
 
 /// A key is stopped after this many attempts, but not before an unavailable receiver has had time to recover.
 const MAX_ATTEMPTS: u32 = 4;
@@ -57,13 +57,15 @@ struct JobState {
     failures: HashMap<u64, (u32, Instant), FixedState>,
     paused: HashSet<u64, FixedState>,
     stopped: HashSet<u64, FixedState>,
+    /// By key: its first row that the schema does not accept.
+    invalid: HashMap<u64, u64, FixedState>,
 }
 
 #[derive(Clone, Debug)]
 enum RowOutcome {
     Sent,
     NotSent(String),
-    /// It has stopped its key.
+    /// Its key may end with an old event.
     Failed(String),
 }
 
@@ -134,6 +136,22 @@ impl ResendPages {
     /// The event `id` can never be resent.
     pub fn skip(&mut self, ticket: ResendTicket, id: &[u8], reason: &Failure, now: Instant) {
         self.settle(ticket, RowOutcome::NotSent(report(id, reason)), now);
+    }
+
+    /// The current schema does not accept an event that an earlier one may have let through. Its key continues, because later
+    /// events repair the state, but is reported once.
+    pub fn skip_invalid(&mut self, ticket: ResendTicket, event: &Undeliverable, now: Instant) {
+        let invalid = &mut self.job.invalid;
+        if invalid.len() >= MAX_STOPPED {
+            invalid.clear();
+        }
+        let line = report(event.id.as_bytes(), &event.reason);
+        let outcome = match event.ordering_key.map(|key| *invalid.entry(key).or_insert(ticket.row))
+        {
+            Some(first) if first == ticket.row => RowOutcome::Failed(line),
+            _ => RowOutcome::NotSent(line),
+        };
+        self.settle(ticket, outcome, now);
     }
 
     /// A retry may succeed. `healthy_at` is when the event's destination was last known to work.
