@@ -36,7 +36,7 @@ BEGIN
     CREATE TABLE "pgoutbox"."scheduled_outbox" (LIKE "public"."outbox" INCLUDING DEFAULTS)
         WITH (autovacuum_vacuum_scale_factor = 0.02, vacuum_index_cleanup = on);
     FOR item IN SELECT attname FROM pg_attribute WHERE attrelid = outbox.oid AND attnum > 0 AND NOT attisdropped
-        AND (attname IN ('deliver_at', 'error') OR (attidentity <> '' OR attgenerated <> '' OR attname = 'processed_at'
+        AND (attname IN ('deliver_at', 'error', 'schedule_id', 'schedule_created_at', 'schedule_retry_at') OR (attidentity <> '' OR attgenerated <> '' OR attname = 'processed_at'
             OR attname = ANY (ARRAY['created_at']::text[]) AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)
             OR EXISTS (SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
                        AND CASE attgenerated WHEN '' THEN pg_get_expr(adbin, 0) END ~ '^(nextval|pg_current_xact_id)[(]')))
@@ -49,6 +49,8 @@ BEGIN
         ADD schedule_id         bigint      GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
         ADD schedule_created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
         ADD schedule_retry_at   timestamptz;
+    -- A relay for another outbox refuses to use it.
+    COMMENT ON TABLE "pgoutbox"."scheduled_outbox" IS 'Scheduled events for public.outbox';
     CREATE INDEX ON "pgoutbox"."scheduled_outbox" (deliver_at, schedule_id) WHERE error IS NULL;
     CREATE INDEX ON "pgoutbox"."scheduled_outbox" (schedule_retry_at) WHERE error IS NOT NULL;
     -- For cancelling by event ID or aggregate ID.
