@@ -9,7 +9,7 @@ use tracing::{error, info, warn};
 
 use super::Postgres;
 use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::{LOCKED, SqlSession, functions, is_lasting};
+use crate::postgres::client::{SqlSession, functions, is_lasting};
 use crate::postgres::progress::next_session;
 use crate::postgres::replication::Identity;
 use crate::postgres::store::lease::{self, LEASE};
@@ -161,8 +161,8 @@ async fn release_copies(
         let is_unsent = adopted.map_or("true".to_owned(), |mark| mark.is_unsent());
         let condition = format!("{} AND {will_be_read} AND {is_unsent}", state.pending(table));
         match owner.holder.release_copies(session, table, &condition, repeated_from).await {
-            // The copies stay, and the read omits their rows.
-            Err(failure) if is_lasting(&failure) || failure.peer_code() == Some(LOCKED) => {
+            // The copies stay, and the read omits their rows. They can then overtake earlier rows, so a lock timeout is retried.
+            Err(failure) if is_lasting(&failure) => {
                 warn!(table = %table.name, %failure, "cannot compare parked events with their table");
             }
             released => released?,

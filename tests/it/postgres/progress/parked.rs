@@ -11,6 +11,7 @@ scenarios!(
     a_skipped_event_stays_skipped_in_a_restored_and_renamed_table,
     a_gap_is_backfilled_between_parked_and_live_events,
     a_parked_event_beyond_a_backfill_is_kept,
+    a_lock_at_the_start_lets_no_parked_event_overtake,
     a_backfill_does_not_overtake_unconfirmed_parked_events,
     a_renamed_tenants_backlog_keeps_its_ordering_key,
     parked_events_follow_a_renamed_table_and_domain_column,
@@ -98,6 +99,22 @@ async fn a_gap_is_backfilled_between_parked_and_live_events(scene: Scene) -> Ver
     relay.kill();
     scene.insert(4).await;
     delivers(&scene.start().await, &[1, 2, 3, 4]).await
+}
+
+async fn a_lock_at_the_start_lets_no_parked_event_overtake(mut scene: Scene) -> Verdict {
+    scene.insert(9).await;
+    scene.admin(&["init"]);
+    let mut relay = scene.start_unrouted().await;
+    scene.park(1).await;
+    relay.terminate().await;
+    scene.set("mode", "table");
+    scene.admin(&["init"]);
+    scene.admin(&["recover", "--from", "3:3:"]);
+    let lock = scene.begin("LOCK outbox").await;
+    let mut relay = Relay::start(&scene.settings);
+    relay.wait_for_log(&["comparing `pgoutbox.parked`", "55P03"]).await;
+    lock.run("COMMIT").await;
+    delivers(&relay, &[9, 1]).await
 }
 
 async fn parked_events_follow_a_renamed_table_and_domain_column(mut scene: Scene) -> Verdict {
