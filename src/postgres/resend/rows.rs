@@ -41,7 +41,7 @@ pub struct ResendTable {
     only: bool,
     key_columns: KeyColumns,
     /// A number for the row's ordering key; each row without one has its own.
-    key: String,
+    pub key: String,
     place: String,
     id: String,
     condition: String,

@@ -247,11 +247,10 @@ impl ResendWork {
         while !noted.is_empty() {
             let session = self.session().await?;
             let keys = noted.iter().map(|key| key.ordering_key).collect();
-            let events = noted.iter().flat_map(|key| &key.events);
-            let new: Vec<&NotedEvent> = events.filter(|it| !chunk.has(&it.id)).collect();
-            let xids: Vec<u32> = new.iter().map(|event| event.xid).collect();
+            let events = noted.iter().flat_map(|key| chunk.new_events(key));
+            let (ids, xids): (Vec<_>, Vec<_>) =
+                events.map(|(key, it)| ((key, it.id.clone()), it.xid)).unzip();
             until_seen(&session, &xids).await?;
-            let ids: Vec<String> = new.iter().map(|event| event.id.clone()).collect();
             let mut rest = &ids[..];
             loop {
                 let some = rest.get(..EVENTS).unwrap_or(rest);
@@ -273,10 +272,11 @@ impl ResendWork {
         &self,
         session: &SqlSession,
         table: &ResendTable,
-        ids: &[String],
+        ids: &[(i64, String)],
     ) -> Result<(Vec<ChosenRow>, usize), Failure> {
         let source = &self.config.source;
-        read_chosen(session, &table.table, ids, BYTES, source.limits.max_event_size).await
+        read_chosen(session, &table.table, &table.key, ids, BYTES, source.limits.max_event_size)
+            .await
     }
 
     /// Has the session send a page. `ended` are keys of which nothing else is to come; gives those that have got live events
@@ -345,18 +345,22 @@ struct Chunk<'a> {
     rows: &'a [ResendRow],
     /// The last key is whole as well.
     is_all: bool,
-    /// Their ids, once anybody asks.
-    known: OnceLock<HashSet<&'a str>>,
+    /// Their keys and IDs, computed on first use.
+    known: OnceLock<HashSet<(i64, &'a str)>>,
 }
 
 impl Chunk<'_> {
-    fn ids(&self, from: usize, most: usize) -> Vec<String> {
-        self.rows.iter().skip(from).take(most).map(|row| row.id.clone()).collect()
+    fn ids(&self, from: usize, most: usize) -> Vec<(i64, String)> {
+        self.rows.iter().skip(from).take(most).map(|row| (row.key, row.id.clone())).collect()
     }
 
-    /// Whether a live event was written before the rows were found.
-    fn has(&self, id: &str) -> bool {
-        self.known.get_or_init(|| self.rows.iter().map(|row| &*row.id).collect()).contains(id)
+    /// The live events that were written after the rows were found, each with its key's number.
+    fn new_events<'n>(&self, noted: &'n NotedKey) -> Vec<(i64, &'n NotedEvent)> {
+        let known =
+            self.known.get_or_init(|| self.rows.iter().map(|row| (row.key, &*row.id)).collect());
+        let keys = self.keys.iter().filter(|it| it.ordering_key == Some(noted.ordering_key));
+        let events = keys.flat_map(|key| noted.events.iter().map(move |event| (key.key, event)));
+        events.filter(|(key, event)| !known.contains(&(*key, &*event.id))).collect()
     }
 
     /// Whether a key begins with this row, or nothing is left.

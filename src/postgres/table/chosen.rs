@@ -21,21 +21,30 @@ pub struct ChosenRow {
     pub event: OutboxEvent,
 }
 
-/// The rows with these ids, in their order, as far as they fit into so many `bytes`, but at least one. Also gives how many of
-/// the ids are done with that: some rows may be gone.
+/// The rows with these keys and IDs, in that order, as far as they fit into `bytes`, but at least one. `key` is the SQL for a row's
+/// key, because an ID may be unique only within it. Also returns how many of `wanted` are done: some rows may be gone.
 pub async fn read_chosen(
     session: &SqlSession,
     table: &Table,
-    ids: &[String],
+    key: &str,
+    wanted: &[(i64, String)],
     bytes: usize,
     max_event_size: usize,
 ) -> Result<(Vec<ChosenRow>, usize), Failure> {
+    let ids: Vec<String> = wanted.iter().map(|(_, id)| id.clone()).collect();
     if ids.is_empty() || !table.has_column(&table.id) {
         return Ok((Vec::new(), ids.len()));
     }
-    let place =
-        format!("array_position({}, concat({}))", text_array(ids), escape_identifier(&table.id));
-    let rows = format!("{} WHERE {}", select(table, &place, None), table.has_id_in(ids));
+    let names = text_array(wanted.iter().map(|(key, id)| format!("{key}:{id}")));
+    let id = escape_identifier(&table.id);
+    let place = format!("array_position({names}, concat({key}, ':', {id}))");
+    // A live event's ID can equal its column without having the same text, as with `char(n)`.
+    let is_wanted = format!("{place} IS NOT NULL OR concat({id}) <> ALL ({})", text_array(&ids));
+    let rows = format!(
+        "{} WHERE {} AND ({is_wanted})",
+        select(table, &place, None),
+        table.has_id_in(&ids)
+    );
     let limits = PageLimits { rows: ids.len(), bytes, event: max_event_size };
     let page = PageQuery { lock_timeout: "10s", ..PageQuery::new(rows) }
         .read(session, table, None, limits)

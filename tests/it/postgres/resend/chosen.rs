@@ -11,6 +11,7 @@ on_postgres!(
     what_is_asked_for_without_a_relay_is_done_when_one_starts,
     a_canceled_request_ends_with_whole_keys,
     a_key_with_parked_events_is_left_out,
+    another_key_with_the_same_ids_is_not_resent,
     an_event_whose_time_is_refused_holds_up_no_other,
     a_relay_that_polls_its_tables_sends_events_again
 );
@@ -42,6 +43,21 @@ async fn the_later_events_of_a_key_follow_the_chosen_one(server: Server) {
     assert!(scene.database.confirmed().await >= before);
     let said = try_resend(&scene.settings, &["--key", "nobody"]).unwrap_err();
     assert!(said.contains("no event"), "{said}");
+}
+
+async fn another_key_with_the_same_ids_is_not_resent(server: Server) {
+    let scene = Scene::new(server, "same_ids").await;
+    let table =
+        "ALTER TABLE outbox DROP CONSTRAINT outbox_pkey, ADD PRIMARY KEY (aggregate_id, id)";
+    scene.database.sql().run(table).await;
+    let _relay = Relay::streaming(&scene.settings).await;
+    scene.write("order", "a", 1..=2).await;
+    let copy = r#"INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload) SELECT id, 'order', 'b', type, '{"n": 3}' FROM outbox"#;
+    scene.database.sql().run(copy).await;
+    let mut reader = Reader::new(&scene.topics);
+    reader.read_count(4);
+    resend(&scene.settings, &["--key", "a"]);
+    assert_eq!(again(&mut reader, &scene.topics.name("order")), [1, 2]);
 }
 
 async fn one_event_alone_is_not_sent_to_a_compacted_topic(server: Server) {
