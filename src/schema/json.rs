@@ -65,10 +65,10 @@ impl JsonSchema {
         }
         let (url, condition) = (root.unwrap_or_default(), "verdict:///");
         let root = compiler.compile(&url, &mut schemas).map_err(|it| explain(&it))?;
-        let verdict = compiler
+        compiler
             .add_resource(condition, json!({"if": {"$ref": url}, "else": false}))
-            .and_then(|()| compiler.compile(condition, &mut schemas))
             .map_err(|it| explain(&it))?;
+        let verdict = compiler.compile(condition, &mut schemas).map_err(|it| explain(&it))?;
         Ok(Self { schemas, root, verdict, divisors })
     }
 
