@@ -189,3 +189,34 @@ fn may_produce(template: &TemplateText, topic: &str) -> bool {
     template.parts.iter().all(has)
         || template.rename.as_ref().is_some_and(|it| it.literals().all(|text| topic.contains(text)))
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::config::Config;
+
+    #[tokio::test]
+    async fn a_proxys_error_page_for_a_listed_subject_is_an_outage() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let text = format!(
+            "source: {{postgres: {{url: x, slot: s}}}}\nsinks: {{k: {{kafka: {{brokers: 'k:1'}}}}}}\n\
+             routes: [{{topic: '${{aggregate_type}}', avro: {{registry: 'http://{}', value: {{}}}}}}]",
+            listener.local_addr().unwrap()
+        );
+        tokio::spawn(async move {
+            for body in [r#"["order-value"]"#, "<html>"] {
+                let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+                while lines.next_line().await.unwrap().is_some_and(|it| !it.is_empty()) {}
+                let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}");
+                lines.get_mut().write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let mut config = Config::parse(&text, None, &|_| None).unwrap();
+        let failure = load(&mut config.routes).await.unwrap_err();
+        assert_eq!(failure.class(), Class::Transient);
+        assert!(failure.to_string().contains("unexpected response"), "{failure}");
+    }
+}
