@@ -10,7 +10,7 @@ use tracing::{debug, warn};
 
 use super::cursor::ScanCursor;
 use super::pace::{INTERVAL, MovePace};
-use super::round::{MovedBatch, Round, RoundOutcome, SCAN_TIMEOUT};
+use super::round::{MoveRound, MovedBatch, RoundOutcome, SCAN_TIMEOUT};
 use super::table::ScheduleTable;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{LOCKED, Settings, SqlSession, renew_after};
@@ -138,7 +138,7 @@ impl TableMover {
         }
         // A batch of one may defer its row, so only the limit leads there.
         let batch = allowance.max(2).min(self.limit);
-        let round = Round {
+        let round = MoveRound {
             table: &self.table,
             start: self.cursor.start(began),
             batch,

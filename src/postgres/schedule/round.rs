@@ -30,7 +30,7 @@ const FRAGMENTS: [(&str, &str); 5] = [
     ("$elapsed$", "extract(epoch FROM clock_timestamp() - now())"),
 ];
 
-pub(super) struct Round<'a> {
+pub(super) struct MoveRound<'a> {
     pub(super) table: &'a ScheduleTable,
     /// From [`super::cursor::ScanCursor`].
     pub(super) start: &'a str,
@@ -62,7 +62,7 @@ pub(super) struct MovedBatch {
     pub(super) has_set_aside: bool,
 }
 
-impl Round<'_> {
+impl MoveRound<'_> {
     pub(super) async fn run(&self, session: &SqlSession) -> Result<RoundOutcome, Failure> {
         let doing = format!("moving scheduled events from `{}`", self.table.name);
         let probed = session.texts(&doing, &format!("{BY_INDEX} {}", self.sql(PROBE))).await?;
