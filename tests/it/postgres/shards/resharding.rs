@@ -125,14 +125,30 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     let mut relay = old.streaming().await.remove(0);
     // The lock stops the relay after it has checked the shard count, and before it reads its state.
     let handover = scene.database.connect().await;
-    handover.run("BEGIN; LOCK pg_publication_rel").await;
     let end = format!(
         "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '{name}'"
     );
-    scene.database.sql().run(&end).await;
     let is_waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
                       AND application_name = 'pgoutbox check' AND wait_event_type = 'Lock'";
-    wait_until("the preflight", async || scene.database.sql().value(is_waiting).await).await;
+    // An earlier query can wait for the lock instead. The open transaction then blocks every test's slot creation, so it is retried.
+    let is_elsewhere = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
+                        AND wait_event_type = 'Lock' AND query_start < now() - interval '5 s'";
+    let sql = scene.database.sql();
+    for attempt in 1.. {
+        handover.run("BEGIN; LOCK pg_publication_rel").await;
+        sql.run(&end).await;
+        let waiter = format!("{is_waiting} UNION ALL {is_elsewhere}");
+        wait_until("the preflight", async || sql.value(&waiter).await).await;
+        if sql.value(is_waiting).await.is_some() {
+            break;
+        }
+        handover.run("ROLLBACK").await;
+        assert!(attempt < 5, "the relay never reached its preflight: {}", relay.log());
+        let is_active =
+            format!("SELECT 1 FROM pg_replication_slots WHERE slot_name = '{name}' AND active");
+        wait_until("a new walsender", async || sql.value(&is_active).await).await;
+        relay.wait_state("streaming").await;
+    }
     let switch = format!(
         "DELETE FROM pgoutbox.relay WHERE slot IN ('{name}', '{name}/state');
          UPDATE pgoutbox.relay SET resend = jsonb_set(resend, '{{shard,is_pending}}', 'false')
