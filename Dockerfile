@@ -3,12 +3,12 @@
 # Like the image from `make dist`, it contains a static binary, CA certificates and an unprivileged user. It has no shell.
 
 FROM rust:1-slim-bookworm AS build
-WORKDIR /src
+WORKDIR /pgoutbox
 COPY . .
 # dev/dist installs the build tools that the base image lacks. The cache mounts keep downloaded and compiled
 # dependencies between builds.
 RUN --mount=type=cache,id=pgoutbox-registry,target=/usr/local/cargo/registry,sharing=locked \
-    --mount=type=cache,id=pgoutbox-target,target=/src/target,sharing=locked \
+    --mount=type=cache,id=pgoutbox-target,target=/pgoutbox/target,sharing=locked \
     dev/dist root /image
 
 FROM scratch

@@ -1,4 +1,4 @@
-# The image: the binary, root certificates and a user, in one layer. It is written as a tar that is an OCI layout for podman,
+# The image: the binary, its licenses, root certificates and a user, in one layer. It is written as a tar that is an OCI layout for podman,
 # skopeo and containerd, and names the same files for `docker load` of any age.
 # shellcheck shell=bash
 
@@ -6,7 +6,9 @@ readonly IMAGE_USER=10001
 
 image_root() {
     local root=$1
-    mkdir -p "$root"/etc/ssl/certs "$root/usr/bin"
+    mkdir -p "$root"/etc/ssl/certs "$root/usr/bin" "$root/usr/share/doc/pgoutbox"
+    cp LICENSE-* "$root/usr/share/doc/pgoutbox/"
+    write_licences >"$root/usr/share/doc/pgoutbox/LICENSES-THIRD-PARTY"
     cp "$PROGRAM" "$root/usr/bin/"
     # Mozilla's only: this machine may trust others.
     find /usr/share/ca-certificates/mozilla -name '*.crt' | LC_ALL=C sort | xargs cat >"$root/etc/ssl/certs/ca-certificates.crt"
@@ -15,8 +17,7 @@ image_root() {
 }
 
 image() {
-    local work=$OUT/work/image architecture created layer diff config manifest
-    architecture=$(case $MACHINE in x86_64) echo amd64 ;; aarch64) echo arm64 ;; *) echo "$MACHINE" ;; esac)
+    local work=$OUT/work/image created layer diff config manifest
     created=$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)
     mkdir -p "$work/blobs/sha256"
     image_root "$OUT/work/root"
@@ -25,7 +26,7 @@ image() {
     gzip -9n "$work/layer"
     layer=$(blob "$work" application/vnd.oci.image.layer.v1.tar+gzip <"$work/layer.gz")
     rm "$work/layer.gz"
-    config=$(image_config "$architecture" "$created" "$diff" | blob "$work" application/vnd.oci.image.config.v1+json)
+    config=$(image_config "$ARCHITECTURE" "$created" "$diff" | blob "$work" application/vnd.oci.image.config.v1+json)
     manifest=$(printf '{"schemaVersion": 2, "mediaType": "%s", "config": %s, "layers": [%s]}' \
         application/vnd.oci.image.manifest.v1+json "$config" "$layer" |
         blob "$work" application/vnd.oci.image.manifest.v1+json)
