@@ -129,7 +129,7 @@ fn webhook(port: u16) -> Value {
 
 impl Deployment {
     async fn new() -> Self {
-        let database = Database::create(Server::Newest.or_fallback(), "degraded").await;
+        let database = Database::create(Server::Newest, "degraded").await;
         database.create_outbox().await;
         let healthy = WebhookServer::start("").await;
         let settings = Settings::stdout(&database)

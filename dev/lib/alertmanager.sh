@@ -11,7 +11,7 @@ alertmanager_up() { :; }
 
 alertmanager_packages() {
     [[ -d $ALERTMANAGER_HOME ]] && return
-    want_debian Alertmanager
+    want_debian
 }
 
 alertmanager_install() {

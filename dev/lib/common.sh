@@ -54,17 +54,17 @@ lock_state() {
     flock -w 600 8 || die "another dev/services has worked on $STATE for ten minutes: stop it (fuser $STATE/lock)"
 }
 
-# install_once WHAT DIRECTORY COMMAND: the command creates the directory of $DIST as its last step. One at a time: state
+# install_once WHAT DIRECTORY COMMAND...: the command creates the directory of $DIST as its last step. One at a time: state
 # directories may share $DIST.
 install_once() {
-    local what=$1 dir=$2 command=$3
+    local what=$1 dir=$2
     [[ -d $dir ]] && return
     writable_directory "$DIST" PGOUTBOX_SERVICES_DIST
     exec 9>"$DIST/lock"
     flock -w 600 9 || die "another dev/services has installed to $DIST for ten minutes: stop it (fuser $DIST/lock)"
     if [[ ! -d $dir ]]; then
         say "installing $what …"
-        quietly "the download of $what" "$command"
+        quietly "the download of $what" "${@:3}"
     fi
     exec 9>&-
 }

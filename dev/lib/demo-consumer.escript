@@ -18,8 +18,7 @@ main([]) ->
     {ok, Parameters} = amqp_uri:parse(os:getenv("AMQP_URL")),
     {ok, Connection} = amqp_connection:start(Parameters),
     {ok, Channel} = amqp_connection:open_channel(Connection),
-    %% Without a limit: it must not drop what comes back often.
-    Quorum = [{<<"x-queue-type">>, longstr, <<"quorum">>}, {<<"x-delivery-limit">>, long, -1}],
+    Quorum = [{<<"x-queue-type">>, longstr, <<"quorum">>} | no_delivery_limit(Connection)],
     call(Channel, {'exchange.declare', 0, ?NAME, <<"topic">>, false, true, false, false, false, []}),
     call(Channel, {'queue.declare', 0, ?NAME, false, true, false, false, false, Quorum}),
     call(Channel, {'queue.bind', 0, ?NAME, ?NAME, <<"#">>, false, []}),
@@ -28,6 +27,14 @@ main([]) ->
     amqp_channel:subscribe(Channel, Consume, self()),
     erlang:monitor(process, Connection),
     read(Channel, 0).
+
+%% RabbitMQ 4 drops a message after 20 redeliveries by default. RabbitMQ 3 has no default limit, and does not know -1.
+no_delivery_limit(Connection) ->
+    [{server_properties, Properties}] = amqp_connection:info(Connection, [server_properties]),
+    case lists:keyfind(<<"version">>, 1, Properties) of
+        {_, _, <<"3.", _/binary>>} -> [];
+        _ -> [{<<"x-delivery-limit">>, long, -1}]
+    end.
 
 call(Channel, Method) -> {_, _} = {ok, amqp_channel:call(Channel, Method)}.
 

@@ -10,7 +10,7 @@ readonly KAFKA_ARGUMENTS=$KAFKA_HOME/archive/java.arguments
 kafka_servers() { echo kafka; }
 
 kafka_packages() {
-    want_command "openjdk-$KAFKA_JAVA-jre-headless" find_java
+    want_command default-jre-headless find_java
     [[ -d $KAFKA_HOME ]] || want_command maven command -v mvn
 }
 

@@ -3,7 +3,7 @@
 # shellcheck shell=bash
 
 machines_packages() {
-    want_debian "a Debian to test packages on"
+    want_debian
     want_package debootstrap
     want_package lintian
     want_package skopeo
@@ -22,7 +22,7 @@ machine_download() (
     local part=$DIST/.machine.part
     trap 'rm -rf "$part"' EXIT
     rm -rf "$part"
-    debootstrap --variant=minbase --include=systemd-sysv "$1" "$part" "${PGOUTBOX_DEBIAN_MIRROR:-$(debian_mirror)}"
+    debootstrap --variant=minbase --include=systemd-sysv "$1" "$part" "$(debian_mirror_url)"
     rm -rf "$part"/var/cache/apt "$part"/var/lib/apt/lists/*
     mkdir -p "$DIST/machines"
     mv "$part" "$DIST/machines/$1"

@@ -5,7 +5,7 @@ MISSING=()
 
 build_packages() {
     local package
-    for package in gcc g++ make pkg-config libssl-dev zlib1g-dev libzstd-dev libjemalloc-dev procps iproute2 curl; do
+    for package in gcc g++ make pkg-config libssl-dev zlib1g-dev libzstd-dev libjemalloc-dev procps iproute2 curl eatmydata; do
         want_package "$package"
     done
 }
@@ -28,26 +28,21 @@ want_command() {
 install_packages() {
     if [[ ${PGOUTBOX_SERVICES_SYNC:-} == off ]]; then want_package eatmydata; fi
     ((${#MISSING[@]})) || return 0
+    mapfile -t MISSING < <(printf '%s\n' "${MISSING[@]}" | sort -u)
     command -v apt-get >/dev/null || die "missing, and there is no apt-get to install it: ${MISSING[*]} (Debian's names)"
-    is_root || die "missing packages. Install them, then try again: sudo apt-get install --no-install-recommends ${MISSING[*]}"
-    say "installing ${MISSING[*]} …"
-    quietly "apt-get update" apt-get update -q
-    quietly "apt-get install ${MISSING[*]}" without_system_services \
-        env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \
-        apt-get install -q -y --no-install-recommends -o DPkg::Lock::Timeout=300 "${MISSING[@]}"
+    if is_root; then
+        "$HERE/lib/install-packages" "${MISSING[@]}"
+    elif ! { offer_sudo && sudo "$HERE/lib/install-packages" "${MISSING[@]}"; }; then
+        die "missing packages. Install them, then try again:" \
+            "sudo apt-get update; sudo apt-get install --no-install-recommends ${MISSING[*]}"
+    fi
     MISSING=()
 }
 
-# Packages of servers start a system service, and PostgreSQL's creates a system cluster: neither may happen.
-without_system_services() (
-    local policy=/usr/sbin/policy-rc.d clusters=/etc/postgresql-common/createcluster.d
-    trap 'rm -f "$clusters/pgoutbox.conf"' EXIT
-    mkdir -p "$clusters"
-    echo 'create_main_cluster = false' >"$clusters/pgoutbox.conf"
-    if [[ ! -e $policy ]]; then
-        trap 'rm -f "$clusters/pgoutbox.conf" "$policy"' EXIT
-        printf '#!/bin/sh\nexit 101\n' >"$policy"
-        chmod 755 "$policy"
-    fi
-    "$@"
-)
+offer_sudo() {
+    local answer
+    [[ -t 0 ]] && command -v sudo >/dev/null || return 1
+    # The output may be redirected to a log.
+    printf 'Missing packages: %s\nInstall them with sudo? [Y/n] ' "${MISSING[*]}" >&0 || return 1
+    read -r answer && [[ ${answer,,} =~ ^(y|yes|)$ ]]
+}

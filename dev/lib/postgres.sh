@@ -4,11 +4,7 @@
 # shellcheck shell=bash
 
 readonly POSTGRES_NEWEST=19 POSTGRES_OLDEST=15
-readonly POSTGRES_NEWEST_HOME=$DIST/postgresql-$POSTGRES_NEWEST
-readonly POSTGRES_NEWEST_BIN=$POSTGRES_NEWEST_HOME/lib/postgresql/$POSTGRES_NEWEST/bin
 readonly POSTGRES_OLDEST_BIN=/usr/lib/postgresql/$POSTGRES_OLDEST/bin
-# A link to the distribution's version. It stays until it is deleted, so that existing data directories remain readable.
-readonly POSTGRES_FALLBACK_HOME=$DIST/postgresql-fallback
 readonly POSTGRES_PASSWORD_FILE=$STATE/postgres.password
 
 # What the caller's shell means for its own databases is not for these.
@@ -17,100 +13,49 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSFILE PGSERVICE PGSSLMODE 
 postgres_servers() { echo postgres; if wants_oldest; then echo postgres-oldest; fi; }
 
 postgres_bin() {
-    if [[ $1 != postgres ]]; then
-        echo "$POSTGRES_OLDEST_BIN"
-    elif postgres_is_fallback; then
-        realpath "$POSTGRES_FALLBACK_HOME/bin"
+    if [[ $1 == postgres ]]; then
+        echo "$(pinned_or_host postgresql "$POSTGRES_NEWEST")"/lib/postgresql/*/bin
     else
-        echo "$POSTGRES_NEWEST_BIN"
+        echo "$POSTGRES_OLDEST_BIN"
     fi
 }
 
-postgres_is_fallback() { [[ ! -d $POSTGRES_NEWEST_HOME && -x $POSTGRES_FALLBACK_HOME/bin/postgres ]]; }
-
-postgres_fallback_version() { basename "$(readlink "$POSTGRES_FALLBACK_HOME")"; }
+postgres_major() { basename "$(dirname "$(postgres_bin "$1")")"; }
 
 postgres_packages() {
     if wants_oldest; then
         want_command "postgresql-$POSTGRES_OLDEST" test -x "$POSTGRES_OLDEST_BIN/postgres"
         want_command "postgresql-$POSTGRES_OLDEST-repack" test -x "$POSTGRES_OLDEST_BIN/pg_repack"
     fi
-    [[ -d $(postgres_bin postgres) ]] && return
-    want_debian "PostgreSQL $POSTGRES_NEWEST"
-    want_command patchelf command -v patchelf
+    want_package tzdata
+    want_debian
+    [[ -d $(postgres_bin postgres) ]] || want_command patchelf command -v patchelf
 }
 
-postgres_install() {
-    if ! postgres_is_fallback; then
-        # A background job, because `if` would turn off `set -e` inside a function or subshell.
-        install_once "PostgreSQL $POSTGRES_NEWEST" "$POSTGRES_NEWEST_HOME" postgres_download &
-        if wait $!; then return; fi
-        postgres_fall_back
-    fi
-    say "warning: PostgreSQL $POSTGRES_NEWEST could not be downloaded; using the distribution's PostgreSQL" \
-        "$(postgres_fallback_version). To retry the download, delete $POSTGRES_FALLBACK_HOME."
-}
-
-postgres_fall_back() {
-    local home
-    want_command postgresql postgres_installed_home
-    install_packages
-    home=$(postgres_installed_home) || die "the distribution has no PostgreSQL $POSTGRES_OLDEST or newer"
-    ln -sfn "$home" "$POSTGRES_FALLBACK_HOME"
-}
-
-# Prints the directory of the newest supported server that is installed from a package.
-postgres_installed_home() {
-    local version
-    for ((version = POSTGRES_NEWEST; version >= POSTGRES_OLDEST; version--)); do
-        if [[ -x /usr/lib/postgresql/$version/bin/postgres ]]; then
-            echo "/usr/lib/postgresql/$version"
-            return
-        fi
-    done
-    return 1
-}
+postgres_install() { install_pinned_or_host PostgreSQL "$POSTGRES_NEWEST" "sid experimental" postgres_download; }
 
 # Its programs find their files from where they are themselves: HOME stands for Debian's /usr, but has all libraries in `lib`.
 postgres_download() (
-    local part=$DIST/.postgresql.part home=$POSTGRES_NEWEST_HOME deb loader
+    local suites=$1 home=$2 part=$DIST/.postgresql.part package=postgresql loader
     trap 'rm -rf "$part"' EXIT
     rm -rf "$part"
-    mkdir -p "$part"/{apt,unpacked} "$part"/home/{lib,share}
-    postgres_choose "$part/apt"
-    debian_apt "sid experimental" "$part" install -y --download-only --no-install-recommends "postgresql-$POSTGRES_NEWEST"
-    for deb in "$part"/debs/*.deb; do
-        dpkg-deb -x "$deb" "$part/unpacked"
-    done
-    cp -a "$part"/unpacked/usr/lib/*-linux-gnu*/*.so* "$part/home/lib/"
+    mkdir -p "$part"/{apt,home/share}
+    if [[ $suites != host ]]; then
+        package=postgresql-$POSTGRES_NEWEST
+        # A new version appears in `experimental`, which apt ignores by default, and moves to `sid` later.
+        printf '%s\n' "Package: src:$package" 'Pin: release a=experimental' 'Pin-Priority: 500' >"$part/apt/preferences"
+    fi
+    debian_unpack "$suites" "$part" "$package"
     mv "$part/unpacked/usr/lib/postgresql" "$part/home/lib/"
     mv "$part/unpacked/usr/share/postgresql" "$part/home/share/"
+    ls "$part/home/lib/postgresql" >"$part/home/version"
     loader=$(cd "$part/home/lib" && echo ld-linux-*.so.*)
     # An rpath and not a runpath: it holds for what the libraries need, too.
-    patchelf --set-interpreter "$home/lib/$loader" --force-rpath --set-rpath "\$ORIGIN/../../.." \
-        "$part/home/lib/postgresql/$POSTGRES_NEWEST"/bin/*
-    "$part/home/lib/$loader" "$part/home/lib/postgresql/$POSTGRES_NEWEST/bin/postgres" --version
+    patchelf --set-interpreter "$home/lib/$loader" --force-rpath --set-rpath "\$ORIGIN/../../.." "$part"/home/lib/postgresql/*/bin/*
+    "$part/home/lib/$loader" "$part"/home/lib/postgresql/*/bin/postgres --version
     chmod -R a+rX "$part/home"
     mv "$part/home" "$home"
 )
-
-# A new version appears in `experimental`, from which apt takes nothing by itself, and moves to `sid` later. What is not a
-# library counts as installed.
-postgres_choose() {
-    local apt=$1
-    cat >"$apt/preferences" <<CONF
-Package: src:postgresql-$POSTGRES_NEWEST
-Pin: release a=experimental
-Pin-Priority: 500
-CONF
-    cat >"$apt/status" <<CONF
-Package: the-machine
-Status: install ok installed
-Architecture: all
-Version: 1
-Provides: postgresql-common (= 999), postgresql-client-common (= 999), debconf (= 999), locales, sensible-utils, ssl-cert, tzdata
-CONF
-}
 
 postgres_up() {
     local server
@@ -183,7 +128,7 @@ unix_socket_directories = '$sockets'
 max_connections = 400
 
 # From 19 on the default will do.
-$([[ $(postgres_bin "$server") == "$POSTGRES_NEWEST_BIN" ]] || echo 'wal_level = logical')
+$([[ $(postgres_major "$server") -ge 19 ]] || echo 'wal_level = logical')
 max_replication_slots = 40
 max_wal_senders = 40
 max_prepared_transactions = 10
@@ -221,8 +166,10 @@ postgres_url() {
 }
 
 postgres_env() {
-    if [[ -d $(postgres_bin postgres) ]]; then export_line POSTGRES_BIN "$(postgres_bin postgres)"; fi
-    if postgres_is_fallback; then export_line POSTGRES_FALLBACK "$(postgres_fallback_version)"; fi
+    if [[ -d $(postgres_bin postgres) ]]; then
+        export_line POSTGRES_BIN "$(postgres_bin postgres)"
+        export_line POSTGRES_VERSION "$(postgres_major postgres)"
+    fi
     if [[ -d $POSTGRES_OLDEST_BIN ]]; then export_line POSTGRES_OLDEST_BIN "$POSTGRES_OLDEST_BIN"; fi
     postgres_server_env postgres POSTGRES
     postgres_server_env postgres-oldest POSTGRES_OLDEST

@@ -10,7 +10,7 @@ promtool_up() { :; }
 
 promtool_packages() {
     [[ -d $PROMTOOL_HOME ]] && return
-    want_debian promtool
+    want_debian
 }
 
 promtool_install() { install_once "promtool $PROMTOOL_VERSION" "$PROMTOOL_HOME" promtool_download; }

@@ -1,48 +1,37 @@
 # RabbitMQ: the oldest version of use from Debian 12, the newest from Debian 13, each with the Erlang and the C library
 # it was built for. Nothing is installed on the machine: packages are unpacked, and their programs run with their own
 # loader, so neither a chroot nor a right is needed. One private epmd tells the nodes' ports to each other's tools.
+# If the newest version cannot be downloaded, the distribution's takes its place.
 # shellcheck shell=bash
 
 readonly RABBITMQ_NEWEST=4.0 RABBITMQ_OLDEST=3.10
-readonly RABBITMQ_NEWEST_HOME=$DIST/rabbitmq-$RABBITMQ_NEWEST RABBITMQ_OLDEST_HOME=$DIST/rabbitmq-$RABBITMQ_OLDEST
+readonly RABBITMQ_OLDEST_HOME=$DIST/rabbitmq-$RABBITMQ_OLDEST
 readonly RABBITMQ_NODE=$HERE/lib/rabbitmq-node RABBITMQ_EPMD=rabbitmq-epmd
-
-# Erlang without what only its developers need, and the libraries that these link.
-readonly RABBITMQ_PARTS=(rabbitmq-server
-    erlang-{base,asn1,crypto,eldap,inets,mnesia,os-mon,parsetools,public-key,runtime-tools,ssl,syntax-tools,tools,xmerl}
-    libc6 libcap2 libgcc-s1 libstdc++6 libsystemd0 libtinfo6 libzstd1 zlib1g)
-readonly RABBITMQ_NEWEST_PARTS=(libssl3t64) RABBITMQ_OLDEST_PARTS=(libssl3 libgcrypt20 libgpg-error0 liblz4-1 liblzma5)
 
 rabbitmq_servers() { echo "$RABBITMQ_EPMD" rabbitmq; if wants_oldest; then echo rabbitmq-oldest; fi; }
 
-rabbitmq_home() { if [[ $1 == rabbitmq-oldest ]]; then echo "$RABBITMQ_OLDEST_HOME"; else echo "$RABBITMQ_NEWEST_HOME"; fi; }
+rabbitmq_home() {
+    if [[ $1 == rabbitmq-oldest ]]; then echo "$RABBITMQ_OLDEST_HOME"; else pinned_or_host rabbitmq "$RABBITMQ_NEWEST"; fi
+}
 
 rabbitmq_packages() {
     want_command openssl command -v openssl
-    [[ -d $RABBITMQ_NEWEST_HOME ]] && { ! wants_oldest || [[ -d $RABBITMQ_OLDEST_HOME ]]; } && return
-    want_debian RabbitMQ
+    want_debian
 }
 
 rabbitmq_install() {
-    if wants_oldest; then install_once "RabbitMQ $RABBITMQ_OLDEST" "$RABBITMQ_OLDEST_HOME" rabbitmq_download_oldest; fi
-    install_once "RabbitMQ $RABBITMQ_NEWEST" "$RABBITMQ_NEWEST_HOME" rabbitmq_download_newest
+    if wants_oldest; then
+        install_once "RabbitMQ $RABBITMQ_OLDEST" "$RABBITMQ_OLDEST_HOME" rabbitmq_download bookworm "$RABBITMQ_OLDEST_HOME"
+    fi
+    install_pinned_or_host RabbitMQ "$RABBITMQ_NEWEST" trixie rabbitmq_download
 }
 
-rabbitmq_download_oldest() { rabbitmq_download bookworm "$RABBITMQ_OLDEST_HOME" "${RABBITMQ_OLDEST_PARTS[@]}"; }
-rabbitmq_download_newest() { rabbitmq_download trixie "$RABBITMQ_NEWEST_HOME" "${RABBITMQ_NEWEST_PARTS[@]}"; }
-
-# rabbitmq_download SUITE HOME PACKAGE...: HOME gets `erlang`, `rabbitmq`, `lib` and the file `version`.
+# rabbitmq_download SUITE HOME: HOME gets `erlang`, `rabbitmq`, `lib` and the file `version`.
 rabbitmq_download() (
-    local suite=$1 home=$2 part=$DIST/.rabbitmq.part deb
-    shift 2
+    local suite=$1 home=$2 part=$DIST/.rabbitmq.part
     trap 'rm -rf "$part"' EXIT
     rm -rf "$part"
-    mkdir -p "$part/debs" "$part/unpacked" "$part/home/lib"
-    debian_packages "$suite" "$part" "${RABBITMQ_PARTS[@]}" "$@"
-    for deb in "$part"/debs/*.deb; do
-        dpkg-deb -x "$deb" "$part/unpacked"
-    done
-    cp -a "$part"/unpacked/{,usr/}lib/*-linux-gnu*/*.so* "$part/home/lib/" 2>/dev/null || true
+    debian_unpack "$suite" "$part" rabbitmq-server
     mv "$part/unpacked/usr/lib/erlang" "$part/home/erlang"
     mv "$part"/unpacked/usr/lib/rabbitmq/lib/rabbitmq_server-* "$part/home/"
     mv "$part"/home/rabbitmq_server-* "$part/home/rabbitmq"
@@ -99,7 +88,8 @@ rabbitmq_start_oldest() { rabbitmq_start rabbitmq-oldest; }
 rabbitmq_start_newest() { rabbitmq_start rabbitmq; }
 
 rabbitmq_start_epmd() {
-    local server=$RABBITMQ_EPMD dir=$STATE/$RABBITMQ_EPMD home=$RABBITMQ_NEWEST_HOME account
+    local server=$RABBITMQ_EPMD dir=$STATE/$RABBITMQ_EPMD home account
+    home=$(rabbitmq_home rabbitmq)
     account=$(server_account nobody)
     if server_pid "$server" >/dev/null; then
         say "$server is already running"
@@ -183,7 +173,10 @@ rabbitmq_env() {
 rabbitmq_server_env() {
     local server=$1 prefix=$2 home
     home=$(rabbitmq_home "$server")
-    if [[ -d $home ]]; then export_line "${prefix}_HOME" "$home"; fi
+    if [[ -d $home ]]; then
+        export_line "${prefix}_HOME" "$home"
+        export_line "${prefix}_VERSION" "$(cut -d . -f 1 "$home/version")"
+    fi
     server_pid "$server" >/dev/null || return 0
     export_line "${prefix}_URL" "amqp://guest:guest@127.0.0.1:$(server_port "$server")/%2f"
     export_line "${prefix}_TLS_URL" "amqps://guest:guest@127.0.0.1:$(server_port "$server" tls)/%2f"

@@ -10,7 +10,7 @@ readonly REGISTRY_ARGUMENTS=$REGISTRY_HOME/archive/java.arguments
 registry_servers() { :; }
 registry_up() { :; }
 registry_packages() {
-    want_command "openjdk-$KAFKA_JAVA-jre-headless" find_java
+    want_command default-jre-headless find_java
     [[ -d $REGISTRY_HOME ]] || want_command maven command -v mvn
 }
 

@@ -71,9 +71,8 @@ fn start_patroni() -> Result<Patroni> {
 }
 
 fn newest_postgres() -> Result<String> {
-    let fallback =
-        variable("POSTGRES_FALLBACK").ok().and_then(|version| version.parse::<u8>().ok());
-    ensure(fallback.is_none_or(|version| version >= 17), "failover slots require PostgreSQL 17")?;
+    let version: u8 = variable("POSTGRES_VERSION")?.parse()?;
+    ensure(version >= 17, "failover slots require PostgreSQL 17")?;
     variable("POSTGRES_BIN")
 }
 

@@ -92,7 +92,6 @@ macro_rules! on_postgres {
             #[tokio::test(flavor = "multi_thread")]
             async fn postgres() {
                 for server in crate::support::versions_of(stringify!($name), crate::support::Server::BOTH) {
-                    let server = server.or_fallback();
                     eprintln!("on {server:?}");
                     super::$name(server).await;
                 }
@@ -130,7 +129,7 @@ macro_rules! on_each_postgres {
 
             #[tokio::test(flavor = "multi_thread")]
             async fn newest() {
-                super::$name(Server::Newest.or_fallback()).await;
+                super::$name(Server::Newest).await;
             }
         })+
     };

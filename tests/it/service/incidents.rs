@@ -201,7 +201,7 @@ fn check_commands(scene: &Scene, words: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_reports_a_missing_slot_while_the_relay_is_down() {
-    let database = Database::create(Server::Newest.or_fallback(), "no_slot").await;
+    let database = Database::create(Server::Newest, "no_slot").await;
     for (mode, is_reported) in [("wal", true), ("table", false)] {
         let settings = Settings::stdout(&database).with("source.postgres.mode", mode);
         let status = Relay::command(&settings, "status", &[]);

@@ -17,7 +17,7 @@ pub(super) struct SinkOutbox {
 
 impl SinkOutbox {
     pub(super) async fn create(sink: Value, route: Value) -> Self {
-        let database = Database::create(Server::Newest.or_fallback(), "sink").await;
+        let database = Database::create(Server::Newest, "sink").await;
         database.create_outbox().await;
         database.sql().run("ALTER TABLE outbox ADD headers jsonb, ADD seq bigserial").await;
         let settings = Settings::stdout(&database)

@@ -207,7 +207,7 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
     // With `mmap`, a killed server leaves no segments behind.
     text.push_str("fsync = off\nshared_buffers = 32MB\ndynamic_shared_memory_type = mmap\n");
     // From 19 on a server's default will do.
-    if server.or_fallback() != Server::Newest {
+    if server.major() < 19 {
         text.push_str("wal_level = logical\n");
     }
     for (name, value) in settings {

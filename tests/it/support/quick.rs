@@ -21,7 +21,7 @@ impl<F: AsyncFn()> QuickTest<()> for F {
 
 impl<F: AsyncFn(Server)> QuickTest<Server> for F {
     async fn run(self) {
-        self(Server::Newest.or_fallback()).await;
+        self(Server::Newest).await;
         if is_soak() {
             self(Server::Oldest).await;
         }

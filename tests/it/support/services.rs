@@ -21,10 +21,12 @@ pub(crate) enum Server {
 impl Server {
     pub(crate) const BOTH: [Self; 2] = [Self::Oldest, Self::Newest];
 
-    /// The version whose behaviour a test can expect: the oldest one if `dev/services` could not
-    /// download the newest.
-    pub(crate) fn or_fallback(self) -> Self {
-        if env::var_os("POSTGRES_FALLBACK").is_some() { Self::Oldest } else { self }
+    /// The major version. The newest server is the distribution's if `dev/services` could not download the pinned one.
+    pub(crate) fn major(self) -> u8 {
+        match self {
+            Self::Oldest => 15,
+            Self::Newest => variable("POSTGRES_VERSION").parse().unwrap(),
+        }
     }
 
     /// The shared server of this version.
@@ -46,7 +48,7 @@ impl Server {
 
 /// A client program of PostgreSQL, `psql` say, for a server of any version.
 pub(crate) fn postgres_client(program: &str) -> Command {
-    Command::new(Server::Newest.or_fallback().programs().join(program))
+    Command::new(Server::Newest.programs().join(program))
 }
 
 /// One of the two RabbitMQ versions that every case is tested on.
@@ -54,7 +56,7 @@ pub(crate) fn postgres_client(program: &str) -> Command {
 pub(crate) enum RabbitVersion {
     /// Version 3.10.
     Oldest,
-    /// Version 4.0.
+    /// Version 4.0, or the distribution's.
     Newest,
 }
 
@@ -81,7 +83,7 @@ impl RabbitVersion {
     pub(crate) fn postgres(self) -> Server {
         match self {
             Self::Oldest => Server::Oldest,
-            Self::Newest => Server::Newest.or_fallback(),
+            Self::Newest => Server::Newest,
         }
     }
 

@@ -102,9 +102,9 @@ async fn patroni_and_cloudnativepg_are_told_to_keep_the_slot(server: Server) {
     let slot = format!("slot `{}`", healthy.database.name());
 
     let fix = finds(&healthy.settings, &[&slot, "Patroni"]).await;
-    let edit = match server {
-        Server::Oldest => format!("-s slots.{}.type=logical ", healthy.database.name()),
-        Server::Newest => "--pg sync_replication_slots=on ".to_owned(),
+    let edit = match server.major() {
+        ..17 => format!("-s slots.{}.type=logical ", healthy.database.name()),
+        _ => "--pg sync_replication_slots=on ".to_owned(),
     };
     assert!(fix.contains(&format!("`patronictl edit-config shop {edit}")), "{fix}");
 

@@ -57,7 +57,7 @@ async fn a_server_that_keeps_too_much_or_too_little_wal_is_found(server: Server)
     sql.set("max_slot_wal_keep_size", "-1").await;
     healthy.plant_and_mend("SELECT", &[setting, "is unlimited"]).await;
 
-    if server == Server::Newest {
+    if server.major() >= 18 {
         sql.set("idle_replication_slot_timeout", "1h").await;
         healthy
             .plant_and_mend("SELECT", &["`idle_replication_slot_timeout`", "loses its slot"])

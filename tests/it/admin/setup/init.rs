@@ -65,7 +65,7 @@ async fn init_makes_all_that_check_asks_for(server: Server) {
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
     let failover = "SELECT to_jsonb(s) ->> 'failover' FROM pg_replication_slots AS s
                     WHERE slot_name = current_database()";
-    let expected = (server == Server::Newest).then(|| "true".to_owned());
+    let expected = (server.major() >= 17).then(|| "true".to_owned());
     assert_eq!(database.sql().value(failover).await, expected);
     let marked = "SELECT count(*) FROM pgoutbox.relay JOIN pg_replication_slots AS s
                   ON s.slot_name = slot AND s.confirmed_flush_lsn = created_lsn";

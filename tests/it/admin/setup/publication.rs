@@ -157,7 +157,7 @@ async fn what_a_publication_leaves_out_has_a_statement_that_mends_it(server: Ser
     database.sql().run(generated).await;
     let fix =
         check(&settings).await.fix("error", &["`public.outbox`", "generated", "`aggregate_type`"]);
-    if server == Server::Newest {
+    if server.major() >= 18 {
         database.sql().run(typed(&fix)[0]).await;
         assert_eq!(check(&settings).await.of("error"), [""; 0]);
     }

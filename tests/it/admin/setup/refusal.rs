@@ -155,7 +155,7 @@ async fn a_relay_that_would_be_a_synchronous_standby_is_refused(server: Server) 
 
 /// PostgreSQL has failover slots from 17 on.
 async fn a_failover_slot_needs_the_standbys_that_it_waits_for(server: Server) {
-    if server == Server::Oldest {
+    if server.major() < 17 {
         return;
     }
     let postgres = PrivatePostgres::start(server, &[]).await;

@@ -127,7 +127,7 @@ async fn a_client_certificate_is_a_login(server: Server) {
 
     let (certificate, key) = certificates.client(name);
     let (certificate, key) = (certificate.display(), key.display());
-    let negotiation = if server == Server::Newest { "direct" } else { "postgres" };
+    let negotiation = if server.major() >= 17 { "direct" } else { "postgres" };
     let url = format!(
         "postgres://{name}@{HOST}:{port}/{name}?{}&sslnegotiation={negotiation}\
          &ssl_min_protocol_version=TLSv1.3",

@@ -85,7 +85,7 @@ impl Subject {
 async fn both_protocols_give_the_same_records(server: Server) {
     let (_postgres, database, settings) = start(server).await;
     database.sql().run(SCHEMA).await;
-    let has_origins = server.or_fallback() == Server::Newest;
+    let has_origins = server.major() >= 16;
     let settings = settings
         .with("source.postgres.url", database.admin_url())
         .with("source.postgres.wal_sender_timeout", "60s")

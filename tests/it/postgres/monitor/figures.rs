@@ -51,9 +51,9 @@ async fn a_role_with_pg_monitor_sees_everything(server: Server) {
     assert!(slot["confirmed_lag_bytes"].is_u64(), "{slot}");
     assert_eq!(slot["inactive_seconds"], 0.0);
     // Nothing on the oldest server knows of these.
-    let known = if server == Server::Newest { json!(false) } else { json!(null) };
+    let known = if server.major() >= 17 { json!(false) } else { json!(null) };
     assert_eq!(slot["synced"], known);
-    assert_eq!(has_line(&report, "missing", &["PostgreSQL 17"]), server == Server::Oldest);
+    assert_eq!(has_line(&report, "missing", &["PostgreSQL 17"]), server.major() < 17);
     let sender = &report["walsender"];
     assert_eq!((&sender["pid"], &sender["sync_state"]), (&json!(walsender.pid), &json!("async")));
     assert!(has_line(&report, "warnings", &["max_slot_wal_keep_size", name]), "{report}");

@@ -43,7 +43,7 @@ async fn a_repack_changes_nothing(server: Server) {
 
 async fn repack(scene: &Scene, server: Server) {
     for table in ["public.outbox", "pgoutbox.relay"] {
-        if server == Server::Newest {
+        if server.major() >= 19 {
             scene.run(&format!("REPACK (CONCURRENTLY) {table}")).await;
             continue;
         }

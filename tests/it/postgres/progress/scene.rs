@@ -28,7 +28,7 @@ pub(super) async fn run(
     scenario: impl AsyncFn(Scene) -> Verdict,
 ) {
     for server in versions_of(name, Server::BOTH) {
-        let mut scene = Scene::new(server.or_fallback()).await;
+        let mut scene = Scene::new(server).await;
         scene.settings.sabotage = fault;
         let verdict = scenario(scene).await;
         assert_eq!(
@@ -169,7 +169,7 @@ impl Scene {
     /// Continues on a new server with a dump of the database.
     pub(super) async fn restore(&mut self) {
         let (postgres, name) =
-            (PrivatePostgres::start(Server::Newest.or_fallback(), &[]).await, self.database.name());
+            (PrivatePostgres::start(Server::Newest, &[]).await, self.database.name());
         let (cluster, dump) = (postgres.cluster(), tempfile::NamedTempFile::new().unwrap());
         let role = format!("CREATE ROLE {name} LOGIN REPLICATION PASSWORD 'relay'");
         cluster.connect("postgres").await.run(&role).await;

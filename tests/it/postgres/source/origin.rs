@@ -12,7 +12,7 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     new.create_outbox().await;
     let settings = Settings::stdout(&new).with("source.postgres.origin", "none");
     Relay::init(&settings, &new.admin_url());
-    if server == Server::Oldest {
+    if server.major() < 16 {
         Refusal::of(&settings, &[])
             .await
             .says(1, &["`source.postgres.origin: none`", "PostgreSQL 16"]);

@@ -95,9 +95,9 @@ async fn known_by_their_names(server: Server, mode: &str) {
 async fn a21_generated_columns_are_sent_too(server: Server) {
     let database = Database::create(server, "a21g").await;
     let sql = database.sql();
-    let (virtual_column, header) = match server {
-        Server::Oldest => ("", "${stored}"),
-        Server::Newest => (", computed int GENERATED ALWAYS AS (n * 3) VIRTUAL", "${computed}"),
+    let (virtual_column, header) = match server.major() {
+        ..18 => ("", "${stored}"),
+        _ => (", computed int GENERATED ALWAYS AS (n * 3) VIRTUAL", "${computed}"),
     };
     sql.run(&format!(
         "CREATE TABLE outbox (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, aggregate_type text, aggregate_id text,
@@ -117,7 +117,7 @@ async fn a21_generated_columns_are_sent_too(server: Server) {
     Relay::init(&Settings::new(&database, &topics), &database.admin_url());
     let wal = settings("wal", "${stored}");
     let refusal = Refusal::of(&wal, &[]).await.says(1, &["generated", "`stored`"]);
-    if server == Server::Newest {
+    if server.major() >= 18 {
         let computed = Refusal::of(&settings("wal", "${computed}"), &[]).await;
         let computed = computed.says(1, &["`computed`", "virtual generated column"]);
         assert!(computed.fix.contains("STORED"), "{computed:?}");
@@ -137,5 +137,5 @@ async fn a21_generated_columns_are_sent_too(server: Server) {
     let seen = reader.read_to_end().len();
     sql.run(insert).await;
     let polled = reader.read_count(seen + 1)[seen].header("n").map(str::to_owned);
-    assert_eq!(polled.as_deref(), Some(if server == Server::Newest { "21" } else { "14" }));
+    assert_eq!(polled.as_deref(), Some(if server.major() >= 18 { "21" } else { "14" }));
 }
