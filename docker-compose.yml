@@ -11,7 +11,9 @@
 # Events with the aggregate type `payment` go to RabbitMQ instead. To read them, log in at http://localhost:15672 (user
 # and password `relay`) and select "Queues and Streams", `payments`, "Get messages".
 #
-# The relay's web UI is at http://localhost:7432.
+# The relay's web UI is at http://localhost:7432. Sign in with the token `trial`.
+#
+# PostgreSQL is at localhost:15432. If a port is in use, set POSTGRES_PORT, AMQP_PORT or AMQP_MANAGEMENT_PORT.
 #
 # `docker compose down --volumes` removes the containers and all their data.
 
@@ -21,7 +23,7 @@ services:
     command: [postgres, -c, wal_level=logical, -c, max_replication_slots=10, -c, max_wal_senders=10]
     environment:
       POSTGRES_PASSWORD: postgres
-    ports: ["127.0.0.1:5432:5432"]
+    ports: ["127.0.0.1:${POSTGRES_PORT:-15432}:5432"]
     healthcheck:
       # Check over TCP: the temporary server that initializes the database listens only on the Unix socket.
       test: [CMD, pg_isready, -h, 127.0.0.1, -U, postgres]
@@ -62,7 +64,7 @@ services:
     environment:
       RABBITMQ_DEFAULT_USER: relay
       RABBITMQ_DEFAULT_PASS: relay
-    ports: ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672"]
+    ports: ["127.0.0.1:${AMQP_PORT:-5672}:5672", "127.0.0.1:${AMQP_MANAGEMENT_PORT:-15672}:15672"]
     healthcheck:
       test: [CMD, rabbitmq-diagnostics, -q, check_port_connectivity]
       interval: 5s
@@ -97,8 +99,9 @@ services:
       AMQP_URL: amqp://relay:relay@rabbitmq:5672/%2f
       AMQP_MANAGEMENT_URL: http://rabbitmq:15672
       HTTP_LISTEN: 0.0.0.0:7432
+      HTTP_TOKEN: trial
     volumes:
-      - ./connectors/shop.yaml:/etc/pgoutbox/pgoutbox.yaml:ro
+      - ./deploy/compose/pgoutbox.yaml:/etc/pgoutbox/pgoutbox.yaml:ro
     ports: ["127.0.0.1:7432:7432"]
     depends_on:
       postgres: {condition: service_healthy}

@@ -1,6 +1,6 @@
 # Publishes from one outbox table to two brokers: payment events to RabbitMQ, and all other events to Kafka. The relay
 # confirms a transaction to PostgreSQL once each of its events has been acknowledged by its broker or parked.
-# `make demo` and docker-compose.yml use this file.
+# `make demo` uses this file.
 #
 #   pgoutbox init -c connectors/shop.yaml     # run once: creates the publication and the slot
 #   pgoutbox run  -c connectors/shop.yaml

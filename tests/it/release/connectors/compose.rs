@@ -47,12 +47,22 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
 
     let mut relay = start().await;
     assert_eq!(health().await, Some(0));
+    assert_check_button_works(http.http_port());
     delivered_to_kafka(&database, aggregate_of).await;
     assert_eq!(relay.terminate().await.code(), Some(0));
 
     // A restarted container runs the same command on a database that is already initialized.
     let _relay = start().await;
     assert_payment_is_delivered(&database, &rabbit).await;
+}
+
+/// Uses the token in the file's header. The `Host` header makes the request remote, as a published port does.
+fn assert_check_button_works(port: u16) {
+    let file = read("docker-compose.yml");
+    let token = file.split("the token `").nth(1).unwrap().split('`').next().unwrap();
+    let mut curl = Command::new("curl");
+    curl.args(["-fsS", "--noproxy", "*", "-H", "Host: gateway", "--json", "{}"]);
+    run_to_end(curl.args(["--oauth2-bearer", token, &format!("http://127.0.0.1:{port}/check")]));
 }
 
 /// Maps addresses, credentials and paths inside the containers to their local equivalents.

@@ -1,0 +1,23 @@
+# The relay of docker-compose.yml: payment events go to RabbitMQ, and all others to Kafka. connectors/shop.yaml explains
+# these settings.
+name: shop
+
+source:
+  postgres: {url: '${env:DATABASE_URL}', slot: shop, publication: pgoutbox, tables: [public.outbox]}
+
+sinks:
+  events:
+    kafka: {brokers: '${env:KAFKA_BROKERS}'}
+  tasks:
+    rabbitmq: {url: '${env:AMQP_URL}', management: {url: '${env:AMQP_MANAGEMENT_URL}'}}
+
+routes:
+  - match: {aggregate_type: payment}
+    sink: tasks
+    exchange: payments
+    routing_key: ${event_type}
+    headers: {aggregateId: '${aggregate_id}'}
+  - {sink: events, topic: 'outbox.event.${aggregate_type}', key: '${aggregate_id}'}
+
+# Requests to a published port come from outside the container, so the web UI's buttons need a token.
+http: {listen: '${env:HTTP_LISTEN}', token: '${env:HTTP_TOKEN}'}
