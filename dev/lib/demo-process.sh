@@ -30,9 +30,12 @@ interrupted() {
 # The verdict comes after all that stopping has to say. A second Ctrl-C must not leave servers behind.
 clean_up() {
     local code=$? pid
-    trap '' INT TERM
+    trap '' HUP INT PIPE TERM
+    # The terminal may be gone.
+    set +e
     heading 'Stopping what still runs'
-    for pid in "$BUILD_PID" "${WRITER_PIDS[@]}" "$RELAY_PID" "$ORDERS_PID" "$PAYMENTS_PID"; do
+    # Cargo does not pass a signal on to its compilers, so the whole process group gets it.
+    for pid in "${BUILD_PID:+-$BUILD_PID}" "${WRITER_PIDS[@]}" "$RELAY_PID" "$ORDERS_PID" "$PAYMENTS_PID"; do
         stop_process "$pid"
     done
     services down | indent || code=1
@@ -44,15 +47,15 @@ clean_up() {
 stop_process() {
     local pid=$1
     [[ $pid ]] || return 0
-    kill -TERM "$pid" 2>/dev/null || true
-    end_within "$STOP_SECONDS" "$pid" || kill -KILL "$pid" 2>/dev/null || true
-    wait "$pid" 2>/dev/null || true
+    kill -TERM -- "$pid" 2>/dev/null || true
+    end_within "$STOP_SECONDS" "$pid" || kill -KILL -- "$pid" 2>/dev/null || true
+    wait "${pid#-}" 2>/dev/null || true
 }
 
 # end_within SECONDS PID: whether it ended.
 end_within() {
     local deadline=$((EPOCHSECONDS + $1))
-    while kill -0 "$2" 2>/dev/null; do
+    while kill -0 -- "$2" 2>/dev/null; do
         ((EPOCHSECONDS < deadline)) || return 1
         sleep 0.1
     done

@@ -5,11 +5,13 @@ readonly RELAY=${CARGO_TARGET_DIR:-$REPOSITORY/target}/debug/pgoutbox
 readonly RELAY_START_SECONDS=20 RELAY_STOP_SECONDS=30
 BUILD_PID='' RELAY_PID=''
 
-# Compiles while the servers start. With `internals`, `make test` can reuse the dependencies. Cargo must not wait for make's
-# job server.
+# Compiles while the servers start, in a process group of its own. This is the tests' build, so that `make test` recompiles
+# nothing: with one test selected, Cargo resolves the same features. Cargo must not wait for make's job server.
 start_build() {
-    MAKEFLAGS='' MFLAGS='' CARGO_INCREMENTAL=0 dev/cargo build --locked --no-default-features --features internals "$@" 7>&- &
+    set -m
+    MAKEFLAGS='' MFLAGS='' dev/cargo build --locked --features sabotage --test layering "$@" 7>&- </dev/null &
     BUILD_PID=$!
+    set +m
 }
 
 finish_build() {
