@@ -131,7 +131,7 @@ impl ResendStore for ResendJobs {
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
         if force {
             return Err(Failure::configuration(
-                "`--force` needs Cassandra: this resend stops within one key",
+                "`--force` needs Cassandra: with PostgreSQL, `--cancel` waits only for the keys in flight",
             )
             .fix(format!("`{RESEND} --cancel`")));
         }

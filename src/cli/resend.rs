@@ -21,8 +21,9 @@ use crate::primitives::unit::counted;
 use crate::relay::control::ParkedRequest;
 
 const EXAMPLES: &str = "\
-For each ordering key, the first selected event and all later events are resent, so that the key's last record
-is still its newest event. Resent records carry the `pgoutbox-resent` header. Live delivery continues.
+For each ordering key, the first selected event and all later events are resent. A key can end on an old event if
+some are not sent, or if the table has no identity or serial column; see docs/resend.md.
+Resent records carry the `pgoutbox-resent` header. Live delivery continues.
 
 Examples:
   pgoutbox resend -c orders.yaml --key ord-17 --dry-run       # count the events

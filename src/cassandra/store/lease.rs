@@ -12,6 +12,7 @@ use super::progress::Progress;
 use super::table::{StatePartition, json};
 use crate::cassandra::client::{Consistency, Param, Query};
 use crate::primitives::failure::{Class, Failure};
+use crate::primitives::host;
 
 const KIND: &str = "lease";
 const FENCED: &str = "fenced";
@@ -77,11 +78,10 @@ impl Expiry {
 impl Lease {
     /// The first write takes the lease, provided that the row is still as it was read.
     pub fn after(rows: StatePartition, row: &LeaseRow) -> Self {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let owner = format!(
             "pid {} on `{}` #{:016x}",
             std::process::id(),
-            host.trim(),
+            host::name(),
             rand::random::<u64>()
         );
         Self {

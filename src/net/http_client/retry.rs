@@ -41,11 +41,33 @@ pub(super) async fn repeat<F: Future<Output = Answer>>(
     }
 }
 
-/// RFC 9110, section 10.2.3: seconds, or a date.
+/// RFC 9110, section 10.2.3: seconds, or a date in any of the three formats of section 5.6.7. RFC 2822 adds numeric time zones.
 pub fn retry_after<B>(response: &Response<B>) -> Option<Duration> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
     text.parse().map(Duration::from_secs).ok().or_else(|| {
-        let then = OffsetDateTime::parse(text, &Rfc2822).ok()?;
+        let date = httpdate::parse_http_date(text).map(OffsetDateTime::from);
+        let then = date.or_else(|_| OffsetDateTime::parse(text, &Rfc2822)).ok()?;
         (then - OffsetDateTime::now_utc()).try_into().ok()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_accepts_every_date_format() {
+        let then = OffsetDateTime::from_unix_timestamp(3_124_224_000).unwrap();
+        for date in [
+            "Tue, 01 Jan 2069 00:00:00 GMT",
+            "Tuesday, 01-Jan-69 00:00:00 GMT",
+            "Tue Jan  1 00:00:00 2069",
+            "Tue, 1 Jan 2069 02:00:00 +0200",
+        ] {
+            let response = Response::builder().header(RETRY_AFTER, date).body(()).unwrap();
+            let before = OffsetDateTime::now_utc();
+            let parsed_at = then - retry_after(&response).expect(date);
+            assert!((before..=OffsetDateTime::now_utc()).contains(&parsed_at), "{date}");
+        }
+    }
 }
