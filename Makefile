@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help example test-frameworks check-examples check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down
+.PHONY: help example test-frameworks check-examples check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down test-hosts test-arm64 check-setup writable-prefix
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -11,26 +11,37 @@ help: ## List the targets
 
 demo: export PGOUTBOX_SERVICES_OLDEST := off
 demo: ## Relay events to local Kafka and RabbitMQ brokers and verify delivery (DEMO_SECONDS=15)
+	@dev/check-host
 	@dev/services allowed build postgres kafka rabbitmq
 	@dev/services install build
 	@dev/demo
 
 demo-cassandra: ## Relay events from a local Cassandra node to Kafka and verify delivery (DEMO_SECONDS=15)
+	@dev/check-host
 	@dev/services allowed build cassandra kafka
 	@dev/services install build
 	@dev/demo-cassandra
 
 example: ## Run the order service in examples/orders, killing the relay and the consumer midway
+	@dev/check-host
 	@dev/examples orders
 
 test: ## Run the unit tests, the simulation, and the main features on real servers (FILTER=part_of_a_name)
+	@dev/check-host
 	@dev/test fast $(FILTER)
 
 test-slow: ## Run the remaining tests: faults, Cassandra, the browser and older servers (FILTER=)
+	@dev/check-host slow
 	@dev/test slow $(FILTER)
 
 test-upgrade: ## Build each earlier release from git history and upgrade from it under load
 	dev/test-upgrade
+
+test-hosts: ## Run the demo and the tests in new minimal Debian 12 and 13 systems (requires root; HOSTS=, HOSTS_COMMIT=)
+	@dev/test-hosts $(HOSTS)
+
+test-arm64: ## Cross-build the static ARM64 binary, and kill it under load in qemu
+	@dev/test-arm64
 
 test-frameworks: ## Run the recipes for JPA, Django, TypeORM, Drizzle, Spring Kafka and NestJS
 	@dev/examples recipes
@@ -54,11 +65,14 @@ check: ## Run shellcheck, rustfmt and clippy
 	dev/cargo clippy --locked --all-targets --test chaos --test cluster $(FEATURES) -- -D warnings
 	dev/cargo clippy --locked --no-default-features -- -D warnings
 
+check-setup: ## Test the scripts that prepare a host
+	@dev/test-setup
+
 check-examples: ## Run the linters and type checkers on examples/
 	@dev/examples check
 
-check-release: ## Lint the release workflow, and test its script without publishing
-	dev/tool actionlint .github/workflows/release.yml
+check-release: ## Lint the workflows, and test the release script without publishing
+	dev/tool actionlint .github/workflows/*.yml
 	dev/test-release
 
 site: ## Build the manual as a searchable site in target/site, and check its links
@@ -103,6 +117,7 @@ pictures: ## Regenerate the screenshots in docs
 	cp target/OneBrokerDown+Parked-1000.png docs/incident.png
 
 test-soak: ## Run all tests with full-size loads and real timeouts on every server version (FILTER=)
+	@dev/check-host slow
 	PGOUTBOX_SOAK=1 dev/test all $(FILTER)
 
 soak: ## Run the demo for an hour (SOAK_SECONDS=3600)
@@ -116,11 +131,14 @@ test-dist: ## Test the output of `make dist` on minimal Debian 12 and 13 with sy
 	@dev/services install build postgres kafka machines
 	dev/with-services test postgres kafka -- dev/run-tests $(FEATURES) --test it -- --ignored installed::
 
-install: target/release/pgoutbox ## Build and install a release binary (PREFIX=/usr/local, DESTDIR=)
-	@PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' dev/install $<
+install: writable-prefix target/release/pgoutbox ## Build and install a release binary (PREFIX=/usr/local, DESTDIR=)
+	@PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' dev/install target/release/pgoutbox
 
 uninstall: ## Remove the files that `make install` installed
 	@PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' dev/install --remove
+
+writable-prefix:
+	@PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' dev/install --check
 
 # Built anew if any source is newer: an older build is never installed.
 target/release/pgoutbox: $(shell find Cargo.* src migrations -type f)

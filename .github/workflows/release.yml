@@ -9,6 +9,9 @@ permissions:
   contents: read
 
 jobs:
+  checks:
+    uses: ./.github/workflows/checks.yml
+
   build:
     strategy:
       matrix:
@@ -29,7 +32,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: build
+    needs: [checks, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -40,6 +43,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
+          pattern: ubuntu-*
           path: target/assets
           merge-multiple: true
       - run: dev/release assemble "$GITHUB_REF_NAME" "$GITHUB_REPOSITORY" target/assets

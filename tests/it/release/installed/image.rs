@@ -84,6 +84,10 @@ async fn the_image_is_one_for_podman_and_docker_and_prints_an_event() {
     run_to_end(Command::new("skopeo").args(["copy", &oci]).arg(as_directory(copy.path())));
     let image = Unpacked::new();
     assert_ne!(image.user.parse::<u32>().unwrap(), 0);
+    for name in ["LICENSE-APACHE", "LICENSE-MIT", "LICENSES-THIRD-PARTY"] {
+        let text = fs::read(image.root().join("usr/share/doc/pgoutbox").join(name)).unwrap();
+        assert!(!text.is_empty(), "{name}");
+    }
     let (database, settings) = outbox().await;
     prints_an_event(image.command(&settings, "run"), &database).await;
 }

@@ -1,0 +1,78 @@
+# Checks pull requests and main. The release workflow runs the same jobs before it publishes.
+name: Checks
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      # The slow tests need Debian 12's servers. Rust is pinned, because each release adds lints and warnings are errors.
+      image: rust:1.95.0-bookworm
+      # The tests need an init process to reap killed servers, and privileges to create network namespaces.
+      options: --init --privileged --shm-size 2g
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup component add clippy rustfmt
+      - run: bash .ci/run
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: test-logs
+          path: target/test-logs
+
+  readme:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      # `script` provides the terminal at which the demo offers to install packages with sudo.
+      - run: echo y | script --quiet --return --command 'make demo' /dev/null
+      - run: make test
+
+  compose:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: docker compose up --build --wait
+      - name: Write an order and a payment
+        run: >-
+          docker compose exec -T postgres psql -U postgres -c
+          "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
+          SELECT kind, '1', 'Created', to_jsonb('first-' || kind) FROM unnest(ARRAY['order', 'payment']) AS kind"
+      - run: docker compose exec -T pgoutbox pgoutbox wait -c /etc/pgoutbox/pgoutbox.yaml
+      - name: Read the order from Kafka
+        run: >-
+          docker compose exec -T kafka /opt/kafka/bin/kafka-console-consumer.sh --bootstrap-server kafka:9092
+          --topic outbox.event.order --from-beginning --max-messages 1 --timeout-ms 60000 | grep first-order
+      - name: Read the payment from RabbitMQ
+        run: >-
+          curl -fsS -u relay:relay --json '{"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}'
+          http://127.0.0.1:15672/api/queues/%2f/payments/get | grep first-payment
+      - name: Start a check through the published port
+        run: curl -fsS --oauth2-bearer trial --json '{}' http://127.0.0.1:7432/check
+      - run: docker compose logs
+        if: failure()
