@@ -32,6 +32,10 @@ impl Release {
         self.supports_format(2) && self.0 != "c3383a2"
     }
 
+    pub(super) fn has_schedule(self) -> bool {
+        self.has_receipts() && self.0 != "536c7c07"
+    }
+
     pub(super) fn supports_format(self, format: u32) -> bool {
         format <= self.format()
     }

@@ -1,4 +1,4 @@
-//! Pending events across a rollback to a release without scheduling.
+//! Pending events across upgrades and rollbacks, also to a release without scheduling.
 
 use serde_json::json;
 
@@ -7,6 +7,7 @@ use crate::support::Relay;
 
 scenarios! {
     pending_events_wait_for_the_next_upgrade: 2, wal = Wal, polling = Polling;
+    a_released_schedule_table_keeps_working: 2, wal = Wal, polling = Polling;
 }
 
 const TABLE: &str = "pgoutbox.scheduled_app_outbox";
@@ -40,4 +41,27 @@ async fn pending_events_wait_for_the_next_upgrade(mut it: Scenario) {
         &format!("pgoutbox drop --force --url {}", it.database.admin_url()),
     );
     assert_eq!(it.database.sql().value(&format!("SELECT id FROM {TABLE}")).await.unwrap(), "3");
+}
+
+async fn a_released_schedule_table_keeps_working(mut it: Scenario) {
+    if !it.release.has_schedule() {
+        return;
+    }
+    it.set_tables(json!([{"table": "app.outbox", "schedule": true}]));
+    it.init(&it.released(), &[]);
+    it.sql(&format!(
+        "INSERT INTO {TABLE} (id, aggregate_type, aggregate_id, type, deliver_at)
+         SELECT n, 'order', 'k', 'live', now() + '1 day' FROM generate_series(1, 5) n"
+    ))
+    .await;
+    for (n, settings) in (1..).zip([it.released(), it.current(), it.released(), it.current()]) {
+        it.sql(&format!("UPDATE {TABLE} SET deliver_at = now() WHERE id = '{n}'")).await;
+        it.expected.insert(n, "k".to_owned());
+        let mut relay = Relay::streaming(&settings).await;
+        it.wait_delivered(&mut relay).await;
+        it.init(&settings, &[]);
+        it.stop(relay, "TERM").await;
+    }
+    assert_eq!(it.delivered, [1, 2, 3, 4]);
+    assert_eq!(it.database.sql().value(&format!("SELECT id FROM {TABLE}")).await.unwrap(), "5");
 }
