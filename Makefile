@@ -7,7 +7,7 @@
 FEATURES := --features sabotage
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 demo: export PGOUTBOX_SERVICES_OLDEST := off
 demo: ## Relay events to local Kafka and RabbitMQ brokers and verify delivery (DEMO_SECONDS=15)
