@@ -13,7 +13,8 @@
 #
 # The relay's web UI is at http://localhost:7432. Sign in with the token `trial`.
 #
-# PostgreSQL is at localhost:15432. If a port is in use, set POSTGRES_PORT, AMQP_PORT or AMQP_MANAGEMENT_PORT.
+# If a local server uses one of the ports, set POSTGRES_PORT, AMQP_PORT or AMQP_MANAGEMENT_PORT:
+#   POSTGRES_PORT=15432 docker compose up --build
 #
 # `docker compose down --volumes` removes the containers and all their data.
 
@@ -23,7 +24,7 @@ services:
     command: [postgres, -c, wal_level=logical, -c, max_replication_slots=10, -c, max_wal_senders=10]
     environment:
       POSTGRES_PASSWORD: postgres
-    ports: ["127.0.0.1:${POSTGRES_PORT:-15432}:5432"]
+    ports: ["127.0.0.1:${POSTGRES_PORT:-5432}:5432"]
     healthcheck:
       # Check over TCP: the temporary server that initializes the database listens only on the Unix socket.
       test: [CMD, pg_isready, -h, 127.0.0.1, -U, postgres]
