@@ -126,6 +126,10 @@ async fn has_started(log: &str) -> bool {
 fn launch(dir: &Path) -> Process {
     let mut command = server_command(dir.join("run"));
     command.arg("rabbitmq-server");
+    // Loading a module synchronizes all schedulers, which is slow on a busy machine. Benchmarks keep the defaults.
+    if cfg!(debug_assertions) {
+        command.env("ERL_FLAGS", "+S 1 +SDcpu 1 +SDio 1").env("RABBITMQ_SCHEDULER_BIND_TYPE", "u");
+    }
     Process::start(command, &dir.join("log"))
 }
 

@@ -1,10 +1,12 @@
 //! `deploy/prometheus`.
 
 use std::collections::BTreeMap;
+use std::fs;
 
 use pgoutbox::internals::config::{AlertMetric, AlertRule, WAL_STATUSES};
 use regex::Regex;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use super::promtool::promtool;
 use super::{families, path, promql, read};
@@ -29,7 +31,23 @@ pub(super) fn rules() -> BTreeMap<String, Value> {
 fn promtool_takes_the_rules_and_their_tests_pass() {
     let directory = path("deploy/prometheus");
     promtool(&["check", "rules", "pgoutbox.rules.yml"], &directory);
-    promtool(&["test", "rules", "pgoutbox.rules.test.yml"], &directory);
+    // promtool evaluates every rule at every step, so each case gets only the rules that it asserts on.
+    let (scratch, all_rules, tests) = (TempDir::new().unwrap(), yaml(RULES), yaml(TESTS));
+    let mut arguments = vec!["test".to_owned(), "rules".to_owned()];
+    for (index, case) in tests["tests"].as_array().unwrap().iter().enumerate() {
+        let (mut rules, mut test) = (all_rules.clone(), tests.clone());
+        let assertions = case["alert_rule_test"].as_array().unwrap();
+        for group in rules["groups"].as_array_mut().unwrap() {
+            let rules = group["rules"].as_array_mut().unwrap();
+            rules.retain(|rule| assertions.iter().any(|it| it["alertname"] == rule["alert"]));
+        }
+        let [rule_file, test_file] = ["rules", "test"].map(|it| format!("{index}.{it}.yml"));
+        (test["rule_files"], test["tests"]) = (json!([rule_file]), json!([case]));
+        fs::write(scratch.path().join(rule_file), rules.to_string()).unwrap();
+        fs::write(scratch.path().join(&test_file), test.to_string()).unwrap();
+        arguments.push(test_file);
+    }
+    promtool(&Vec::from_iter(arguments.iter().map(String::as_str)), scratch.path());
 }
 
 #[test]
