@@ -107,7 +107,7 @@ SCRIPT
 # its URL can be anything, and vendors' URLs also end in /debian.
 debian_mirror() (
     # shellcheck disable=SC2016 # expanded by apt
-    local query=(indextargets --format '$(ORIGIN)/$(LABEL) $(REPO_URI)') part sources
+    local query=(indextargets --format '$(ORIGIN)/$(LABEL) $(REPO_URI)') part sources mirror
     if [[ ${PGOUTBOX_DEBIAN_MIRROR:-} ]]; then echo "$PGOUTBOX_DEBIAN_MIRROR" && return; fi
     sources=$(apt-get "${query[@]}")
     # Container images have no package lists.
@@ -116,8 +116,16 @@ debian_mirror() (
         trap 'rm -rf "$part"' EXIT
         sources=$(debian_apt host "$part" "${query[@]}" 2>/dev/null)
     fi
-    sed -n 's|/$||; /^Debian\/Debian cdrom:/d; /^Debian\/Debian /{s///p;q}' <<<"$sources"
+    mirror=$(sed -n 's|/$||; /^Debian\/Debian cdrom:/d; /^Debian\/Debian /{s///p;q}' <<<"$sources")
+    # apt loops forever if no entry of a mirror list serves the requested release.
+    if [[ $(unrestricted_url "$mirror") ]]; then echo "$mirror"; fi
 )
+
+# Prints the URL itself, or the first entry of a mirror list that is not restricted to certain releases.
+unrestricted_url() {
+    if [[ $1 != mirror+file:* ]]; then echo "$1" && return; fi
+    awk '/^[a-z]/ && !/[ \t](codename|suite):/ { print $1; exit }' "${1#mirror+file:}"
+}
 
 require_debian_mirror() {
     debian_mirror | grep . || die "apt's sources name no Debian mirror: set PGOUTBOX_DEBIAN_MIRROR to the address of one"
@@ -127,5 +135,5 @@ require_debian_mirror() {
 debian_mirror_url() {
     local mirror
     mirror=$(require_debian_mirror) || exit
-    if [[ $mirror == mirror+file:* ]]; then awk '/^[a-z]/ { print $1; exit }' "${mirror#mirror+file:}"; else echo "$mirror"; fi
+    unrestricted_url "$mirror"
 }
