@@ -7,9 +7,6 @@ readonly POSTGRES_NEWEST=19 POSTGRES_OLDEST=15
 readonly POSTGRES_OLDEST_BIN=/usr/lib/postgresql/$POSTGRES_OLDEST/bin
 readonly POSTGRES_PASSWORD_FILE=$STATE/postgres.password
 
-# What the caller's shell means for its own databases is not for these.
-unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSFILE PGSERVICE PGSSLMODE PGOPTIONS PGDATA
-
 postgres_servers() { echo postgres; if wants_oldest; then echo postgres-oldest; fi; }
 
 postgres_bin() {

@@ -95,7 +95,7 @@ stop_server() {
     local name=$1 pid begin signal
     if pid=$(server_pid "$name"); then
         begin=$(now_ms)
-        printf 'stopping %s …' "$name"
+        printf 'stopping %s …' "$name" || true
         signal=$(stop_signal "$name")
         kill "-$signal" "$pid" 2>/dev/null || true
         while server_pid "$name" >/dev/null; do
@@ -105,14 +105,15 @@ stop_server() {
             fi
             sleep 0.1
         done
-        printf ' stopped after %s s%s\n' "$(seconds $(($(now_ms) - begin)))" "$([[ $signal != KILL || ${STOP_SIGNAL:-} ]] || echo ', killed')"
+        printf ' stopped after %s s%s\n' "$(seconds $(($(now_ms) - begin)))" "$([[ $signal != KILL || ${STOP_SIGNAL:-} ]] || echo ', killed')" || true
     fi
     rm -f "$STATE/$name/pid"
 }
 
-# PostgreSQL's SIGTERM waits for all clients to leave; SIGINT ends their sessions.
+# PostgreSQL's SIGTERM waits for all clients to leave; SIGINT ends their sessions. SIGKILL would leak its shared memory.
 stop_signal() {
     case ${STOP_SIGNAL:-}$1 in
+        KILLpostgres*) echo QUIT ;;
         KILL*) echo KILL ;;
         postgres*) echo INT ;;
         *) echo TERM ;;
