@@ -54,7 +54,8 @@ pub fn from_fields(
     detail: Option<&str>,
     hint: Option<&str>,
 ) -> Failure {
-    let text = match detail {
+    // The detail of a NOT NULL or CHECK violation is the whole row, with its payload.
+    let text = match detail.filter(|_| !matches!(sqlstate, "23502" | "23514")) {
         Some(detail) => format!("{doing}: {message}: {detail}"),
         None => format!("{doing}: {message}"),
     };
