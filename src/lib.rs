@@ -71,7 +71,7 @@ pub mod internals {
         pub use crate::postgres::table::Catalog;
         pub use crate::relay::parked::{
             Assignment, Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedTotals, ParkedUnit,
-            Refusal, Rerouter,
+            PendingLetter, Refusal, Rerouter,
         };
     }
     pub mod pgoutput {
@@ -86,9 +86,9 @@ pub mod internals {
     /// The tracker and the stored state, for the simulation.
     pub mod progress {
         pub use crate::postgres::progress::{
-            Effects, Goal, Input, Outcome, OwnedState, Permit, Protocol, Query, Response,
-            SlotSample, StreamReport, StreamState, Survey, SurveyRequest, SurveyStep, Tracker,
-            TrackerConfig, Urgency, WalSnapshot, Writer, backfill_start, next_session,
+            BackfillOverlap, Effects, Goal, Input, Outcome, OwnedState, Permit, Protocol, Query,
+            Response, SlotSample, StreamReport, StreamState, Survey, SurveyRequest, SurveyStep,
+            Tracker, TrackerConfig, Urgency, WalSnapshot, Writer, backfill_start, next_session,
         };
         pub use crate::postgres::replication::slot::{SlotInfo, untagged};
         pub use crate::postgres::store::OwnTransactions;
@@ -112,7 +112,9 @@ pub mod internals {
         pub use crate::relay::report::journal::Journal;
         pub use crate::relay::resend::{PageDone, ResendOrder, ResendPage, ResentEvent};
         pub use crate::relay::source::{Batch, Change, Health};
-        pub use crate::relay::store::{ParkReceipt, Store, StoreAnswer, StoreContent, StoreJob};
+        pub use crate::relay::store::{
+            ParkReceipt, SessionStart, Store, StoreAnswer, StoreContent, StoreJob,
+        };
     }
     pub mod replication {
         pub use crate::postgres::replication::{Connection, Frame, Stream};
@@ -120,8 +122,8 @@ pub mod internals {
     }
     pub mod routing {
         pub use crate::routing::{
-            Content, Destination, Headers, RouteIndex, Routed, RoutedEvent, Router, SinkIndex,
-            ordering_hash,
+            Content, DeadLetterCause, Destination, Headers, RouteIndex, Routed, RoutedEvent,
+            Router, SinkIndex, ordering_hash,
         };
     }
     #[cfg(feature = "sabotage")]

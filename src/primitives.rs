@@ -2,6 +2,7 @@
 
 pub mod lsn;
 pub mod timestamp;
+pub mod clock;
 pub mod unit;
 pub mod host;
 pub mod terminal;

@@ -38,9 +38,9 @@ mod time;
 #[cfg(test)]
 mod tests;
 
-pub use dead_letter::TARGET;
+pub use dead_letter::{DeadLetterCause, TARGET};
 pub use event::{CONTENT_TYPE, Content, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex};
 pub use obstacle::{SCHEMA_CODES, UNMATCHED};
-pub use ordering::{KeyColumns, KeyPart, ordering_hash};
+pub use ordering::{KeyColumns, KeyPart, Ordering, ordering_hash};
 pub use resent::{RESENT, ResendTarget};
 pub use router::{EventPlace, Placed, Routed, Router, Undeliverable};

@@ -25,6 +25,7 @@ pub mod stdout;
 mod fault;
 pub mod start;
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::BuildHasher;
 use std::time::Duration;
@@ -173,6 +174,9 @@ pub trait SinkClient: Debug + Send + Sync {
         None
     }
 
+    /// Called at the start of each session.
+    fn set_recoveries(&mut self, _: &Recoveries) {}
+
     /// Describes the quota that the broker is enforcing, if any.
     fn throttling(&self) -> Option<String> {
         None
@@ -208,3 +212,6 @@ pub trait SinkClient: Debug + Send + Sync {
         Box::pin(async {})
     }
 }
+
+/// By schema and table: how often `recover` has asked for published rows again.
+pub type Recoveries = BTreeMap<(String, String), u32>;

@@ -237,6 +237,9 @@ impl Request {
             let is_later = !stored.snapshot.covers(&from.snapshot) && !stored.snapshot.is_empty();
             let from =
                 if is_later && state.checkpoint.source == Source::Slot { &stored } else { from };
+            if !self.options.skip {
+                state.edit(oid, |entry| *entry.recoveries.get_or_insert(0) += 1);
+            }
             // A polling relay then marks what this covers.
             state.edit(oid, |entry| (entry.progress, entry.mark) = (from.clone(), None));
             state.edit_pin(oid, |pin| {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::backend::PostgresSource;
+use crate::postgres::backend::{PostgresSource, UncomparedTables};
 use crate::postgres::client::Settings;
 use crate::postgres::preflight::{Reading, preflight};
 use crate::postgres::store::StateFormat;
@@ -54,5 +54,5 @@ pub async fn start(
     })?;
     let window = Window::new(subscription.source.limits.window_bytes);
     let (wal, changes) = Wal::start(subscription, None, window, Arc::new(metrics)).await?;
-    Ok((PostgresSource::Wal(wal), changes))
+    Ok((PostgresSource::Wal(wal, UncomparedTables::default()), changes))
 }

@@ -7,8 +7,8 @@ use clap::Args;
 use super::screen::print;
 use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::recover::{self, RecoverOptions, RecoveryStart, SlotFate};
-use crate::config::{Config, PostgresConfig, Secret};
-use crate::primitives::advice::RUN;
+use crate::config::{Config, PostgresConfig, Secret, SinkConfig};
+use crate::primitives::advice::{RESEND, RUN};
 use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
@@ -79,6 +79,7 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
 impl RecoverArgs {
     async fn recover(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let Self { url, from, all, condition, tables, skip, accept, without, dry_run, .. } = self;
+        let repeats = all || from.is_some();
         let options = RecoverOptions { url, from, all, condition, tables, skip, accept, without };
         let plan = recover::plan(config, options).await?;
         let (name, unsent) = (plan.slot, &plan.unsent);
@@ -92,6 +93,13 @@ impl RecoverArgs {
                 format!(
                     "table {table} has no identity or serial column, so its order is not guaranteed"
                 ),
+            ));
+        }
+        if repeats && config.sinks.iter().any(|(_, it)| matches!(it, SinkConfig::Http(_))) {
+            let text = "a webhook that remembers only recent `webhook-id` values ends each key on an old event";
+            lines.push((
+                "warning",
+                format!("{text}; to repeat delivered events, use `{RESEND} --all`"),
             ));
         }
         match plan.fate {

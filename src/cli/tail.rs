@@ -96,7 +96,7 @@ async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result
                         left -= 1;
                     }
                 }
-                Change::Event(_) | Change::Progress(_) => {}
+                Change::Event(_) | Change::Overlap { .. } | Change::Progress(_) => {}
                 // Of the temporary slot: the server may let go of the WAL before it.
                 Change::Commit(position) => source.confirm(position),
                 Change::Halt(failure) => return Err(failure),

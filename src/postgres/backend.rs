@@ -1,5 +1,6 @@
 //! PostgreSQL as a backend of the relay: chooses between the slot and polling, waits in standby, and explains failures.
 
+mod comparison;
 mod source;
 mod lost;
 mod receipts;
@@ -11,6 +12,7 @@ mod polling;
 
 use tracing::warn;
 
+pub use self::comparison::UncomparedTables;
 use self::lost::Lost;
 use self::receipts::SessionReceipts;
 pub use self::source::PostgresSource;
@@ -29,7 +31,7 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled, Storage};
 use crate::relay::report::journal::Tone;
 use crate::relay::resend::Resender;
-use crate::relay::store::{Store, StoreContent};
+use crate::relay::store::{SessionStart, Store, StoreContent};
 use crate::report::finding::Finding;
 
 #[derive(Debug)]
@@ -202,11 +204,13 @@ impl Postgres {
         session: &SqlSession,
         owner: &Owner,
         position: Lsn,
+        start: SessionStart,
     ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
         let (holder, receipts) =
             (owner.holder.clone(), self.receipts.writer(&config.source, owner));
         let content = store::worker::content(session, &holder, position).await?;
-        let content = StoreContent { takes_receipts: receipts.is_some(), ..content };
+        let content =
+            StoreContent { takes_receipts: receipts.is_some(), start: start.into(), ..content };
         let is_open = resend::read(session, &holder.slot).await?.is_some_and(|it| it.is_open());
         let resender =
             resend::worker::start(self.settings.clone(), config, holder.clone(), is_open);

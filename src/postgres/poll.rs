@@ -19,6 +19,7 @@ mod prefilter;
 mod wakeup;
 mod poller;
 mod tables;
+mod adoption;
 mod round;
 mod partitions;
 mod audit;
@@ -28,7 +29,7 @@ mod new_slot;
 mod backlog;
 mod row_marker;
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -40,12 +41,14 @@ use self::ledger::Ledger;
 use self::poller::Poller;
 pub use self::row_marker::RowMarker;
 pub use self::wakeup::WakeupTrigger;
+use super::replication::quote::TableName;
 use super::store::Owner;
 use super::table::Catalog;
 use super::wal::Remains;
 use crate::config::PostgresConfig;
 use crate::outbox::Position;
 use crate::postgres::client::{Settings, SqlSession};
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::window::Window;
@@ -62,12 +65,15 @@ pub struct Polling {
     pub source: PostgresConfig,
     /// Receives the digests of the latest settled events, if a slot may stream them again.
     pub overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
+    /// The tables that this session must not read, each with the reason.
+    pub uncompared: HashMap<TableName, Failure>,
 }
 
 /// Tables that are being read. Their changes come through a channel of their own.
 #[derive(Debug)]
 pub struct TableSource {
     health: Arc<Mutex<Health>>,
+    owned_until: Option<watch::Receiver<Now>>,
     /// Dropping it ends the poller.
     confirmed: Option<watch::Sender<Position>>,
     /// `None` once the outcome was taken.
@@ -90,6 +96,7 @@ impl TableSource {
         let (confirmed, confirmed_seen) = watch::channel(start);
         let (ended_to, ended) = oneshot::channel();
         let health = Arc::new(Mutex::new(Health { heard: start, ..Health::default() }));
+        let owned_until = owner.owned_until();
         let ledger = Ledger::new(owner, start, polling.overlap.clone());
         let feed = Feed {
             ledger,
@@ -101,7 +108,13 @@ impl TableSource {
         let poller = Poller::new(polling, feed, catalog);
         tokio::spawn(async move { drop(ended_to.send(Box::pin(poller.run(session)).await)) });
         (
-            Self { health, confirmed: Some(confirmed), ended: Some(ended), is_unsendable: false },
+            Self {
+                health,
+                owned_until,
+                confirmed: Some(confirmed),
+                ended: Some(ended),
+                is_unsendable: false,
+            },
             batches,
         )
     }
@@ -116,7 +129,18 @@ impl TableSource {
     }
 
     pub fn health(&self) -> Health {
-        self.health.lock().clone()
+        let mut health = self.health.lock().clone();
+        let is_open = self.owned_until.as_ref().is_some_and(|it| it.has_changed().is_ok());
+        if is_open && self.owned_until().is_some_and(|it| Now::read().has_reached(it)) {
+            health.stall.get_or_insert_with(|| {
+                Failure::transient("sending is paused until the polling lease is renewed")
+            });
+        }
+        health
+    }
+
+    pub fn owned_until(&self) -> Option<Now> {
+        self.owned_until.as_ref().map(|it| *it.borrow())
     }
 
     pub async fn ended(&mut self) -> Failure {
@@ -154,7 +178,7 @@ fn is_unsendable(failure: &Failure) -> bool {
 }
 
 /// Whether a statement failed because of its table, so that the connection and other tables are unaffected.
-fn is_of_table(failure: &Failure) -> bool {
+pub(super) fn is_of_table(failure: &Failure) -> bool {
     let ends_session = |code: &str| code.starts_with("08") || code.starts_with("57P");
     !Owner::is_fenced(failure) && failure.peer_code().is_some_and(|code| !ends_session(code))
 }

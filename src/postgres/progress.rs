@@ -10,6 +10,7 @@
 //!
 //! The tracker works in [checks](check), with at most one query in flight.
 
+mod overlap;
 mod permit;
 mod stream;
 mod survey;
@@ -34,7 +35,8 @@ use self::check::Check;
 use self::checkpoint::Checkpoints;
 pub use self::checkpoint::WalSnapshot;
 pub use self::interface::{Effects, Input, OwnedState, Query, Response, TrackerConfig};
-pub use self::permit::{BackfillOverlap, Permit, Protocol, ReopenReason, StreamReport, Urgency};
+pub use self::overlap::BackfillOverlap;
+pub use self::permit::{Permit, Protocol, ReopenReason, StreamReport, Urgency};
 use self::protocol::Fallbacks;
 pub use self::protocol::SlotSample;
 use self::schedule::Schedule;
@@ -102,9 +104,8 @@ impl Tracker {
         let OwnedState { state, own_transactions, catalog, overlap } =
             owned.unwrap_or_else(OwnedState::none);
         if permit.has_state {
-            let until = state.checkpoint.overlap_until;
             permit.stored = state.checkpoint.position;
-            permit.overlap = Some(Arc::new(BackfillOverlap { digests: overlap, until }));
+            permit.overlap = Some(Arc::new(overlap));
         }
         Self {
             checkpoints: Checkpoints::new(config.drain.clone()),

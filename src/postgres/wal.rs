@@ -33,14 +33,15 @@ use self::guard::Guard;
 use self::link::Link;
 pub use self::queries::read_snapshot;
 use self::reader::{Channels, Reader};
-use super::progress::{Permit, Protocol, StreamState, WalSnapshot};
+use super::progress::{BackfillOverlap, Permit, Protocol, StreamState, WalSnapshot};
 use super::store::{Owner, StateFormat};
-use super::table::{Catalog, Digests};
+use super::table::Catalog;
 use crate::config::PostgresConfig;
 use crate::outbox::Position;
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::replication::Identity;
 use crate::postgres::replication::quote::TableName;
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::Metrics;
@@ -50,6 +51,9 @@ use crate::relay::source::{Batch, Health};
 /// Batches on their way to the relay. A few, since the window bounds what they hold; more would only
 /// let the reader run ahead of a relay that is busy.
 const BATCHES: usize = 32;
+
+/// If the reader has not run for this long, nothing is sent until it has checked its connection.
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// What is read, and where.
 #[derive(Clone, Debug)]
@@ -200,7 +204,7 @@ impl Wal {
 
     /// Watches the publication and the server on `session`, and keeps the state of `owner`. Until then, a session with
     /// stored state passes on no row.
-    pub fn watch(&mut self, session: SqlSession, owned: Option<(Owner, Catalog, Digests)>) {
+    pub fn watch(&mut self, session: SqlSession, owned: Option<(Owner, Catalog, BackfillOverlap)>) {
         self.epoch = owned.as_ref().map(|(owner, ..)| owner.holder.epoch);
         if let Some((owner, ..)) = &owned {
             self.link.discarded.get_or_init(|| owner.discarded.clone());
@@ -245,6 +249,10 @@ impl Wal {
             is_exhausted: false,
             turns: self.link.turns.load(Ordering::Relaxed),
         }
+    }
+
+    pub fn owned_until(&self) -> Option<Now> {
+        self.link.alive_at.lock().map(|at| at + MAX_PAUSE)
     }
 
     pub async fn server_stops(&self, grace: Duration) {

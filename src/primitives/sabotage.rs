@@ -108,6 +108,20 @@ pub enum Fault {
     FixedConcurrency,
     /// Resends a key's later events although an earlier one has failed.
     ResendPastFailure,
+    /// Suppresses a backfilled event although the stream has repeated an earlier one of its key.
+    SuppressPerEvent,
+    /// Reads a table that could not be compared with its parked events.
+    IgnoreFailedComparison,
+    /// Reads a suspended table again from the start of its round.
+    DropCursor,
+    /// Backfills an updated row without the later rows of its key.
+    BackfillRowAlone,
+    /// Marks the later rows of a key while an earlier one is locked.
+    MarkPastLock,
+    /// Keeps sending when another process may own the stream.
+    SendWithoutLease,
+    /// Retries a dead letter as the original event.
+    RerouteLetter,
     /// The first Kafka producer has no address of a broker, as librdkafka after one said that the cluster has none.
     ForgetBrokers,
     /// Leaves parked events under the sink and ordering key of an earlier configuration.

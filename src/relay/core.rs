@@ -9,6 +9,7 @@
 //! | [`intake`] | the open transaction; numbers and routes new events |
 //! | [`dispatch`] | events queued for a sink or in flight, in [`order`] per lane |
 //! | [`parking`] | events that must wait, in [`queues`]; store jobs and operator requests |
+//! | [`overlap`] | the keys that the stream repeats after a backfill |
 //! | [`lookahead`] | what was read past a full window during an outage |
 //! | [`resend`] | pages being resent, and live events that wait for them |
 //! | [`shutdown`] | the phase of the session and its deadline |
@@ -20,6 +21,7 @@ mod ack;
 mod budget;
 mod doubts;
 mod order;
+mod overlap;
 mod queues;
 mod unsettled;
 mod interface;
@@ -56,7 +58,7 @@ use super::backend::Storage;
 use super::receipt::ReceiptBatch;
 use super::report::state::State;
 use super::source::{Batch, Health};
-use super::store::StoreAnswer;
+use super::store::{SessionStart, StoreAnswer};
 use crate::config::OnHalt;
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
@@ -85,13 +87,23 @@ pub struct Core<'a> {
 
 impl<'a> Core<'a> {
     /// Starts a session on a stream in which everything up to `start` is settled.
-    pub fn new(pipeline: &'a mut Pipeline, start: Position, storage: Storage, now: Now) -> Self {
-        pipeline.dispatch.begin_session();
+    pub fn new(
+        pipeline: &'a mut Pipeline,
+        start: Position,
+        mut storage: Storage,
+        now: Now,
+    ) -> Self {
+        let session = match &mut storage {
+            Storage::Ready(content) => std::mem::take(&mut *content.start),
+            Storage::Ephemeral(_) | Storage::Unavailable(_) => SessionStart::default(),
+        };
+        pipeline.dispatch.begin_session(&session.recoveries);
+        pipeline.repeated.begin_session(&session);
         pipeline.set_active(true);
         let takes_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
         let mut cx = Context::new(pipeline, start, takes_receipts, now);
         Self {
-            parker: Parker::new(&mut cx, start, storage),
+            parker: Parker::new(&mut cx, start, storage, session.deferred_tables),
             cx,
             intake: Intake::default(),
             health: Health::default(),
@@ -127,6 +139,11 @@ impl<'a> Core<'a> {
             }
         }
         self.advance(effects);
+    }
+
+    /// See [`Source::owned_until`](super::source::Source::owned_until).
+    pub fn set_owned_until(&mut self, deadline: Option<Now>) {
+        self.cx.owned_until = deadline;
     }
 
     pub fn accepts_batch(&self) -> bool {
@@ -224,6 +241,7 @@ impl<'a> Core<'a> {
         self.cx.pipeline.dispatch.publish_traffic(self.cx.now.instant);
         if self.is_running()
             && (must_reread
+                || self.intake.needs_reopen()
                 || self.health.needs_reopen
                 || self.cx.pipeline.dispatch.has_new_lanes())
         {
@@ -239,7 +257,11 @@ impl<'a> Core<'a> {
             return intake.is_looking_ahead();
         }
         let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
-        if may_probe && parker.is_window_full(cx) && parker.can_make_room() {
+        if may_probe
+            && parker.is_window_full(cx)
+            && parker.can_make_room()
+            && !parker.will_park_letters(cx)
+        {
             intake.start_lookahead(cx);
         }
         let is_starved = intake.tick_lookahead(cx, parker);
@@ -284,7 +306,7 @@ impl<'a> Core<'a> {
         // Once the source is lost, the next session reads again what has not been sent.
         let load = self.load();
         let flush_at =
-            if self.is_connected() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
+            if self.cx.may_send() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
         self.confirm(effects);
         effects.wake_at = flush_at.into_iter().chain(self.cx.receipts.next_due()).min();
         effects.end = self

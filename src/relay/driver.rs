@@ -19,7 +19,6 @@ use super::stop::Stop;
 use super::store::Store;
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
 
 /// How long a server that is shutting down may keep streaming before the relay disconnects.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
@@ -68,7 +67,7 @@ pub(super) struct Driver<'a, S> {
 impl<'a, S: Source> Driver<'a, S> {
     pub(super) fn new(pipeline: &'a mut Pipeline, ports: Ports<'a>, stream: Stream<S>) -> Self {
         let Stream { source, batches, start, store, storage, resender } = stream;
-        let core = Core::new(pipeline, start, storage, now());
+        let core = Core::new(pipeline, start, storage, Now::read());
         Self {
             core,
             effects: Effects::default(),
@@ -151,7 +150,8 @@ impl<'a, S: Source> Driver<'a, S> {
     async fn read(&mut self, first: Batch) {
         let ready = iter::from_fn(|| self.batches.try_recv().ok());
         let mut batches = iter::once(first).chain(ready).take(BATCHES_PER_STEP);
-        self.core.step(now(), Input::Batches(&mut batches), &mut self.effects);
+        self.core.set_owned_until(self.source.owned_until());
+        self.core.step(Now::read(), Input::Batches(&mut batches), &mut self.effects);
         self.apply_effects();
         // Signals are handled by the same task, which a backlog would otherwise never release.
         if !self.batches.is_empty() {
@@ -165,7 +165,8 @@ impl<'a, S: Source> Driver<'a, S> {
     }
 
     fn step(&mut self, input: Input<'_>) {
-        self.core.step(now(), input, &mut self.effects);
+        self.core.set_owned_until(self.source.owned_until());
+        self.core.step(Now::read(), input, &mut self.effects);
         self.apply_effects();
     }
 
@@ -236,8 +237,4 @@ impl<'a, S: Source> Driver<'a, S> {
             self.step(Input::FinalBatch(batch));
         }
     }
-}
-
-fn now() -> Now {
-    Now { instant: Instant::now(), wall: Timestamp::now() }
 }

@@ -9,7 +9,7 @@ pub use self::rerouting::{Assignment, Rerouter};
 use crate::outbox::{OutboxEvent, Place, Shape, Transaction};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::UNMATCHED;
+use crate::routing::{DeadLetterCause, UNMATCHED};
 
 /// Why an event was not delivered, and since when that has been so.
 #[derive(Clone, Debug)]
@@ -19,6 +19,22 @@ pub struct Refusal {
     pub attempts: u32,
     pub first_at: Timestamp,
     pub last_at: Timestamp,
+    /// Set if the event waits as a dead letter. The other fields are then about the letter's destination.
+    pub letter: Option<Box<PendingLetter>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingLetter {
+    #[serde(flatten)]
+    pub cause: DeadLetterCause,
+    /// As of the rejection.
+    pub destination: String,
+}
+
+impl Refusal {
+    pub fn letter(&self) -> Option<&DeadLetterCause> {
+        self.letter.as_ref().map(|it| &it.cause)
+    }
 }
 
 /// What becomes of an event in the table.
@@ -64,6 +80,12 @@ pub struct ParkedEvent {
     /// `None` for an event that only waits behind an earlier one of its key.
     pub refusal: Option<Refusal>,
     pub fate: Fate,
+}
+
+impl ParkedEvent {
+    pub fn letter(&self) -> Option<&DeadLetterCause> {
+        self.refusal.as_ref()?.letter()
+    }
 }
 
 /// The parked events of one ordering key in one sink; an event without a key is one by itself.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::outbox::{OutboxEvent, Position, Transaction};
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
 
@@ -13,6 +14,12 @@ pub enum Change {
     /// The events that follow belong to this transaction, and the first of them has this number in it.
     Begin(Transaction, u32),
     Event(OutboxEvent),
+    /// An event from the part of the stream that a backfill has also read.
+    Overlap {
+        event: OutboxEvent,
+        /// The backfill has settled it, so it is needed only after an earlier event of its key.
+        is_backfilled: bool,
+    },
     /// The transaction is complete; everything before this position may be confirmed once settled.
     Commit(Position),
     /// Nothing is open, and nothing was published up to here. Sent only while the source knows that
@@ -56,6 +63,11 @@ pub trait Source {
     fn confirm(&self, position: Position);
 
     fn health(&self) -> Health;
+
+    /// From this moment on, another process may own the stream, so nothing is sent. `None` sets no limit.
+    fn owned_until(&self) -> Option<Now> {
+        None
+    }
 
     /// Waits until the server has been shutting down for `grace`, and must be released. Safe to cancel.
     async fn server_stops(&self, grace: Duration) -> Failure;

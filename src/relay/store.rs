@@ -20,6 +20,7 @@ use super::parked::{ParkedEvent, ParkedPage, ParkedTotals, ParkedUnit, Refusal};
 use super::receipt::ReceiptBatch;
 use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
+use crate::sink::Recoveries;
 
 /// Capacity of the job queue. The core has at most one job of each answered kind pending, or two of [`StoreJob::Record`].
 const JOBS: usize = 64;
@@ -30,7 +31,8 @@ pub enum StoreJob {
     Park(Vec<ParkedEvent>),
     /// Reads up to this many events from each queue that starts at one of the places.
     Load(Vec<Place>, usize),
-    /// Removes delivered events. Those in the second list were permanently rejected, and stay as dead letters.
+    /// Removes delivered events. Those in the second list were permanently rejected, and stay: as `dead`, or, if the refusal has a
+    /// letter, parked without a key.
     Remove(Vec<Place>, Vec<(Place, Refusal)>),
     /// Records another rejection of a stored event. Best effort.
     Refuse(Place, Refusal),
@@ -76,6 +78,19 @@ pub struct StoreContent {
     pub barrier: Option<Position>,
     /// Read only at the start of a session.
     pub takes_receipts: bool,
+    pub start: Box<SessionStart>,
+}
+
+/// What a backend tells the core once per session. Tables are named by schema and name.
+#[derive(Clone, Debug, Default)]
+pub struct SessionStart {
+    /// The source still flags the events that it flagged as backfilled in the previous session.
+    pub continues_overlap: bool,
+    /// Keys whose last parked event came from the stream, and so may be older than a backfilled one.
+    pub repeated_keys: HashSet<u64>,
+    /// Their parked events are not retried in this session, because unread rows may precede them.
+    pub deferred_tables: HashSet<(String, String)>,
+    pub recoveries: Recoveries,
 }
 
 impl StoreContent {

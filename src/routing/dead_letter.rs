@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::event::{Headers, RouteIndex, RoutedEvent};
 use super::row::Row;
@@ -13,6 +14,20 @@ use crate::primitives::failure::Failure;
 /// The header that says where a dead letter should have gone.
 pub const TARGET: &str = "pgoutbox-target";
 
+/// The permanent rejection that a dead letter reports.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadLetterCause {
+    pub reason: String,
+    pub code: Option<String>,
+    pub attempts: u32,
+}
+
+impl DeadLetterCause {
+    pub fn new(failure: &Failure, attempts: u32) -> Self {
+        Self { reason: failure.to_string(), code: failure.peer_code().map(str::to_owned), attempts }
+    }
+}
+
 /// `event` for the dead letter target `config`, with the same key and value, and what went wrong in headers.
 ///
 /// `None` if the row gives no legal name for it.
@@ -20,18 +35,17 @@ pub(super) fn dead_letter(
     event: &RoutedEvent,
     config: &TargetConfig,
     names: &mut Names,
-    failure: &Failure,
-    attempts: u32,
+    cause: &DeadLetterCause,
 ) -> Option<RoutedEvent> {
     let row = Row::new(&event.event, &event.transaction);
     let target = Target::bind(config, &ConvertersConfig::default(), &event.event.shape)?;
     let destination = target.destination(&row, names).ok()?;
     let told = [
-        ("pgoutbox-reason", Some(failure.to_string())),
-        ("pgoutbox-code", failure.peer_code().map(str::to_owned)),
+        ("pgoutbox-reason", Some(cause.reason.clone())),
+        ("pgoutbox-code", cause.code.clone()),
         (TARGET, Some(event.destination.name().into_owned())),
         ("pgoutbox-lsn", Some(event.transaction.commit_lsn.to_string())),
-        ("pgoutbox-attempts", Some(attempts.to_string())),
+        ("pgoutbox-attempts", Some(cause.attempts.to_string())),
     ];
     Some(RoutedEvent {
         destination,

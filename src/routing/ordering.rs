@@ -11,14 +11,14 @@ use foldhash::quality::FixedState;
 
 use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource};
-use crate::outbox::{Role, Shape};
+use crate::outbox::{OutboxEvent, Role, Shape, Transaction};
 
 /// Any number; changing it changes every hash.
 const SEED: u64 = 0x7067_6f75_7462_6f78;
 
 /// Where the ordering key is in rows of one shape.
 #[derive(Debug)]
-pub(super) struct Ordering {
+pub struct Ordering {
     hasher: FixedState,
     table: u64,
     /// Where each part is, `None` if the table lacks it and may; and whether there is an ordering key
@@ -29,7 +29,7 @@ pub(super) struct Ordering {
 impl Ordering {
     /// By the columns `order_by`, or by aggregate if there are none: a table without a type has one
     /// type, and without an id there is no key.
-    pub(super) fn new(shape: &Shape, order_by: &[String]) -> Self {
+    pub fn new(shape: &Shape, order_by: &[String]) -> Self {
         let role = |role: Role, makes_key| {
             let source = Some(ValueSource::of(role.name(), shape));
             (
@@ -62,7 +62,12 @@ impl Ordering {
         Ok(has_key.then(|| hasher.finish()))
     }
 
-    pub(super) fn columns(&self) -> KeyColumns {
+    /// The same, but also `None` if the key cannot be read.
+    pub fn of_event(&self, event: &OutboxEvent) -> Option<u64> {
+        self.of(&Row::new(event, &Transaction::default())).unwrap_or_default()
+    }
+
+    pub fn columns(&self) -> KeyColumns {
         let (mut parts, mut needed) = (Vec::new(), Some(Vec::new()));
         for (source, makes_key) in &self.parts {
             let part = match source {

@@ -11,10 +11,10 @@ use bytes::Bytes;
 
 pub use self::placed::{EventPlace, Placed};
 use self::plans::{Plan, Plans};
-use super::dead_letter::dead_letter;
+use super::dead_letter::{DeadLetterCause, dead_letter};
 use super::event::{Destination, RouteIndex, RoutedEvent, SinkIndex};
 use super::message::Made;
-use super::obstacle::Obstacle;
+use super::obstacle::{Obstacle, UNMATCHED};
 use super::ordering::KeyColumns;
 use super::route::Route;
 use super::row::{Row, ValueSource, subject, table_name};
@@ -25,7 +25,8 @@ use crate::config::{
     TableConfig, TimestampConfig, did_you_mean, nearest,
 };
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly every one is the large one")]
@@ -132,17 +133,54 @@ impl Router {
         self.routes.get(usize::from(route.0)).is_some_and(|route| route.drops_unroutable)
     }
 
-    /// The event for where its route sends what was refused for good, after so many attempts.
+    /// The event for where its route sends what was refused for good.
     ///
     /// `None` if the route names no such place, or if the row gives no legal name for it.
     pub fn dead_letter(
         &mut self,
         event: &RoutedEvent,
-        failure: &Failure,
-        attempts: u32,
+        cause: &DeadLetterCause,
     ) -> Option<RoutedEvent> {
         let target = self.routes.get(usize::from(event.route.0))?.dead_letter()?;
-        dead_letter(event, target, &mut self.names, failure, attempts)
+        dead_letter(event, target, &mut self.names, cause)
+    }
+
+    /// Routes a waiting event again. One that has become a `letter` never returns to its route, because its key has continued.
+    pub fn reroute(
+        &mut self,
+        event: OutboxEvent,
+        transaction: &Transaction,
+        letter: Option<&DeadLetterCause>,
+    ) -> Routed {
+        let routed = self.route(event, transaction);
+        let Some(cause) = letter.filter(|_| !sabotage::active(Fault::RerouteLetter)) else {
+            return routed;
+        };
+        let (id, event, sink, destination) = match routed {
+            Routed::Deliver(it) => match self.dead_letter(&it, cause) {
+                Some(letter) => return Routed::Deliver(letter),
+                None => (
+                    String::from_utf8_lossy(&it.id).into(),
+                    it.event,
+                    Some(it.sink),
+                    it.destination.name().into(),
+                ),
+            },
+            Routed::Undeliverable(it) => (it.id, it.event, it.sink, it.destination),
+            dropped => return dropped,
+        };
+        let message = format!("{}; no route delivers its dead letter", cause.reason);
+        Routed::Undeliverable(Undeliverable {
+            id,
+            reason: Failure::new(Class::Poison, message),
+            word: UNMATCHED,
+            event,
+            route: Some(RouteIndex::DEAD_LETTER),
+            sink,
+            destination,
+            ordering_key: None,
+            is_unread: false,
+        })
     }
 
     /// The parts of the event's ordering key as text, each `None` if it is NULL; `None` for an event without one.
@@ -155,6 +193,11 @@ impl Router {
         let plan = self.plans.of(&event.shape, &self.routes, &self.source);
         let parts = plan.ordering.parts(&Row::new(event, transaction)).unwrap_or_default();
         if parts.is_none() && is_unread(&event.shape) { Some(Vec::new()) } else { parts }
+    }
+
+    /// As in [`RoutedEvent::ordering_key`], whatever the event's route.
+    pub fn ordering_key(&mut self, event: &OutboxEvent) -> Option<u64> {
+        self.plans.of(&event.shape, &self.routes, &self.source).ordering.of_event(event)
     }
 
     /// Where the ordering key of rows of this shape is.

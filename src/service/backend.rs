@@ -14,6 +14,7 @@ use crate::postgres::audit::Auditor;
 use crate::postgres::backend::{Postgres, PostgresSource};
 use crate::postgres::retention::Cleaner;
 use crate::postgres::schedule::start_mover;
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled};
@@ -134,6 +135,10 @@ impl Source for AnySource {
 
     fn health(&self) -> Health {
         either!(self, it => it.health())
+    }
+
+    fn owned_until(&self) -> Option<Now> {
+        either!(self, it => it.owned_until())
     }
 
     async fn server_stops(&self, grace: Duration) -> Failure {

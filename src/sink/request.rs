@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use self::driver::RequestDriver;
 use self::inbox::RequestInbox;
-use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, SinkClient, TrialDetails};
+use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Recoveries, SinkClient, TrialDetails};
 use crate::primitives::failure::{Class, Failure, FailureScope};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::RoutedEvent;
@@ -39,6 +39,10 @@ pub(super) struct SinkContext<'a> {
 
 pub(super) trait Connector: Send + Sync + 'static {
     type Connection: Connection;
+
+    /// Whether a recovery changes the deduplication IDs. A broker that remembers only recent IDs would otherwise store the old
+    /// events of a key, and discard the newest.
+    const RENEWS_IDS: bool = false;
 
     /// The most requests in flight.
     fn concurrency(&self) -> usize;
@@ -142,6 +146,10 @@ impl SinkClient for RequestSink {
 
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
         self.inbox.push(id, event)
+    }
+
+    fn set_recoveries(&mut self, recoveries: &Recoveries) {
+        self.inbox.recoveries.lock().clone_from(recoveries);
     }
 
     fn seal(&mut self) {

@@ -9,5 +9,6 @@ mod conformance;
 mod degraded;
 mod driver;
 mod http;
+mod last_record;
 mod nats;
 mod outbox;

@@ -79,7 +79,7 @@ fn nondeterminism(source: &Source) -> Vec<String> {
     let io = ["std/io", "std/fs", "std/net", "std/thread", "std/process", "std/env", "crate/net"];
     let seeded = ["rand/Rng", "rand/SeedableRng", "rand/rngs/SmallRng"];
     [
-        patterns(source, &["async", "await", ":: now", ". elapsed (", ":: elapsed"]),
+        patterns(source, &["async", "await", ":: now", "Now :: read", ". elapsed (", ":: elapsed"]),
         // `Pauses::after` takes its jitter from the thread's generator.
         patterns(source, &["from_os_rng", "try_from_os_rng", ". after ("]),
         patterns(source, &CONSOLE),

@@ -1,5 +1,6 @@
 //! The guarantees of `docs/guarantees.md`, judged by what the source, store and brokers saw.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
@@ -25,6 +26,8 @@ pub enum Check {
     Receipt,
     Delivery,
     Order,
+    LastRecord,
+    DeadLetter,
     Duplicate,
     Skip,
     Resend,
@@ -74,6 +77,8 @@ pub struct Facts {
     pub may_repeat: bool,
     /// An operator has skipped it, and was not warned that a broker may have it.
     pub is_retracted: bool,
+    /// It was in flight in a relay that was superseded.
+    pub may_be_late: bool,
     /// The WAL position after the write that stored it, while the row exists.
     pub stored_at: Option<Position>,
 }
@@ -248,6 +253,13 @@ impl World<'_> {
         }
         let facts = self.facts[id];
         ensure!(Skip, !facts.is_retracted, "event {id} arrived after it was skipped");
+        let is_letter =
+            self.store.rows.get(&self.wal.events[id].place).is_some_and(|it| it.letter().is_some());
+        ensure!(
+            DeadLetter,
+            !is_letter || facts.may_repeat,
+            "dead letter {id} returned to its route"
+        );
         ensure!(
             Duplicate,
             facts.may_repeat || !self.is_written_in_session(id),
@@ -408,6 +420,31 @@ impl World<'_> {
         if taken.len() >= limit {
             let unsettled = self.facts[taken].iter().filter(|it| !it.is_settled()).count();
             ensure!(Memory, unsettled < limit, "the core has read {unsettled} unsettled events");
+        }
+        Ok(())
+    }
+
+    /// After the drain, each key ends on its newest event in each topic. [`World::check_resend`] judges resent keys.
+    pub fn check_last_records(&self) -> Checked {
+        let mut keys = BTreeMap::<_, Vec<&Message>>::new();
+        for message in self
+            .messages
+            .iter()
+            .filter(|it| it.topic.is_some() && !self.facts[it.event].is_abandoned)
+        {
+            keys.entry((self.wal.events[message.event].key, message.topic))
+                .or_default()
+                .push(message);
+        }
+        for ((key, _), messages) in keys {
+            let (ids, last) =
+                (Vec::from_iter(messages.iter().map(|it| it.event)), messages[messages.len() - 1]);
+            let is_exempt = key == NO_KEY || last.is_resent || self.facts[last.event].may_be_late;
+            ensure!(
+                LastRecord,
+                is_exempt || ids.last() == ids.iter().max(),
+                "key {key} ends on an old event: {ids:?}"
+            );
         }
         Ok(())
     }

@@ -4,8 +4,9 @@ mod cassandra;
 mod subjects;
 
 use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::parked::{Fate, ParkedEvent, ParkedPage, Place, Refusal};
+use pgoutbox::internals::parked::{Fate, ParkedEvent, ParkedPage, PendingLetter, Place, Refusal};
 use pgoutbox::internals::relay::{ParkedRequest, StoreAnswer, StoreContent, StoreJob};
+use pgoutbox::internals::routing::DeadLetterCause;
 use pgoutbox::internals::timestamp::Timestamp;
 use pgoutbox::lsn::Lsn;
 
@@ -42,6 +43,7 @@ cases! {
     a_repeated_write_keeps_the_row_and_takes_the_newer_refusal,
     queues_are_loaded_in_order_and_in_pages,
     removal_is_idempotent_and_keeps_dead_letters,
+    a_dead_letter_leaves_the_queue_of_its_key,
     a_skipped_event_returns_only_when_retried_by_id,
     reopening_keeps_everything_but_halted_copies,
     a_superseded_session_cannot_write,
@@ -119,6 +121,25 @@ async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl Subject) 
     assert_eq!(pages(store, &[1], 9).await, [(vec![], None)]);
     assert_eq!(pages(store, &[2], 9).await, [(vec![3], None)]);
     assert_eq!(queues(&ask(store, retry(&[2])).await.1), [(2, 2)]);
+}
+
+async fn a_dead_letter_leaves_the_queue_of_its_key(store: &mut impl Subject) {
+    park(store, [event(1, 0), event(2, 0)]).await;
+    let cause = DeadLetterCause {
+        reason: "a \\ \"b\"\n é".to_owned(),
+        code: Some("422".to_owned()),
+        attempts: 2,
+    };
+    let letter = Some(Box::new(PendingLetter { cause, destination: "dead".to_owned() }));
+    for _ in 0..2 {
+        let refusal = Refusal { letter: letter.clone(), ..refusal(0) };
+        store.call(StoreJob::Remove(vec![place(1)], vec![(place(1), refusal)])).await;
+        let left = content(store).await;
+        assert_eq!(queues(&left), [(1, 1), (2, 1)]);
+        let unit = left.units.iter().find(|it| it.first == place(1)).unwrap();
+        assert_eq!((&*unit.destination, &unit.refusal.as_ref().unwrap().letter), ("dead", &letter));
+    }
+    assert_eq!(pages(store, &[1], 9).await, [(vec![1], None)]);
 }
 
 async fn a_skipped_event_returns_only_when_retried_by_id(store: &mut impl Subject) {
@@ -199,6 +220,7 @@ fn refusal(attempts: u32) -> Refusal {
         attempts,
         first_at,
         last_at,
+        letter: None,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
-use crate::actions::{Action, Degradation, History, Setting};
+use crate::actions::{Action, Degradation, History, Kind, Setting};
 use crate::checks::Check;
 use crate::{DEFAULT_HISTORIES, generate, shrink, world};
 
@@ -43,12 +43,44 @@ fn timeliness_needs_each_mechanism() {
         (Fault::FixedConcurrency, Degradation::Throttles),
         (Fault::ShareBackoff, Degradation::FailsKeys(0)),
     ] {
-        let history =
-            History { settings: vec![Setting::Webhook], actions: vec![Action::Isolate(2, how)] };
-        world::run(&history).unwrap();
-        THREAD_FAULT.set(Some(fault));
-        let check = world::run(&history).err().map(|it| it.check);
-        THREAD_FAULT.set(None);
-        assert_eq!(check, Some(Check::Timeliness), "{fault:?} with {how:?}");
+        is_caught(fault, Check::Timeliness, Setting::Webhook, &[&[Action::Isolate(2, how)]]);
     }
+}
+
+#[test]
+fn a_superseded_relay_starts_no_request() {
+    use Action::*;
+    is_caught(
+        Fault::SendWithoutLease,
+        Check::LastRecord,
+        Setting::Webhook,
+        &[
+            &[Insert(0, 2, Kind::Valid); 3],
+            &[RunSource, Takeover],
+            &[Run; 4],
+            &[SavePosition, Crash, Run, Run, Crash],
+        ],
+    );
+}
+
+#[test]
+fn a_parked_dead_letter_does_not_return_to_its_route() {
+    use Action::*;
+    let (retry, parked) = ([Wait(60_000), Run, Run], [Deny(2), Insert(0, 2, Kind::Poison), Run]);
+    is_caught(
+        Fault::RerouteLetter,
+        Check::DeadLetter,
+        Setting::DeadLetterTopic,
+        &[&parked, &retry, &retry, &[Allow(2)], &retry, &retry],
+    );
+}
+
+#[track_caller]
+fn is_caught(fault: Fault, check: Check, setting: Setting, parts: &[&[Action]]) {
+    let history = History { settings: vec![setting], actions: parts.concat() };
+    world::run(&history).unwrap();
+    THREAD_FAULT.set(Some(fault));
+    let failed = world::run(&history).err().map(|it| it.check);
+    THREAD_FAULT.set(None);
+    assert_eq!(failed, Some(check), "{fault:?}: {history}");
 }

@@ -95,6 +95,7 @@ impl<'a, 'h> Session<'a, 'h> {
             } else if self.world.is_healed() && self.undrained().is_none() {
                 ensure!(Memory, self.window.held() == 0, "an idle core holds a buffer");
                 self.resent_key.map_or(Ok(()), |key| self.world.check_resend(key))?;
+                self.world.check_last_records()?;
                 return Ok(Exit::Drained);
             }
         }
@@ -224,6 +225,10 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.exit = Some(Exit::Process);
             }
             Action::Takeover => {
+                self.core.set_owned_until(Some(self.world.now));
+                for id in self.clients.iter().flat_map(|it| it.0.lock().events_in_flight()) {
+                    self.world.facts.get_mut(id).into_iter().for_each(|it| it.may_be_late = true);
+                }
                 self.exit = Some(self.world.run_process()?).filter(|exit| *exit == Exit::Drained);
                 self.change(|_| {});
             }

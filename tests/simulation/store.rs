@@ -97,13 +97,14 @@ impl MemoryStore {
                 .map(|first| self.page(*first, *limit))
                 .collect())),
             StoreJob::Remove(places, dead) => {
-                dead.iter()
-                    .for_each(|(place, refusal)| self.refuse(*place, refusal, Some(Fate::Dead)));
-                self.rows.retain(|place, row| !(is_waiting(row) && places.contains(place)));
+                dead.iter().for_each(|(place, refusal)| self.bury(*place, refusal));
+                let is_delivered =
+                    |place: &Place| places.contains(place) && dead.iter().all(|it| it.0 != *place);
+                self.rows.retain(|place, row| !(is_waiting(row) && is_delivered(place)));
                 StoreAnswer::Removed { events: places.len().saturating_sub(dead.len()), barrier }
             }
             StoreJob::Refuse(place, refusal) => {
-                self.refuse(*place, refusal, None);
+                self.refuse(*place, refusal);
                 return None;
             }
             StoreJob::Record(batches) => {
@@ -136,9 +137,17 @@ impl MemoryStore {
         row.refusal = event.refusal.clone().or(row.refusal.take());
     }
 
-    fn refuse(&mut self, place: Place, refusal: &Refusal, fate: Option<Fate>) {
-        if let Some(row) = self.rows.get_mut(&place).filter(|row| is_waiting(row)) {
-            (row.refusal, row.fate) = (Some(refusal.clone()), fate.unwrap_or(row.fate));
+    fn refuse(&mut self, place: Place, refusal: &Refusal) -> Option<&mut ParkedEvent> {
+        let row = self.rows.get_mut(&place).filter(|row| is_waiting(row))?;
+        row.refusal = Some(refusal.clone());
+        Some(row)
+    }
+
+    fn bury(&mut self, place: Place, refusal: &Refusal) {
+        let Some(row) = self.refuse(place, refusal) else { return };
+        match &refusal.letter {
+            Some(letter) => (row.key, row.destination) = (None, letter.destination.clone()),
+            None => row.fate = Fate::Dead,
         }
     }
 

@@ -6,6 +6,7 @@ use tracing::{error, info};
 
 use super::Postgres;
 use super::source::PostgresSource;
+use super::take::Takeover;
 use crate::config::{PostgresConfig, SourceMode};
 use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession};
@@ -32,13 +33,14 @@ impl Postgres {
             // Before the tables are polled on the way to a slot that this role may not make.
             may_replicate(self.settings.clone()).await?;
         }
-        let (mut owner, catalog) = self.take(context, &session, action, None).await?;
+        let Takeover { mut owner, catalog, uncompared, start: facts } =
+            self.take(context, &session, action, None).await?;
         if action == Action::Poll {
             dispose_of_slot(&session, &mut owner, mode).await?;
         }
         let (start, repeated_from) = positions(&session, &owner, action).await?;
         let (storage, store, resender) =
-            self.open_store(config, &session, &owner, repeated_from).await?;
+            self.open_store(config, &session, &owner, repeated_from, facts).await?;
         let overlap = (mode == SourceMode::Wal || action == Action::Backfill)
             .then(|| Arc::clone(&self.overlap.digests));
         let polling = Polling {
@@ -46,10 +48,11 @@ impl Postgres {
             application_name,
             source: config.source.clone(),
             overlap,
+            uncompared: uncompared.failures.clone(),
         };
         let (table, batches) =
             TableSource::start(polling, session, owner, catalog, start, context.window.clone());
-        let source = PostgresSource::Table(table);
+        let source = PostgresSource::Table(table, uncompared);
         Ok(Opened::Stream(Box::new(Stream { source, batches, start, store, storage, resender })))
     }
 }

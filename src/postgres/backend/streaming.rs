@@ -9,18 +9,18 @@ use tracing::{debug, info, warn};
 use super::Postgres;
 use super::source::PostgresSource;
 use super::standby::SLOT_ACTIVE;
+use super::take::Takeover;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::Position;
 use crate::postgres::client::{self, SqlSession};
 use crate::postgres::poll::RowMarker;
 use crate::postgres::preflight::Preflight;
-use crate::postgres::progress::{Protocol, WalSnapshot};
+use crate::postgres::progress::{BackfillOverlap, Protocol, WalSnapshot};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::{Identity, slot};
 use crate::postgres::shards;
-use crate::postgres::store::state::Action;
-use crate::postgres::store::{self, Owner, StateFormat, View};
-use crate::postgres::table::{Catalog, Digests};
+use crate::postgres::store::state::{Action, Checkpoint};
+use crate::postgres::store::{self, StateFormat, View};
 use crate::postgres::wal::{Subscription, Wal, read_snapshot};
 use crate::postgres::walsender::can_stream;
 use crate::primitives::advice::CHECK;
@@ -115,17 +115,24 @@ impl Postgres {
                 .await?;
         }
         let confirmed = Position::from(confirmed).max(wal.start);
-        let owned = match config.source.slot.is_some() && format != StateFormat::V0 {
-            true => Some(self.take_streaming(context, &session, action, &wal, confirmed).await?),
-            false => None,
-        };
+        let (owned, uncompared, facts) =
+            match config.source.slot.is_some() && format != StateFormat::V0 {
+                true => {
+                    let (Takeover { owner, catalog, uncompared, start }, overlap) =
+                        self.take_streaming(context, &session, action, &wal, confirmed).await?;
+                    (Some((owner, catalog, overlap)), uncompared, start)
+                }
+                false => Default::default(),
+            };
         let mut tables = owned.iter().flat_map(|(_, catalog, _)| catalog.tables.values());
         if tables.any(|table| names.get(&table.oid).is_some_and(|name| *name != table.name)) {
             return Err(Failure::transient("a table was renamed while the session started"));
         }
         let holder = owned.as_ref().map(|(owner, ..)| owner.holder.clone());
         let (storage, store, resender) = match &owned {
-            Some((owner, ..)) => self.open_store(config, &session, owner, confirmed.lsn()).await?,
+            Some((owner, ..)) => {
+                self.open_store(config, &session, owner, confirmed.lsn(), facts).await?
+            }
             None if format == StateFormat::V0 => {
                 (Storage::Unavailable(StateFormat::migration_needed()), None, None)
             }
@@ -141,7 +148,7 @@ impl Postgres {
         {
             wal.accompany(|published| marker.run(published));
         }
-        let source = PostgresSource::Wal(wal);
+        let source = PostgresSource::Wal(wal, uncompared);
         Ok(Opened::Stream(Box::new(Stream {
             source,
             batches,
@@ -160,24 +167,21 @@ impl Postgres {
         action: Action,
         wal: &Wal,
         start: Position,
-    ) -> Result<(Owner, Catalog, Digests), Failure> {
-        let (owner, catalog) = self.take(context, session, action, Some(wal.server())).await?;
+    ) -> Result<(Takeover, BackfillOverlap), Failure> {
+        let mut taken = self.take(context, session, action, Some(wal.server())).await?;
+        let Checkpoint { position, overlap_until, .. } = taken.owner.state().checkpoint;
         // `start` was read before the slot was acquired, perhaps from the previous primary.
-        if start.lsn() > owner.state().checkpoint.position.max(wal.start.lsn()) {
+        if start.lsn() > position.max(wal.start.lsn()) {
             return Err(Failure::transient("the slot moved while the session started"));
         }
-        let mut overlap: Digests = self.overlap.digests.lock().iter().copied().collect();
-        if start.lsn() < owner.state().checkpoint.overlap_until {
-            for digest in owner
-                .holder
-                .backfilled(session, &context.config.source, owner.state().checkpoint.position)
-                .await?
-            {
-                overlap.remove(digest);
-                overlap.insert(digest);
-            }
+        let settled = self.overlap.digests.lock().iter().copied().collect();
+        let mut overlap = BackfillOverlap::new(settled, overlap_until);
+        if start.lsn() < overlap_until {
+            let (source, before) = (&context.config.source, position.max(start.lsn()));
+            let add = |it: &_| overlap.add_stored(it, &mut taken.start.repeated_keys);
+            taken.owner.holder.each_before(session, source, before, add).await?;
         }
-        Ok((owner, catalog, overlap))
+        Ok((taken, overlap))
     }
 
     /// Reports it once. Only the previous reader knows it, whether or not it gets the slot again.

@@ -8,18 +8,22 @@ use parking_lot::Mutex;
 use tracing::{error, info, warn};
 
 use super::Postgres;
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::{SqlSession, functions, is_lasting};
+use super::comparison::UncomparedTables;
+use crate::config::PostgresConfig;
+use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::progress::next_session;
 use crate::postgres::replication::Identity;
+use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::lease::{self, LEASE};
 use crate::postgres::store::state::{Action, Source};
 use crate::postgres::store::{Edit, Owner, View, parked};
 use crate::postgres::table::{Catalog, Incarnation};
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::OpenContext;
 use crate::relay::report::journal::Tone;
+use crate::relay::store::SessionStart;
 
 /// Stands for the end of the WAL until a streaming session can read it.
 const UNKNOWN: Lsn = Lsn::new(u64::MAX);
@@ -29,6 +33,13 @@ const UNKNOWN: Lsn = Lsn::new(u64::MAX);
 pub(super) struct Overlap {
     session: Option<(i64, Incarnation)>,
     pub(super) digests: Arc<Mutex<VecDeque<u64>>>,
+}
+
+pub(super) struct Takeover {
+    pub(super) owner: Owner,
+    pub(super) catalog: Catalog,
+    pub(super) uncompared: UncomparedTables,
+    pub(super) start: SessionStart,
 }
 
 /// The next session's action.
@@ -46,7 +57,7 @@ impl Postgres {
         session: &SqlSession,
         action: Action,
         walsender: Option<&Identity>,
-    ) -> Result<(Owner, Catalog), Failure> {
+    ) -> Result<Takeover, Failure> {
         let source = &context.config.source;
         let name = source.slot.as_deref().unwrap_or_default();
         let edit = Edit::begin(session, name).await?;
@@ -70,6 +81,7 @@ impl Postgres {
         self.receipts.prepare(session, source, &mut view).await?;
         report(context, &view);
         let lease = if walsender.is_some() { Duration::ZERO } else { LEASE };
+        let leased_at = Now::read();
         let mut owner =
             Owner::take(edit, view.state, &view.catalog, lease, self.receipts.discarded.clone())
                 .await?;
@@ -77,19 +89,31 @@ impl Postgres {
             owner.renew_in_background(
                 &self.settings,
                 format!("pgoutbox:{} lease", context.config.name),
+                leased_at,
             );
         }
         owner.holder.streams = action == Action::Stream;
         let (epoch, incarnation) = (owner.holder.epoch, &owner.holder.incarnation);
-        if self.overlap.session.replace((epoch, incarnation.clone()))
-            != Some((epoch - 1, incarnation.clone()))
-            || !has_overlap
-        {
+        let continues_overlap = self.overlap.session.replace((epoch, incarnation.clone()))
+            == Some((epoch - 1, incarnation.clone()))
+            && has_overlap;
+        if !continues_overlap {
             self.overlap.digests = Arc::default();
         }
-        parked::reroute(session, &owner.holder, context.config).await?;
-        release_copies(session, source, &owner, &view.catalog).await?;
-        Ok((owner, view.catalog))
+        let (config, catalog) = (context.config, view.catalog);
+        parked::reroute(session, &owner.holder, config).await?;
+        let uncompared =
+            UncomparedTables::release_copies(session, &self.settings, config, &owner, &catalog)
+                .await?;
+        let pair = |name: &TableName| (name.schema.clone(), name.table.clone());
+        let entries = owner.state().registry.tables.values();
+        let start = SessionStart {
+            continues_overlap,
+            deferred_tables: uncompared.failures.keys().map(pair).collect(),
+            recoveries: entries.filter_map(|it| Some((pair(&it.name), it.recoveries?))).collect(),
+            ..SessionStart::default()
+        };
+        Ok(Takeover { owner, catalog, uncompared, start })
     }
 }
 
@@ -126,47 +150,4 @@ fn report(context: OpenContext<'_, PostgresConfig>, View { stored, state, .. }: 
         error!(slot, fix = gap.fix, "{}", gap.reason);
         context.journal.note(Tone::Warning, gap.reason);
     }
-}
-
-/// Removes the parked copies of rows that are about to be read from their tables, before the core loads its queues.
-async fn release_copies(
-    session: &SqlSession,
-    source: &PostgresConfig,
-    owner: &Owner,
-    catalog: &Catalog,
-) -> Result<(), Failure> {
-    let (state, parked) = (owner.state(), owner.holder.tables(session).await?);
-    let repeated_from = match state.checkpoint.source {
-        Source::Slot => state.checkpoint.position,
-        Source::Tables => Lsn::new(u64::MAX),
-    };
-    for table in
-        catalog.tables.values().filter(|it| parked.contains(&it.name) && it.check_shape().is_ok())
-    {
-        let will_be_read = match (state.checkpoint.source, table.transaction_columns()) {
-            // The slot may have passed parked rows that came after the backfill was measured.
-            (Source::Slot, _) if state.backfills(source, table) => {
-                state.target(source, table).map_or("true".to_owned(), |target| target.rows(table))
-            }
-            _ if state.backfills(source, table) => "true".to_owned(),
-            (Source::Tables, _) if state.mark(table).is_some() => "true".to_owned(),
-            (Source::Tables, Some((xid, _))) => {
-                format!("pg_visible_in_snapshot({xid}, pg_current_snapshot())")
-            }
-            _ => continue,
-        };
-        // A status column that is about to be adopted may say that the row was sent.
-        let adopted =
-            table.polling_mark().ok().flatten().filter(|_| source.mode == SourceMode::Table);
-        let is_unsent = adopted.map_or("true".to_owned(), |mark| mark.is_unsent());
-        let condition = format!("{} AND {will_be_read} AND {is_unsent}", state.pending(table));
-        match owner.holder.release_copies(session, table, &condition, repeated_from).await {
-            // The copies stay, and the read omits their rows. They can then overtake earlier rows, so a lock timeout is retried.
-            Err(failure) if is_lasting(&failure) => {
-                warn!(table = %table.name, %failure, "cannot compare parked events with their table");
-            }
-            released => released?,
-        }
-    }
-    Ok(())
 }

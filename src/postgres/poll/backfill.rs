@@ -7,6 +7,7 @@ use tracing::info;
 
 use super::locations::{RowLocations, SortedRows};
 use super::poller::{Poller, SHORTEST};
+use super::round::ReadCursor;
 use crate::postgres::client::SqlSession;
 use crate::postgres::progress::{Goal, Outcome};
 use crate::postgres::replication::rows::block_count;
@@ -98,7 +99,10 @@ impl Poller {
         let (state, incarnation) =
             (&self.feed.ledger.state, &self.feed.ledger.owner.holder.incarnation);
         let scan = Scan { session, incarnation, table, target: &target, limits, state };
-        let cursor = state.checkpoint.backfill.clone().filter(|cursor| cursor.oid == oid);
+        let cursor = match self.cursors.get(&oid) {
+            Some(ReadCursor::Backfill(cursor)) => Some(cursor.clone()),
+            _ => None,
+        };
         let sent = cursor.as_ref().and_then(|it| it.rows).unwrap_or(0);
         let (page, next) = match cursor {
             Some(cursor) => scan.page(cursor, &mut self.locations).await?,
@@ -110,6 +114,7 @@ impl Poller {
         let next =
             next.map(|it| BackfillCursor { rows: Some(sent + page.rows.len() as u64), ..it });
         self.feed.dispatch(session, table, page.rows, self.stored.entry(oid).or_default()).await?;
+        self.cursors.remove(&oid);
         if next.is_none() {
             info!(table = %table.name, "the backfill has read all rows");
             (self.pause, self.locations) = (SHORTEST, RowLocations::default());
@@ -120,6 +125,7 @@ impl Poller {
             self.feed.ledger.record(move |state| state.narrow(oid, &rest));
             return Ok(());
         }
+        self.cursors.extend(next.clone().map(|it| (oid, ReadCursor::Backfill(it))));
         self.feed.ledger.record(move |state| match &next {
             Some(_) => state.checkpoint.backfill.clone_from(&next),
             None => state.backfilled(oid, &target.progress),
@@ -253,7 +259,7 @@ impl Scan<'_> {
             key,
             condition: format!(
                 "{condition} AND {} AND ({is_polled}) IS NOT TRUE",
-                state.unsent(table)
+                state.to_backfill(table, target)
             ),
             identity: state.mark(table).map(|_| table.identity()),
             extra: "NULL".to_owned(),

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::ledger::Ledger;
-use super::marks::MarkedRows;
+use super::marks::{MarkedRows, SettledRow};
 use crate::outbox::{Place, Position, Role, Transaction};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::state::Source;
@@ -110,11 +110,13 @@ impl Feed {
 
     fn marked(&self, table: &Arc<Table>, rows: &mut [PolledRow]) -> Option<MarkedRows> {
         let mark = self.ledger.state.mark(table)?.clone();
+        let ordering = table.ordering();
         let row = |row: &mut PolledRow| {
-            Some((
-                row.event.text(Role::Id).map(|id| String::from_utf8_lossy(id).into_owned()),
-                row.identity.take()?,
-            ))
+            Some(SettledRow {
+                id: row.event.text(Role::Id).map(|id| String::from_utf8_lossy(id).into_owned()),
+                identity: row.identity.take()?,
+                ordering_key: ordering.of_event(&row.event),
+            })
         };
         Some(MarkedRows {
             table: Arc::clone(table),

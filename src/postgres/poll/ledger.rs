@@ -102,7 +102,7 @@ impl Ledger {
             Step::Change(_) | Step::Idle(_) => None,
         });
         let all = unsettled.chain(self.marks.waiting()).filter(|marked| marked.table.oid == oid);
-        all.flat_map(|marked| &marked.rows).map(|(_, identity)| &**identity).collect()
+        all.flat_map(|marked| &marked.rows).map(|row| &*row.identity).collect()
     }
 
     pub(super) fn is_settled(&self) -> bool {

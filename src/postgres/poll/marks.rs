@@ -1,4 +1,6 @@
 //! Sets the status column of settled rows. A row that cannot be marked yet is retried, and is not read again meanwhile.
+//!
+//! The later rows of its key stay unmarked too, so that a restart repeats them after it.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -15,24 +17,36 @@ use crate::postgres::replication::rows::TRIGGER_PATH;
 use crate::postgres::store::parked::ParkingHolder;
 use crate::postgres::table::{Mark, Table};
 use crate::primitives::failure::Failure;
+use crate::primitives::sabotage::{self, Fault};
 
 const RETRY: Duration = Duration::from_secs(1);
 /// The retry that is logged.
 const LOGGED: u32 = 3;
 /// A failing batch is split to isolate the row at fault, up to this many batches.
 const MOST_BATCHES: usize = 16;
+/// With this many rows left, the followers of an unmarkable row are marked after all, or one busy key would suspend its table.
+const MAX_HELD: usize = 1000;
 
 /// Rows of one page.
 #[derive(Clone, Debug)]
 pub(super) struct MarkedRows {
     pub(super) table: Arc<Table>,
     pub(super) mark: Mark,
-    /// Each row's event ID and [identity](Table::identity).
-    pub(super) rows: Vec<(Option<String>, String)>,
+    pub(super) rows: Vec<SettledRow>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct SettledRow {
+    pub(super) id: Option<String>,
+    /// See [`Table::identity`].
+    pub(super) identity: String,
+    /// `None` if the row is marked regardless of others.
+    pub(super) ordering_key: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Marks {
+    /// In the order of delivery.
     batches: VecDeque<Attempt>,
 }
 
@@ -72,47 +86,93 @@ impl Marks {
         session: &SqlSession,
         holder: &ParkingHolder,
     ) -> Result<(), Failure> {
-        for _ in 0..self.batches.len() {
-            let Some(batch) = self.batches.front().filter(|batch| batch.due <= Instant::now())
-            else {
-                self.batches.rotate_left(1);
-                continue;
-            };
-            match batch.rows.write(session, holder).await {
-                Err(failure) if !is_of_table(&failure) => return Err(failure),
-                written => self.requeue_first(written),
+        let (mut blocked, mut index) = (HashSet::new(), 0);
+        while let Some(batch) = self.batches.get_mut(index) {
+            if batch.due <= Instant::now() {
+                match batch.write(session, holder, &blocked).await {
+                    Err(failure) if !is_of_table(&failure) => return Err(failure),
+                    Err(failure) => self.on_failure(index, failure),
+                    Ok(()) => {}
+                }
             }
+            let left = self.batches.get(index).into_iter().flat_map(|it| &it.rows.rows);
+            blocked.extend(left.filter_map(|row| row.ordering_key));
+            index += 1;
+        }
+        self.batches.retain(|batch| !batch.rows.rows.is_empty());
+        if self.waiting().map(|it| it.rows.len()).sum::<usize>() > MAX_HELD {
+            self.batches
+                .iter_mut()
+                .flat_map(|it| &mut it.rows.rows)
+                .for_each(|row| row.ordering_key = None);
         }
         Ok(())
     }
 
-    fn requeue_first(&mut self, written: Result<Unmarked, Failure>) {
-        let Some(mut batch) = self.batches.pop_front() else { return };
-        (batch.due, batch.retries) = (Instant::now() + RETRY, batch.retries + 1);
-        let (table, rows) = (&batch.rows.table.name, &mut batch.rows.rows);
-        match written {
-            Ok(unmarked) if unmarked.identities.is_empty() => return,
-            Ok(Unmarked { identities, pid }) => {
-                rows.retain(|(_, identity)| identities.contains(identity));
-                batch.failure = None;
-                if batch.retries == LOGGED {
-                    warn!(%table, rows = rows.len(), pid, "delivered rows are locked; their status column is updated later");
-                }
-            }
-            Err(failure) => {
-                if batch.retries == LOGGED {
-                    warn!(%table, %failure, "cannot update the status column of delivered rows; retrying");
-                }
-                // A lock on the table is reported as a gap.
-                batch.failure = Some(failure).filter(crate::postgres::client::is_lasting);
-                if batch.failure.is_some() && rows.len() > 1 && self.batches.len() < MOST_BATCHES {
-                    let rest = rows.split_off(rows.len() / 2);
-                    self.batches.push_back(batch.clone());
-                    batch.rows.rows = rest;
-                }
-            }
+    fn on_failure(&mut self, index: usize, failure: Failure) {
+        let may_split =
+            self.batches.iter().filter(|it| it.failure.is_some()).count() < MOST_BATCHES;
+        let Some(batch) = self.batches.get_mut(index) else { return };
+        if batch.back_off() {
+            warn!(table = %batch.rows.table.name, %failure, "cannot update the status column of delivered rows; retrying");
         }
-        self.batches.push_back(batch);
+        // A lock on the table is reported as a gap.
+        batch.failure = Some(failure).filter(crate::postgres::client::is_lasting);
+        let count = batch.rows.rows.len();
+        if batch.failure.is_some() && count > 1 && may_split {
+            let mut rest = batch.clone();
+            rest.rows.rows = batch.rows.rows.split_off(count / 2);
+            self.batches.insert(index + 1, rest);
+        }
+    }
+}
+
+impl Attempt {
+    /// Marks and removes the rows that are not locked, and follow no unmarked row. `blocked` has the keys of earlier batches.
+    async fn write(
+        &mut self,
+        session: &SqlSession,
+        holder: &ParkingHolder,
+        blocked: &HashSet<u64>,
+    ) -> Result<(), Failure> {
+        let is_free = |row: &&SettledRow| row.ordering_key.is_none_or(|it| !blocked.contains(&it));
+        let (mut ready, mut locker) = (Vec::from_iter(self.rows.rows.iter().filter(is_free)), None);
+        while !ready.is_empty() {
+            let Unmarked { identities, pid } = self.rows.write(session, holder, &ready).await?;
+            if identities.is_empty() {
+                break;
+            }
+            let mut keys = HashSet::new();
+            ready.retain(|row| {
+                let is_locked = identities.contains(&row.identity);
+                keys.extend(
+                    row.ordering_key
+                        .filter(|_| is_locked && !sabotage::active(Fault::MarkPastLock)),
+                );
+                !is_locked && row.ordering_key.is_none_or(|it| !keys.contains(&it))
+            });
+            locker = Some(pid);
+        }
+        self.failure = None;
+        if ready.len() == self.rows.rows.len() {
+            self.rows.rows.clear();
+        } else if !ready.is_empty() {
+            let marked: HashSet<_> = ready.iter().map(|row| row.identity.clone()).collect();
+            self.rows.rows.retain(|row| !marked.contains(&row.identity));
+        }
+        if let Some(pid) = locker
+            && self.back_off()
+        {
+            let MarkedRows { table, rows, .. } = &self.rows;
+            warn!(table = %table.name, rows = rows.len(), pid, "delivered rows are locked; their status column is updated later");
+        }
+        Ok(())
+    }
+
+    /// Returns whether to log this retry.
+    fn back_off(&mut self) -> bool {
+        (self.due, self.retries) = (Instant::now() + RETRY, self.retries + 1);
+        self.retries == LOGGED
     }
 }
 
@@ -123,14 +183,17 @@ struct Unmarked {
 }
 
 impl MarkedRows {
+    /// Marks all of `rows`, or none and returns those that are locked.
+    ///
     /// Fenced, because a successor may have removed an event's parked copy in order to read its row.
     async fn write(
         &self,
         session: &SqlSession,
         holder: &ParkingHolder,
+        rows: &[&SettledRow],
     ) -> Result<Unmarked, Failure> {
-        let Self { table, mark, rows } = self;
-        let ids: Vec<_> = rows.iter().filter_map(|(id, _)| id.clone()).collect();
+        let Self { table, mark, .. } = self;
+        let ids: Vec<_> = rows.iter().filter_map(|row| row.id.clone()).collect();
         let or_null = if ids.len() < rows.len() {
             format!(" OR {} IS NULL", escape_identifier(&table.id))
         } else {
@@ -149,10 +212,11 @@ impl MarkedRows {
              ), marked AS (
                  UPDATE {name} SET {}
                  WHERE ctid = ANY (ARRAY(SELECT location FROM free)) AND ((tableoid, ctid) IN (SELECT part, location FROM free)) IS TRUE
+                   AND (SELECT count(*) FROM free) = (SELECT count(*) FROM wanted)
              )
              SELECT identity, (SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_xid = locker)
              FROM wanted WHERE ((part, location) IN (SELECT part, location FROM free)) IS NOT TRUE",
-            table.has_id_in(&ids), text_array(rows.iter().map(|(_, identity)| identity)), mark.is_unsent(), table.is_same(),
+            table.has_id_in(&ids), text_array(rows.iter().map(|row| &row.identity)), mark.is_unsent(), table.is_same(),
             holder.locks_epoch(), mark.assignment()
         );
         let left =

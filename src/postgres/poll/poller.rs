@@ -14,7 +14,7 @@ use super::feed::{Feed, TURN};
 use super::locations::RowLocations;
 use super::new_slot::NewSlot;
 use super::prefilter::Prefilter;
-use super::round::Round;
+use super::round::{ReadCursor, Round};
 use super::tables::Suspension;
 use super::wakeup::Wakeup;
 use crate::postgres::client::{LOCKED, SqlSession, connect};
@@ -45,6 +45,10 @@ pub(super) struct Poller {
     /// The catalog must be read and checked before the next page.
     pub(super) must_refresh: bool,
     pub(super) suspended: HashMap<u32, Suspension>,
+    /// The reads that have begun and not ended. The stored state has only the latest cursor, and none for a suspended round.
+    pub(super) cursors: HashMap<u32, ReadCursor>,
+    /// A table must be read again, and only a new session can release the parked copies of its rows.
+    pub(super) must_reopen: bool,
     pub(super) surveys: Surveys,
     pub(super) round: Option<Round>,
     /// Backfills get as much time as the last round took, or each of many small tables would wait for a round of all.
@@ -70,6 +74,8 @@ impl Poller {
     pub(super) fn new(polling: Polling, feed: Feed, catalog: Catalog) -> Self {
         let (wakeup, incarnation) = (Wakeup::default(), &feed.ledger.owner.holder.incarnation);
         Self {
+            cursors: ReadCursor::resume(&feed.ledger.state),
+            must_reopen: false,
             surveys: Surveys::new(
                 &polling.settings,
                 &polling.application_name,
@@ -166,10 +172,11 @@ impl Poller {
         if is_busy { Ok(()) } else { self.pause(session).await }
     }
 
-    /// Whether the next step belongs to a new session: streaming, or renaming parked events.
+    /// Whether the next step belongs to a new session: streaming, renaming parked events, or rereading a table.
     fn is_over(&self) -> bool {
         let state = &self.feed.ledger.state;
         matches!(state.action(&self.polling.source, &self.catalog), Action::Stream | Action::Drain)
+            || self.must_reopen
             || !state.renames(&self.catalog).is_empty()
     }
 
@@ -188,6 +195,7 @@ impl Poller {
         session: &SqlSession,
         table: &Table,
     ) -> Result<PageLimits, Failure> {
+        self.polling.uncompared.get(&table.name).cloned().map_or(Ok(()), Err)?;
         let (source, window) = (&self.polling.source, self.feed.window.clone());
         let bytes = BYTES.min(source.limits.window_bytes / 4);
         self.feed.until(session, window.has_room(bytes)).await?;
@@ -199,7 +207,12 @@ impl Poller {
         let may_have = state.pin_of(table.oid).is_some()
             || self.with_stored.as_ref().is_some_and(|it| it.contains(&table.name));
         if may_have && !self.stored.contains_key(&table.oid) {
-            let copies = holder.copies(session, source, table, &state.pending(table)).await?;
+            let mut copies = holder.copies(session, source, table, &state.pending(table)).await?;
+            if state.target(source, table).is_some_and(|it| it.repeats_keys) {
+                let pending: HashSet<_> = copies.iter().copied().collect();
+                let discarded = holder.discarded(session, source, &table.name).await?;
+                copies.extend(discarded.into_iter().filter(|it| !pending.contains(it)));
+            }
             self.stored.insert(table.oid, copies.into_iter().collect());
         }
         Ok(PageLimits {
@@ -241,6 +254,7 @@ impl Poller {
             drop(timeout(CLOSING / 2, confirmed.wait_for(|it| *it >= ledger.position)).await);
         }
         ledger.confirm(*confirmed.borrow());
+        ledger.owner.end_renewal();
         // Only this process knows the overlap with the slot, so it keeps a standby out for a moment.
         ledger.owner.lease = if health.lock().needs_reopen { CLOSING } else { Duration::ZERO };
         ledger.write(&session).await

@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::feed::TURN;
-use super::places::NewRows;
+use super::places::{NewRows, RowPlaces};
 use super::poller::{Poller, SHORTEST};
 use super::probe::probe;
-use super::round::Round;
+use super::round::{ReadCursor, Round};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::store::state::{Repair, RoundCursor, State};
@@ -91,7 +91,9 @@ impl Poller {
         }
         let (state, tables) = (&self.feed.ledger.state, &self.catalog.tables);
         let condition = |table: &Table| {
-            let entry = state.entry(table.oid).filter(|entry| entry.pin.is_none())?;
+            let entry = state
+                .entry(table.oid)
+                .filter(|entry| entry.pin.is_none() && entry.unmarked.is_empty())?;
             match self.wanted_mark(table).ok().filter(|mark| *mark == entry.mark)? {
                 Some(_) => Some(state.unsent(table)),
                 None => Some(NewRows::until(to, table, state)?.candidates()),
@@ -146,21 +148,27 @@ impl Poller {
                 Some(mark) => self.adopt_mark(session, table, mark).await?,
                 None => {
                     self.pin(oid, Repair::Backfill, "it is no longer polled by its status column");
+                    self.must_reopen = true;
                 }
             }
             return Ok(());
         }
         if let Some(mark) = &mark {
             self.mark_excluded(session, table, mark).await?;
+            self.mark_formerly_locked(session, table, mark).await?;
         }
         let limits = self.prepare_page(session, table).await?;
         let ledger = &self.feed.ledger;
-        let (page, after) = match (&mark, NewRows::until(&round.to, table, &ledger.state)) {
+        let (to, after) = match self.cursors.get(&oid).filter(|_| mark.is_none()) {
+            Some(ReadCursor::Round(to, after)) => (to.clone(), Some(*after)),
+            _ => (round.to.clone(), None),
+        };
+        let (page, after) = match (&mark, NewRows::until(&to, table, &ledger.state)) {
             (None, Some(rows)) => {
                 rows.page(
                     session,
                     &ledger.owner.holder.incarnation,
-                    round.after,
+                    after,
                     &mut round.places,
                     limits,
                 )
@@ -181,8 +189,24 @@ impl Poller {
         };
         let has_rows = !page.rows.is_empty();
         self.feed.dispatch(session, table, page.rows, self.stored.entry(oid).or_default()).await?;
-        (round.after, round.has_events) = (after, round.has_events || has_rows);
-        let cursor = RoundCursor { to: round.to.clone(), oid, after };
+        round.has_events |= has_rows;
+        self.cursors.remove(&oid);
+        self.cursors.extend(after.map(|after| (oid, ReadCursor::Round(to.clone(), after))));
+        // A suspended table finishes its earlier round before it joins this one.
+        if to != round.to {
+            if after.is_none() {
+                round.places = RowPlaces::default();
+                let read = Progress::polled(to);
+                self.feed.ledger.record(move |state| {
+                    state.edit(oid, |entry| {
+                        entry.progress = entry.progress.max(&read);
+                        entry.partitions.clear();
+                    });
+                });
+            }
+            return Ok(());
+        }
+        let cursor = RoundCursor { to, oid, after };
         let rejoins = after.is_none() && self.feed.ledger.state.pin_of(oid).is_some();
         if has_rows || rejoins {
             self.feed.ledger.record(move |state| {

@@ -3,12 +3,12 @@
 //! Snapshots, not numbers, say what is new: a row with a low number may be committed long after one with a high number.
 //! The shared snapshot advances once every table has been read or pinned.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 use tokio::time::Instant;
 
 use super::places::RowPlaces;
-use crate::postgres::store::state::{RoundCursor, State};
+use crate::postgres::store::state::{BackfillCursor, RoundCursor, State};
 use crate::postgres::table::{Catalog, PgSnapshot};
 
 #[derive(Debug, Default)]
@@ -18,8 +18,6 @@ pub(super) struct Round {
     pub(super) at: Option<String>,
     /// The tables still to read, in OID order.
     pub(super) tables: VecDeque<u32>,
-    /// How far the first of them is read.
-    pub(super) after: Option<i64>,
     pub(super) places: RowPlaces,
     pub(super) has_events: bool,
     pub(super) began: Option<Instant>,
@@ -31,19 +29,31 @@ impl Round {
         let RoundCursor { to, oid, after } = state.checkpoint.round.clone()?;
         let later = catalog.tables.keys().copied().filter(|other| *other > oid);
         let tables = after.map(|_| oid).into_iter().chain(later).collect();
-        Some(Self { to, tables, after, has_events: true, ..Self::default() })
-    }
-
-    /// Reads the current table from its start if its order column was replaced.
-    pub(super) fn follow(&mut self, old: &Catalog, new: &Catalog) {
-        let order = |catalog: &Catalog| catalog.get(*self.tables.front()?)?.order_number();
-        if order(old) != order(new) {
-            (self.after, self.places) = (None, RowPlaces::default());
-        }
+        Some(Self { to, tables, has_events: true, ..Self::default() })
     }
 
     pub(super) fn next_table(&mut self) {
         self.tables.pop_front();
-        (self.after, self.places) = (None, RowPlaces::default());
+        self.places = RowPlaces::default();
+    }
+}
+
+/// Where the read of a table continues. Starting over would repeat the rows before a parked event without that event.
+#[derive(Clone, Debug)]
+pub(super) enum ReadCursor {
+    /// A round's snapshot, and the last value of the order column.
+    Round(PgSnapshot, i64),
+    Backfill(BackfillCursor),
+}
+
+impl ReadCursor {
+    /// The cursors of an earlier session, by table.
+    pub(super) fn resume(State { checkpoint, .. }: &State) -> HashMap<u32, Self> {
+        let round =
+            checkpoint.round.clone().and_then(|it| Some((it.oid, Self::Round(it.to, it.after?))));
+        round
+            .into_iter()
+            .chain(checkpoint.backfill.clone().map(|it| (it.oid, Self::Backfill(it))))
+            .collect()
     }
 }

@@ -6,22 +6,19 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::marks::mark_where;
 use super::poller::Poller;
 use super::{is_of_table, is_unsendable};
 use crate::config::SourceMode;
 use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
 use crate::postgres::shards;
-use crate::postgres::store::state::{Repair, Source};
-use crate::postgres::store::{Stored, relays};
+use crate::postgres::store::state::{Repair, Source, State};
 use crate::postgres::table::page::CHANGED;
 use crate::postgres::table::{Catalog, Mark, Table};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure};
+use crate::primitives::sabotage::{self, Fault};
 
 const RETRY: Pauses = Pauses { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
-/// Rows that one statement marks when a table starts to be polled by its status column.
-const MARKED_AT_ONCE: u64 = 10_000;
 
 #[derive(Debug)]
 pub(super) struct Suspension {
@@ -46,11 +43,14 @@ impl Poller {
                 now.name == rows.table.name && now.identity() == rows.table.identity()
             })
         });
-        if let Some(round) = &mut self.round {
-            round.follow(&self.catalog, &catalog);
-        }
         let mut observed = ledger.state.clone();
         observed.observe(&source, &catalog);
+        // A new or changed pin invalidates the table's cursor.
+        self.cursors.retain(|oid, _| observed.entry(*oid).is_some());
+        self.must_reopen |= self.cursors.keys().any(|oid| {
+            let read = |state: &State| state.entry(*oid).map(|it| (it.order, it.pin.clone()));
+            read(&observed) != read(&ledger.state)
+        });
         (self.catalog, self.must_refresh) = (Arc::clone(&catalog), false);
         if observed != ledger.state {
             ledger.record(move |state| state.observe(&source, &catalog));
@@ -80,73 +80,6 @@ impl Poller {
             }
         };
         wanted.map_err(|failure| failure.code(CHANGED))
-    }
-
-    /// Makes `mark` define the table's progress. Rows that are published get the mark first.
-    pub(super) async fn adopt_mark(
-        &mut self,
-        session: &SqlSession,
-        table: &Table,
-        mark: Mark,
-    ) -> Result<(), Failure> {
-        let (state, holder) = (&self.feed.ledger.state, &self.feed.ledger.owner.holder);
-        let filter = state.entry(table.oid).and_then(|entry| entry.filter.as_ref());
-        if let Some(conflict) =
-            relays::mark_conflict(&Stored::all(session).await?, &holder.slot, table, filter, &mark)
-        {
-            return Err(conflict.code(CHANGED));
-        }
-        // Only the stored progress is settled. Rows that were reset to `unsent` are left for polling to send.
-        let stored = self.feed.ledger.owner.state();
-        let published = format!(
-            "{} AND {} AND NOT {}",
-            stored.published(table),
-            state.events(table),
-            stored.reset_rows(table).as_deref().unwrap_or("false")
-        );
-        self.mark_all(session, table, &mark, &published).await?;
-        let oid = table.oid;
-        self.feed.ledger.record(move |state| {
-            let progress = state.progress(oid);
-            state.edit(oid, |entry| (entry.mark, entry.progress) = (Some(mark.clone()), progress));
-        });
-        Ok(())
-    }
-
-    /// Marks the rows that an operator has excluded. They would be read once the table's pin is gone.
-    pub(super) async fn mark_excluded(
-        &mut self,
-        session: &SqlSession,
-        table: &Table,
-        mark: &Mark,
-    ) -> Result<(), Failure> {
-        let state = self.feed.ledger.owner.state();
-        if state.pin_of(table.oid).is_none_or(|pin| pin.selections.is_empty()) {
-            return Ok(());
-        }
-        let excluded = format!(
-            "{} AND {} AND ({}) IS NOT TRUE",
-            table.is_same(),
-            state.events(table),
-            state.selected(table)
-        );
-        self.mark_all(session, table, mark, &excluded).await
-    }
-
-    async fn mark_all(
-        &mut self,
-        session: &SqlSession,
-        table: &Table,
-        mark: &Mark,
-        condition: &str,
-    ) -> Result<(), Failure> {
-        let holder = self.feed.ledger.owner.holder.clone();
-        while mark_where(session, &holder, table, mark, condition, MARKED_AT_ONCE).await?
-            == MARKED_AT_ONCE
-        {
-            self.feed.tend(session).await?;
-        }
-        Ok(())
     }
 
     /// Takes the result of a read. After a first failure the table is described again and retried at once; after
@@ -203,7 +136,10 @@ impl Poller {
     }
 
     pub(super) fn pin(&mut self, oid: u32, repair: Repair, reason: &'static str) {
-        self.stored.remove(&oid);
+        if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
+            self.stored.remove(&oid);
+            self.cursors.remove(&oid);
+        }
         self.feed.ledger.record(move |state| state.pin(oid, repair, reason));
     }
 

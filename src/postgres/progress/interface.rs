@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::overlap::BackfillOverlap;
 use super::{Goal, Outcome, Permit, SlotSample, StateChange, StreamReport, Urgency, WalSnapshot};
 use crate::config::PostgresConfig;
 use crate::postgres::store::OwnTransactions;
 use crate::postgres::store::state::State;
-use crate::postgres::table::{Catalog, Digests, Table};
+use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -32,7 +33,7 @@ pub struct OwnedState {
     /// The catalog that `state` reflects.
     pub catalog: Catalog,
     /// Events that a backfill has settled, and that the slot may stream again.
-    pub overlap: Digests,
+    pub overlap: BackfillOverlap,
 }
 
 #[derive(Debug)]
@@ -111,7 +112,7 @@ impl OwnedState {
             state: State::default(),
             own_transactions: OwnTransactions::default(),
             catalog: Catalog::of([]),
-            overlap: Digests::default(),
+            overlap: BackfillOverlap::default(),
         }
     }
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::overlap::BackfillOverlap;
 use crate::postgres::replication::slot;
-use crate::postgres::table::{Catalog, Digests, PgSnapshot};
+use crate::postgres::table::{Catalog, PgSnapshot};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
@@ -96,13 +97,6 @@ pub struct Permit {
     pub reopen: Option<ReopenReason>,
     /// The session has lost its epoch or its server.
     pub fenced: Option<Failure>,
-}
-
-/// Events that a backfill has settled, and the position from which the slot has none of them.
-#[derive(Clone, Debug, Default)]
-pub struct BackfillOverlap {
-    pub(super) digests: Digests,
-    pub(super) until: Lsn,
 }
 
 /// Why the next step needs a new session.

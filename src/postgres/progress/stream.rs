@@ -9,11 +9,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::streamed::Blocks;
-use super::permit::{BackfillOverlap, MAX_WITNESSED, Permit, Protocol, StreamReport, Urgency};
+use super::overlap::BackfillOverlap;
+use super::permit::{MAX_WITNESSED, Permit, Protocol, StreamReport, Urgency};
 use crate::outbox::{OutboxEvent, Shape};
 use crate::postgres::table::digest;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
+use crate::relay::source::Change;
 
 /// How long to wait for a streamed transaction to become visible. It may itself be waiting for a synchronous standby.
 const VISIBILITY: Duration = Duration::from_secs(1);
@@ -138,19 +140,12 @@ impl StreamState {
         table.is_some_and(|it| (&it.name.schema, &it.name.table) != (&shape.schema, &shape.table))
     }
 
-    /// Notes a row, and returns false if a backfill has settled this very event (rule 10). That the backfill's snapshot
-    /// saw the transaction would not do: the row may have been deleted before the scan.
-    pub fn insert(&mut self, relation: u32, event: &OutboxEvent, commit_lsn: Lsn) -> bool {
+    /// Notes a row, and returns what the core gets for it.
+    pub fn insert(&mut self, relation: u32, event: OutboxEvent, commit_lsn: Lsn) -> Option<Change> {
         if self.permit.watched.contains(&relation) {
-            self.report.witnessed.push(digest(event));
+            self.report.witnessed.push(digest(&event));
         }
-        if commit_lsn < self.overlap.until {
-            return !(self.overlap.digests.take(event) || sabotage::active(Fault::DiscardOverlap));
-        }
-        if self.overlap.until != Lsn::ZERO {
-            self.overlap = BackfillOverlap::default();
-        }
-        true
+        self.overlap.classify(event, commit_lsn)
     }
 
     /// The next idle position for the relay, once a later check has found the publication complete (guarantee 2). Newer

@@ -105,6 +105,14 @@ impl SurveyRequest {
         Self { unsent: state.unsent(&table), is_by_mark: state.mark(&table).is_some(), table, goal }
     }
 
+    /// See [`Target::repeats_keys`]. It needs a reliable order.
+    pub fn may_repeat_keys(&self) -> bool {
+        !self.is_by_mark
+            && self.table.order.is_some()
+            && self.table.unordered_sequence.is_none()
+            && !sabotage::active(Fault::BackfillRowAlone)
+    }
+
     /// Whether a survey for this request also serves `other`. If not, the table has changed and the survey starts over.
     pub fn answers(&self, other: &Self) -> bool {
         let (ours, theirs) = (&self.table, &other.table);

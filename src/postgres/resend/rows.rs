@@ -16,11 +16,11 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::View;
 use crate::postgres::store::state::State;
-use crate::postgres::table::{Catalog, Table};
+use crate::postgres::table::{Catalog, Table, key_part, output_text};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::resend::ResendCursor;
-use crate::routing::{KeyColumns, KeyPart, Router, ordering_hash};
+use crate::routing::{KeyColumns, Router, ordering_hash};
 
 /// Keys that are found at once, and about the most rows.
 pub const KEYS: usize = 5000;
@@ -111,25 +111,7 @@ impl ResendTable {
         let column = |index: &usize| {
             escape_identifier(shape.columns.get(*index).map_or("", |column| &column.name))
         };
-        let columns = |parts: &[KeyPart]| {
-            parts.iter().map(|it| key_part(shape, it)).collect::<Vec<_>>().join(", ")
-        };
-        let id = match shape.role(Role::Id) {
-            RoleSource::Column(index) => text(&column(index)),
-            _ => role(shape, Role::Id),
-        };
-        let whole = format!("hashtextextended(ROW({})::text, 0)", columns(&key_columns.parts));
-        let alone = format!("hashtextextended({id}, 1)");
-        let key = match key_columns.needed.as_deref() {
-            None => whole,
-            Some([]) => alone,
-            Some(needed) => {
-                format!(
-                    "CASE num_nonnulls({}) WHEN 0 THEN {alone} ELSE {whole} END",
-                    columns(needed)
-                )
-            }
-        };
+        let (id, key) = (table.id_text(), table.key_hash(&key_columns));
         let order = table.order.as_ref();
         let time = shape.created_at.as_ref().map(column);
         let micros = |time: &String| format!("(extract(epoch FROM {time}) * 1000000)::bigint");
@@ -196,7 +178,8 @@ impl ResendTable {
             }
         };
         let parts = self.key_columns.parts.iter();
-        let parts: Vec<_> = parts.map(|part| text(&key_part(&self.table.shape, part))).collect();
+        let parts: Vec<_> =
+            parts.map(|part| output_text(&key_part(&self.table.shape, part))).collect();
         let sql = format!(
             "SELECT key, min(place) AS first, min(parts) AS parts
              FROM (SELECT {key} AS key, {place} AS place, ARRAY[{}]::text[] AS parts
@@ -271,21 +254,6 @@ impl ResendTable {
         };
         found.iter().map(parsed).collect()
     }
-}
-
-fn key_part(shape: &Shape, KeyPart { column, path }: &KeyPart) -> String {
-    let column = escape_identifier(shape.columns.get(*column).map_or("", |it| &it.name));
-    if path.is_empty() {
-        return column;
-    }
-    // Unlike `#>>`, this never takes a name for an array index.
-    let members: String = path.iter().map(|name| format!(" -> {}::text", literal(name))).collect();
-    format!("(({column}::json{members}) #>> '{{}}')")
-}
-
-/// A column's value as pgoutput sends it: that is not always what a cast gives.
-fn text(column: &str) -> String {
-    format!("CASE num_nulls({column}) WHEN 0 THEN concat({column}) END")
 }
 
 /// What an operator knows it by: `true` and not `t`, and a `char(n)` without its blanks.

@@ -9,7 +9,7 @@ use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::slot;
 use crate::postgres::store::state::{ReplacedSet, Source, State};
-use crate::postgres::store::{Edit, View, relays, resend_job};
+use crate::postgres::store::{Edit, View, lease, relays, resend_job};
 use crate::postgres::table::Progress;
 use crate::primitives::advice::{CHECK, INIT, PARKED_LIST, RECOVER, RESEND};
 use crate::primitives::failure::Failure;
@@ -190,6 +190,8 @@ impl<'a> Handover<'a> {
         let origins = self.old.iter().map(|(_, it)| it.stored.row.published_from.clone());
         let origin = origins.reduce(|all, next| Some(all?.intersection(&next?))).flatten();
         edit.set_origin(origin.as_ref()).await?;
+        let previous = Vec::from_iter(self.old.iter().map(|(_, it)| &*it.stored.row.slot));
+        lease::inherit(session, &stored.row.slot, &previous).await?;
         edit.save(state).await
     }
 
@@ -215,6 +217,9 @@ impl<'a> Handover<'a> {
             known.for_each(|it| it.add_to(&mut leftovers));
             state.edit(oid, |entry| {
                 (entry.progress, entry.mark, entry.leftovers) = (progress, mark, leftovers);
+                let entries = || old().filter_map(|it| it.entry(oid));
+                entry.unmarked = entries().flat_map(|it| it.unmarked.clone()).collect();
+                entry.recoveries = entries().filter_map(|it| it.recoveries).max();
             });
         }
         state.checkpoint.progress = Progress { baseline: None, ..shared };

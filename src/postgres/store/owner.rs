@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::sync::watch;
 
 use super::lease::LeaseRenewal;
 use super::parked::{OTHER_HOLDER, ParkingHolder};
@@ -12,6 +12,7 @@ use super::write::{Save, WRITING};
 use super::{Edit, OwnTransactions, Stored};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::table::{Catalog, RESTARTED};
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
@@ -39,15 +40,31 @@ impl Owner {
         discarded: DiscardedReceipts,
     ) -> Result<Self, Failure> {
         let holder = edit.take(&mut state, catalog).await?;
-        let writer = edit.commit_with_lease(&state, lease).await?;
+        let writer = edit.commit_with_lease(&state, Some(lease)).await?;
         let mut transactions = OwnTransactions::default();
         transactions.remember(writer.unsigned_abs());
         Ok(Self { holder, lease, discarded, state, writer, transactions, renewal: None })
     }
 
     /// Keeps the lease from expiring between writes, for as long as the owner exists.
-    pub fn renew_in_background(&mut self, settings: &Settings, application_name: String) {
-        self.renewal = Some(LeaseRenewal::start(settings.clone(), application_name, &self.holder));
+    pub fn renew_in_background(
+        &mut self,
+        settings: &Settings,
+        application_name: String,
+        leased_at: Now,
+    ) {
+        self.renewal =
+            Some(LeaseRenewal::start(settings.clone(), application_name, &self.holder, leased_at));
+    }
+
+    /// Follows the time up to which the lease allows sending.
+    pub fn owned_until(&self) -> Option<watch::Receiver<Now>> {
+        self.renewal.as_ref().map(|it| it.owned_until.subscribe())
+    }
+
+    /// Stops all sending, so that the lease can be released.
+    pub fn end_renewal(&mut self) {
+        self.renewal = None;
     }
 
     /// The state as it was last written.
@@ -77,9 +94,10 @@ impl Owner {
                 incarnation,
                 writer: Some(self.writer),
                 has_new_registry,
+                has_epoch: true,
                 lease: Some(self.lease),
             };
-            let began = Instant::now();
+            let began = Now::read();
             match save.run(session, &state).await? {
                 Some(writer) => {
                     self.renewal.iter().for_each(|renewal| renewal.renewed(began));

@@ -145,6 +145,7 @@ impl State {
         self.edit(oid, |entry| {
             (entry.progress, entry.mark) = (entry.progress.max(progress), None);
             entry.partitions.clear();
+            entry.unmarked.clear();
             // Every row that a partition's baseline could match is published now.
             for Inherited { progress, .. } in entry.pin.iter().flat_map(|pin| &pin.inherited) {
                 let baseline =

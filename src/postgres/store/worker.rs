@@ -45,7 +45,7 @@ pub async fn content(
         totals: parked::totals(session, slot).await?,
         kept: parked::kept_since(session, slot, position).await?,
         barrier: Some(holder.barrier(session).await?.into()),
-        takes_receipts: false,
+        ..StoreContent::default()
     })
 }
 
@@ -171,7 +171,9 @@ impl Work {
     /// Tries until it succeeds: what was delivered must not be sent again before what comes later, which waits for
     /// this.
     async fn remove(&mut self, places: &[Place], dead: &[(Place, Refusal)]) -> StoreAnswer {
-        let gone = places.len().saturating_sub(dead.len());
+        let is_delivered = |place: &Place| dead.iter().all(|it| it.0 != *place);
+        let delivered: Vec<_> = places.iter().copied().filter(is_delivered).collect();
+        let gone = delivered.len();
         sabotage::die_at(Fault::DieBeforeReturn);
         if sabotage::active(Fault::ReturnEarly) {
             return StoreAnswer::Removed { events: gone, barrier: None };
@@ -184,11 +186,11 @@ impl Work {
                 if let Some(writer) = &self.receipts {
                     writer.before_removal(session, places).await?;
                 }
-                // First, since only what is still parked is removed.
+                // First, or a crash would leave them in their queues without the later events.
                 for (place, refusal) in dead {
                     parked::bury(session, &holder, *place, refusal).await?;
                 }
-                parked::remove(session, &holder, places).await
+                parked::remove(session, &holder, &delivered).await
             };
             match removed.await {
                 Ok(position) => {

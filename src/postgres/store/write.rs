@@ -54,7 +54,8 @@ WITH owner AS MATERIALIZED (
     UPDATE pgoutbox.relay
     SET published_to = $7::text::pg_snapshot, published_at = coalesce($8::text::timestamptz, created_at, 'epoch'),
         published_of = coalesce($9, published_of), polled = $10, slot_limit = NULL, updated_at = now(),
-        held_by = $11, held_until = clock_timestamp() + $12 * interval '1 second'
+        held_by = CASE WHEN $12::bigint IS NULL THEN held_by ELSE $11 END,
+        held_until = coalesce(clock_timestamp() + $12::bigint * interval '1 second', held_until)
     WHERE slot = $1 AND $6 AND EXISTS (SELECT FROM state)
 )
 SELECT epoch, set_config('synchronous_commit', 'local', true) FROM state";
@@ -67,7 +68,9 @@ pub(super) struct Save<'a> {
     /// The last write that the caller knows; `None` if it has locked the row.
     pub(super) writer: Option<i64>,
     pub(super) has_new_registry: bool,
-    /// Set by the epoch's owner, who also writes the mirror: how long it holds the lease from now on.
+    /// The epoch's owner also writes the mirror.
+    pub(super) has_epoch: bool,
+    /// How long it holds the lease from now on. A command leaves the lease alone, because a fenced poller may still be sending.
     pub(super) lease: Option<Duration>,
 }
 
@@ -82,19 +85,19 @@ impl Save<'_> {
         let registry = self.has_new_registry.then(|| to_json(&*state.registry)).transpose()?;
         let fingerprints =
             self.has_new_registry.then(|| to_json(&mirrored_fingerprints(state))).transpose()?;
-        let lease = self.lease.unwrap_or_default().as_secs().cast_signed();
+        let lease = self.lease.map(|it| it.as_secs().cast_signed());
         let parameters: [&(dyn ToSql + Sync); 12] = [
             &self.slot,
             &self.epoch,
             &self.writer,
             &checkpoint,
             &registry,
-            &self.lease.is_some(),
+            &self.has_epoch,
             &mirrored_snapshot(state).map(ToString::to_string),
             &state.checkpoint.at,
             &fingerprints,
             &mirrored_polling(state),
-            &(lease > 0).then(|| ThisProcess::new().name),
+            &(lease > Some(0)).then(|| ThisProcess::new().name),
             &lease,
         ];
         let sql = SAVE
@@ -161,7 +164,7 @@ impl<'a> Edit<'a> {
     }
 
     pub async fn commit(self, state: &State) -> Result<(), Failure> {
-        self.commit_with_lease(state, Duration::ZERO).await.map(drop)
+        self.commit_with_lease(state, None).await.map(drop)
     }
 
     /// Commits without writing the state.
@@ -172,7 +175,7 @@ impl<'a> Edit<'a> {
     pub(super) async fn commit_with_lease(
         self,
         state: &State,
-        lease: Duration,
+        lease: Option<Duration>,
     ) -> Result<i64, Failure> {
         let writer = self.write(state, lease).await?;
         self.end().await.map(|()| writer)
@@ -180,7 +183,7 @@ impl<'a> Edit<'a> {
 
     /// Writes the state without committing.
     pub async fn save(&self, state: &State) -> Result<(), Failure> {
-        self.write(state, Duration::ZERO).await.map(drop)
+        self.write(state, None).await.map(drop)
     }
 
     /// Starts a new row's epoch above any that an earlier relay of this name had, so that a frozen process stays fenced.
@@ -197,7 +200,7 @@ impl<'a> Edit<'a> {
         self.session.query(WRITING, sql, &[&self.slot]).await.map(drop)
     }
 
-    async fn write(&self, state: &State, lease: Duration) -> Result<i64, Failure> {
+    async fn write(&self, state: &State, lease: Option<Duration>) -> Result<i64, Failure> {
         let Self { session, slot, incarnation, holder } = self;
         session.query(WRITING, CREATE_STATE, &[&slot]).await?;
         let epoch = session
@@ -210,7 +213,8 @@ impl<'a> Edit<'a> {
             incarnation,
             writer: None,
             has_new_registry: true,
-            lease: holder.as_ref().map(|_| lease),
+            has_epoch: holder.is_some(),
+            lease,
         };
         let writer = save.run(session, state).await?;
         Incarnation::check(writer.is_some())?;

@@ -19,11 +19,12 @@ use super::queries::Queries;
 use crate::outbox::Position;
 use crate::postgres::client::{SqlSession, renew_after};
 use crate::postgres::progress::{
-    CANNOT_CONNECT_NOW, Effects, Input, OwnedState, Tracker, TrackerConfig, Urgency,
+    BackfillOverlap, CANNOT_CONNECT_NOW, Effects, Input, OwnedState, Tracker, TrackerConfig,
+    Urgency,
 };
 use crate::postgres::store::Owner;
 use crate::postgres::survey::Surveys;
-use crate::postgres::table::{Catalog, Digests};
+use crate::postgres::table::Catalog;
 use crate::postgres::walsender::WalsenderProbe;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -47,7 +48,7 @@ impl Guard {
         subscription: Arc<Subscription>,
         link: Arc<Link>,
         confirmed: watch::Receiver<Position>,
-        owned: Option<(Owner, Catalog, Digests)>,
+        owned: Option<(Owner, Catalog, BackfillOverlap)>,
     ) -> Self {
         let Subscription { settings, application_name, source, interval, drain, .. } =
             &*subscription;
@@ -57,7 +58,7 @@ impl Guard {
             interval: *interval,
             drain: drain.clone(),
         };
-        let split = |(owner, catalog, overlap): (Owner, Catalog, Digests)| {
+        let split = |(owner, catalog, overlap): (Owner, Catalog, BackfillOverlap)| {
             let (state, own_transactions) = (owner.state().clone(), owner.transactions().clone());
             let changed = Arc::clone(&link.immediate_check);
             let surveys =

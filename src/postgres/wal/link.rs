@@ -9,6 +9,7 @@ use tokio::time::{Duration, Instant, timeout_at};
 
 use crate::postgres::progress::{Permit, StreamReport, StreamState, Urgency};
 use crate::postgres::store::receipts::DiscardedReceipts;
+use crate::primitives::clock::Now;
 use crate::primitives::lsn::Lsn;
 
 #[derive(Debug, Default)]
@@ -19,6 +20,8 @@ pub(super) struct Link {
     pub(super) immediate_check: Arc<Notify>,
     /// How often the reader's loop has turned.
     pub(super) turns: AtomicU64,
+    /// When the reader last knew that it holds the slot.
+    pub(super) alive_at: Mutex<Option<Now>>,
     /// Commit of the transaction with a row that the server cannot send, if that ended the stream.
     pub(super) unsendable: OnceLock<Lsn>,
     /// The walsender's process ID while it owes a reply.

@@ -29,7 +29,7 @@ use crate::relay::report::board::Board;
 use crate::relay::report::journal::Journal;
 use crate::relay::report::state::SinkStatus;
 use crate::routing::{Router, SinkIndex};
-use crate::sink::{Mailbox, Sink};
+use crate::sink::{Mailbox, Recoveries, Sink};
 
 #[derive(Debug)]
 pub struct Dispatch {
@@ -91,7 +91,8 @@ impl Dispatch {
     }
 
     /// Forgets the events of the previous session.
-    pub(super) fn begin_session(&mut self) {
+    pub(super) fn begin_session(&mut self, recoveries: &Recoveries) {
+        self.sinks_mut().for_each(|it| it.sink.set_recoveries(recoveries));
         self.sinks_mut().for_each(Outgoing::begin_session);
     }
 

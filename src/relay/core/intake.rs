@@ -32,6 +32,8 @@ pub(super) struct Intake {
     halt: Option<Failure>,
     /// Changes were left for the next session, so no later position may be confirmed.
     has_discarded: bool,
+    /// Only a new session can tell whether the next event was skipped.
+    needs_reopen: bool,
     /// Once set, it takes all further changes of the session.
     lookahead: Option<Lookahead>,
     /// When a transaction last arrived late.
@@ -52,12 +54,16 @@ impl Intake {
         self.has_discarded
     }
 
+    pub(super) fn needs_reopen(&self) -> bool {
+        self.needs_reopen
+    }
+
     pub(super) fn is_looking_ahead(&self) -> bool {
         self.lookahead.is_some()
     }
 
     pub(super) fn start_lookahead(&mut self, cx: &Context<'_>) {
-        if self.lookahead.is_none() && self.halt.is_none() {
+        if self.lookahead.is_none() && self.halt.is_none() && !self.needs_reopen {
             info!("the window is full during an outage; reading ahead to probe other destinations");
             (self.lookahead, self.has_discarded) = (Some(Lookahead::new(cx)), true);
         }
@@ -78,7 +84,9 @@ impl Intake {
             return cx.shutdown.is_running() && lookahead.wants_changes();
         }
         let finishes_transaction = cx.shutdown.is_connected() && cx.marks.in_transaction();
-        self.halt.is_none() && (cx.shutdown.is_running() || finishes_transaction)
+        self.halt.is_none()
+            && !self.needs_reopen
+            && (cx.shutdown.is_running() || finishes_transaction)
     }
 
     pub(super) fn accept(&mut self, cx: &mut Context<'_>, parker: &mut Parker, batch: Batch) {
@@ -100,6 +108,17 @@ impl Intake {
                     cx.marks.begin();
                 }
                 Change::Event(event) => self.route(cx, parker, event, &batch.share),
+                Change::Overlap { event, is_backfilled } => {
+                    let key = cx.pipeline.router.ordering_key(&event);
+                    if is_backfilled && !cx.pipeline.repeated.contains(key) {
+                        self.ordinal += 1;
+                    } else if is_backfilled && parker.has_skipped() {
+                        (self.needs_reopen, self.has_discarded) = (true, true);
+                    } else {
+                        cx.pipeline.repeated.insert(key);
+                        self.route(cx, parker, event, &batch.share);
+                    }
+                }
                 Change::Commit(position) => {
                     cx.marks.commit(position);
                     reached(cx, parker, position);
@@ -125,7 +144,8 @@ impl Intake {
                 Change::Begin(transaction, ordinal) => {
                     (self.transaction, self.ordinal) = (transaction, ordinal);
                 }
-                Change::Event(event) => {
+                Change::Overlap { is_backfilled: true, .. } => self.ordinal += 1,
+                Change::Event(event) | Change::Overlap { event, .. } => {
                     let place = Place::new(&self.transaction, self.ordinal);
                     self.ordinal += 1;
                     let routed = cx.pipeline.router.route(event, &self.transaction);

@@ -3,21 +3,13 @@
 use tokio::time::Instant;
 
 use crate::outbox::Position;
+pub use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::{ParkedAnswer, ParkedRequest};
 use crate::relay::report::snapshot::SessionSnapshot;
 use crate::relay::resend::ResendOrder;
 use crate::relay::source::{Batch, Health};
 use crate::relay::store::{StoreAnswer, StoreJob};
-
-#[derive(Clone, Copy, Debug)]
-pub struct Now {
-    /// For deadlines.
-    pub instant: Instant,
-    /// For timestamps that are stored or shown.
-    pub wall: Timestamp,
-}
 
 pub enum Input<'a> {
     /// A sink's mailbox may have reports.

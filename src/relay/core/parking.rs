@@ -46,18 +46,27 @@ pub(super) struct Parker {
     /// Stored events that were permanently rejected. The next removal marks them as dead.
     dead: Vec<(Place, Refusal)>,
     request: Option<PendingRequest>,
-    /// A request has failed, but may have changed the store.
+    /// The store may have queues that the core lacks: after a failed request, or for new dead letters.
     must_reconcile: bool,
     /// Stored events that an earlier session may have transmitted, or that were delivered during their skip.
     stored_doubts: Doubts,
     /// Something has changed that may allow a retry.
     may_retry: bool,
+    /// An operator may have skipped events in this session.
+    has_skipped: bool,
+    /// See [`SessionStart`](crate::relay::store::SessionStart).
+    deferred_tables: HashSet<(String, String)>,
     outage: OutageState,
     drop_log: LogLimit,
 }
 
 impl Parker {
-    pub(super) fn new(cx: &mut Context<'_>, start: Position, mut storage: Storage) -> Self {
+    pub(super) fn new(
+        cx: &mut Context<'_>,
+        start: Position,
+        mut storage: Storage,
+        deferred_tables: HashSet<(String, String)>,
+    ) -> Self {
         let (limits, content) = match &mut storage {
             Storage::Ready(content) => (cx.pipeline.limits.parked, std::mem::take(content)),
             Storage::Ephemeral(_) | Storage::Unavailable(_) => Default::default(),
@@ -71,6 +80,8 @@ impl Parker {
             must_reconcile: false,
             stored_doubts: convert::doubts(&content, start),
             may_retry: true,
+            has_skipped: false,
+            deferred_tables,
             outage: OutageState::default(),
             drop_log: LogLimit::new(DROP_LOG_INTERVAL),
         };
@@ -80,6 +91,10 @@ impl Parker {
 
     pub(super) fn queues(&self) -> &Queues {
         &self.queues
+    }
+
+    pub(super) fn has_skipped(&self) -> bool {
+        self.has_skipped
     }
 
     pub(super) fn has_store(&self) -> bool {
@@ -298,6 +313,7 @@ impl Parker {
         if self.may_write()
             && let Some(places) = self.queues.begin_removal()
         {
+            self.must_reconcile |= self.dead.iter().any(|(_, it)| it.letter.is_some());
             self.jobs.push(StoreJob::Remove(places, std::mem::take(&mut self.dead)));
         }
     }

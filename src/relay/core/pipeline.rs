@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::dispatch::Dispatch;
+use super::overlap::RepeatedKeys;
 use crate::config::{Config, OnHalt};
 use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
@@ -28,6 +29,7 @@ pub struct Pipeline {
     pub(super) skip: Vec<String>,
     /// The budget for copies of waiting events, which would otherwise pin the whole buffer that they were read with.
     pub(super) held_window: Window,
+    pub(super) repeated: RepeatedKeys,
     window: Window,
 }
 
@@ -66,6 +68,7 @@ impl Pipeline {
         Self {
             dispatch,
             setback: None,
+            repeated: RepeatedKeys::default(),
             router: Router::new(config),
             held_window: Window::new(limits.window_bytes / HELD_DIVISOR),
             window: Window::new(limits.window_bytes),

@@ -58,6 +58,8 @@ pub struct Queues {
     pub groups: FailureGroups,
     pub store: StoreWrites,
     pub replay: Replay,
+    /// Their stored events are not retried in this session.
+    pub deferred: HashSet<QueueId, FixedState>,
 }
 
 impl Queues {

@@ -76,6 +76,10 @@ impl Unsettled {
         Self { refusal: refusal.map(Box::new), ..self }
     }
 
+    pub fn was_rejected(&self) -> bool {
+        self.refusal.as_ref().is_some_and(|it| it.attempts > 0)
+    }
+
     /// The queue that it joins if it has to wait.
     pub fn queue(&self) -> QueueId {
         QueueId::new(Some(self.event.sink), self.event.ordering_key, self.place)

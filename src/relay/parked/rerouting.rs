@@ -34,12 +34,13 @@ impl Rerouter {
             return Assignment::of(stored);
         }
         let ParkedEvent { event, transaction, .. } = stored;
-        let (sink, destination) = match self.router.route(event.clone(), transaction) {
-            Routed::Deliver(it) => (Some(it.sink), it.destination.name().into_owned()),
-            Routed::Undeliverable(it) => (it.sink, it.destination),
-            // The core drops and counts it at its next retry.
-            Routed::Dropped(..) | Routed::Unmatched(_) => (None, String::new()),
-        };
+        let (sink, destination) =
+            match self.router.reroute(event.clone(), transaction, stored.letter()) {
+                Routed::Deliver(it) => (Some(it.sink), it.destination.name().into_owned()),
+                Routed::Undeliverable(it) => (it.sink, it.destination),
+                // The core drops and counts it at its next retry.
+                Routed::Dropped(..) | Routed::Unmatched(_) => (None, String::new()),
+            };
         Assignment {
             sink: sink.and_then(|sink| self.sinks.get(usize::from(sink.0))).cloned(),
             destination: match stored.fate {
@@ -48,6 +49,7 @@ impl Rerouter {
                 Fate::Dead | Fate::Skipped => stored.destination.clone(),
             },
             key: match self.router.key_parts(event, transaction) {
+                _ if stored.letter().is_some() => None,
                 // The configuration no longer describes the row, so the stored key is all that is known.
                 Some(parts) if parts.is_empty() && !event.shape.schema.is_empty() => {
                     stored.key.clone()

@@ -4,6 +4,7 @@ use super::*;
 use crate::config::Refused;
 use crate::outbox::{LogicalMessage, LogicalMessages};
 use crate::primitives::failure::Failure;
+use crate::routing::DeadLetterCause;
 
 const ROUTES: &str = "
 routes:
@@ -69,7 +70,7 @@ fn a_dead_letter_is_the_same_message_with_the_reason() {
     let mut router = router(ROUTES);
     let event = deliver(&mut router, order(|_| {}));
     let failure = Failure::new(Class::Poison, "too large").code("MSG_SIZE_TOO_LARGE");
-    let dead = router.dead_letter(&event, &failure, 3).unwrap();
+    let dead = router.dead_letter(&event, &DeadLetterCause::new(&failure, 3)).unwrap();
     assert_eq!(dead.destination.name(), "t1.dead");
     assert_eq!((&dead.id, &dead.key, &dead.value), (&event.id, &event.key, &event.value));
     assert_eq!(
@@ -86,14 +87,19 @@ fn a_dead_letter_is_the_same_message_with_the_reason() {
     );
     assert_eq!(dead.ordering_key, None, "its key goes on without it");
     assert!(matches!(router.refused(Some(dead.route)), Refused::DeadLetter(None)));
-    assert!(router.dead_letter(&dead, &failure, 1).is_none(), "there is no second one");
+    assert!(
+        router.dead_letter(&dead, &DeadLetterCause::new(&failure, 1)).is_none(),
+        "there is no second one"
+    );
 }
 
 #[test]
 fn without_a_legal_name_there_is_no_dead_letter() {
     let mut router = router("routes: [{topic: a, dead_letter: {topic: '${tenant}'}}]");
     let event = deliver(&mut router, order(|values| values[5] = None));
-    assert!(router.dead_letter(&event, &Failure::transient("no"), 1).is_none());
+    assert!(
+        router.dead_letter(&event, &DeadLetterCause::new(&Failure::transient("no"), 1)).is_none()
+    );
 }
 
 #[test]
@@ -105,7 +111,9 @@ fn a_dead_letter_for_rabbitmq_keeps_its_routing_key() {
         );
         let mut router = Router::new(&Config::parse(&text, None, &|_| None).unwrap());
         let event = deliver(&mut router, order(|_| {}));
-        let dead = router.dead_letter(&event, &Failure::transient("no"), 1).unwrap();
+        let dead = router
+            .dead_letter(&event, &DeadLetterCause::new(&Failure::transient("no"), 1))
+            .unwrap();
         dead.destination.name().into_owned()
     };
     assert_eq!(to("{exchange: dead}"), "exchange dead, routing key created");

@@ -62,6 +62,8 @@ impl ServerEvents {
 impl Connector for NatsConnector {
     type Connection = NatsConnection;
 
+    const RENEWS_IDS: bool = true;
+
     fn concurrency(&self) -> usize {
         self.config.concurrency
     }

@@ -93,7 +93,12 @@ impl<C: Connector> RequestDriver<C> {
         id: DeliveryId,
         event: RoutedEvent,
     ) -> (DeliveryId, Reply) {
-        let hash = deduplication_id(&self.relay, self.is_polling, &event);
+        let mut hash = deduplication_id(&self.relay, self.is_polling, &event);
+        if C::RENEWS_IDS
+            && let Some(count) = self.inbox.recoveries_of(&event.event.shape)
+        {
+            hash = format!("{hash}-{count}");
+        }
         let reply = match self.throttled.pending(&hash) {
             Some(reply) => reply,
             None => self.throttled.record(&hash, connection.send(&event, &hash).await),

@@ -6,8 +6,9 @@ use std::mem;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::outbox::Shape;
 use crate::routing::RoutedEvent;
-use crate::sink::{DeliveryId, Mailbox, Pace, Report};
+use crate::sink::{DeliveryId, Mailbox, Pace, Recoveries, Report};
 
 #[derive(Debug)]
 pub(super) struct RequestInbox {
@@ -15,6 +16,7 @@ pub(super) struct RequestInbox {
     pub filled: Notify,
     pub hurried: Notify,
     pub capacity: usize,
+    pub recoveries: Mutex<Recoveries>,
     state: Mutex<InboxState>,
 }
 
@@ -29,8 +31,8 @@ struct InboxState {
 
 impl RequestInbox {
     pub(super) fn new(mailbox: Mailbox, capacity: usize) -> Self {
-        let (filled, hurried, state) = Default::default();
-        Self { mailbox, filled, hurried, capacity, state }
+        let (filled, hurried, recoveries, state) = Default::default();
+        Self { mailbox, filled, hurried, capacity, recoveries, state }
     }
 
     pub(super) fn push(&self, id: DeliveryId, event: &RoutedEvent) -> bool {
@@ -42,6 +44,11 @@ impl RequestInbox {
         }
         state.owes_room |= !has_room;
         has_room
+    }
+
+    pub(super) fn recoveries_of(&self, shape: &Shape) -> Option<u32> {
+        let all = Some(self.recoveries.lock()).filter(|it| !it.is_empty())?;
+        all.get(&(shape.schema.clone(), shape.table.clone())).copied()
     }
 
     pub(super) fn take(&self, most: usize) -> Vec<(DeliveryId, RoutedEvent)> {

@@ -142,7 +142,7 @@ fn parked_event(
 fn refusal(code: &str) -> Refusal {
     let failure = Failure::fixable("topic `refund`: not authorized").code(code).fix("allow it");
     let [first_at, last_at] = [7, 1_796_029_500_000_252].map(Timestamp::from_micros);
-    Refusal { failure, attempts: 3, first_at, last_at }
+    Refusal { failure, attempts: 3, first_at, last_at, letter: None }
 }
 
 fn places(events: &[ParkedEvent]) -> Vec<Place> {

@@ -231,3 +231,19 @@ async fn handshake_first_does_not_wait_for_a_greeting() {
     let (_, output) = run(&outbox.settings, "check", &[]);
     assert!(output.contains("specify the CA certificate"), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_is_not_discarded_as_a_duplicate() {
+    let server = NatsServer::start("");
+    let streams = server.streams().await;
+    streams.create("S", json!({"subjects": ["outbox.>"]})).await;
+    let outbox = SinkOutbox::create(json!({"nats": {"servers": server.url()}}), json!({})).await;
+    outbox.insert_many(0..1).await;
+    for round in 1..=3 {
+        let mut relay = Relay::streaming(&outbox.settings).await;
+        wait_until("the event", async || (streams.read("S", 0).await.len() == round).then_some(()))
+            .await;
+        relay.terminate().await;
+        Relay::follow(&outbox.settings, "pgoutbox recover --all");
+    }
+}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::outbox::{Position, Transaction};
 use pgoutbox::internals::progress::{
-    Action, BackfillCursor, Catalog, Phase, Repair, State, Table, digest,
+    Action, BackfillCursor, Catalog, Phase, Progress, Repair, State, Table, digest,
 };
 use pgoutbox::internals::relay::Change;
 
@@ -72,7 +72,12 @@ impl Backfill {
         if self.has_failed {
             return Vec::new();
         }
-        let mut rows = pending(&world.server, &self.state, id);
+        let unsent = pending(&world.server, &self.state, id);
+        let mut rows = if target.repeats_keys {
+            with_rest_of_keys(&world.server, &self.state, id)
+        } else {
+            unsent.clone()
+        };
         if let Some((first, last)) = target.bounds() {
             rows.retain(|row| (first..=last).contains(&(*row as i64)));
             rows.truncate(limit);
@@ -90,7 +95,7 @@ impl Backfill {
             }
             None => self.state.backfilled(oid, &target.progress),
         }
-        rows.retain(|row| !self.parked.contains(row));
+        rows.retain(|row| !(self.parked.contains(row) && unsent.contains(row)));
         world.print(("backfilled", &rows, self.position));
         world.coverage.mark_if(Reached::Backfilled, !rows.is_empty());
         let (first, events) =
@@ -134,8 +139,21 @@ impl Backfill {
 
 /// `State::pending`, which is SQL.
 fn pending(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
+    after_cursor(server.unsent(table, &state.progress(table.oid())), state, table)
+}
+
+/// `State::to_backfill`, which is SQL.
+fn with_rest_of_keys(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
+    let unsent = server.unsent(table, &state.progress(table.oid()));
+    let mut rows = server.unsent(table, &Progress::default());
+    rows.retain(|row| {
+        unsent.iter().any(|it| it <= row && server.rows[*it].key == server.rows[*row].key)
+    });
+    after_cursor(rows, state, table)
+}
+
+fn after_cursor(mut rows: Vec<RowId>, state: &State, table: TableId) -> Vec<RowId> {
     let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid());
-    let mut rows = server.unsent(table, &state.progress(table.oid()));
     rows.retain(|row| cursor.is_none_or(|it| it.after < Some(*row as i128)));
     rows
 }

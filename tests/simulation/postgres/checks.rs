@@ -9,7 +9,7 @@ use crate::checks::{Checked, ensure};
 use crate::coverage::situations;
 
 situations! {
-    Backfilled, BackfillResumed, BackfillParked, CopyReleased, Suppressed, Rejoined, Recovered, NewSlot, ReplacedSlot, Drain,
+    Backfilled, BackfillResumed, BackfillParked, CopyReleased, Overlap, Rejoined, Recovered, NewSlot, ReplacedSlot, Drain,
     Gap, Held, Renamed, Tagged, Fenced, UncertainWrite, LaggingFailover, Resumed, CleanStop, BlockedSurvey,
     DiscardedReceipts, CarriedReceipts, DiscardedLarge, FellBack, ReturnedToProtocol2,
 }
@@ -85,6 +85,7 @@ impl World<'_> {
             "row {overtook:?} has overtaken row {id}"
         );
         self.facts[id].is_delivered = true;
+        self.last_records.insert((rows[id].table.oid(), rows[id].key), id);
         Ok(())
     }
 
@@ -106,6 +107,35 @@ impl World<'_> {
             let progress = server.data.state.progress(table.oid());
             let left = server.visible(table).find(|row| !server.is_published(&progress, *row));
             ensure!(Drain, left.is_none(), "row {left:?} stays unpublished");
+        }
+        self.check_last_records()
+    }
+
+    /// Each key ends on its newest event. A receiver that deduplicates sees only the first deliveries, whose order is checked above.
+    fn check_last_records(&self) -> Checked {
+        let (rows, data) = (&self.server.rows, &self.server.data);
+        for &last in self.last_records.values() {
+            let (table, key) = (rows[last].table, rows[last].key);
+            let is_committed =
+                data.deleted.contains(&last) || data.rows.iter().any(|it| it.0 == last);
+            let is_ordered = |id: RowId| table.is_ordered() || !self.facts[id].is_unordered;
+            // A known limitation: the slot can repeat a row from before a gap, but none from within it.
+            let is_past_gap = |id: RowId| {
+                let was_passed = self.was_slot_disturbed && self.facts[id].is_only_in_table;
+                rows[last].is_streamed() && (!rows[id].is_streamed() || was_passed)
+            };
+            let newer = self.server.visible(table).map(|it| it.0).find(|&id| {
+                id > last
+                    && rows[id].key == key
+                    && self.facts[id].is_delivered
+                    && is_ordered(id)
+                    && !is_past_gap(id)
+            });
+            ensure!(
+                LastRecord,
+                newer.is_none() || !is_committed || !is_ordered(last),
+                "a key ends on row {last} instead of {newer:?}"
+            );
         }
         Ok(())
     }

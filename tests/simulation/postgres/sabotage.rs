@@ -10,7 +10,7 @@ use super::actions::Execution::*;
 use super::actions::RowKind::*;
 use super::actions::TableId::*;
 use super::world;
-use crate::checks::Check::{Deleted, Delivery, Drain, Order, Published, Receipt};
+use crate::checks::Check::{Deleted, Delivery, Drain, LastRecord, Order, Published, Receipt};
 
 const ORDER: Action = Write(Orders, 0, Event);
 const LEGACY: Action = Write(Legacy, 0, Event);
@@ -142,6 +142,21 @@ fn rule_9_the_first_row_waits_for_a_catalog_check() {
 #[test]
 fn rule_10_only_backfilled_events_are_suppressed() {
     is_caught(Fault::DiscardOverlap, Delivery, &[&GAP, &[Delete(0)]]);
+}
+
+#[test]
+fn rule_10_a_repeated_event_is_followed_by_the_rest_of_its_key() {
+    is_caught(Fault::SuppressPerEvent, LastRecord, &[&GAP, &[ORDER, Delete(1)]]);
+}
+
+#[test]
+fn a_backfill_repeats_a_rewritten_row_with_the_rest_of_its_key() {
+    let published = [Write(Orders, 0, WithoutXid), ORDER, Run, Wait(600_000), Run];
+    is_caught(
+        Fault::BackfillRowAlone,
+        LastRecord,
+        &[&published, &[Unpublish(Orders), Rewrite(Orders)]],
+    );
 }
 
 #[test]

@@ -285,12 +285,12 @@ impl Stream {
             }
         }
         let event = world.server.event(id, &table);
-        if self.progress.insert(oid, &event, transaction.commit_lsn) {
-            world.print(("streamed", id, transaction.commit_lsn));
-            changes.extend([Change::Begin(*transaction, *ordinal), Change::Event(event)]);
+        if let Some(change) = self.progress.insert(oid, event, transaction.commit_lsn) {
+            let is_backfilled = matches!(change, Change::Overlap { is_backfilled: true, .. });
+            world.coverage.mark_if(Reached::Overlap, is_backfilled);
+            world.print(("streamed", id, transaction.commit_lsn, is_backfilled));
+            changes.extend([Change::Begin(*transaction, *ordinal), change]);
             *has_events = true;
-        } else {
-            world.coverage.mark(Reached::Suppressed);
         }
         *ordinal += 1;
         true

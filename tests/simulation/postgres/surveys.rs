@@ -8,7 +8,7 @@ use pgoutbox::internals::progress::{
 };
 use pgoutbox::lsn::Lsn;
 
-use super::actions::TableId;
+use super::actions::{RowKind, TableId};
 use super::checks::Reached;
 use super::world::World;
 
@@ -78,15 +78,21 @@ impl Job {
         match self.survey.step(world.now.instant, &self.request, &server.writers()) {
             SurveyStep::Wait(outcome) => outcome,
             SurveyStep::Measure => {
-                let range = rows
-                    .first()
-                    .zip(rows.last())
-                    .map(|(first, last)| (*first as i64, *last as i64));
+                let repeats_keys = self.request.may_repeat_keys()
+                    && rows.iter().any(|it| server.rows[*it].kind == RowKind::WithoutXid);
+                let last = if repeats_keys {
+                    server.visible(id).map(|it| it.0).max()
+                } else {
+                    rows.last().copied()
+                };
+                let range =
+                    rows.first().zip(last).map(|(first, last)| (*first as i64, last as i64));
                 self.survey.measured(Target {
                     range: range.filter(|_| id.is_ordered()),
                     has_unordered: !id.is_ordered() && !rows.is_empty(),
                     writers_before: progress.snapshot.xmax,
                     progress,
+                    repeats_keys,
                     rows: None,
                     leftovers: None,
                 })

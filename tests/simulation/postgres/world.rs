@@ -1,6 +1,6 @@
 //! Everything that outlives a relay process: the server, the broker and the operator.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::panic::catch_unwind;
@@ -20,9 +20,9 @@ use tokio::time::Instant;
 use super::actions::{Action, RowKind, TableId};
 use super::checks::{Reached, RowFacts};
 use super::schema::{Definition, Settings};
-use super::server::{Change, Server, record_at};
+use super::server::{Change, RowId, Server, record_at};
 use super::session::{Exit, Session};
-use crate::actions::Broker;
+use crate::actions::{Broker, Key};
 use crate::checks::{Check, Checked, Violation};
 use crate::coverage::Coverage;
 use crate::fixtures::{METRICS, select};
@@ -39,6 +39,8 @@ pub struct World<'h> {
     pub conditions: Conditions,
     /// Indexed by row.
     pub facts: Vec<RowFacts>,
+    /// By table OID and key.
+    pub last_records: BTreeMap<(u32, Key), RowId>,
     /// The walsender sends only what the standby has, as `synchronized_standby_slots` ensures. Guarantee 3 needs that.
     pub is_synchronized: bool,
     /// The slot may be at a position that the stored state cannot explain.
@@ -109,6 +111,7 @@ impl<'h> World<'h> {
             moves_slot: false,
             conditions: Conditions { partitions: 1, ..Conditions::default() },
             facts: Vec::new(),
+            last_records: BTreeMap::new(),
             is_synchronized: history.iter().any(parks),
             was_slot_disturbed: false,
             stores_receipts: true,

@@ -14,7 +14,7 @@ use crate::outbox::{Column, OutboxEvent, Place, Role, Shape, Transaction, Tuple}
 use crate::primitives::failure::{CLASSES, Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::{Assignment, Fate, ParkedEvent, ParkedFilter, Refusal};
+use crate::relay::parked::{Assignment, Fate, ParkedEvent, ParkedFilter, PendingLetter, Refusal};
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Record {
@@ -53,6 +53,8 @@ struct StoredRefusal {
     attempts: u32,
     first_at: Timestamp,
     last_at: Timestamp,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    letter: Option<Box<PendingLetter>>,
 }
 
 impl Record {
@@ -125,7 +127,10 @@ impl Record {
         (self.sink, self.destination, self.key) = (sink, destination, key.map(encode));
     }
 
-    pub(super) fn refuse(&mut self, Refusal { failure, attempts, first_at, last_at }: &Refusal) {
+    pub(super) fn refuse(
+        &mut self,
+        Refusal { failure, attempts, first_at, last_at, letter }: &Refusal,
+    ) {
         let (text, code) = (failure.to_string(), failure.peer_code());
         let reason =
             code.and_then(|code| text.strip_suffix(&format!(" ({code})"))).unwrap_or(&text);
@@ -141,11 +146,15 @@ impl Record {
             attempts: *attempts,
             first_at: *first_at,
             last_at: *last_at,
+            letter: letter.clone(),
         });
+        if let Some(letter) = letter.as_ref().filter(|_| self.key.is_some() || *attempts == 0) {
+            (self.key, self.destination) = (None, letter.destination.clone());
+        }
     }
 
     pub fn refusal(&self) -> Option<Refusal> {
-        let StoredRefusal { class, reason, code, fix, attempts, first_at, last_at } =
+        let StoredRefusal { class, reason, code, fix, attempts, first_at, last_at, letter } =
             self.refusal.clone()?;
         let class = CLASSES
             .iter()
@@ -157,6 +166,7 @@ impl Record {
             attempts,
             first_at,
             last_at,
+            letter,
         })
     }
 

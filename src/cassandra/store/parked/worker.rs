@@ -214,9 +214,9 @@ impl ParkedStore {
         places: &[Place],
         dead: &[(Place, Refusal)],
     ) -> Result<(), WriteError> {
-        let written = dead
-            .iter()
-            .filter_map(|(place, refusal)| self.refused(*place, refusal, Some(Fate::Dead)));
+        let written = dead.iter().filter_map(|(place, refusal)| {
+            self.refused(*place, refusal, refusal.letter.is_none().then_some(Fate::Dead))
+        });
         let is_delivered = |place: &Place| {
             self.index.records.get(place).is_some_and(Record::is_waiting)
                 && dead.iter().all(|it| it.0 != *place)

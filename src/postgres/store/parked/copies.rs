@@ -9,7 +9,7 @@ use super::ParkingHolder;
 use super::own_row::{ENCODING, stored_forms};
 use super::read::event;
 use super::rerouting::rename_tables;
-use super::stored::{StoredEvent, text_of};
+use super::stored::{IS_LETTER, StoredEvent, text_of};
 use crate::config::PostgresConfig;
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
@@ -19,6 +19,7 @@ use crate::postgres::table::{Catalog, Table, digest, digest_columns};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
+use crate::relay::parked::ParkedEvent;
 
 const DOING: &str = "comparing `pgoutbox.parked` with the outbox tables";
 
@@ -34,8 +35,26 @@ impl ParkingHolder {
 
     /// The tables that have stored events.
     pub async fn tables(&self, session: &SqlSession) -> Result<HashSet<TableName>, Failure> {
-        let sql = "SELECT DISTINCT table_schema, table_name FROM pgoutbox.parked WHERE slot = $1";
-        let rows = session.query(DOING, sql, &[&self.slot]).await?;
+        self.tables_where(session, "true").await
+    }
+
+    /// Those with events that [`ParkingHolder::release_copies`] may remove.
+    pub async fn tables_with_queues(
+        &self,
+        session: &SqlSession,
+    ) -> Result<HashSet<TableName>, Failure> {
+        self.tables_where(session, &format!("fate = 'parked' AND NOT {IS_LETTER}")).await
+    }
+
+    async fn tables_where(
+        &self,
+        session: &SqlSession,
+        condition: &str,
+    ) -> Result<HashSet<TableName>, Failure> {
+        let sql = format!(
+            "SELECT DISTINCT table_schema, table_name FROM pgoutbox.parked WHERE slot = $1 AND {condition}"
+        );
+        let rows = session.query(DOING, &sql, &[&self.slot]).await?;
         Ok(rows
             .iter()
             .map(|row| TableName { schema: text_of(row.get(0)), table: text_of(row.get(1)) })
@@ -45,12 +64,14 @@ impl ParkingHolder {
     /// Removes the parked copies of the rows that meet `condition`, which must be certain to be read: an earlier event
     /// of their key may be among those rows, and would otherwise queue behind them. Only the tail of a queue is removed,
     /// so that no event that exists only here overtakes. Events from `repeated_from` on cannot: they follow the read.
+    /// A dry run fails for the same reasons, but removes nothing.
     pub async fn release_copies(
         &self,
         session: &SqlSession,
         table: &Table,
         condition: &str,
         repeated_from: Lsn,
+        is_dry: bool,
     ) -> Result<(), Failure> {
         if sabotage::active(Fault::IgnoreCopies) {
             return Ok(());
@@ -61,11 +82,12 @@ impl ParkingHolder {
                  SELECT location FROM (
                      SELECT location, is_copy AND bool_and(is_copy OR commit_lsn >= '{repeated_from}')
                                 OVER (PARTITION BY key ORDER BY commit_lsn DESC, ordinal DESC) AS is_tail
-                     FROM matched WHERE fate = 'parked') AS queued
-                 WHERE is_tail))",
+                     FROM matched WHERE fate = 'parked' AND NOT {IS_LETTER}) AS queued
+                 WHERE is_tail{}))",
             self.matched(table, &table.name, condition),
             table.is_same(),
-            self.locks_epoch()
+            self.locks_epoch(),
+ if is_dry { " IS NULL" } else { "" }
         );
         session.batch(DOING, &sql).await
     }
@@ -86,18 +108,37 @@ impl ParkingHolder {
         digests(session, source, &sql).await
     }
 
-    /// The digests of the stored events before `position`. If a backfill read them, the slot may stream them again.
-    pub async fn backfilled(
+    /// The digests of the table's skipped and dead-lettered events, whether or not their rows are published.
+    pub async fn discarded(
+        &self,
+        session: &SqlSession,
+        source: &PostgresConfig,
+        table: &TableName,
+    ) -> Result<Vec<u64>, Failure> {
+        let sql = format!(
+            "SELECT to_json(parked) FROM pgoutbox.parked
+             WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({}) AND (fate IN ('skipped', 'dead') OR {IS_LETTER})",
+            literal(&self.slot),
+            stored_forms(&table.schema),
+            stored_forms(&table.table)
+        );
+        digests(session, source, &sql).await
+    }
+
+    /// Visits the stored events before `position` in order. If a backfill read them, the slot may stream them again.
+    pub async fn each_before(
         &self,
         session: &SqlSession,
         source: &PostgresConfig,
         position: Lsn,
-    ) -> Result<Vec<u64>, Failure> {
+        visit: impl FnMut(&ParkedEvent) + Send,
+    ) -> Result<(), Failure> {
         let sql = format!(
-            "SELECT to_json(parked) FROM pgoutbox.parked WHERE slot = {} AND fate <> 'halted' AND commit_lsn < '{position}'",
+            "SELECT to_json(parked) FROM pgoutbox.parked WHERE slot = {} AND fate <> 'halted' AND commit_lsn < '{position}'
+             ORDER BY commit_lsn, ordinal",
             literal(&self.slot)
         );
-        digests(session, source, &sql).await
+        each_event(session, source, &sql, visit).await
     }
 
     /// The last stored place that is not after `limit`.
@@ -205,7 +246,7 @@ impl ParkingHolder {
         };
         format!(
             "WITH stored AS MATERIALIZED (
-                 SELECT ctid AS location, fate, key, commit_lsn, ordinal, {} AS id, ARRAY[{}] AS content FROM pgoutbox.parked
+                 SELECT ctid AS location, fate, class, key, commit_lsn, ordinal, {} AS id, ARRAY[{}] AS content FROM pgoutbox.parked
                  WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({})
              ), present AS MATERIALIZED (
                  SELECT DISTINCT ARRAY[{}] AS content FROM {}
@@ -223,16 +264,26 @@ async fn digests(
     source: &PostgresConfig,
     sql: &str,
 ) -> Result<Vec<u64>, Failure> {
-    let (mut digests, mut shapes) = (Vec::new(), Vec::new());
+    let mut digests = Vec::new();
+    each_event(session, source, sql, |it| digests.push(digest(&it.event))).await?;
+    Ok(digests)
+}
+
+async fn each_event(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    sql: &str,
+    mut visit: impl FnMut(&ParkedEvent) + Send,
+) -> Result<(), Failure> {
     if sabotage::active(Fault::IgnoreCopies) {
-        return Ok(digests);
+        return Ok(());
     }
+    let mut shapes = Vec::new();
     let each = session.each_text(DOING, sql, |row| {
         let stored: StoredEvent<'_> = serde_json::from_str(row.get(0).unwrap_or_default())
             .map_err(|error| Failure::definite(DOING).cause(error))?;
-        digests.push(digest(&event(source, &stored, &mut shapes).event));
+        visit(&event(source, &stored, &mut shapes));
         Ok(())
     });
-    each.await?;
-    Ok(digests)
+    each.await
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::text::{TextColumn, unescape};
 use crate::outbox::{Column, Place, Role, Value};
@@ -46,6 +47,10 @@ pub(super) const COLUMNS: [(&str, &str); 26] = [
     ("is_escaped", "boolean"),
     ("size", "bigint"),
 ];
+
+/// A waiting dead letter has its original rejection in `class`, as JSON after a space. That needs no new column, and an earlier
+/// release reads it as `fixable`.
+pub(super) const IS_LETTER: &str = "((class LIKE '% {%') IS TRUE)";
 
 /// Those of [`StoredRefusal`].
 pub(super) const REFUSAL: [&str; 7] =
@@ -189,18 +194,20 @@ impl StoredRefusal {
     }
 
     pub(super) fn new(refusal: Option<&Refusal>, column: TextColumn) -> Self {
-        let Some(Refusal { failure, attempts, first_at, last_at }) = refusal else {
+        let Some(Refusal { failure, attempts, first_at, last_at, letter }) = refusal else {
             return Self::default();
         };
         let (code, text) = (failure.peer_code(), failure.to_string());
         // A failure's text ends with its code.
         let reason =
             code.and_then(|code| text.strip_suffix(&format!(" ({code})"))).unwrap_or(&text);
+        let letter =
+            letter.as_ref().map(|it| format!(" {}", column.readable(&json!(it).to_string())));
         Self {
             code: code.map(|code| column.readable(code)),
             reason: Some(column.readable(reason)),
             fix: failure.known_fix().map(|fix| column.readable(fix)),
-            class: Some(class_name(failure.class()).to_owned()),
+            class: Some(class_name(failure.class()).to_owned() + &letter.unwrap_or_default()),
             attempts: *attempts,
             first_tried_at: Some(*first_at),
             last_tried_at: Some(*last_at),
@@ -209,7 +216,9 @@ impl StoredRefusal {
 
     pub(super) fn refusal(&self) -> Option<Refusal> {
         let Self { code, reason, fix, class, attempts, .. } = self;
-        let mut failure = Failure::new(class_of(class.as_ref()?), reason.as_ref()?);
+        let class = class.as_deref()?;
+        let (class, letter) = class.split_once(' ').unwrap_or((class, "null"));
+        let mut failure = Failure::new(class_of(class), reason.as_ref()?);
         if let Some(code) = code {
             failure = failure.code(code);
         }
@@ -217,7 +226,13 @@ impl StoredRefusal {
             failure = failure.fix(fix);
         }
         let (first_at, last_at) = (self.first_tried_at?, self.last_tried_at?);
-        Some(Refusal { failure, attempts: *attempts, first_at, last_at })
+        Some(Refusal {
+            failure,
+            attempts: *attempts,
+            first_at,
+            last_at,
+            letter: serde_json::from_str(letter).unwrap_or_default(),
+        })
     }
 }
 

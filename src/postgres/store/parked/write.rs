@@ -6,6 +6,7 @@ use super::stored::{COLUMNS, REFUSAL, StoredEvent, StoredRefusal};
 use super::{ParkingHolder, own_row};
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{Fate, ParkedEvent, Refusal};
@@ -137,7 +138,7 @@ pub async fn refuse(
     place: Place,
     refusal: &Refusal,
 ) -> Result<(), Failure> {
-    note(session, holder, place, refusal, "kept.fate").await
+    note(session, holder, place, refusal, "fate = kept.fate").await
 }
 
 /// Notes that a parked event was refused for good: it stays, and its key goes on without it.
@@ -147,7 +148,16 @@ pub async fn bury(
     place: Place,
     refusal: &Refusal,
 ) -> Result<(), Failure> {
-    note(session, holder, place, refusal, "'dead'").await
+    let change = match &refusal.letter {
+        None => "fate = 'dead'".to_owned(),
+        Some(letter) => format!(
+            "key = NULL, destination = {}, unit_hash = (
+                 SELECT {} FROM (SELECT kept.sink, NULL::text[] AS key, kept.commit_lsn, kept.ordinal) AS alone)",
+            literal(&holder.column.escape(letter.destination.as_bytes())),
+            unit_hash("alone", "kept")
+        ),
+    };
+    note(session, holder, place, refusal, &change).await
 }
 
 async fn note(
@@ -155,7 +165,7 @@ async fn note(
     holder: &ParkingHolder,
     place: Place,
     refusal: &Refusal,
-    fate: &str,
+    change: &str,
 ) -> Result<(), Failure> {
     let doing = "updating `pgoutbox.parked`";
     let (positions, ordinals) = columns(&[place]);
@@ -165,7 +175,7 @@ async fn note(
     let typed = COLUMNS.into_iter().filter(|(name, _)| REFUSAL.contains(name));
     let typed: Vec<_> = typed.map(|(name, kind)| format!("{name} {kind}")).collect();
     let sql = format!(
-        "UPDATE pgoutbox.parked AS kept SET fate = {fate}, ({names}) = (
+        "UPDATE pgoutbox.parked AS kept SET {change}, ({names}) = (
              SELECT {names} FROM json_to_record($5::text::json) AS given ({}))
          FROM holder WHERE {AT_PLACES}",
         typed.join(", ")

@@ -1,6 +1,7 @@
 //! The state as SQL conditions on a table's rows.
 
 use super::{BackfillCursor, Inherited, Phase, RoundCursor, Selection, Source, State, Target};
+use crate::postgres::replication::quote::text_array;
 use crate::postgres::table::{Mark, OtherStatus, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -61,7 +62,38 @@ impl State {
     /// Selected events that are not published.
     pub fn unsent(&self, table: &Table) -> String {
         let is_unsent = self.mark(table).map_or_else(|| self.unpublished(table), Mark::is_unsent);
-        format!("{is_unsent} AND {}", self.selected(table))
+        let unsent = format!("{is_unsent} AND {}", self.selected(table));
+        match self.unmarked(table) {
+            Some(is_delivered) => format!("{unsent} AND NOT {is_delivered}"),
+            None => unsent,
+        }
+    }
+
+    /// The rows of [`Entry::unmarked`](super::Entry::unmarked), if there are any.
+    pub fn unmarked(&self, table: &Table) -> Option<String> {
+        let entry =
+            self.entry(table.oid).filter(|it| it.mark.is_some() && !it.unmarked.is_empty())?;
+        Some(format!("({} = ANY ({}))", table.identity(), text_array(&entry.unmarked)))
+    }
+
+    /// The unsent rows and, if the target says so, the later rows of their keys. The server evaluates the subquery only for a
+    /// page that meets a published row.
+    pub fn to_backfill(&self, table: &Table, target: &Target) -> String {
+        let unsent = self.unsent(table);
+        let (true, Some(order), Some((first, last)), Some(hash)) =
+            (target.repeats_keys, table.order_sql(), target.range, table.infallible_key_hash())
+        else {
+            return unsent;
+        };
+        let key = format!("concat({hash})");
+        format!(
+            "({unsent} OR {} AND {order} > ((
+                 SELECT jsonb_object_agg(key, first)
+                 FROM (SELECT {key} AS key, min({order}) AS first FROM {}
+                       WHERE {unsent} AND {order} BETWEEN {first} AND {last} GROUP BY 1) AS keys) ->> {key})::bigint)",
+            self.selected(table),
+            table.name.sql()
+        )
     }
 
     /// The same, without the rows that a round or backfill in progress has settled.

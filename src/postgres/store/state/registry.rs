@@ -83,6 +83,12 @@ pub struct Entry {
     /// The status column that defines what is published, in place of `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<Mark>,
+    /// The [identities](Table::identity) of published rows that were locked when `mark` was adopted. They are not sent again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmarked: Vec<String>,
+    /// How often `recover` has asked for published rows again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recoveries: Option<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<Leftovers>,
     /// `None` while none of its rows needs a receipt.
@@ -147,6 +153,9 @@ pub struct Target {
     pub range: Option<(i64, i64)>,
     /// Some rows have no order value.
     pub has_unordered: bool,
+    /// Some rows have no `xid`, so an update may have made a published one look new. The rest of its key then follows it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeats_keys: bool,
     /// The writers of all rows within `range` precede this transaction.
     pub writers_before: u64,
     /// The number of rows to send, only for reporting progress.
@@ -199,6 +208,8 @@ impl Entry {
             filter,
             key: table.valid_shard_key().cloned(),
             mark: None,
+            unmarked: Vec::new(),
+            recoveries: None,
             leftovers: Vec::new(),
             horizon: None,
             exemptions: Vec::new(),

@@ -116,15 +116,14 @@ impl Reader {
                 ));
             }
         }
+        let open = self.transaction.ok_or_else(outside_transaction)?;
         let event = OutboxEvent { shape, tuple };
-        let was_backfilled =
-            |open: &Open| !self.progress.insert(relation_id, &event, open.transaction.commit_lsn);
-        match self.transaction.filter(was_backfilled) {
-            Some(open) => {
+        match self.progress.insert(relation_id, event, open.transaction.commit_lsn) {
+            Some(change) => self.event(change)?,
+            None => {
                 self.transaction =
                     Some(Open { ordinal: open.ordinal + 1, has_skipped: true, ..open });
             }
-            None => self.event(event)?,
         }
         Ok(())
     }
@@ -134,7 +133,7 @@ impl Reader {
         let transaction = self.transaction.map(|open| open.transaction).unwrap_or_default();
         let Some(event) = self.logical.event(message, &transaction) else { return Ok(()) };
         if message.is_transactional {
-            return self.event(event);
+            return self.event(Change::Event(event));
         }
         // It comes even if its transaction is rolled back, and no commit could confirm it.
         self.metrics.changes_ignored.with_label_values(&["message"]).inc();
@@ -150,15 +149,13 @@ impl Reader {
         Ok(())
     }
 
-    fn event(&mut self, event: OutboxEvent) -> Result<(), Failure> {
-        let open = self.transaction.as_mut();
-        let open =
-            open.ok_or_else(|| Failure::transient("received a row outside a transaction"))?;
+    fn event(&mut self, event: Change) -> Result<(), Failure> {
+        let open = self.transaction.as_mut().ok_or_else(outside_transaction)?;
         if !open.announced || open.has_skipped {
             self.changes.push(Change::Begin(open.transaction, open.ordinal));
         }
         (open.announced, open.has_skipped, open.ordinal) = (true, false, open.ordinal + 1);
-        self.changes.push(Change::Event(event));
+        self.changes.push(event);
         Ok(())
     }
 
@@ -277,4 +274,8 @@ fn halted_by(operation: &str, table: &TableName) -> Failure {
         "set `on_{operation}: warn` for `{table}` and reload the relay; restore `halt` after the \
          relay has passed this change"
     ))
+}
+
+fn outside_transaction() -> Failure {
+    Failure::transient("received a row outside a transaction")
 }

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::super::MAX_PAUSE;
 use super::super::feedback::Due;
 use super::Reader;
 use crate::postgres::progress::{CANNOT_CONNECT_NOW, Urgency};
 use crate::postgres::replication::slot;
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -25,15 +27,40 @@ impl Reader {
         if since.elapsed() < DEAF {
             return Ok(());
         }
-        if self.stream.is_closed()? {
-            return Err(Failure::transient("the server closed the replication connection"));
-        }
+        self.require_open()?;
         // The end waits behind what is not read; the server's system answers a write at once.
         self.deaf_since = Some(Instant::now());
         self.report(false)
     }
 
+    /// After a pause of the process, another relay may hold the slot, although unread data hides the end of the connection.
+    fn check_ownership(&mut self) -> Result<(), Failure> {
+        let (now, alive_at) = (Now::read(), *self.channels.link.alive_at.lock());
+        if let Some(at) = alive_at.filter(|at| now.has_reached(*at + MAX_PAUSE)) {
+            let timeout = self.server.wal_sender_timeout;
+            if !timeout.is_zero() && now.has_reached(at + timeout / 2) {
+                return Err(Failure::transient(
+                    "the relay was paused for half of `wal_sender_timeout`, and may have lost the slot",
+                ));
+            }
+            // If the walsender was terminated, the server's system answers with a reset.
+            self.report(false)?;
+            self.wait(std::future::pending());
+            self.require_open()?;
+        }
+        *self.channels.link.alive_at.lock() = Some(now);
+        Ok(())
+    }
+
+    fn require_open(&mut self) -> Result<(), Failure> {
+        match self.stream.is_closed()? {
+            true => Err(Failure::transient("the server closed the replication connection")),
+            false => Ok(()),
+        }
+    }
+
     pub(super) fn report_if_due(&mut self) -> Result<(), Failure> {
+        self.check_ownership()?;
         let news = self.asked || self.confirmable() > self.progress.flushed();
         let (now, link) = (Instant::now(), &self.channels.link);
         if self.feedback.awaits_reply()

@@ -6,6 +6,7 @@ use tracing::info;
 use super::super::start;
 use super::{Reader, TICK};
 use crate::postgres::progress::{Protocol, StreamState};
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 
 /// The SQLSTATE class of a shutdown and of `pg_terminate_backend`.
@@ -45,6 +46,7 @@ impl Reader {
         })?;
         self.stream.set_read_timeout(TICK)?;
         self.feedback.heard(Instant::now());
+        *self.channels.link.alive_at.lock() = Some(Now::read());
         self.progress.on_reconnected(protocol);
         if protocol == Protocol::V2 {
             info!("returned to pgoutput protocol 2");

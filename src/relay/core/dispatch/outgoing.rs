@@ -25,7 +25,7 @@ use crate::relay::core::doubts::Doubts;
 use crate::relay::core::order::Order;
 use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::report::board::Board;
-use crate::routing::{Destination, RoutedEvent, SinkIndex};
+use crate::routing::{Destination, RouteIndex, RoutedEvent, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Pace, Report, Sink};
 
 /// A queue that stays full may refuse a thousand aggregates at once.
@@ -119,7 +119,7 @@ impl Outgoing {
     /// Takes the next event.
     pub fn push(&mut self, event: Unsettled, now: Instant) {
         let (lane, is_open) = self.sink.lane(&event.event);
-        self.metrics.resent.inc_by(event.refusal.is_some().into());
+        self.metrics.resent.inc_by(event.was_rejected().into());
         let id = self.order.push(event, lane, is_open, now);
         self.batching.iter_mut().for_each(|it| it.push(lane, id, now));
     }
@@ -274,6 +274,13 @@ impl Outgoing {
     /// Outstanding probes of the lookahead.
     pub fn probes(&self) -> usize {
         self.origins().filter(|it| *it == Origin::Probe).count()
+    }
+
+    /// Whether it has a dead letter that is not stored.
+    pub fn has_letters(&self) -> bool {
+        self.order
+            .events()
+            .any(|it| it.event.route == RouteIndex::DEAD_LETTER && it.origin.number().is_some())
     }
 
     /// When something that came back, or that batching or the rate holds back, may be handed over.

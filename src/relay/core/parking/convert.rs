@@ -10,9 +10,9 @@ use crate::relay::core::context::Context;
 use crate::relay::core::doubts::Doubts;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, StoredQueue, behind};
 use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{Fate, ParkedEvent, ParkedUnit, Refusal};
+use crate::relay::parked::{Fate, ParkedEvent, ParkedUnit, PendingLetter, Refusal};
 use crate::relay::store::StoreContent;
-use crate::routing::{RoutedEvent, Undeliverable, ordering_hash};
+use crate::routing::{DeadLetterCause, RoutedEvent, Undeliverable, ordering_hash};
 
 /// An event that leaves its sink in order to wait in memory.
 pub(super) fn held(
@@ -22,7 +22,8 @@ pub(super) fn held(
     refusal: Option<Refusal>,
     fate: Fate,
 ) -> HeldEvent {
-    let Unsettled { place, event, share, origin, .. } = event;
+    let Unsettled { place, event, share, origin, refusal: earlier } = event;
+    let refusal = refusal.or(earlier.filter(|it| it.letter.is_some()).map(|it| *it));
     let age = refusal.as_ref().map(|it| age(cx, it.first_at)).unwrap_or_default();
     HeldEvent {
         since: cx.now.instant.checked_sub(age).unwrap_or(cx.now.instant),
@@ -161,5 +162,22 @@ pub(super) fn refusal(earlier: Option<&Refusal>, cause: &Cause, attempts: u32) -
         attempts: earlier.map_or(0, |it| it.attempts).saturating_add(attempts).max(1),
         first_at: earlier.map_or(cause.since, |it| it.first_at),
         last_at: cause.since,
+        letter: earlier.and_then(|it| it.letter.clone()),
+    }
+}
+
+/// Marks an event as a dead letter that has not been attempted yet.
+pub(super) fn new_letter(
+    cx: &Context<'_>,
+    letter: &RoutedEvent,
+    cause: DeadLetterCause,
+) -> Refusal {
+    let destination = letter.destination.name().into_owned();
+    Refusal {
+        failure: Failure::fixable("its dead letter is waiting to be sent"),
+        attempts: 0,
+        first_at: cx.now.wall,
+        last_at: cx.now.wall,
+        letter: Some(Box::new(PendingLetter { cause, destination })),
     }
 }

@@ -45,6 +45,11 @@ impl Parker {
         sink.unavailability().or_else(|| failures.find(|it| it.is_unavailability()))
     }
 
+    /// Dead letters are parked even during an outage, so the window will have room without a lookahead.
+    pub(in crate::relay::core) fn will_park_letters(&self, cx: &Context<'_>) -> bool {
+        self.queues.holds_letters() || cx.pipeline.dispatch.sinks().any(Outgoing::has_letters)
+    }
+
     /// Whether no later event can be read until the waiting ones are stored.
     pub(in crate::relay::core) fn set_starved(&mut self, is_starved: bool) {
         self.outage.is_starved = is_starved;

@@ -83,9 +83,7 @@ impl Parker {
     /// An open breaker gives up the window. A few retries stay queued as its probes, unless they hold back the position.
     pub(super) fn evict_from_open_breakers(&mut self, cx: &mut Context<'_>) {
         for index in cx.pipeline.dispatch.indexes() {
-            if !cx.shutdown.is_connected()
-                || !cx.pipeline.dispatch.sink_mut(index).breakers.is_any_open()
-            {
+            if !cx.may_send() || !cx.pipeline.dispatch.sink_mut(index).breakers.is_any_open() {
                 continue;
             }
             let (is_outage, may_probe) =

@@ -18,7 +18,7 @@ use crate::relay::parked::{Fate, Refusal};
 use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::report::journal::SeenOutcome;
 use crate::relay::store::StoreJob;
-use crate::routing::{RouteIndex, UNMATCHED, Undeliverable};
+use crate::routing::{DeadLetterCause, RouteIndex, UNMATCHED, Undeliverable};
 
 impl Parker {
     /// `attempts` is how often the broker rejected this very event; `None` if its destination or sink is blocked, and 0 if
@@ -62,7 +62,7 @@ impl Parker {
                 return;
             }
         }
-        let refusal = convert::refusal(event.refusal.as_deref(), &cause, attempts.unwrap_or(1));
+        let mut refusal = convert::refusal(event.refusal.as_deref(), &cause, attempts.unwrap_or(1));
         let has_failed = attempts > Some(0)
             || cx.pipeline.dispatch.sink_mut(event.event.sink).breakers.has_failed(&event.event);
         cause.age = has_failed.then(|| convert::age(cx, refusal.first_at));
@@ -71,13 +71,12 @@ impl Parker {
             self.decide(cx, &event.event.event, route, &cause, is_of_event, refusal.attempts);
         if fate == Some(Fate::Dead) {
             warn!(event = cause.event, reason = %cause.failure, "event permanently rejected; dead-lettering it");
-            if let Some(letter) =
-                cx.pipeline.router.dead_letter(&event.event, &cause.failure, refusal.attempts)
-            {
-                // A stored event leaves the store once its dead letter is acknowledged.
-                let origin = number.map_or(event.origin, |number| Origin::Live { number });
-                return cx.send(Unsettled { event: letter, origin, refusal: None, ..event });
+            let cause = DeadLetterCause::new(&cause.failure, refusal.attempts);
+            if let Some(letter) = cx.pipeline.router.dead_letter(&event.event, &cause) {
+                let refusal = convert::new_letter(cx, &letter, cause);
+                return self.send_letter(cx, Unsettled { event: letter, ..event }, refusal);
             }
+            refusal.letter = None;
         }
         record_if_dead(cx, &event.event.event, fate, &cause);
         if let Origin::Stored { retry } = event.origin {
@@ -94,6 +93,18 @@ impl Parker {
         if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_out(&destination) {
             self.queues.count_rejection(queue, destination);
         }
+    }
+
+    /// A stored event first moves to a queue of its own, so that no restart sends it after the later events of its key.
+    fn send_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, refusal: Refusal) {
+        if let Some(number) = letter.origin.number() {
+            return cx.send(
+                Unsettled { origin: Origin::Live { number }, ..letter }.with_refusal(Some(refusal)),
+            );
+        }
+        self.dead.push((letter.place, refusal));
+        self.queues.on_settled(letter.origin, letter.place);
+        self.may_retry = true;
     }
 
     /// A live event cannot be routed.
@@ -138,7 +149,7 @@ impl Parker {
         earlier: Option<&Refusal>,
     ) {
         let cause = count_unroutable(cx, event);
-        let refusal = convert::refusal(earlier, &cause, 1);
+        let refusal = Refusal { letter: None, ..convert::refusal(earlier, &cause, 1) };
         let fate = self.decide(cx, &event.event, event.route, &cause, true, refusal.attempts);
         record_if_dead(cx, &event.event, fate, &cause);
         self.reject_stored(cx, retry, place, fate, cause, refusal);

@@ -20,7 +20,7 @@ use crate::relay::core::dispatch::Outgoing;
 use crate::relay::core::interface::Effects;
 use crate::relay::core::queues::{Flush, HeldEvent};
 use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{EventName, ParkedFilter, qualified_name};
+use crate::relay::parked::{EventName, ParkedFilter, ParkedUnit, qualified_name};
 use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::report::journal::Tone;
 use crate::relay::store::{StoreContent, StoreJob};
@@ -69,6 +69,7 @@ impl Parker {
             effects.reply = Some(Ok(ParkedAnswer::default()));
         } else {
             self.request = Some(PendingRequest::new(request, cx.now.instant));
+            self.has_skipped |= self.has_skip_request();
             self.advance_request(cx);
         }
     }
@@ -243,7 +244,13 @@ impl Parker {
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
         self.queues.replay.set_stored(content.kept, content.barrier.unwrap_or_default());
         self.cancel_deliveries(cx, skipped);
-        let stored = content.units.into_iter().map(|it| convert::stored_queue(cx, it)).collect();
+        let queue = |unit: ParkedUnit| {
+            let table = (unit.schema.clone(), unit.table.clone());
+            let queue = convert::stored_queue(cx, unit);
+            self.queues.deferred.extend(self.deferred_tables.contains(&table).then_some(queue.id));
+            queue
+        };
+        let stored = content.units.into_iter().map(queue).collect();
         let is_skipped = |it: &HeldEvent| skipped_held.contains(&event_name(it));
         let mut unstored = Vec::new();
         for event in self.queues.reconcile(stored, is_skipped, cx.now.instant) {

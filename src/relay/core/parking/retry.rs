@@ -10,7 +10,7 @@ use crate::relay::core::context::Context;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
 use crate::relay::core::recorder::dropped_by;
 use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{Fate, ParkedEvent, ParkedPage};
+use crate::relay::parked::{Fate, ParkedEvent, ParkedPage, Refusal};
 use crate::relay::store::StoreJob;
 use crate::routing::{RouteIndex, Routed, Undeliverable};
 
@@ -59,7 +59,8 @@ impl Parker {
         let HeldEvent { number, place, event, transaction, refusal, share, id, is_copied, .. } =
             held;
         let origin = Origin::Held { number, retry, is_copied };
-        let (row, route) = match cx.pipeline.router.route(event, &transaction) {
+        let letter = refusal.as_ref().and_then(Refusal::letter);
+        let (row, route) = match cx.pipeline.router.reroute(event, &transaction, letter) {
             Routed::Deliver(event) => {
                 let event = Unsettled::new(event, place, origin, share).with_refusal(refusal);
                 let queue = event.queue();
@@ -95,7 +96,8 @@ impl Parker {
         if self.queues.must_recall(queue, origin, place) {
             return self.queues.on_recalled(origin, place);
         }
-        let (row, route) = match cx.pipeline.router.route(event, &transaction) {
+        let letter = refusal.as_ref().and_then(Refusal::letter);
+        let (row, route) = match cx.pipeline.router.reroute(event, &transaction, letter) {
             Routed::Deliver(event) => {
                 let event = Unsettled::new(event, place, origin, Share::default());
                 let Some(cause) = self.predecessor_cause(queue, &event) else {

@@ -208,7 +208,11 @@ impl Queues {
         let is_busy = match self.keys.get(&id).and_then(super::BlockedKey::next_page) {
             None => self.held.get(&id).is_some_and(|it| it.writing > 0),
             // An earlier event may still arrive, or must be stored first.
-            Some(first) if !self.replay.is_complete() || self.first_held(id) < first => {
+            Some(first)
+                if !self.replay.is_complete()
+                    || self.first_held(id) < first
+                    || self.deferred.contains(&id) =>
+            {
                 return KeyReadiness::Deferred;
             }
             Some(_) => {

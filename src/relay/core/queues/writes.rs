@@ -215,10 +215,15 @@ impl Queues {
         })
     }
 
-    /// Whether a key waits for an unavailable destination.
+    pub fn holds_letters(&self) -> bool {
+        self.held.values().any(is_letter)
+    }
+
+    /// Whether a key waits for an unavailable destination. A dead letter does not count: it must not hold back the position.
     fn awaits_recovery(&self, id: QueueId) -> bool {
         let cause = self.group_of(id).and_then(|group| self.groups.cause(group));
-        cause.is_some_and(|it| it.sink.is_some() && it.failure.is_unavailability())
+        !self.held.get(&id).is_some_and(is_letter)
+            && cause.is_some_and(|it| it.sink.is_some() && it.failure.is_unavailability())
     }
 }
 
@@ -238,4 +243,9 @@ fn optional_write(
         Flush::ForRequest => !held.is_copied() || held.events.front()?.fate == Fate::Dead,
     };
     (is_wanted && !is_withheld).then_some(WriteMode::Park)
+}
+
+/// A dead letter has a queue of its own.
+fn is_letter(held: &HeldEvents) -> bool {
+    held.events.front().and_then(|it| it.refusal.as_ref()?.letter()).is_some()
 }

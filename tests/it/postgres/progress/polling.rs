@@ -10,6 +10,7 @@ scenarios!(
     a_status_column_has_one_owner unless "share_mark",
     polling_needs_no_wal_function,
     a_locked_row_delays_no_event,
+    a_locked_row_holds_back_a_bounded_number_of_marks,
     an_excluded_row_stays_excluded,
     a_failing_mark_is_reported_and_repeats_no_event,
     a_transaction_keeps_its_order_with_random_ids,
@@ -93,13 +94,22 @@ async fn a_locked_row_delays_no_event(mut scene: Scene) -> Verdict {
     let relay = scene.start().await;
     for n in 2..=3 {
         scene.insert(n).await;
-        scene
-            .wait_for(&format!("SELECT processed_at IS NOT NULL FROM outbox WHERE seq = {n}"))
-            .await;
+        delivers(&relay, &Vec::from_iter(1..=n)).await?;
     }
     lock.run("COMMIT").await;
     scene.wait_cleaned("outbox").await;
     equal(&numbers(&relay), &[1, 2, 3])
+}
+
+async fn a_locked_row_holds_back_a_bounded_number_of_marks(mut scene: Scene) -> Verdict {
+    scene.use_status_column().await;
+    scene.admin(&["init"]);
+    let all = Vec::from_iter(1..=1001);
+    scene.run(&Vec::from_iter(all.iter().map(|n| event("outbox", *n))).join(";")).await;
+    let _lock = scene.begin("SELECT FROM outbox WHERE seq = 1 FOR UPDATE").await;
+    let relay = scene.start().await;
+    scene.wait_for("SELECT count(processed_at) = 1000 FROM outbox").await;
+    delivers(&relay, &all).await
 }
 
 async fn a_failing_mark_is_reported_and_repeats_no_event(mut scene: Scene) -> Verdict {
@@ -111,6 +121,7 @@ async fn a_failing_mark_is_reported_and_repeats_no_event(mut scene: Scene) -> Ve
     let mut relay = scene.start().await;
     scene.run(&[event("outbox", 1), event("outbox", 2)].join(";")).await;
     relay.wait_status("the error", |it| it["reason"].to_string().contains("frozen")).await;
+    assert!(!relay.status().await.unwrap().to_string().contains("Failing row"));
     scene.insert(3).await;
     delivers(&relay, &[1, 2, 3]).await?;
     scene.run("ALTER TABLE outbox DROP CONSTRAINT frozen").await;

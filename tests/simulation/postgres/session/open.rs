@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::progress::{
-    self, Catalog, Digests, OwnTransactions, OwnedState, SlotInfo, Source as StateSource, State,
-    backfill_start, digest, next_session, untagged,
+    self, BackfillOverlap, Catalog, OwnTransactions, OwnedState, SlotInfo, Source as StateSource,
+    State, backfill_start, next_session, untagged,
 };
-use pgoutbox::internals::relay::{Core, Effects, Pipeline, Storage};
+use pgoutbox::internals::relay::{Core, Effects, Pipeline, SessionStart, Storage};
 use pgoutbox::lsn::Lsn;
 
 use super::{Barrier, Session, Source};
@@ -63,7 +63,7 @@ impl<'a, 'h> Session<'a, 'h> {
         world.coverage.mark_if(Reached::ReplacedSlot, state.checkpoint.replaced_at.is_some());
         world.coverage.mark_if(Reached::Drain, action == progress::Action::Drain);
         let drain = (action == progress::Action::Drain).then(|| snapshot(world));
-        let (fence, own_transactions, mut store) =
+        let (fence, own_transactions, mut store, mut facts) =
             take(world, process, &mut state, &catalog, action);
         let position = state.checkpoint.position;
         let (start, repeated_from, source) = if action == progress::Action::Backfill {
@@ -73,7 +73,7 @@ impl<'a, 'h> Session<'a, 'h> {
             world.coverage.mark_if(Reached::Resumed, resume.is_some());
             let resume = resume.map_or(Lsn::ZERO, |it| it.position.lsn());
             let start = Position::from(untagged(slot).max(resume));
-            let overlap = overlap(process, &store, &state, start.lsn());
+            let overlap = overlap(process, &store, &state, start.lsn(), &mut facts);
             let tables = catalog.tables.values().cloned().collect();
             let owned = OwnedState { state, own_transactions, catalog: catalog.clone(), overlap };
             let guard = Guard::new(world, fence.clone(), owned, drain);
@@ -84,7 +84,7 @@ impl<'a, 'h> Session<'a, 'h> {
             )
         };
         let (lease, mut content) = store.open(repeated_from, &mut Barrier::of(action, world, true));
-        content.takes_receipts = world.stores_receipts;
+        (content.takes_receipts, content.start) = (world.stores_receipts, facts.into());
         world.server.execute(server::Change::Parked(Rc::new(store)));
         let source = source.unwrap_or_else(|| {
             Source::Backfill(Box::new(Backfill::new(world, catalog, fence.clone(), start)))
@@ -114,7 +114,7 @@ fn take(
     state: &mut State,
     catalog: &Catalog,
     action: progress::Action,
-) -> (Fence, OwnTransactions, MemoryStore) {
+) -> (Fence, OwnTransactions, MemoryStore, SessionStart) {
     let checkpoint = &mut state.checkpoint;
     let has_overlap = checkpoint.position < checkpoint.overlap_until;
     checkpoint.overlap_until = match checkpoint.overlap_until {
@@ -130,7 +130,9 @@ fn take(
     own_transactions.remember(world.take_over(state.clone()));
     let fence = Fence { epoch: world.server.data.epoch, incarnation: world.server.incarnation() };
     let previous = process.last_session.replace((fence.epoch, fence.incarnation.clone()));
-    if previous != Some((fence.epoch - 1, fence.incarnation.clone())) || !has_overlap {
+    let continues_overlap =
+        previous == Some((fence.epoch - 1, fence.incarnation.clone())) && has_overlap;
+    if !continues_overlap {
         process.overlap.clear();
     }
     let mut store = MemoryStore::clone(&world.server.data.parked);
@@ -141,16 +143,21 @@ fn take(
     }
     store.reroute(&world.settings.config());
     catalog.tables.values().for_each(|table| release_copies(world, &mut store, state, table));
-    (fence, own_transactions, store)
+    (fence, own_transactions, store, SessionStart { continues_overlap, ..SessionStart::default() })
 }
 
 /// The events that a backfill has settled, and that a stream from `start` may repeat.
-fn overlap(process: &Process, store: &MemoryStore, state: &State, start: Lsn) -> Digests {
-    let mut digests: Digests = process.overlap.iter().copied().collect();
-    let parked = store.rows.values().filter(|it| it.place.commit_lsn < state.checkpoint.position);
-    for event in parked.filter(|_| start < state.checkpoint.overlap_until) {
-        digests.remove(digest(&event.event));
-        digests.insert(digest(&event.event));
+fn overlap(
+    process: &Process,
+    store: &MemoryStore,
+    state: &State,
+    start: Lsn,
+    facts: &mut SessionStart,
+) -> BackfillOverlap {
+    let (before, until) = (state.checkpoint.position.max(start), state.checkpoint.overlap_until);
+    let mut overlap = BackfillOverlap::new(process.overlap.iter().copied().collect(), until);
+    for event in store.rows.values().filter(|it| it.place.commit_lsn < before && start < until) {
+        overlap.add_stored(event, &mut facts.repeated_keys);
     }
-    digests
+    overlap
 }

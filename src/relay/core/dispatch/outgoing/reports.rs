@@ -226,7 +226,7 @@ impl Outgoing {
         if let Some(Delivery { event, returns, .. }) = self.order.settle(id, false, now.instant) {
             self.board.failed(&event.event.destination, &failure);
             // Retries of a parked event would add spans to its trace without limit.
-            if matches!(event.origin, Origin::Live { .. }) && event.refusal.is_none() {
+            if matches!(event.origin, Origin::Live { .. }) && !event.was_rejected() {
                 self.spans.iter().for_each(|it| it.record(&event.event, Err(&failure), now.wall));
             }
             outcomes.refused.push((event, failure, u32::from(returns) + 1));
