@@ -9,6 +9,7 @@ mod degraded;
 mod parking;
 mod processes;
 mod releases;
+mod replays;
 pub mod scheduling;
 mod serial_ids;
 mod servers;
@@ -76,6 +77,8 @@ pub static ACTIONS: &[Action] = actions![
     scheduling::reschedule 35,
     scheduling::cancel 30,
     outage::sink_outage 7,
+    replays::long_backfill 10,
+    replays::dead_letter 8,
     degraded::slow_sink 10,
     degraded::throttle 15,
     degraded::fail_events 25,

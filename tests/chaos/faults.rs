@@ -70,6 +70,7 @@ impl Walk<'_> {
     }
 
     fn end_fault(&mut self, fault: &Fault) -> Result<bool> {
+        self.last_records.allow_for(fault);
         match fault {
             Fault::Transaction { session, events, commits } => {
                 let end = if *commits { "COMMIT" } else { "ROLLBACK" };

@@ -11,6 +11,7 @@ mod config;
 mod database;
 mod faults;
 mod harmless;
+mod last_record;
 mod ledger;
 mod operator;
 mod options;

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tokio::time::Instant;
+
 use crate::Result;
 use crate::actions::scheduling::SCHEDULE;
 use crate::brokers::Record;
@@ -94,12 +96,14 @@ impl Walk<'_> {
 
     /// Records new deliveries and checks their order.
     pub fn consume(&mut self, to_end: bool) -> Result {
-        let mut suspects = Vec::new();
+        let (mut suspects, began) = (Vec::new(), Instant::now());
+        self.faults.iter().for_each(|(_, fault)| self.last_records.allow_for(fault));
         for sink in 0..self.destinations.len() {
             for record in self.destinations[sink].read(to_end)? {
                 suspects.extend(self.record_delivery(sink, &record)?);
             }
         }
+        self.last_records.consumed(began);
         if !suspects.is_empty() {
             self.consume(true)?;
         }
@@ -137,19 +141,27 @@ impl Walk<'_> {
             self.reject("corrupted: the payload or ID differs", &[owed])?;
         } else if !resent && event.duties.get(&relay).is_some_and(|duty| duty.skipped) {
             self.reject("unskipped: a skipped event was delivered", &[owed])?;
+        } else if event.is_pending(relay)
+            && event.duties[&relay].is_dead_letter
+            && header("pgoutbox-target").is_empty()
+        {
+            self.reject("rewound: a dead letter returned to its route", &[owed])?;
         }
         let event = &mut self.events[number];
         let is_first = event.is_pending(relay);
         let Some(duty) = event.duties.get_mut(&relay) else { return Ok(None) };
         duty.deliveries.push(sink);
         duty.resends += usize::from(resent);
-        if event.kind == Kind::NullKey || event.outcome != Outcome::Committed {
+        if event.kind == Kind::NullKey || event.outcome != Outcome::Committed || duty.is_dead_letter
+        {
             return Ok(None);
         }
         let newest = self.newest.entry((relay, sink, event.key.clone())).or_default();
         *newest = number.max(*newest);
         let is_late = is_first && *newest > number;
         duty.was_late |= is_late;
+        let is_exempt = resent || duty.may_be_late.is_some() || duty.may_be_lost.is_some();
+        self.last_records.record((relay, sink, event.key.clone()), number, is_exempt);
         Ok((is_late && duty.may_be_late.is_none()).then_some(Overtaking {
             owed,
             sink,

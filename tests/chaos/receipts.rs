@@ -119,6 +119,7 @@ impl Walk<'_> {
         let is_recorded = |state: &&str| match *state {
             "delivered" => !duty.deliveries.is_empty(),
             "skipped" => duty.skipped,
+            "dead_lettered" => duty.is_dead_letter,
             _ => false,
         };
         // A composite ID repeats within its table, and so does the serial ID of a deleted row.

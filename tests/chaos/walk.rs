@@ -16,6 +16,7 @@ use crate::common::blocking::{RUNTIME, pause};
 use crate::common::proxy::Proxy;
 use crate::database::Database;
 use crate::faults::Fault;
+use crate::last_record::LastRecords;
 use crate::ledger::Event;
 use crate::options::Options;
 use crate::pooler::Pooler;
@@ -49,6 +50,9 @@ pub struct Walk<'a> {
     pub scheduled: Vec<usize>,
     /// The latest event delivered, by relay, sink and key.
     pub newest: BTreeMap<(usize, usize, String), usize>,
+    pub last_records: LastRecords,
+    /// How many keys of each source get no more events. A later event would hide that a key has ended on an old one.
+    pub retired_keys: usize,
     /// Each with the step that ends it.
     pub faults: Vec<(u64, Fault)>,
     /// Raising it adds routes and raises `max_event_size`, so all earlier events are deliverable.
@@ -113,6 +117,8 @@ impl<'a> Walk<'a> {
             events: Vec::new(),
             scheduled: Vec::new(),
             newest: BTreeMap::new(),
+            last_records: LastRecords::default(),
+            retired_keys: 0,
             faults: Vec::new(),
             generation: 0,
             runs_old_binary: rng.random_bool(0.7) && options.old_binary.is_some(),
@@ -154,6 +160,7 @@ impl<'a> Walk<'a> {
             }
             self.let_relays_work()?;
             self.check()?;
+            self.retired_keys += usize::from(self.step.is_multiple_of(4));
             if self.step == self.options.actions {
                 break;
             } else if self.step >= self.settled_at + ACTIONS_PER_SETTLE_POINT {

@@ -13,7 +13,7 @@ use crate::postgres::LOCK_TIMEOUT;
 use crate::table::{Ids, Layout};
 use crate::walk::Walk;
 
-const KEYS_PER_SOURCE: usize = 4;
+pub const KEYS_PER_SOURCE: usize = 4;
 
 /// Statements that have yet to commit, and the events that they write.
 #[derive(Default)]
@@ -30,7 +30,8 @@ impl Walk<'_> {
     /// Adds an event, unless its table is unavailable or an open transaction holds its key.
     pub fn append(&mut self, batch: &mut Batch, source: Source, kind: Kind) {
         let prefix = source.map_or("m".to_owned(), |table| format!("t{table}"));
-        let key = format!("{prefix}k{}", self.rng.random_range(0..KEYS_PER_SOURCE));
+        let key =
+            format!("{prefix}k{}", self.retired_keys + self.rng.random_range(0..KEYS_PER_SOURCE));
         let key =
             if kind == Kind::Scheduled { format!("{prefix}s{}", self.events.len()) } else { key };
         if self.is_key_held(&key) || source.is_some_and(|table| self.is_unavailable(table)) {

@@ -69,7 +69,7 @@ fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usiz
 }
 
 /// The action continues either way, and the totals show how often it had an effect.
-fn wait_up_to(seconds: u32, mut is_done: impl FnMut() -> Result<bool>) -> Result {
+pub fn wait_up_to(seconds: u32, mut is_done: impl FnMut() -> Result<bool>) -> Result {
     for _ in 0..seconds * 10 {
         if is_done()? {
             break;

@@ -1,0 +1,89 @@
+//! Checks that each key ends on its newest event. Webhooks and NATS deduplicate; Kafka and RabbitMQ do not.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::Result;
+use crate::common::blocking::pause;
+use crate::faults::Fault;
+use crate::ledger::Outcome;
+use crate::oracle::Owed;
+use crate::walk::Walk;
+
+/// How long after a freeze or a stalled link the requests in flight may still arrive.
+const LATE_ARRIVALS: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub struct LastRecords {
+    /// By relay, sink and key. Only those since the last settle point that the guarantee covers.
+    events: BTreeMap<(usize, usize, String), usize>,
+    late_until: Option<Instant>,
+}
+
+impl LastRecords {
+    pub fn record(&mut self, key: (usize, usize, String), number: usize, is_exempt: bool) {
+        match is_exempt || self.late_until.is_some() {
+            true => self.events.remove(&key),
+            false => self.events.insert(key, number),
+        };
+    }
+
+    pub fn allow_for(&mut self, fault: &Fault) {
+        if matches!(fault, Fault::Frozen { .. } | Fault::Stalled { .. }) {
+            self.late_until = Some(Instant::now() + LATE_ARRIVALS);
+        }
+    }
+
+    /// All sinks have been read since this moment.
+    pub fn consumed(&mut self, since: Instant) {
+        self.late_until.take_if(|until| *until < since);
+    }
+}
+
+impl Walk<'_> {
+    /// Waits, because a relay may still be repeating events. Earlier releases lack this guarantee.
+    pub fn check_last_records(&mut self) -> Result {
+        let deadline = Instant::now() + self.options.timeout;
+        while let Some(stale) = self.stale_key()?.filter(|_| self.options.old_binary.is_none()) {
+            if Instant::now() > deadline {
+                return self.reject("rewound: a key ends on an old event", &stale);
+            }
+            self.attend(stale[0].0, 1)?;
+            pause(500);
+            self.consume(true)?;
+        }
+        let checked = std::mem::take(&mut self.last_records.events).len();
+        self.totals.add("walks", "last records checked", checked);
+        Ok(())
+    }
+
+    /// The last and the newest event of such a key.
+    fn stale_key(&self) -> Result<Option<[Owed; 2]>> {
+        for (key @ &(relay, sink, _), &last) in &self.last_records.events {
+            let (old, new) = (&self.events[last], &self.events[self.newest[key]]);
+            // After a route has moved, the rest of the key goes to the other sink.
+            let has_moved =
+                new.duties.get(&relay).is_none_or(|it| it.deliveries.iter().any(|to| *to != sink));
+            if last == new.number
+                || has_moved
+                || self.relays[relay].dropped
+                || [old.outcome, new.outcome] != [Outcome::Committed; 2]
+            {
+                continue;
+            }
+            let is_ordered = [old, new].iter().all(|it| it.has_sequence && !it.has_cached_sequence);
+            let is_covered = match new.source {
+                Some(table) => is_ordered && self.present(table)?.contains(&new.number),
+                None => self.relays[relay].exposed.is_none() && !self.relays[relay].polls,
+            };
+            // A known limitation: the slot can repeat a row from before a gap, but none from within it.
+            let is_past_gap = new.duties[&relay].is_in_gap && !self.relays[relay].has_only_polled;
+            if is_covered && !is_past_gap {
+                return Ok(Some([(relay, last), (relay, new.number)]));
+            }
+        }
+        Ok(None)
+    }
+}
