@@ -103,16 +103,17 @@ impl Poller {
     }
 }
 
-/// The identities of the rows that meet `condition` and are still unsent.
+/// The identities and event hashes of the rows that meet `condition` and are still unsent.
 async fn locked_rows(
     session: &SqlSession,
     table: &Table,
     mark: &Mark,
     condition: &str,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<(String, String)>, Failure> {
     let sql = format!(
-        "{LONG_READ}SELECT {} FROM {} WHERE {} AND {condition} ORDER BY 1 LIMIT {}",
+        "{LONG_READ}SELECT {}, {} FROM {} WHERE {} AND {condition} ORDER BY 1 LIMIT {}",
         table.identity(),
+        table.event_hash(),
         table.name.sql(),
         mark.is_unsent(),
         MAX_LOCKED + 1
@@ -125,5 +126,8 @@ async fn locked_rows(
             .code(LOCKED)
             .fix("end the transaction that locks them"));
     }
-    Ok(rows.iter().filter_map(|row| row.get(0).map(str::to_owned)).collect())
+    Ok(rows
+        .iter()
+        .filter_map(|row| Some((row.get(0)?.to_owned(), row.get(1)?.to_owned())))
+        .collect())
 }

@@ -3,7 +3,7 @@
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
-use super::Table;
+use super::{Table, digest_columns};
 use crate::config::MarkConfig;
 use crate::outbox::{Role, RoleSource, types};
 use crate::postgres::replication::quote::literal;
@@ -98,6 +98,13 @@ impl Table {
         // The key of a deleted row can be reused.
         let inserted = self.order_sql().or(self.created_at_sql()).unwrap_or("0".to_owned());
         format!("CASE num_nulls({key}) WHEN 0 THEN ROW({key}, {inserted})::text ELSE {version} END")
+    }
+
+    /// An SQL expression for a hash of the row's event, as text. An identity alone can be reused, as after `RESTART IDENTITY`.
+    pub fn event_hash(&self) -> String {
+        let columns = digest_columns(&self.shape).filter_map(|index| self.shape.columns.get(index));
+        let names = Vec::from_iter(columns.map(|column| escape_identifier(&column.name)));
+        format!("hashtextextended(ROW({})::text, 0)::text", names.join(", "))
     }
 
     fn has_numeric_id(&self) -> bool {

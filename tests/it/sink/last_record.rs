@@ -156,8 +156,8 @@ async fn no_row_is_marked_before_a_locked_one_of_its_key() {
     assert_eq!(join!(run(None), run(Some("mark_past_lock"))), (vec![1, 2, 1, 2], vec![1, 2, 1]));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_row_that_is_locked_during_a_switch_to_polling_is_marked_later() {
+/// Streams two events, and prepares polling by a status column.
+async fn before_switch_to_polling() -> Scene {
     let mut scene = Scene::new("wal", &format!("{XID}; {STATUS}"), None).await;
     let mut relay = Relay::streaming(&scene.outbox.settings).await;
     scene.write(1..=2).await;
@@ -167,6 +167,28 @@ async fn a_row_that_is_locked_during_a_switch_to_polling_is_marked_later() {
     scene
         .set("source.postgres.tables", json!([{"table": "public.outbox", "mark": "processed_at"}]));
     scene.init();
+    scene
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_event_that_reuses_the_id_of_a_locked_row_is_sent() {
+    let scene = before_switch_to_polling().await;
+    let locker = scene.outbox.database.connect().await;
+    locker.run(LOCK_FIRST).await;
+    let mut relay = scene.start();
+    scene.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE resend::text LIKE '%unmarked%'").await;
+    relay.terminate().await;
+    let id = locker.value("SELECT id FROM outbox WHERE seq = 1").await.unwrap();
+    locker.run("TRUNCATE outbox RESTART IDENTITY; COMMIT").await;
+    scene.write([3]).await;
+    locker.run(&format!("UPDATE outbox SET id = '{id}'")).await;
+    let _relay = scene.start();
+    assert_eq!(scene.history().await, [1, 2, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_row_that_is_locked_during_a_switch_to_polling_is_marked_later() {
+    let scene = before_switch_to_polling().await;
     let locker = scene.outbox.database.connect().await;
     locker.run(LOCK_FIRST).await;
     let _relay = scene.start();

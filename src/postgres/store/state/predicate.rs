@@ -73,7 +73,14 @@ impl State {
     pub fn unmarked(&self, table: &Table) -> Option<String> {
         let entry =
             self.entry(table.oid).filter(|it| it.mark.is_some() && !it.unmarked.is_empty())?;
-        Some(format!("({} = ANY ({}))", table.identity(), text_array(&entry.unmarked)))
+        // The identity comes first, so that the server hashes no other row's payload.
+        Some(format!(
+            "({} = ANY ({}) AND {} = ANY ({}))",
+            table.identity(),
+            text_array(entry.unmarked.iter().map(|it| &it.0)),
+            table.event_hash(),
+            text_array(entry.unmarked.iter().map(|it| &it.1))
+        ))
     }
 
     /// The unsent rows and, if the target says so, the later rows of their keys. The server evaluates the subquery only for a

@@ -83,9 +83,9 @@ pub struct Entry {
     /// The status column that defines what is published, in place of `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<Mark>,
-    /// The [identities](Table::identity) of published rows that were locked when `mark` was adopted. They are not sent again.
+    /// Published rows that were locked when `mark` was adopted, as [`Table::identity`] and [`Table::event_hash`]. They are not sent again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unmarked: Vec<String>,
+    pub unmarked: Vec<(String, String)>,
     /// How often `recover` has asked for published rows again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recoveries: Option<u32>,
