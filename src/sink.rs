@@ -214,4 +214,4 @@ pub trait SinkClient: Debug + Send + Sync {
 }
 
 /// By schema and table: how often `recover` has asked for published rows again.
-pub type Recoveries = BTreeMap<(String, String), u32>;
+pub type Recoveries = BTreeMap<String, BTreeMap<String, u32>>;

@@ -106,13 +106,17 @@ impl Postgres {
             UncomparedTables::release_copies(session, &self.settings, config, &owner, &catalog)
                 .await?;
         let pair = |name: &TableName| (name.schema.clone(), name.table.clone());
-        let entries = owner.state().registry.tables.values();
-        let start = SessionStart {
+        let mut start = SessionStart {
             continues_overlap,
             deferred_tables: uncompared.failures.keys().map(pair).collect(),
-            recoveries: entries.filter_map(|it| Some((pair(&it.name), it.recoveries?))).collect(),
             ..SessionStart::default()
         };
+        for entry in owner.state().registry.tables.values() {
+            if let Some(count) = entry.recoveries {
+                let (schema, table) = pair(&entry.name);
+                start.recoveries.entry(schema).or_default().insert(table, count);
+            }
+        }
         Ok(Takeover { owner, catalog, uncompared, start })
     }
 }

@@ -47,8 +47,7 @@ impl RequestInbox {
     }
 
     pub(super) fn recoveries_of(&self, shape: &Shape) -> Option<u32> {
-        let all = Some(self.recoveries.lock()).filter(|it| !it.is_empty())?;
-        all.get(&(shape.schema.clone(), shape.table.clone())).copied()
+        self.recoveries.lock().get(&shape.schema)?.get(&shape.table).copied()
     }
 
     pub(super) fn take(&self, most: usize) -> Vec<(DeliveryId, RoutedEvent)> {
