@@ -133,9 +133,9 @@ impl Router {
         self.routes.get(usize::from(route.0)).is_some_and(|route| route.drops_unroutable)
     }
 
-    /// The event for where its route sends what was refused for good.
+    /// The dead letter for a permanently rejected event.
     ///
-    /// `None` if the route names no such place, or if the row gives no legal name for it.
+    /// `None` if the route has no dead-letter destination, or if the row gives no legal name for it.
     pub fn dead_letter(
         &mut self,
         event: &RoutedEvent,

@@ -307,3 +307,11 @@ async fn dead_letters_that_fill_the_window_do_not_stall_polling() {
     locker.run("COMMIT").await;
     assert_eq!(scene.history().await, [1]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recover_warns_before_it_repeats_events_to_a_webhook() {
+    let scene = Scene::new("wal", XID, None).await;
+    let warns = |command| Relay::follow(&scene.outbox.settings, command).contains("`webhook-id`");
+    assert!(warns("pgoutbox recover --all --dry-run"));
+    assert!(!warns("pgoutbox recover --dry-run"));
+}

@@ -87,7 +87,7 @@ impl ParkingHolder {
             self.matched(table, &table.name, condition),
             table.is_same(),
             self.locks_epoch(),
- if is_dry { " IS NULL" } else { "" }
+            if is_dry { " IS NULL" } else { "" }
         );
         session.batch(DOING, &sql).await
     }
