@@ -95,12 +95,14 @@ impl Table {
         let version = "ROW(pg_relation_filenode(tableoid), ctid, xmin)::text";
         let Some(key) = &self.key else { return version.to_owned() };
         let key = key.iter().map(|column| escape_identifier(column)).collect::<Vec<_>>().join(", ");
-        // The key of a deleted row can be reused.
+        // The key of a deleted row can be reused, and after TRUNCATE its order value too. A rewrite repeats the rows in flight.
         let inserted = self.order_sql().or(self.created_at_sql()).unwrap_or("0".to_owned());
-        format!("CASE num_nulls({key}) WHEN 0 THEN ROW({key}, {inserted})::text ELSE {version} END")
+        format!(
+            "CASE num_nulls({key}) WHEN 0 THEN ROW({key}, {inserted}, pg_relation_filenode(tableoid))::text ELSE {version} END"
+        )
     }
 
-    /// An SQL expression for a hash of the row's event, as text. An identity alone can be reused, as after `RESTART IDENTITY`.
+    /// An SQL expression for a hash of the row's event, as text. An identity alone can be reused, after a `DELETE` and a sequence reset.
     pub fn event_hash(&self) -> String {
         let columns = digest_columns(&self.shape).filter_map(|index| self.shape.columns.get(index));
         let names = Vec::from_iter(columns.map(|column| escape_identifier(&column.name)));

@@ -179,7 +179,7 @@ async fn a_new_event_that_reuses_the_id_of_a_locked_row_is_sent() {
     scene.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE resend::text LIKE '%unmarked%'").await;
     relay.terminate().await;
     let id = locker.value("SELECT id FROM outbox WHERE seq = 1").await.unwrap();
-    locker.run("TRUNCATE outbox RESTART IDENTITY; COMMIT").await;
+    locker.run("DELETE FROM outbox; ALTER SEQUENCE outbox_seq_seq RESTART; COMMIT").await;
     scene.write([3]).await;
     locker.run(&format!("UPDATE outbox SET id = '{id}'")).await;
     let _relay = scene.start();
@@ -314,4 +314,25 @@ async fn recover_warns_before_it_repeats_events_to_a_webhook() {
     let warns = |command| Relay::follow(&scene.outbox.settings, command).contains("`webhook-id`");
     assert!(warns("pgoutbox recover --all --dry-run"));
     assert!(!warns("pgoutbox recover --dry-run"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deferred_mark_is_not_applied_to_a_new_event_with_the_same_id() {
+    let scene = Scene::new("table", STATUS, None).await;
+    scene.write(1..=2).await;
+    let locker = scene.outbox.database.connect().await;
+    locker.run(LOCK_FIRST).await;
+    let mut relay = scene.start();
+    relay.wait_for_log(&["delivered rows are locked"]).await;
+    locker
+        .run(
+            "CREATE TEMP TABLE new AS TABLE outbox;
+             UPDATE new SET payload = jsonb_build_object('n', seq + 2);
+             TRUNCATE outbox;
+             INSERT INTO outbox OVERRIDING SYSTEM VALUE TABLE new;
+             COMMIT",
+        )
+        .await;
+    scene.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) = 2").await;
+    assert_eq!(scene.history().await, [1, 2, 3, 4]);
 }
