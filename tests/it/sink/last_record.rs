@@ -107,10 +107,21 @@ impl Scene {
     }
 }
 
+/// Both slots exist before either run takes a lock. `init` would wait for that lock, and block the task that releases it.
+async fn without_and_with<T>(
+    fault: &'static str,
+    mode: &str,
+    ddl: &str,
+    run: impl AsyncFn(Scene) -> T,
+) -> (T, T) {
+    let (correct, broken) =
+        (Scene::new(mode, ddl, None).await, Scene::new(mode, ddl, Some(fault)).await);
+    join!(run(correct), run(broken))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
-    let run = async |fault| {
-        let scene = Scene::new("wal", XID, fault).await;
+    let run = async |scene: Scene| {
         scene.republish().await;
         scene.write(1..=3).await;
         scene.outbox.database.sql().run("DELETE FROM outbox WHERE seq = 2").await;
@@ -119,7 +130,7 @@ async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
         scene.history().await
     };
     assert_eq!(
-        join!(run(None), run(Some("suppress_per_event"))),
+        without_and_with("suppress_per_event", "wal", XID, run).await,
         (vec![1, 3, 2, 3], vec![1, 3, 2])
     );
 }
@@ -140,8 +151,7 @@ async fn a_backfill_repeats_an_updated_row_with_the_rest_of_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_row_is_marked_before_a_locked_one_of_its_key() {
-    let run = async |fault| {
-        let scene = Scene::new("table", STATUS, fault).await;
+    let run = async |scene: Scene| {
         scene.write(1..=2).await;
         scene.outbox.database.insert("order", "b", OTHERS).await;
         let locker = scene.outbox.database.connect().await;
@@ -153,7 +163,10 @@ async fn no_row_is_marked_before_a_locked_one_of_its_key() {
         let _relay = scene.start();
         scene.history().await
     };
-    assert_eq!(join!(run(None), run(Some("mark_past_lock"))), (vec![1, 2, 1, 2], vec![1, 2, 1]));
+    assert_eq!(
+        without_and_with("mark_past_lock", "table", STATUS, run).await,
+        (vec![1, 2, 1, 2], vec![1, 2, 1])
+    );
 }
 
 /// Streams two events, and prepares polling by a status column.
@@ -200,8 +213,7 @@ async fn a_row_that_is_locked_during_a_switch_to_polling_is_marked_later() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locked_table_resumes_its_read_at_the_cursor() {
-    let run = async |fault| {
-        let mut scene = Scene::new("table", XID, fault).await;
+    let run = async |mut scene: Scene| {
         scene.set("source.postgres.window", json!({"events": 4}));
         scene.respond(|n| if n < OTHERS { 204 } else { 503 });
         scene.write([1]).await;
@@ -215,13 +227,12 @@ async fn a_locked_table_resumes_its_read_at_the_cursor() {
         locker.run("COMMIT").await;
         scene.history().await
     };
-    assert_eq!(join!(run(None), run(Some("drop_cursor"))), (vec![1], vec![1, 1]));
+    assert_eq!(without_and_with("drop_cursor", "table", XID, run).await, (vec![1], vec![1, 1]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_wait_until_their_table_can_be_compared() {
-    let run = async |fault| {
-        let scene = Scene::new("table", XID, fault).await;
+    let run = async |scene: Scene| {
         // The last event keeps the page unsettled.
         scene.respond(|n| match n {
             1 => 204,
@@ -245,7 +256,7 @@ async fn parked_events_wait_until_their_table_can_be_compared() {
         scene.history().await
     };
     assert_eq!(
-        join!(run(None), run(Some("ignore_failed_comparison"))),
+        without_and_with("ignore_failed_comparison", "table", XID, run).await,
         (vec![1, 1, 2], vec![1, 2, 1])
     );
 }
