@@ -110,7 +110,7 @@ pub mod internals {
         };
         pub use crate::relay::receipt::{FinalOutcome, ReceiptBatch, ReceiptKey};
         pub use crate::relay::report::journal::Journal;
-        pub use crate::relay::resend::{PageDone, ResendOrder, ResendPage, ResentEvent};
+        pub use crate::relay::resend::{ResendOrder, ResendReport, WatchRequest};
         pub use crate::relay::source::{Batch, Change, Health};
         pub use crate::relay::store::{
             ParkReceipt, SessionStart, Store, StoreAnswer, StoreContent, StoreJob,
@@ -119,6 +119,16 @@ pub mod internals {
     pub mod replication {
         pub use crate::postgres::replication::{Connection, Frame, Stream};
         pub use crate::primitives::window::Window;
+    }
+    /// The resender and its stored state, for the simulation.
+    pub mod resend {
+        pub use crate::postgres::resend::machine::{
+            ReadRow, ResendKey, ResendLimits, ResendMachine, ResendRow, ResendStep, SelectedTable,
+        };
+        pub use crate::postgres::store::incomplete::IncompleteEntry;
+        pub use crate::postgres::store::resend_job::{
+            JobState, ResendJob, ResendLayout, TableLayout,
+        };
     }
     pub mod routing {
         pub use crate::routing::{

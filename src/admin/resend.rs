@@ -1,5 +1,9 @@
 //! `pgoutbox resend`: validates a request and stores it as a job for the relay.
 
+mod repair;
+
+use std::collections::BTreeSet;
+
 use super::connection;
 use crate::admin::check::{compacted, destinations_of};
 use crate::config::{Config, NameRules, PostgresConfig, SinkConfig, TargetConfig};
@@ -9,15 +13,18 @@ use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::resend::{
     self, ResendFilter, ResendJob, ResendTable, ResendTotals, SelectedRow,
 };
+use crate::postgres::store::incomplete::{self, IncompleteEntry};
+use crate::postgres::store::resend_job::ResendLayout;
 use crate::primitives::advice::{INIT, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
-use crate::report::resend::{ResendProgress, ResendStatus};
+use crate::report::resend::{MAX_REASONS, ResendProgress, ResendStatus};
 use crate::routing::{Destination, ResendTarget, Router};
 
 /// The events to resend and their destination; see `pgoutbox resend --help`.
+#[derive(Default)]
 pub struct ResendOptions {
     pub ids: Vec<String>,
     pub table: Option<String>,
@@ -51,6 +58,11 @@ pub trait ResendStore {
     /// The latest job, with its progress.
     async fn latest(&self) -> Result<ResendStatus, Failure>;
 
+    /// The keys that resends have left incomplete, if the backend records them.
+    async fn incomplete(&self) -> Result<Vec<IncompleteEntry>, Failure> {
+        Ok(Vec::new())
+    }
+
     /// Returns a note on what is still to be sent. `force` abandons the keys that were started.
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure>;
 }
@@ -66,6 +78,7 @@ pub struct ResendPlan<R> {
 /// Access to the resend jobs of a relay, or of its shards, in PostgreSQL.
 pub struct ResendJobs {
     session: SqlSession,
+    set: String,
     shards: Vec<(String, Config<PostgresConfig>)>,
 }
 
@@ -77,7 +90,7 @@ impl ResendJobs {
             .ok_or_else(|| Failure::configuration("`resend` requires `source.postgres.slot`"))?;
         let session =
             connection::to_state(config, &Settings::of(config)?, "pgoutbox resend").await?;
-        Ok(Self { session, shards })
+        Ok(Self { session, set: config.source.sharding.set.clone().unwrap_or_default(), shards })
     }
 }
 
@@ -90,8 +103,9 @@ impl ResendStore for ResendJobs {
         options: &ResendOptions,
     ) -> Result<Option<ResendPlan<Self::Request>>, Failure> {
         let (mut request, mut no_events, asked_at) = (Vec::new(), None, Timestamp::now());
+        let mut notes = BTreeSet::new();
         for (slot, config) in &self.shards {
-            match plan(&self.session, config, options).await? {
+            match plan(&self.session, config, options, &mut notes).await? {
                 None => return Ok(None),
                 Some(Ok(job)) => request.push((slot.clone(), ResendJob { asked_at, ..job })),
                 Some(Err(failure)) => no_events = Some(failure),
@@ -105,7 +119,12 @@ impl ResendStore for ResendJobs {
             job.rate = job.rate.map(|rate| (rate / count).max(1));
             (events, keys) = (events + job.events, keys + job.keys);
         }
-        Ok(Some(ResendPlan { request, events, keys, notes: Vec::new() }))
+        Ok(Some(ResendPlan {
+            request,
+            events,
+            keys,
+            notes: notes.into_iter().take(MAX_REASONS).collect(),
+        }))
     }
 
     async fn apply(&self, jobs: &Self::Request) -> Result<(), Failure> {
@@ -128,16 +147,17 @@ impl ResendStore for ResendJobs {
         Ok(ResendStatus { events, is_canceled, progress })
     }
 
+    async fn incomplete(&self) -> Result<Vec<IncompleteEntry>, Failure> {
+        incomplete::read(&self.session, &self.set).await
+    }
+
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
-        if force {
-            return Err(Failure::configuration(
-                "`--force` needs Cassandra: with PostgreSQL, `--cancel` waits only for the keys in flight",
-            )
-            .fix(format!("`{RESEND} --cancel`")));
-        }
         let mut was_open = false;
         for (slot, _) in &self.shards {
             was_open |= resend::cancel(&self.session, slot).await?;
+        }
+        for (slot, config) in self.shards.iter().filter(|_| force) {
+            resend::force_cancel(&self.session, config, slot).await?;
         }
         was_open.then_some(None).ok_or_else(nothing)
     }
@@ -148,6 +168,7 @@ async fn plan(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
     options: &ResendOptions,
+    notes: &mut BTreeSet<String>,
 ) -> Result<Option<Result<ResendJob, Failure>>, Failure> {
     let filter = ResendFilter {
         ids: options.ids.clone(),
@@ -170,6 +191,12 @@ async fn plan(
         let ResendTotals { events, keys } = table.count(session).await?;
         if events > 0 && !table.has_order && !options.only {
             return Err(unordered(&table.table.name.to_string(), &table.table.name.sql()));
+        }
+        if events > keys
+            && !options.only
+            && (table.table.order.is_none() || table.table.unordered_sequence.is_some())
+        {
+            notes.insert(format!("table `{}` does not record insertion order reliably, so a key can end on an old event; see docs/resend.md", table.table.name));
         }
         totals = ResendTotals { events: totals.events + events, keys: totals.keys + keys };
     }
@@ -198,6 +225,7 @@ async fn plan(
         keys,
         is_canceled: false,
         progress: ResendProgress::default(),
+        layout: Some(ResendLayout::default()),
     })))
 }
 

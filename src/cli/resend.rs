@@ -4,6 +4,7 @@
 //! one that runs; the command only watches.
 
 mod progress;
+mod incomplete;
 
 use std::process::ExitCode;
 
@@ -21,8 +22,8 @@ use crate::primitives::unit::counted;
 use crate::relay::control::ParkedRequest;
 
 const EXAMPLES: &str = "\
-For each ordering key, the first selected event and all later events are resent. A key can end on an old event if
-some are not sent, or if the table has no identity or serial column; see docs/resend.md.
+For each ordering key, the first selected event and all later events are resent. If a key may end on an old event,
+the command exits with code 1, and with PostgreSQL `status` names the key; see docs/resend.md.
 Resent records carry the `pgoutbox-resent` header. Live delivery continues.
 
 Examples:
@@ -31,11 +32,26 @@ Examples:
   pgoutbox resend -c orders.yaml --aggregate-type order --since '2026-01-02 03:00' --rate 500
   pgoutbox resend -c orders.yaml --since 2h --topic rebuild   # resend to another topic
   pgoutbox resend -c orders.yaml                              # show the progress of the latest resend
+  pgoutbox resend -c orders.yaml --incomplete                 # repair the keys that `status` names
   pgoutbox resend -c orders.yaml --cancel";
+
+/// The options that do not apply to incomplete keys.
+const OTHER_SELECTIONS: [&str; 10] = [
+    "id",
+    "event_type",
+    "aggregate_type",
+    "since",
+    "until",
+    "all",
+    "only",
+    "topic",
+    "exchange",
+    "no_wait",
+];
 
 #[derive(Debug, Default, Args)]
 #[command(after_help = EXAMPLES, group = ArgGroup::new("wanted")
-    .args(["id", "key", "event_type", "aggregate_type", "since", "until", "all"])
+    .args(["id", "key", "event_type", "aggregate_type", "since", "until", "all", "incomplete", "dismiss"])
     .multiple(true))]
 pub(super) struct ResendArgs {
     #[command(flatten)]
@@ -90,9 +106,18 @@ pub(super) struct ResendArgs {
     /// Cancel the resend in progress. It completes the keys that it has started, which with Cassandra can be all of them
     #[arg(long, conflicts_with = "wanted")]
     cancel: bool,
-    /// With --cancel and Cassandra: stop now, even if the last record of a key is then an old event
+    /// With --cancel: stop now, even if a key then ends on an old event. PostgreSQL records such keys as incomplete
     #[arg(long, requires = "cancel")]
     force: bool,
+    /// Resend the keys that earlier resends have left incomplete (PostgreSQL); --dry-run lists them
+    #[arg(long, conflicts_with_all = OTHER_SELECTIONS)]
+    incomplete: bool,
+    /// Stop reporting the incomplete keys without repairing them (PostgreSQL); --key and --table select some
+    #[arg(long, requires = "reason", conflicts_with_all = OTHER_SELECTIONS, conflicts_with_all = ["incomplete", "dry_run", "rate"])]
+    dismiss: bool,
+    /// Why the keys are dismissed; it is printed with them
+    #[arg(long, value_name = "TEXT", requires = "dismiss")]
+    reason: Option<String>,
     /// URL of the relay's HTTP endpoint; repeat it for several shards [default: from `http.listen`]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     url: Vec<String>,
@@ -117,7 +142,25 @@ impl ResendArgs {
     pub(super) async fn resend(&self, config: &Config) -> Result<(), Failure> {
         match &config.source {
             SourceConfig::Postgres(source) => {
-                self.submit(&ResendJobs::open(&config.for_postgres(source)).await?, config).await
+                let own = config.for_postgres(source);
+                let jobs = ResendJobs::open(&own).await?;
+                match self.reason.as_ref().filter(|_| self.dismiss) {
+                    Some(reason) => self.dismiss(&jobs, reason).await,
+                    None if self.incomplete => {
+                        self.repair(
+                            &jobs,
+                            config,
+                            own.selected_shards().len() == own.all_shards().len(),
+                        )
+                        .await
+                    }
+                    None => self.submit(&jobs, config).await,
+                }
+            }
+            #[cfg(feature = "cassandra")]
+            SourceConfig::Cassandra(_) if self.incomplete || self.dismiss => {
+                Err(Failure::configuration("only a PostgreSQL source records incomplete keys")
+                    .fix("resend a key with `--key`"))
             }
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {

@@ -211,9 +211,8 @@ impl Postgres {
         let content = store::worker::content(session, &holder, position).await?;
         let content =
             StoreContent { takes_receipts: receipts.is_some(), start: start.into(), ..content };
-        let is_open = resend::read(session, &holder.slot).await?.is_some_and(|it| it.is_open());
         let resender =
-            resend::worker::start(self.settings.clone(), config, holder.clone(), is_open);
+            resend::worker::start(session, self.settings.clone(), config, holder.clone()).await?;
         let store = store::worker::start(
             self.settings.clone(),
             &config.name,

@@ -252,6 +252,7 @@ impl Monitor {
                 gaps,
                 backfill: self.tables.backfill,
                 receipts: self.tables.receipts.clone(),
+                incomplete_keys: self.tables.incomplete_keys.clone(),
                 schedules: self.tables.schedules.clone(),
                 shards: set_status(&session, config).await?,
                 inbox_duplicates: inbox_duplicates(&session).await?,
@@ -291,6 +292,7 @@ impl Monitor {
                 report.missing.push(format!("table gaps: {failure}"));
             }
         }
+        report.incomplete_keys.clone_from(&self.tables.incomplete_keys);
         report.receipts.clone_from(&self.tables.receipts);
         report.schedules.clone_from(&self.tables.schedules);
         report.standbys = self.standbys(job, &looker.session, report.slot.as_ref()).await;

@@ -3,11 +3,15 @@
 //! What is asked for, and how far it is, stands in the relay's row in `pgoutbox.relay`: so it goes on after a restart, and can
 //! be asked for while no relay runs.
 
+pub mod machine;
 mod rows;
+mod read;
 mod delivered;
+mod force;
+mod status;
 pub mod worker;
 
-pub use super::store::resend_job::{
-    ResendFilter, ResendJob, SelectedRow, ask_all, cancel, note, read,
-};
-pub use rows::{KEYS, ResendKey, ResendRow, ResendTable, ResendTotals};
+pub use super::store::resend_job::{ResendFilter, ResendJob, SelectedRow, ask_all, cancel, read};
+pub use force::force_cancel;
+pub use rows::{ResendTable, ResendTotals};
+pub use status::IncompleteStatus;

@@ -9,6 +9,7 @@ pub mod parked;
 mod process;
 pub mod lease;
 mod mirror;
+pub mod incomplete;
 mod write;
 mod own_transactions;
 mod owner;

@@ -17,7 +17,6 @@ mod ordering_key;
 mod shard_key;
 mod catalog;
 pub mod page;
-mod chosen;
 mod digest;
 
 use std::sync::Arc;
@@ -26,7 +25,6 @@ use postgres_protocol::escape::escape_identifier;
 
 pub use self::baseline::Baseline;
 pub use self::catalog::Catalog;
-pub use self::chosen::{ChosenRow, read_chosen, until_seen};
 use self::column::TableColumn;
 pub use self::digest::{Digests, digest, digest_columns};
 pub use self::incarnation::{Incarnation, RESTARTED};

@@ -122,6 +122,12 @@ pub enum Fault {
     SendWithoutLease,
     /// Retries a dead letter as the original event.
     RerouteLetter,
+    /// Sends a resend's keys before their range is stored.
+    SendUnreserved,
+    /// Does not record the keys that a resend leaves incomplete.
+    ForgetIncomplete,
+    /// A resumed resend retries the rows that were rejected.
+    RetryRejected,
     /// The first Kafka producer has no address of a broker, as librdkafka after one said that the cluster has none.
     ForgetBrokers,
     /// Leaves parked events under the sink and ordering key of an earlier configuration.

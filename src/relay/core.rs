@@ -11,7 +11,7 @@
 //! | [`parking`] | events that must wait, in [`queues`]; store jobs and operator requests |
 //! | [`overlap`] | the keys that the stream repeats after a backfill |
 //! | [`lookahead`] | what was read past a full window during an outage |
-//! | [`resend`] | pages being resent, and live events that wait for them |
+//! | [`resend`] | events being resent, and live events that wait for them |
 //! | [`shutdown`] | the phase of the session and its deadline |
 //! | [`doubts`] | unacknowledged events that a broker may have |
 //! | [`ack`] | which position is settled |
@@ -31,6 +31,7 @@ mod resending;
 mod pipeline;
 mod shutdown;
 mod context;
+mod resent;
 mod parking;
 mod resend;
 mod saboteur;
@@ -222,6 +223,7 @@ impl<'a> Core<'a> {
 
     fn on_sink_reports(&mut self) {
         let Self { cx, parker, outcomes, .. } = self;
+        outcomes.lists_acks = cx.resending.reporter.needs_acks();
         outcomes.counts_refusals = parker.queues().groups.has_rejections();
         cx.pipeline.dispatch.collect_reports(
             &cx.pipeline.router,

@@ -1,12 +1,16 @@
 //! The contract between the relay and a backend's resender, which finds delivered events and has the core send them again.
 
+mod attempts;
+
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tracing::warn;
 
+pub use self::attempts::{Attempts, FEW_FAILURES};
 use crate::outbox::{OutboxEvent, Transaction};
 use crate::primitives::failure::Failure;
 use crate::routing::ResendTarget;
@@ -14,20 +18,28 @@ use crate::routing::ResendTarget;
 /// Capacity of the order queue.
 const ORDERS: usize = 4;
 
-/// Takes the core's answer to an order. Sending never waits; dropping it tells the resender that the session is ending.
-pub type Reply<T> = oneshot::Sender<T>;
+/// Bounded by the events in flight and the watched keys.
+pub type ReportSender = mpsc::UnboundedSender<ResendReport>;
 
-/// Tells what came of a page.
-pub type PageDone = oneshot::Receiver<Result<PageOutcome, Failure>>;
+/// Identifies one attempt to resend an event. It grows within a session.
+pub type ResendTicket = u64;
 
-/// What the resender asks of the session.
+/// What the resender asks of the session. A session that is ending drops it.
 #[derive(Debug)]
 pub enum ResendOrder {
-    /// Notes live events of these keys from now on, and of no others.
-    Watch(Vec<u64>, Reply<WatchedKeys>),
+    Watch(WatchRequest),
     Send(ResendPage),
-    /// A page has failed, and the next one starts no later than that did.
-    Restart,
+}
+
+/// Replaces the previous request, and withdraws the resent events that are still queued.
+#[derive(Debug)]
+pub struct WatchRequest {
+    /// The ordering keys whose live events are noted.
+    pub keys: Vec<u64>,
+    /// Further keys, each with the destination whose next live acknowledgement is reported.
+    pub incomplete: Vec<(u64, String)>,
+    pub reports: ReportSender,
+    pub reply: oneshot::Sender<WatchedKeys>,
 }
 
 #[derive(Debug)]
@@ -38,31 +50,37 @@ pub struct WatchedKeys {
     pub parked: HashSet<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ResendPage {
-    pub events: Vec<ResentEvent>,
     pub asked_at: String,
     pub to: Option<ResendTarget>,
-    /// Keys of which nothing else is to come.
+    /// Keys to unpause before the events are sent.
+    pub resumed: Vec<u64>,
+    pub events: Vec<ResentEvent>,
+    /// Keys whose known rows have all been sent. Each gets a [`ResendReport::Noted`].
     pub ended: Vec<u64>,
-    /// Those of them that have got live events since they were watched. The others are forgotten. `None` if there were too many
-    /// to be noted: then the page's keys have to be watched and found again.
-    pub noted: Reply<Option<Vec<NotedKey>>>,
-    /// Told once every event has an outcome.
-    pub done: Reply<Result<PageOutcome, Failure>>,
+    /// Keys whose live events need no longer be noted.
+    pub finished: Vec<u64>,
 }
 
 #[derive(Clone, Debug)]
 pub struct ResentEvent {
+    pub ticket: ResendTicket,
     pub event: OutboxEvent,
     pub transaction: Transaction,
+    /// It is only routed, and reported as rejected.
+    pub is_omitted: bool,
 }
 
+/// In the order in which the core has seen them.
 #[derive(Debug)]
-pub struct NotedKey {
-    pub ordering_key: u64,
-    /// In their order.
-    pub events: Vec<NotedEvent>,
+pub enum ResendReport {
+    Outcome(ResendTicket, ResendOutcome),
+    /// A key's live events since the last such report; `None` if there were too many. If they are few, the core briefly holds
+    /// back further ones.
+    Noted(u64, Option<Vec<NotedEvent>>),
+    /// A destination has acknowledged a live event of the key.
+    LiveAck(u64, String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,15 +89,55 @@ pub struct NotedEvent {
     pub xid: u32,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PageOutcome {
-    pub sent: u64,
-    /// For each event that was not: which, and why.
-    pub not_sent: Vec<String>,
-    /// Keys that were stopped after repeated failures, or have an event that the schema does not accept.
-    pub stopped: u64,
-    /// From handing the page over to its last acknowledgement: live events may have waited behind it for so long.
-    pub took: Duration,
+#[derive(Clone, Debug)]
+pub struct ResendOutcome {
+    pub result: ResendResult,
+    /// `None` without a route.
+    pub destination: Option<String>,
+    /// The destination has or may have received the event.
+    pub may_have_arrived: bool,
+    /// The key's later events are withheld until it is resumed. A rejection does so if a receiver may deduplicate them.
+    pub pauses_key: bool,
+}
+
+#[derive(Clone, Debug)]
+pub enum ResendResult {
+    /// `concurrency` is how many keys the destination currently takes in parallel, if that is limited.
+    Acknowledged {
+        concurrency: Option<usize>,
+    },
+    /// A retry would not help.
+    Rejected(ResendRejection, Failure),
+    Failed(FailedAttempt),
+    /// Its key is paused.
+    Withheld,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResendRejection {
+    /// The configuration drops or dead-letters such an event.
+    Discarded,
+    SchemaViolation,
+    Other,
+}
+
+#[derive(Clone, Debug)]
+pub struct FailedAttempt {
+    pub failure: Failure,
+    /// When the destination was last known to work.
+    pub healthy_at: Option<Instant>,
+    /// The event was not sent, because its key has parked events.
+    pub is_blocked: bool,
+}
+
+/// Logs that an event is not resent, and returns the line for the operator.
+pub fn log_not_sent(event: &str, reason: &Failure) -> String {
+    warn!(event, %reason, "cannot resend an event");
+    format!("`{event}`: {}", with_fix(reason))
+}
+
+pub fn with_fix(failure: &Failure) -> String {
+    failure.known_fix().map_or_else(|| failure.to_string(), |fix| format!("{failure}; {fix}"))
 }
 
 /// The relay's handle to a resender task, which ends when the handle is dropped.

@@ -35,6 +35,8 @@ pub enum HoldReason {
     Unpublished,
     /// Parked events need their values.
     Parked,
+    /// A resend has begun keys of their table.
+    Resend,
     OtherStatus,
     /// They count as published, but have no receipt.
     Unaccounted,

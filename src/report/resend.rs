@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::primitives::timestamp::Timestamp;
 
+/// How many of the events that were not sent are named.
+pub const MAX_REASONS: usize = 10;
+
 /// The latest resend, summed over all shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResendStatus {
@@ -24,7 +27,7 @@ pub struct ResendProgress {
     pub refused: Vec<String>,
     /// Keys that were left out since they have parked events.
     pub left_out: u64,
-    /// Keys that may end with an old event, after repeated failures or a schema violation.
+    /// Keys that are incomplete, kept failing, or have an event that violates its schema.
     #[serde(skip_serializing_if = "is_zero")]
     pub stopped: u64,
     pub cursor: Option<ResendCursor>,
@@ -41,6 +44,11 @@ fn is_zero(count: &u64) -> bool {
 }
 
 impl ResendProgress {
+    pub fn add_not_sent(&mut self, line: String) {
+        self.not_sent += 1;
+        self.refused.extend((self.refused.len() < MAX_REASONS).then_some(line));
+    }
+
     /// The totals of two shards, which end with the later one.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {

@@ -190,6 +190,12 @@ fn the_tracker_has_no_clock_no_shared_memory_and_no_sql() {
 }
 
 #[test]
+fn the_resender_has_no_clock_and_no_sql() {
+    enforce("postgres/resend/machine", nondeterminism, &["async fn f() {}", "Instant::now()"]);
+    enforce("postgres/resend/machine", database_access, &["f(\"SELECT 1\")", "&SqlSession"]);
+}
+
+#[test]
 fn the_cli_has_no_sql_and_no_session() {
     let examples = [
         "f(\"\\\nSELECT 1\")",

@@ -43,7 +43,7 @@ pub enum Degradation {
     FailsKeys(Key),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Broker {
     Kafka,
     RabbitMq,
@@ -142,8 +142,12 @@ pub enum Action {
     Skip(usize),
     /// Skips the events that only an operator can resolve.
     SkipUndeliverable,
-    /// Starts to resend this key, or continues the current resend by one page.
+    /// Requests a resend, or lets the open one take some steps.
     Resend(Key),
+    CancelResend,
+    FailResendQuery,
+    /// The application deletes the nth newest row during a resend.
+    DeleteRow(usize),
 
     LoseSource,
     Disconnect,

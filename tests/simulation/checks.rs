@@ -1,6 +1,5 @@
 //! The guarantees of `docs/guarantees.md`, judged by what the source, store and brokers saw.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
@@ -8,11 +7,11 @@ use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::parked::Fate;
 use pgoutbox::internals::relay::{FinalOutcome, ParkedRequest, ReceiptBatch, StoreJob};
 
-use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPICS};
+use crate::actions::{Broker, Kind, NO_KEY, Setting};
 use crate::coverage::Reached;
 use crate::fixtures::payload;
 use crate::sinks::{Message, Observation};
-use crate::source::{Event, MAX_BATCH, Stream};
+use crate::source::{MAX_BATCH, Stream};
 use crate::store::{Log as _, receipt_key};
 use crate::world::World;
 
@@ -73,6 +72,8 @@ pub struct Facts {
     /// It was dropped by policy, skipped, or sent as a dead letter.
     pub is_disposed: bool,
     pub was_rejected: bool,
+    /// Its route has discarded it during a resend, so it does not count as the newest of its key.
+    pub is_discarded: bool,
     /// The outcome of an attempt was lost, or a skip has warned of one.
     pub may_repeat: bool,
     /// An operator has skipped it, and was not warned that a broker may have it.
@@ -138,6 +139,13 @@ impl World<'_> {
                 self.trace(("rejected", message.event));
                 let (abandons, drops) =
                     (self.abandons_poison(), self.has(Setting::Refused("drop")));
+                let discards = drops
+                    || self.has(Setting::Refused("dead_letter"))
+                    || self.has(Setting::DeadLetterTopic);
+                self.facts
+                    .get_mut(message.event)
+                    .into_iter()
+                    .for_each(|it| it.is_discarded |= discards);
                 if let Some(facts) =
                     self.facts.get_mut(message.event).filter(|_| !message.is_resent)
                 {
@@ -156,26 +164,6 @@ impl World<'_> {
             }
         }
         Ok(())
-    }
-
-    /// A webhook discards a resent event that it has processed. The others must arrive in order.
-    fn is_processed(&self, message: &Message) -> Checked<bool> {
-        if !message.is_resent {
-            return Ok(true);
-        }
-        let earlier = || {
-            self.messages
-                .iter()
-                .filter(|it| it.asked_at == message.asked_at && it.topic == message.topic)
-        };
-        let id = message.event;
-        if earlier().any(|it| it.event == id) {
-            let broker = message.topic.and_then(|it| self.routing.broker(it));
-            return Ok(!self.has(Setting::Webhook) || broker != Some(Broker::RabbitMq));
-        }
-        let is_late = earlier().any(|it| it.event > id);
-        ensure!(Resend, !is_late, "resent event {id} was overtaken");
-        Ok(true)
     }
 
     /// Records what a job has done to the store.
@@ -420,59 +408,6 @@ impl World<'_> {
         if taken.len() >= limit {
             let unsettled = self.facts[taken].iter().filter(|it| !it.is_settled()).count();
             ensure!(Memory, unsettled < limit, "the core has read {unsettled} unsettled events");
-        }
-        Ok(())
-    }
-
-    /// After the drain, each key ends on its newest event in each topic. [`World::check_resend`] judges resent keys.
-    pub fn check_last_records(&self) -> Checked {
-        let mut keys = BTreeMap::<_, Vec<&Message>>::new();
-        for message in self
-            .messages
-            .iter()
-            .filter(|it| it.topic.is_some() && !self.facts[it.event].is_abandoned)
-        {
-            keys.entry((self.wal.events[message.event].key, message.topic))
-                .or_default()
-                .push(message);
-        }
-        for ((key, _), messages) in keys {
-            let (ids, last) =
-                (Vec::from_iter(messages.iter().map(|it| it.event)), messages[messages.len() - 1]);
-            let is_exempt = key == NO_KEY || last.is_resent || self.facts[last.event].may_be_late;
-            ensure!(
-                LastRecord,
-                is_exempt || ids.last() == ids.iter().max(),
-                "key {key} ends on an old event: {ids:?}"
-            );
-        }
-        Ok(())
-    }
-
-    /// After a completed resend, each topic ends with the key's newest event.
-    pub fn check_resend(&mut self, key: Key) -> Checked {
-        let events = &self.wal.events;
-        // A resend omits rejected and unroutable events, and an operator's retry is out of order by design.
-        let is_omitted = |it: &Event| it.kind != Kind::Valid || self.routing.is_unmatched(it);
-        if events
-            .iter()
-            .zip(&self.facts)
-            .any(|(it, facts)| it.key == key && (is_omitted(it) || facts.is_abandoned))
-        {
-            return Ok(());
-        }
-        self.coverage.mark(Reached::ResendChecked);
-        for topic in 0..TOPICS {
-            let messages = self
-                .messages
-                .iter()
-                .filter(|it| it.topic == Some(topic) && events[it.event].key == key);
-            let ids: Vec<usize> = messages.map(|it| it.event).collect();
-            ensure!(
-                Resend,
-                ids.last() == ids.iter().max(),
-                "key {key} ends with a stale event: {ids:?}"
-            );
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ mod routing;
 mod store;
 mod worker;
 mod sinks;
+mod last_record;
 mod resender;
 mod checks;
 mod world;

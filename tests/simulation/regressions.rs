@@ -353,3 +353,12 @@ fn a_restarted_resend_does_not_retry_a_rejected_event() {
         RunSource, RunSink(Kafka), Resend(2), Resend(2), Run, Run, Run, Wait(60000),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_key_is_incomplete_if_a_route_is_removed_during_its_resend() {
+    replay(&[], &[
+        Insert(2, 2, Valid), Insert(2, 2, Valid), Run, Resend(2), Run, Insert(2, 0, Valid), SavePosition,
+        Resend(2), AckOnly(RabbitMq, 4), Reconfigure(RemoveRoute(2)),
+    ]);
+}

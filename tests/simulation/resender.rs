@@ -1,108 +1,249 @@
-//! Resends one key as the PostgreSQL resender does: watch it, send its rows, then catch up with its live events.
+//! Runs the PostgreSQL resender on the simulated table, whose rows are the committed events.
 
-use pgoutbox::internals::relay::{Input, PageDone, ResendOrder, ResendPage, ResentEvent};
+use std::collections::{BTreeMap, BTreeSet};
+
+use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::parked::TableName;
+use pgoutbox::internals::relay::{Input, ResendOrder, ResendReport, WatchRequest};
+use pgoutbox::internals::resend::{
+    IncompleteEntry, JobState, ReadRow, ResendJob, ResendKey, ResendLayout, ResendLimits,
+    ResendMachine, ResendRow, ResendStep, SelectedTable, TableLayout,
+};
 use pgoutbox::internals::routing::ordering_hash;
-use tokio::sync::oneshot::{self, error::TryRecvError};
+use pgoutbox::internals::timestamp::Timestamp;
+use tokio::sync::{mpsc, oneshot};
 
-use crate::actions::Key;
-use crate::checks::Checked;
+use crate::actions::{Key, NO_KEY};
+use crate::checks::{Checked, ensure};
 use crate::coverage::Reached;
-use crate::fixtures::{key_parts, transaction};
+use crate::fixtures::key_parts;
 use crate::session::Session;
+use crate::world::World;
 
 const PAGE: usize = 3;
+const BATCH_KEYS: usize = 3;
+const BATCH_ROWS: usize = 9;
+/// A resender that takes more steps without waiting is in a loop.
+pub const MAX_STEPS: usize = 2000;
 
-pub struct Resend {
-    key: Key,
-    hash: u64,
-    asked_at: usize,
-    rows: Vec<usize>,
-    /// Events with smaller IDs were committed when the rows were selected.
-    snapshot: usize,
-    pages: Vec<PageDone>,
-    has_ended: bool,
+/// What PostgreSQL keeps.
+#[derive(Default)]
+pub struct StoredResend {
+    pub job: Option<ResendJob>,
+    pub incomplete: Vec<IncompleteEntry>,
+    /// The events whose rows the application has deleted.
+    pub deleted: BTreeSet<usize>,
+    /// Those that were already gone when a job listed their key, which is an exception to the guarantee.
+    pub unlisted: BTreeSet<usize>,
+}
+
+pub struct Resender {
+    machine: ResendMachine,
+    sender: mpsc::UnboundedSender<ResendReport>,
+    reports: mpsc::UnboundedReceiver<ResendReport>,
+    /// A page that has not reached the core yet.
+    order: Option<ResendOrder>,
+    pub fails_next_query: bool,
+}
+
+impl Resender {
+    pub fn new(world: &World) -> Self {
+        let limits = ResendLimits {
+            max_rate: None,
+            window_events: world.config.source.limits().window_events,
+        };
+        let StoredResend { job, incomplete, .. } = &world.resend;
+        let machine = ResendMachine::new(
+            String::new(),
+            limits,
+            job.clone(),
+            incomplete.clone(),
+            world.now.instant,
+        );
+        let (sender, reports) = mpsc::unbounded_channel();
+        let watch = WatchRequest {
+            keys: Vec::new(),
+            incomplete: machine.incomplete_keys(),
+            reports: sender.clone(),
+            reply: oneshot::channel().0,
+        };
+        Self {
+            machine,
+            sender,
+            reports,
+            order: Some(ResendOrder::Watch(watch)),
+            fails_next_query: false,
+        }
+    }
+}
+
+impl StoredResend {
+    pub fn is_open(&self) -> bool {
+        self.job.as_ref().is_some_and(ResendJob::is_open)
+    }
 }
 
 impl Session<'_, '_> {
-    pub fn start_resend(&mut self, key: Key) -> Checked {
-        self.restart_resend(key, self.world.actions_taken)
+    /// An even key stands for itself, and an odd one for all.
+    pub fn request_resend(&mut self, key: Key) {
+        let asked_at = Timestamp::from_micros(self.world.actions_taken as i64 * 1_000_000);
+        let mut job = ResendJob {
+            asked_at,
+            lsn: self.world.wal.end().lsn(),
+            layout: Some(ResendLayout::default()),
+            ..ResendJob::default()
+        };
+        job.filter.key = key.is_multiple_of(2).then(|| key.to_string());
+        self.world.resend.job = Some(job);
+        self.resender.machine.on_wake();
     }
 
-    fn restart_resend(&mut self, key: Key, asked_at: usize) -> Checked {
-        self.step(Input::Resend(ResendOrder::Restart))?;
-        let Some(parts) = key_parts(key) else { return Ok(()) };
-        let hash = ordering_hash(
-            "public",
-            "outbox",
-            &parts[usize::from(self.world.routing.has_short_key)..],
-        );
-        if self.watch(vec![hash])? {
-            let events = &self.world.wal.events;
-            let rows = (0..events.len()).filter(|id| events[*id].key == key).collect();
-            self.resend = Some(Resend {
-                key,
-                hash,
-                asked_at,
-                rows,
-                snapshot: events.len(),
-                pages: Vec::new(),
-                has_ended: false,
-            });
-            self.resent_key = None;
-        }
-        Ok(())
+    pub fn cancel_resend(&mut self) {
+        self.world.resend.job.iter_mut().for_each(|it| it.is_canceled = true);
+        self.resender.machine.on_wake();
     }
 
-    pub fn continue_resend(&mut self) -> Checked {
-        let Some(mut job) = self.resend.take() else { return Ok(()) };
-        while let Some(page) = job.pages.first_mut() {
-            match page.try_recv() {
-                Ok(Ok(outcome)) if outcome.stopped == 0 => drop(job.pages.remove(0)),
-                Err(TryRecvError::Empty) => break,
-                Ok(Err(_)) => {
-                    self.world.coverage.mark(Reached::ResendRestarted);
-                    return self.restart_resend(job.key, job.asked_at);
-                }
-                Ok(Ok(_)) | Err(TryRecvError::Closed) => return self.watch(Vec::new()).map(drop),
+    pub fn run_resender(&mut self, steps: usize) -> Checked {
+        for step in 1..=steps {
+            ensure!(Drain, step < MAX_STEPS, "the resender never waits");
+            if let Some(order) = self.resender.order.take() {
+                self.step(Input::Resend(order))?;
+            } else if !self.is_running() || !self.step_resender()? {
+                break;
             }
         }
-        if !job.has_ended {
-            self.send_page(&mut job)?;
-        } else if job.pages.is_empty() {
-            self.resent_key = Some(job.key);
-            return self.watch(Vec::new()).map(drop);
+        Ok(())
+    }
+
+    /// Returns whether it has more to do now.
+    fn step_resender(&mut self) -> Checked<bool> {
+        let (is_owner, now, world) = (self.is_owner(), self.world.now.instant, &mut *self.world);
+        let Resender { machine, sender, reports, order, fails_next_query } = &mut self.resender;
+        while let Ok(report) = reports.try_recv() {
+            world.coverage.mark_if(
+                Reached::ResendCaughtUp,
+                matches!(&report, ResendReport::Noted(_, Some(events)) if !events.is_empty()),
+            );
+            machine.on_report(report, now);
         }
-        self.resend = Some(job);
-        Ok(())
+        match machine.next_step(world.now) {
+            ResendStep::Wait(_) => return Ok(false),
+            ResendStep::Save(..) if !is_owner => return Ok(false),
+            ResendStep::Watch(keys) => {
+                let (reply, mut watched) = oneshot::channel();
+                let watch = WatchRequest {
+                    keys,
+                    incomplete: machine.incomplete_keys(),
+                    reports: sender.clone(),
+                    reply,
+                };
+                self.step(Input::Resend(ResendOrder::Watch(watch)))?;
+                return Ok(watched
+                    .try_recv()
+                    .map(|it| self.resender.machine.on_watched(it))
+                    .is_ok());
+            }
+            _ if std::mem::take(fails_next_query) => {
+                machine.on_error(&Failure::transient("connection lost"), now)
+            }
+            ResendStep::Load => {
+                machine.on_loaded(world.resend.job.clone(), world.resend.incomplete.clone(), now)
+            }
+            ResendStep::Describe(job) => {
+                world.coverage.mark_if(Reached::ResendRestarted, job.has_open_range());
+                let name = TableName { schema: "public".to_owned(), table: "outbox".to_owned() };
+                let layout = TableLayout {
+                    oid: 1,
+                    name,
+                    signature: world.routing.has_short_key.to_string(),
+                };
+                machine.on_tables(
+                    "database".to_owned(),
+                    vec![SelectedTable { layout, has_all_rows: job.filter.key.is_none() }],
+                );
+            }
+            ResendStep::FindKeys { cursor, .. } => {
+                let mut keys = BTreeMap::new();
+                for row in world.select_rows(|it| (it.key, it.place) > (cursor.key, cursor.place)) {
+                    keys.entry(row.key).or_insert_with(|| world.resend_key(&row));
+                }
+                machine.on_keys(keys.into_values().take(BATCH_KEYS).collect());
+            }
+            ResendStep::ListRows { keys, .. } => {
+                let mut rows = world.select_rows(|row| {
+                    keys.iter().any(|it| it.key == row.key && it.first <= row.place)
+                });
+                let last = rows.get(BATCH_ROWS - 1).map(|it| (it.key, it.place));
+                rows.retain(|it| last.is_none_or(|last| (it.key, it.place) <= last));
+                machine.on_rows(rows, last.is_none());
+            }
+            ResendStep::Read { rows, .. } => {
+                let rows = rows.iter().take(PAGE).map(|it| world.read_row(it.id.parse().unwrap()));
+                *order = Some(ResendOrder::Send(machine.on_read(rows.collect(), now)));
+            }
+            ResendStep::Save(job, edits) => {
+                let stored = &mut world.resend;
+                let before = stored.incomplete.len();
+                edits.iter().for_each(|it| it.apply(&mut stored.incomplete));
+                world.coverage.mark_if(Reached::KeyRepaired, stored.incomplete.len() < before);
+                let is_canceled = stored.job.as_ref().is_some_and(|it| it.is_canceled);
+                stored.job = job.map(|it| ResendJob { is_canceled, ..*it }).or(stored.job.take());
+                machine
+                    .on_saved(if is_canceled { JobState::Canceled } else { JobState::Open }, now);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl World<'_> {
+    /// Another ordering key gives the keys other numbers. Adjacent events share a place.
+    fn row(&self, id: usize) -> ResendRow {
+        let key = self.wal.events[id].key;
+        let number = i64::from(key) + 1 + if key == NO_KEY { id as i64 } else { 0 };
+        ResendRow {
+            key: if self.routing.has_short_key { -number } else { number },
+            place: id as i64 / 2,
+            id: id.to_string(),
+        }
     }
 
-    /// Returns whether the keys can be resent.
-    fn watch(&mut self, keys: Vec<u64>) -> Checked<bool> {
-        let (reply, mut watched) = oneshot::channel();
-        self.step(Input::Resend(ResendOrder::Watch(keys, reply)))?;
-        Ok(watched.try_recv().is_ok_and(|watched| watched.parked.is_empty()))
+    fn select_rows(&mut self, condition: impl Fn(&ResendRow) -> bool) -> Vec<ResendRow> {
+        let wanted =
+            self.resend.job.as_ref().and_then(|it| it.filter.key.as_ref()?.parse::<Key>().ok());
+        let ids = (0..self.wal.events.len()).filter(|id| {
+            wanted.is_none_or(|it| it == self.wal.events[*id].key) && condition(&self.row(*id))
+        });
+        let (deleted, present): (Vec<_>, Vec<_>) =
+            ids.partition(|id| self.resend.deleted.contains(id));
+        self.resend.unlisted.extend(deleted);
+        let mut rows: Vec<_> = present.into_iter().map(|id| self.row(id)).collect();
+        rows.sort_by_key(|it| it.key);
+        rows
     }
 
-    fn send_page(&mut self, job: &mut Resend) -> Checked {
-        let wal = &self.world.wal;
-        let transaction = transaction(wal.end().lsn().as_u64());
-        let ids = job.rows.drain(..PAGE.min(job.rows.len()));
-        let events: Vec<_> =
-            ids.map(|id| ResentEvent { event: wal.events[id].row.clone(), transaction }).collect();
-        let ended = Vec::from_iter(job.rows.is_empty().then_some(job.hash));
-        let ((noted, mut live), (done, outcome)) = (oneshot::channel(), oneshot::channel());
-        job.pages.push(outcome);
-        let page =
-            ResendPage { events, asked_at: job.asked_at.to_string(), to: None, ended, noted, done };
-        self.step(Input::Resend(ResendOrder::Send(page)))?;
-        let live = live.try_recv().ok().flatten().unwrap_or_default();
-        job.has_ended = job.rows.is_empty() && live.is_empty();
-        self.world.coverage.mark_if(Reached::ResendCaughtUp, !live.is_empty());
-        let ids = live
-            .iter()
-            .flat_map(|key| &key.events)
-            .filter_map(|event| event.id.parse::<usize>().ok());
-        job.rows.extend(ids.filter(|id| *id >= job.snapshot));
-        Ok(())
+    fn resend_key(&self, row: &ResendRow) -> ResendKey {
+        let parts = key_parts(self.wal.events[row.id.parse::<usize>().unwrap()].key);
+        let parts = parts.as_ref().map(|it| &it[usize::from(self.routing.has_short_key)..]);
+        ResendKey {
+            key: row.key,
+            ordering_key: parts.map(|it| ordering_hash("public", "outbox", it)),
+            parts: parts
+                .into_iter()
+                .flatten()
+                .map(|it| String::from_utf8(it.as_ref()?.to_vec()).ok())
+                .collect(),
+            first: row.place,
+        }
+    }
+
+    fn read_row(&self, id: usize) -> Option<ReadRow> {
+        let event = self.wal.events.get(id).filter(|_| !self.resend.deleted.contains(&id))?;
+        Some(ReadRow {
+            event: event.row.clone(),
+            xid: 0,
+            place: self.row(id).place,
+            is_stored: self.store.rows.contains_key(&event.place),
+        })
     }
 }

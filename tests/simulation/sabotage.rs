@@ -17,7 +17,8 @@ fn every_sabotage_of_the_core_is_caught() {
         (Fault::Reorder, Check::Order),
         (Fault::ChangeCopy, Check::Delivery),
         (Fault::InventEvent, Check::Delivery),
-        (Fault::EndStale, Check::Resend),
+        (Fault::EndStale, Check::LastRecord),
+        (Fault::ForgetIncomplete, Check::LastRecord),
         (Fault::ResendPastFailure, Check::Resend),
         (Fault::SkipReroute, Check::Order),
         (Fault::ConfirmBeforeReceipt, Check::Receipt),
@@ -73,6 +74,35 @@ fn a_parked_dead_letter_does_not_return_to_its_route() {
         Setting::DeadLetterTopic,
         &[&parked, &retry, &retry, &[Allow(2)], &retry, &retry],
     );
+}
+
+#[test]
+fn a_resend_stores_a_key_as_started_before_it_sends() {
+    use Action::*;
+    let (events, delivered) = ([Insert(2, 2, Kind::Valid); 3], [Run; 4]);
+    let resend = [SavePosition, Resend(2), Resend(2), Run, CancelResend, Crash];
+    is_caught(
+        Fault::SendUnreserved,
+        Check::LastRecord,
+        Setting::Webhook,
+        &[&events, &delivered, &resend],
+    );
+}
+
+#[test]
+fn a_resumed_resend_omits_the_rows_that_a_webhook_has_rejected() {
+    use Action::*;
+    let events = [
+        AcceptPoison(true),
+        Insert(2, 2, Kind::Poison),
+        Insert(2, 2, Kind::Valid),
+        Run,
+        Run,
+        Run,
+        SavePosition,
+    ];
+    let resend = [AcceptPoison(false), Resend(2), Resend(2), Run, Resend(2), Run, Crash];
+    is_caught(Fault::RetryRejected, Check::Resend, Setting::Webhook, &[&events, &resend]);
 }
 
 #[track_caller]

@@ -17,11 +17,11 @@ use pgoutbox::internals::relay::{
 use pgoutbox::internals::replication::Window;
 use pgoutbox::internals::sink::Pace;
 
-use crate::actions::{Action, Broker, Execution, Key, Kind, Setting};
+use crate::actions::{Action, Broker, Execution, Kind, Setting};
 use crate::checks::{Check, Checked, Violation, ensure};
 use crate::coverage::Reached;
 use crate::fixtures::select;
-use crate::resender::Resend;
+use crate::resender::{MAX_STEPS, Resender};
 use crate::sinks::{Client, Conditions, MAX_PARTITIONS, SharedClient};
 use crate::source::{MAX_BATCH, Stream};
 use crate::store;
@@ -38,9 +38,7 @@ pub enum Exit {
 
 pub struct Session<'a, 'h> {
     pub world: &'a mut World<'h>,
-    pub resend: Option<Resend>,
-    /// The key of the last resend, if that completed.
-    pub resent_key: Option<Key>,
+    pub resender: Resender,
     core: Core<'a>,
     effects: Effects,
     clients: &'a [SharedClient; 2],
@@ -71,10 +69,9 @@ impl<'a, 'h> Session<'a, 'h> {
             effects: Effects { confirm: start, ..Effects::default() },
             stream: world.wal.stream(start),
             worker: Worker::new(lease),
+            resender: Resender::new(world),
             world,
             clients,
-            resend: None,
-            resent_key: None,
             extra_events: 0,
             taken_until: 0,
             is_skipping: false,
@@ -83,6 +80,7 @@ impl<'a, 'h> Session<'a, 'h> {
     }
 
     pub fn run(mut self) -> Checked<Exit> {
+        self.run_resender(1)?;
         while let Some(action) = self.world.next_action() {
             self.apply(action)?;
             if let Some(exit) = self.exit {
@@ -94,7 +92,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 return Ok(Exit::Reopen);
             } else if self.world.is_healed() && self.undrained().is_none() {
                 ensure!(Memory, self.window.held() == 0, "an idle core holds a buffer");
-                self.resent_key.map_or(Ok(()), |key| self.world.check_resend(key))?;
+                self.run_resender(MAX_STEPS)?;
                 self.world.check_last_records()?;
                 return Ok(Exit::Drained);
             }
@@ -208,8 +206,23 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.request(self.troubled_event(nth).map(|id| store::skip(&[id])))?;
             }
             Action::SkipUndeliverable => self.request(self.skip_undeliverable())?,
-            Action::Resend(key) if self.resend.is_none() => self.start_resend(key)?,
-            Action::Resend(_) => self.continue_resend()?,
+            Action::Resend(key) if !self.world.resend.is_open() => {
+                self.request_resend(key);
+                self.run_resender(6)?;
+            }
+            Action::Resend(key) => self.run_resender(1 + 2 * usize::from(key))?,
+            Action::CancelResend => self.cancel_resend(),
+            Action::FailResendQuery => self.resender.fails_next_query = true,
+            Action::DeleteRow(nth) => {
+                let id = self
+                    .world
+                    .wal
+                    .events
+                    .len()
+                    .checked_sub(nth + 1)
+                    .filter(|_| self.world.resend.is_open());
+                self.world.resend.deleted.extend(id);
+            }
             Action::LoseSource if self.core.is_connected() => {
                 self.step(Input::SourceEnded(lost()))?;
             }
@@ -258,7 +271,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 ..Conditions::default()
             }
         });
-        if self.is_owner() { self.continue_resend() } else { self.apply(Action::LoseSource) }
+        if self.is_owner() { self.run_resender(MAX_STEPS) } else { self.apply(Action::LoseSource) }
     }
 
     fn undrained(&self) -> Option<&'static str> {
@@ -268,7 +281,7 @@ impl<'a, 'h> Session<'a, 'h> {
             (self.effects.confirm < self.world.wal.end(), "the position does not advance"),
             (!self.core.accepts_request(), "a request is unanswered"),
             (!self.worker.jobs.is_empty(), "the store is never idle"),
-            (self.resend.is_some(), "a resend is unfinished"),
+            (self.world.resend.is_open(), "a resend is unfinished"),
             (!self.core.is_running(), "the session does not end"),
         ];
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
@@ -308,7 +321,11 @@ impl<'a, 'h> Session<'a, 'h> {
         wal.table_read.is_some() && self.is_owner() && self.effects.confirm == wal.source_end()
     }
 
-    fn is_owner(&self) -> bool {
+    pub fn is_running(&self) -> bool {
+        self.core.is_running()
+    }
+
+    pub fn is_owner(&self) -> bool {
         self.world.store.is_held_by(self.worker.lease)
     }
 

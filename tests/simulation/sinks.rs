@@ -53,6 +53,7 @@ pub struct Message {
     pub lane: Lane,
     pub value: Bytes,
     pub timestamp: Option<i64>,
+    pub broker: Broker,
     pub is_resent: bool,
     /// Identifies its resend.
     pub asked_at: Option<Bytes>,
@@ -174,6 +175,7 @@ impl SinkClient for SharedClient {
             lane,
             value: event.value.clone().unwrap_or_default(),
             timestamp: event.timestamp_micros,
+            broker: self.0.lock().broker,
             is_resent: asked_at.is_some(),
             asked_at: asked_at.and_then(|(_, value)| value.cloned()),
             key: event.event.text(Role::AggregateId).map_or(NO_KEY, |it| it[0] - b'0'),

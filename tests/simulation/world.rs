@@ -17,6 +17,7 @@ use crate::actions::{Action, Broker, Edit, History, Setting};
 use crate::checks::{Check, Checked, Facts, Violation};
 use crate::coverage::{Coverage, Reached};
 use crate::fixtures::{self, METRICS};
+use crate::resender::StoredResend;
 use crate::routing::Routing;
 use crate::session::{Exit, Session};
 use crate::sinks::{Conditions, Message, SharedClient};
@@ -41,6 +42,7 @@ pub struct World<'h> {
     pub now: Now,
     pub wal: Wal,
     pub store: MemoryStore,
+    pub resend: StoredResend,
     pub conditions: Conditions,
     pub routing: Routing,
     /// What the brokers have stored, in order.
@@ -91,6 +93,7 @@ impl<'h> World<'h> {
             now: Now { instant: Instant::now(), wall: Timestamp::from_micros(0) },
             wal: Wal::default(),
             store: MemoryStore::default(),
+            resend: StoredResend::default(),
             conditions: Conditions {
                 partitions: 1,
                 is_webhook: history.settings.contains(&Setting::Webhook),

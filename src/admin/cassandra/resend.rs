@@ -203,7 +203,7 @@ impl ResendStore for GroupResends {
             not_sent: it.not_sent,
             refused: it.refused,
             left_out: it.left_out,
-            stopped: 0,
+            stopped: it.stopped + it.rejected_keys.len() as u64,
             started: None,
             cursor: None,
             waits: it.waits,

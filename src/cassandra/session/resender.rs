@@ -20,7 +20,6 @@ use crate::cassandra::store::sent::SentRows;
 use crate::outbox::{Transaction, pairs};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::resend::ResentEvent;
 use crate::routing::RESENT;
 
 pub(super) struct Resender {
@@ -45,7 +44,7 @@ impl Resender {
             .is_some_and(|(old, new)| old.asked_at == new.asked_at && old.from == new.from);
         if !continues {
             (self.current, self.resume_at, self.in_flight) = (None, None, None);
-            self.redirect.omitted.clear();
+            self.redirect.keys = None;
         }
         self.request = request.map(Arc::new);
     }
@@ -94,14 +93,14 @@ impl Resender {
         self.resume_at =
             request.rate.map(|rate| Instant::now() + Duration::from_secs(rows.len() as u64) / rate);
         if request.extension.to.is_some() && !rows.is_empty() {
-            let event = |row: &Row| ResentEvent {
-                event: feed.outbox.event(topic, row, None),
-                transaction: Transaction {
-                    commit_time_micros: row.id.offset.time().as_micros(),
-                    ..Transaction::default()
-                },
+            let event = |row: &Row| {
+                let commit_time_micros = row.id.offset.time().as_micros();
+                (
+                    feed.outbox.event(topic, row, None),
+                    Transaction { commit_time_micros, ..Transaction::default() },
+                )
             };
-            self.in_flight = Some(RedirectedPage::new(rows.iter().map(event).collect(), state));
+            self.in_flight = Some(self.redirect.page(rows.iter().map(event), state));
         } else {
             let header = pairs::encode(&[(RESENT, Some(request.asked_at.to_string().as_bytes()))]);
             state.sent +=

@@ -1,6 +1,6 @@
 //! The document in a relay's lease row. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -60,6 +60,12 @@ pub struct ResendProgress {
     pub refused: Vec<String>,
     pub left_out: u64,
     pub waits: Option<String>,
+    /// How many keys have stopped before their newest event.
+    pub stopped: u64,
+    /// The hashes of the keys whose remaining events are not sent, and whether each kept failing.
+    pub omitted_keys: Vec<(u64, bool)>,
+    /// Those whose latest event was rejected after an earlier one was sent.
+    pub rejected_keys: BTreeSet<u64>,
 }
 
 impl TopicProgress {

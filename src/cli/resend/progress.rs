@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use crate::admin::resend::ResendStore;
 use crate::cli::screen::{Screen, StatusLine, Tone};
 use crate::cli::unwritable;
+use crate::postgres::resend::IncompleteStatus;
 use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -46,10 +47,15 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
         }
         if is_over && job.progress.stopped > 0 {
             let keys = counted(job.progress.stopped, "key");
-            return Err(Failure::fixable(format!(
-                "{keys} kept failing, and may end with an old event"
-            ))
-            .fix("fix the receiver or the schema, then resend the events that were not sent"));
+            let (message, fix) =
+                IncompleteStatus::of(&jobs.incomplete().await?).problem().unwrap_or_else(|| {
+                    (
+                        format!("{keys} kept failing, and may end with an old event"),
+                        "fix the receiver or the schema, then resend the events that were not sent"
+                            .to_owned(),
+                    )
+                });
+            return Err(Failure::fixable(message).fix(fix));
         } else if is_over {
             return Ok(());
         }

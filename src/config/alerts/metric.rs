@@ -71,6 +71,8 @@ pub enum AlertMetric {
     ManualTableGaps,
     /// Published rows without a receipt.
     UnaccountedRows,
+    /// Keys and tables that a resend may have left on an old event.
+    IncompleteKeys,
     /// How far the audit is behind the published rows.
     AuditLagSeconds,
     /// How long the oldest overdue scheduled event has been due.
@@ -107,7 +109,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 46] = {
+const METRICS: [(AlertMetric, &str, Unit); 47] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -149,6 +151,7 @@ const METRICS: [(AlertMetric, &str, Unit); 46] = {
         (M::TableGaps, "table_gaps", Unit::Count),
         (M::ManualTableGaps, "manual_table_gaps", Unit::Count),
         (M::UnaccountedRows, "unaccounted_rows", Unit::Count),
+        (M::IncompleteKeys, "incomplete_keys", Unit::Count),
         (M::AuditLagSeconds, "audit_lag_seconds", Unit::Seconds),
         (M::ScheduleOverdueSeconds, "schedule_overdue_seconds", Unit::Seconds),
         (M::ScheduleErrors, "schedule_errors", Unit::Count),
@@ -188,6 +191,7 @@ impl AlertMetric {
                     | Self::Resharding
                     | Self::ManualTableGaps
                     | Self::UnaccountedRows
+                    | Self::IncompleteKeys
                     | Self::AuditLagSeconds
                     | Self::ScheduleOverdueSeconds
                     | Self::ScheduleErrors

@@ -36,7 +36,7 @@ type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u6
 
 /// `deploy/prometheus` has the same rules.
 #[rustfmt::skip]
-const DEFAULTS: [DefaultRule; 39] = {
+const DEFAULTS: [DefaultRule; 40] = {
     use Bound::{Above, Below};
     use Severity::{Critical, Warning};
     [
@@ -69,6 +69,7 @@ const DEFAULTS: [DefaultRule; 39] = {
         ("PgoutboxPublicationGap", "publication-gap", Critical, M::PublicationGap, Above, 0.0, 0.0, 0),
         ("PgoutboxTableGap", "table-gap", Critical, M::ManualTableGaps, Above, 0.0, 0.0, 15),
         ("PgoutboxUnaccountedRows", "unaccounted-rows", Critical, M::UnaccountedRows, Above, 0.0, 0.0, 0),
+        ("PgoutboxIncompleteKeys", "incomplete-keys", Warning, M::IncompleteKeys, Above, 0.0, 0.0, 0),
         ("PgoutboxAuditOverdue", "audit-overdue", Warning, M::AuditLagSeconds, Above, 24.0 * HOUR, 24.0 * HOUR, 3600),
         ("PgoutboxScheduleOverdue", "schedule", Warning, M::ScheduleOverdueSeconds, Above, 5.0 * MINUTE, MINUTE, 120),
         ("PgoutboxScheduleFailed", "schedule", Warning, M::ScheduleErrors, Above, 0.0, 0.0, 120),

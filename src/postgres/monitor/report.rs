@@ -10,6 +10,7 @@ use super::backfill::BackfillProgress;
 use crate::postgres::client::Managed;
 use crate::postgres::danger::Danger;
 use crate::postgres::gap::TableGap;
+use crate::postgres::resend::IncompleteStatus;
 use crate::postgres::schedule::ScheduleStatus;
 use crate::postgres::standbys::StandbySlot;
 use crate::postgres::store::members::SetStatus;
@@ -65,6 +66,8 @@ pub struct SlotReport {
     /// `None` while no row needs a receipt and none is unaccounted for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptStatus>,
+    #[serde(skip_serializing_if = "IncompleteStatus::is_empty")]
+    pub incomplete_keys: IncompleteStatus,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<ScheduleStatus>,
     /// `None` for an ordinary relay without a reshard.

@@ -9,8 +9,10 @@ use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::gap::TableGap;
 use crate::postgres::poll::{Backlog, BacklogCounter};
+use crate::postgres::resend::IncompleteStatus;
 use crate::postgres::schedule::ScheduleStatus;
 use crate::postgres::store::Stored;
+use crate::postgres::store::incomplete;
 use crate::postgres::store::receipts::{Findings, ReceiptStatus};
 use crate::postgres::store::state::{Registry, Source, State};
 use crate::postgres::table::Catalog;
@@ -28,6 +30,7 @@ pub(super) struct TableMonitor {
     gaps: Option<(Vec<TableGap>, Registry, Instant)>,
     /// As of the last look.
     pub(super) receipts: Option<ReceiptStatus>,
+    pub(super) incomplete_keys: IncompleteStatus,
     pub(super) schedules: Vec<ScheduleStatus>,
     meter: BackfillMeter,
     pub(super) backfill: Option<BackfillProgress>,
@@ -49,6 +52,8 @@ impl TableMonitor {
             return Ok((Vec::new(), None));
         };
         self.read_receipts(session, &stored).await;
+        self.incomplete_keys =
+            IncompleteStatus::of(&incomplete::read(session, stored.set()).await?);
         let may_have_gaps = stored.is_trusted && stored.current().is_some_and(State::may_have_gaps);
         let awaits_slot =
             !polls && stored.current().is_some_and(|it| it.checkpoint.source == Source::Tables);

@@ -5,29 +5,34 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::{ResendFilter, SelectedRow};
+use super::machine::{BATCH_KEYS, ResendKey, ResendRow, SelectedTable};
+use super::{ResendFilter, ResendJob, SelectedRow};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::View;
+use crate::postgres::store::resend_job::TableLayout;
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, Table, key_part, output_text};
 use crate::primitives::failure::Failure;
+use crate::primitives::terminal::cut;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::resend::ResendCursor;
 use crate::routing::{KeyColumns, Router, ordering_hash};
 
-/// Keys that are found at once, and about the most rows.
-pub const KEYS: usize = 5000;
+/// A longer part of an ordering key is listed only by its start.
+const MAX_KEY_PART: usize = 500;
+/// About the most rows that are listed at once.
 const ROWS: usize = 50_000;
 
 /// A large table takes its time. No lock and no old row is kept for longer than one of these.
-const PINNED: &str = "SET LOCAL statement_timeout = '1h'; SET LOCAL row_security = off";
+const PINNED: &str = "SET LOCAL statement_timeout = '1h'; SET LOCAL lock_timeout = '10s'; SET LOCAL row_security = off";
 
 /// An outbox table, and which of its rows are meant. All texts are SQL.
 #[derive(Clone, Debug)]
@@ -42,7 +47,7 @@ pub struct ResendTable {
     key_columns: KeyColumns,
     /// A number for the row's ordering key; each row without one has its own.
     pub key: String,
-    place: String,
+    pub(super) place: String,
     id: String,
     condition: String,
 }
@@ -52,24 +57,6 @@ pub struct ResendTable {
 pub struct ResendTotals {
     pub events: u64,
     pub keys: u64,
-}
-
-/// A key of which something is to be sent again.
-#[derive(Clone, Copy, Debug)]
-pub struct ResendKey {
-    /// Its number in the table.
-    pub key: i64,
-    /// The hash that events of it are known by on their way; `None` for an event without an ordering key.
-    pub ordering_key: Option<u64>,
-    /// The place of the first row that is wanted.
-    first: i64,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-pub struct ResendRow {
-    pub key: i64,
-    pub place: i64,
-    pub id: String,
 }
 
 #[derive(Deserialize)]
@@ -98,6 +85,43 @@ impl ResendTable {
             Self::new(table, are_events, key_columns, filter, only)
         };
         Ok(catalog.readable(&config.source)?.into_iter().map(with_rows).collect())
+    }
+
+    /// The same for a job, whose filter follows a rename of the table in progress.
+    pub(super) async fn of_job(
+        session: &SqlSession,
+        config: &Config<PostgresConfig>,
+        router: &mut Router,
+        job: &ResendJob,
+        database: &str,
+    ) -> Result<Vec<Self>, Failure> {
+        let mut tables = Self::all(session, config, router, &job.filter, job.only).await?;
+        if let Some(TableLayout { oid, name, .. }) = job
+            .layout
+            .as_ref()
+            .filter(|it| it.database == database)
+            .and_then(|it| it.table.as_ref())
+            && let Some(renamed) =
+                tables.iter_mut().find(|it| it.table.oid == *oid && it.table.name != *name)
+        {
+            let (mut filter, Self { table, are_events, key_columns, .. }) =
+                (job.filter.clone(), renamed.clone());
+            let names =
+                filter.rows.iter_mut().flatten().map(|it| &mut it.table).chain(&mut filter.table);
+            names
+                .filter(|it| **it == name.table || **it == name.to_string())
+                .for_each(|it| *it = table.name.to_string());
+            *renamed = Self::new(table, are_events, key_columns, &filter, job.only);
+        }
+        Ok(tables)
+    }
+
+    pub(super) fn selected(&self) -> SelectedTable {
+        let signature = format!("{}, {}", self.key, self.place);
+        SelectedTable {
+            layout: TableLayout { oid: self.table.oid, name: self.table.name.clone(), signature },
+            has_all_rows: self.condition == self.are_events,
+        }
     }
 
     fn new(
@@ -184,7 +208,7 @@ impl ResendTable {
             "SELECT key, min(place) AS first, min(parts) AS parts
              FROM (SELECT {key} AS key, {place} AS place, ARRAY[{}]::text[] AS parts
                    FROM {} WHERE {wanted}) AS chosen
-             GROUP BY key ORDER BY key LIMIT {KEYS}",
+             GROUP BY key ORDER BY key LIMIT {BATCH_KEYS}",
             parts.join(", "),
             self.table.name.sql()
         );
@@ -204,8 +228,11 @@ impl ResendTable {
             texts.iter().map(|it| it.as_ref().map_or(Value::Null, |it| Value::Text(it.as_bytes())));
         let event = OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) };
         let parts = router.key_parts(&event, &Transaction::default());
-        let ordering_key = parts.map(|parts| ordering_hash(&shape.schema, &shape.table, &parts));
-        ResendKey { key, ordering_key, first }
+        let ordering_key =
+            parts.as_ref().map(|parts| ordering_hash(&shape.schema, &shape.table, parts));
+        let text = |part: Bytes| cut(&String::from_utf8_lossy(&part), MAX_KEY_PART);
+        let parts = parts.into_iter().flatten().map(|part| part.map(text)).collect();
+        ResendKey { key, ordering_key, parts, first }
     }
 
     /// The rows of these keys in their order; `false` if there may be more.
@@ -223,13 +250,14 @@ impl ResendTable {
         // A place can be shared, by rows of one transaction for want of anything better than its time.
         let sql = format!(
             "SELECT key, place, id
-             FROM (SELECT its.key, its.place, its.id, its.lies_at
-                   FROM (SELECT {key} AS key, {place} AS place, {id} AS id, ctid AS lies_at
+             FROM (SELECT its.key, its.place, its.id, its.tie
+                   FROM (SELECT {key} AS key, {place} AS place, {id} AS id, ROW({}) AS tie
                          FROM {} WHERE {condition}) AS its
                    JOIN unnest({}, {}) AS wanted (key, first) USING (key)
                    WHERE its.place >= wanted.first
                    ORDER BY its.key, its.place FETCH FIRST {ROWS} ROWS WITH TIES) AS found
-             ORDER BY key, place, lies_at",
+             ORDER BY key, place, tie",
+            self.table.tie_order(),
             self.table.name.sql(),
             list(&|key| key.key),
             list(&|key| key.first),

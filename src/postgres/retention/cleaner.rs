@@ -257,6 +257,7 @@ impl CleaningWork {
             let fix = &first.fix;
             let why = match first.reason {
                 HoldReason::Rejected => "they cannot be deleted",
+                HoldReason::Resend => "a resend may need them",
                 _ => "they are not known to be published",
             };
             warn!(%table, rows = overdue, by, fix, "keeping expired rows: {why}");

@@ -15,6 +15,7 @@ use crate::postgres::replication::quote::{dollar_quote, literal};
 use crate::postgres::replication::rows::TRIGGER_PATH;
 use crate::postgres::scan::{BlockScan, Condition, REWRITTEN, ScanLimits, TableFile};
 use crate::postgres::store::parked::needed_rows;
+use crate::postgres::store::resend_job::is_resending;
 use crate::primitives::failure::Failure;
 
 const DELETING: &str = "deleting expired rows";
@@ -47,7 +48,7 @@ pub(super) struct Sweep {
     is_expired: Condition,
     /// Every relay has published it.
     is_published: Condition,
-    /// A relay has not, or a parked event needs it: in the order of the readers, and then the events.
+    /// A relay has not, or a parked event or a resend needs it: in the order of the readers, and then those two.
     needed: Vec<Condition>,
     /// Its status is neither `unsent` nor `sent`.
     has_other_status: Condition,
@@ -124,7 +125,10 @@ impl Sweep {
             scan: BlockScan::new(rows, files, is_expired.clone(), LIMITS),
             table: name,
             is_expired,
-            needed: published().map(|it| it.negated()).chain([is_parked]).collect(),
+            needed: published()
+                .map(|it| it.negated())
+                .chain([is_parked, Condition::from_sql(is_resending(rows))])
+                .collect(),
             is_published: Condition::all(published()).and(&has_other_status.negated()),
             has_other_status,
             kept,
@@ -280,7 +284,7 @@ impl Sweep {
 
     fn is_free(&self) -> Condition {
         let KeptRows { unaccounted, uncompared } = &self.kept;
-        let reasons = self.needed.last().into_iter().chain([unaccounted, uncompared]);
+        let reasons = self.needed.iter().rev().take(2).chain([unaccounted, uncompared]);
         self.is_published.and(&Condition::any(reasons.cloned()).negated())
     }
 }

@@ -15,8 +15,9 @@ use crate::postgres::replication::quote::literal;
 use crate::postgres::scan::{Condition, TableFile};
 use crate::postgres::store::parked::needed_rows;
 use crate::postgres::store::relays;
+use crate::postgres::store::resend_job::is_resending;
 use crate::postgres::table::Incarnation;
-use crate::primitives::advice::{AUDIT, PARKED_LIST};
+use crate::primitives::advice::{AUDIT, PARKED_LIST, RESEND};
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
 
@@ -196,12 +197,13 @@ impl Cleaning {
         let table = &self.table.table.name;
         let sql = format!(
             "SET LOCAL statement_timeout = '10min'; SET LOCAL synchronous_commit = off;
-             SELECT pgoutbox.drop_partition(NULL::{}, {}, ARRAY[{}]::pg_snapshot[], ARRAY({})) WHERE {}",
+             SELECT pgoutbox.drop_partition(NULL::{}, {}, ARRAY[{}]::pg_snapshot[], ARRAY({})) WHERE {} AND NOT {}",
             table.sql(),
             literal(&leaf),
             seen.join(", "),
             needed_rows(&self.table.table),
             self.is_current,
+ is_resending(&self.table.table),
         );
         let answer = session.texts(&format!("dropping partition `{leaf}`"), &sql).await;
         let answer = match answer {
@@ -237,6 +239,13 @@ impl Cleaning {
             rows: parked,
             fix: format!("`{PARKED_LIST}`"),
             reason: HoldReason::Parked,
+        }));
+        let resent = needed.last().copied().unwrap_or(0);
+        self.report.held_back.extend((resent > 0).then(|| HeldBack {
+            by: "a resend of this table that is in progress".to_owned(),
+            rows: resent,
+            fix: format!("`{RESEND}` shows its progress, and `{RESEND} --cancel` ends it"),
+            reason: HoldReason::Resend,
         }));
         let other = TableReader::other_status(&self.readers, &self.table.table)
             .filter(|_| *with_other_status > 0);

@@ -3,6 +3,7 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::Stored;
+use super::incomplete;
 use super::state::{Entry, Membership, Source};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::{self, Coverage};
@@ -131,7 +132,9 @@ pub async fn removal(
     let row =
         session.query_one(&format!("counting the rows of `pgoutbox.{table}`"), &sql, &[]).await?;
     let count = |column: usize| row.get::<_, i64>(column).unsigned_abs();
-    Ok((count(0), count(1), format!("DELETE FROM pgoutbox.{table} WHERE {is_own}")))
+    let lists =
+        if table == "relay" { incomplete::is_orphaned(&is_own) } else { "false".to_owned() };
+    Ok((count(0), count(1), format!("DELETE FROM pgoutbox.{table} WHERE {is_own} OR {lists}")))
 }
 
 /// How many events of the relay `slot` are stored and not skipped.

@@ -1,16 +1,20 @@
 //! A `resend` request and its progress, stored in the relay's row.
 
+use std::collections::BTreeSet;
+
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
+use super::incomplete::{self, IncompleteCause, IncompleteEdit, IncompleteEntry, MissingEvents};
+use super::parked::{OTHER_HOLDER, ParkingHolder};
+use super::write::Edit;
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::store::parked::ParkingHolder;
+use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::report::resend::ResendProgress;
+use crate::report::resend::{ResendCursor, ResendProgress};
 use crate::routing::ResendTarget;
 
 const DOING: &str = "writing to `pgoutbox.relay`";
@@ -43,7 +47,7 @@ pub struct SelectedRow {
 }
 
 /// A request as it is kept.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResendJob {
     pub filter: ResendFilter,
     /// Not what follows them in their keys.
@@ -61,6 +65,46 @@ pub struct ResendJob {
     pub is_canceled: bool,
     #[serde(flatten)]
     pub progress: ResendProgress,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<ResendLayout>,
+}
+
+/// What a job's cursor refers to. Earlier releases preserve it without updating it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResendLayout {
+    /// The progress for which it was written.
+    pub cursor: Option<ResendCursor>,
+    pub started: Option<(String, i64)>,
+    /// An earlier release wrote `started`, so further keys may have begun.
+    pub is_lagging: bool,
+    /// The table of the cursor, until it is complete.
+    pub table: Option<TableLayout>,
+    /// The database in which the OIDs are valid.
+    pub database: String,
+    pub completed_tables: BTreeSet<u32>,
+    /// The rejected rows beyond the cursor, which a deduplicating receiver must not get later.
+    pub rejected: BTreeSet<RejectedRow>,
+    /// What the cursor's key lacks before the cursor.
+    pub missing: Vec<MissingEvents>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RejectedRow {
+    pub key: i64,
+    pub place: i64,
+    pub id: String,
+    /// Its route drops or dead-letters it.
+    pub is_discarded: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableLayout {
+    pub oid: u32,
+    /// When the job reached the table. The job's filter may use this name.
+    pub name: TableName,
+    /// The SQL expressions for a row's key and place.
+    pub signature: String,
 }
 
 impl SelectedRow {
@@ -87,6 +131,41 @@ impl SelectedRow {
 impl ResendJob {
     pub fn is_open(&self) -> bool {
         self.progress.ended_at.is_none()
+    }
+
+    /// The layout, unless an earlier release has advanced the job since it was written.
+    pub fn current_layout(&self) -> Option<&ResendLayout> {
+        self.layout
+            .as_ref()
+            .filter(|it| it.cursor == self.progress.cursor && it.started == self.progress.started)
+    }
+
+    /// Whether a key after the cursor may have received some of its events.
+    pub fn has_open_range(&self) -> bool {
+        let ResendProgress { cursor, started, .. } = &self.progress;
+        let started = started.as_ref().map(|(table, key)| (table, *key));
+        cursor.as_ref().is_some_and(|it| it.place < i64::MAX)
+            || started > cursor.as_ref().map(|it| (&it.table, it.key))
+    }
+
+    /// The entry that records all of `table` as left incomplete by this job.
+    pub fn table_entry(
+        &self,
+        table: &TableLayout,
+        database: &str,
+        slot: &str,
+        cause: IncompleteCause,
+    ) -> IncompleteEntry {
+        IncompleteEntry {
+            table: table.name.clone(),
+            oid: table.oid,
+            database: database.to_owned(),
+            slot: slot.to_owned(),
+            asked_at: self.asked_at,
+            to: self.to.clone(),
+            key: None,
+            missing: MissingEvents::unknown(cause),
+        }
     }
 
     /// The totals of two shards' jobs, which end with the later one.
@@ -146,18 +225,67 @@ pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
     Ok(session.query_opt(DOING, sql, &[&slot]).await?.is_some())
 }
 
-/// Notes how far it is, and gives it as it stands then. `None` if another relay has taken over.
-pub async fn note(
+/// Stores the progress of `job` unless it has ended or was replaced. The caller has locked the row.
+pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<JobState, Failure> {
+    let sql = "UPDATE pgoutbox.relay SET resend = resend || $2::text::jsonb || jsonb_build_object('layout', $3::text::jsonb)
+               WHERE slot = $1 AND resend ->> 'ended_at' IS NULL AND resend -> 'asked_at' = $4::text::jsonb
+               RETURNING resend @> '{\"is_canceled\": true}'";
+    let saved = session
+        .query_opt(
+            DOING,
+            sql,
+            &[&slot, &json(&job.progress)?, &json(&job.layout)?, &json(&job.asked_at)?],
+        )
+        .await?;
+    Ok(saved.map_or(
+        JobState::Ended,
+        |row| if row.get(0) { JobState::Canceled } else { JobState::Open },
+    ))
+}
+
+/// The same with edits of the incomplete keys, in one transaction that requires the session's epoch. After a failure, drop the session.
+pub async fn save_fenced(
     session: &SqlSession,
     holder: &ParkingHolder,
-    progress: &ResendProgress,
-) -> Result<Option<ResendJob>, Failure> {
-    let sql = &format!(
-        "UPDATE pgoutbox.relay SET resend = resend || $3::text::jsonb
-         WHERE slot = $1 AND epoch = $2 AND {} RETURNING resend::text",
-        holder.incarnation.condition()
-    );
-    let (slot, epoch, progress) = (&holder.slot, &holder.epoch, json(progress)?);
-    let noted = session.query_opt(DOING, sql, &[slot, epoch, &progress]).await?;
-    noted.map(|row| parse(row.get(0))).transpose()
+    set: &str,
+    job: Option<&ResendJob>,
+    edits: &[IncompleteEdit],
+) -> Result<JobState, Failure> {
+    let edit = Edit::begin(session, &holder.slot).await?;
+    if session
+        .query_opt(DOING, &format!("SELECT WHERE {}", holder.has_epoch()), &[])
+        .await?
+        .is_none()
+    {
+        return Err(Failure::transient("another relay holds the slot").code(OTHER_HOLDER));
+    }
+    let state = match job {
+        Some(job) => save(session, &holder.slot, job).await?,
+        None => JobState::Ended,
+    };
+    incomplete::edit(session, set, edits).await?;
+    edit.end().await.map(|()| state)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobState {
+    Open,
+    Canceled,
+    Ended,
+}
+
+/// An SQL condition that any relay's open job has begun to resend `table`, one of its partitions or one of its parents.
+pub fn is_resending(table: &Table) -> String {
+    format!(
+        "EXISTS (SELECT FROM pgoutbox.relay AS job
+                 WHERE CASE WHEN job.slot LIKE '%/state' THEN false
+                       ELSE job.resend ->> 'ended_at' IS NULL AND job.resend ->> 'only' = 'false' AND job.resend #>> '{{started,1}}' <> '{}'
+                        AND ({} IN (job.resend #>> '{{started,0}}', job.resend #>> '{{cursor,table}}')
+                             OR (job.resend #>> '{{layout,table,oid}}')::oid
+                                = ANY (ARRAY{:?}::oid[] || ARRAY(SELECT relid::oid FROM pg_partition_ancestors({}::oid)))) END)",
+        i64::MIN,
+        literal(&table.name.sql()),
+        table.members,
+        table.oid
+    )
 }

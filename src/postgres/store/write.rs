@@ -6,6 +6,7 @@ use serde::Serialize;
 use tokio_postgres::types::ToSql;
 
 use super::format::NEWEST;
+use super::incomplete;
 use super::mirror::{mirrored_fingerprints, mirrored_polling, mirrored_snapshot};
 use super::parked::{self, ParkingHolder};
 use super::process::ThisProcess;
@@ -246,6 +247,7 @@ pub async fn create_relay(
     position: Lsn,
     is_own: bool,
 ) -> Result<bool, Failure> {
+    incomplete::clear_orphans(session).await?;
     Ok(session
         .query_opt(WRITING, CREATE_RELAY, &[&slot, &position.to_string(), &is_own])
         .await?

@@ -71,10 +71,16 @@ impl Table {
     /// The `ORDER BY` list for unmarked rows. A transaction's rows share a timestamp, and their IDs may be random.
     pub fn mark_order(&self) -> String {
         match (&self.order, self.created_at_sql()) {
-            (None, Some(created_at)) if !self.has_numeric_id() => {
-                format!("{created_at}, cmin::text::bigint, ctid")
-            }
+            (None, Some(created_at)) => format!("{created_at}, {}", self.tie_order()),
             _ => self.mark_index_order(),
+        }
+    }
+
+    /// The `ORDER BY` list for rows with the same timestamp.
+    pub fn tie_order(&self) -> String {
+        match self.has_numeric_id() {
+            true => escape_identifier(&self.id),
+            false => "cmin::text::bigint, ctid".to_owned(),
         }
     }
 

@@ -24,6 +24,7 @@ use super::dispatch::Outcomes;
 use super::doubts::Doubts;
 use super::interface::Effects;
 use super::queues::{Flush, GroupId, QueueId, Queues};
+use super::resent;
 use super::unsettled::{Origin, Unsettled};
 use crate::outbox::{Place, Position};
 use crate::primitives::log_limit::LogLimit;
@@ -194,16 +195,18 @@ impl Parker {
     fn settle(&mut self, cx: &mut Context<'_>, origin: Origin, place: Place) {
         match origin {
             Origin::Live { number } | Origin::Held { number, .. } => cx.marks.settle(number),
-            Origin::Resent(ticket) => cx.resending.pages.on_delivered(ticket, cx.now.instant),
             Origin::Stored { .. } => sabotage::die_at(Fault::DieWhileDraining),
-            Origin::Probe => {}
+            Origin::Resent(_) | Origin::Probe => {}
         }
         self.may_retry |= origin.retry().is_some();
         self.queues.on_settled(origin, place);
     }
 
     pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {
-        let Outcomes { settled, took, refused, freed, has_returns, .. } = outcomes;
+        let Outcomes { settled, took, refused, freed, has_returns, acks, .. } = outcomes;
+        acks.drain(..).for_each(|(origin, key, sink, destination)| {
+            resent::on_ack(cx, origin, key, sink, &destination)
+        });
         settled.drain(..).for_each(|(origin, place)| self.settle(cx, origin, place));
         took.drain(..).for_each(|destination| self.queues.groups.clear_rejections(&destination));
         freed.drain(..).for_each(|(sink, name)| self.retry_destination(cx, sink, &name));

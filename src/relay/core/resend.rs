@@ -2,91 +2,122 @@
 
 use super::context::Context;
 use super::parking::Parker;
+use super::queues::behind;
 use super::recorder::dropped_by;
-use super::resending::fingerprint;
-use super::unsettled::{Origin, ResendTicket, Unsettled};
-use crate::outbox::{Place, Role};
+use super::resent;
+use super::unsettled::{Origin, Unsettled};
+use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
-use crate::relay::resend::{NotedKey, ResendOrder, ResendPage, ResentEvent, WatchedKeys};
+use crate::relay::resend::{
+    FailedAttempt, ResendOrder, ResendOutcome, ResendPage, ResendRejection, ResendReport,
+    ResendResult, ResendTicket, ResentEvent, WatchRequest, WatchedKeys,
+};
 use crate::routing::{Routed, SCHEMA_CODES};
 
 pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOrder) {
-    // Dropping the order tells the resender that there is no reply.
     if !cx.shutdown.is_running() {
         return;
     }
     match order {
-        ResendOrder::Watch(keys, reply) => {
+        ResendOrder::Watch(WatchRequest { keys, incomplete, reports, reply }) => {
             let waiting = parker.queues().ordering_keys();
             let parked = keys.iter().copied().filter(|key| waiting.contains(key)).collect();
+            cx.resending.reporter.watch(&keys, incomplete, reports);
+            if cx.resending.reporter.in_flight() > 0 {
+                parker.recall_blocked(cx);
+            }
             let held = cx.resending.watch(keys);
             parker.release_live(cx, held);
             reply.send(WatchedKeys { recent: cx.resending.recent_transactions(), parked }).ok();
         }
-        ResendOrder::Restart => cx.resending.pages.on_restart(),
         ResendOrder::Send(page) => send_page(cx, parker, page),
     }
 }
 
-fn send_page(cx: &mut Context<'_>, parker: &mut Parker, page: ResendPage) {
-    let ResendPage { events, asked_at, to, ended, noted, done } = page;
-    let now = cx.now.instant;
-    let page = cx.resending.next_number();
-    cx.resending.pages.open(page, &asked_at, events.len(), now, done);
-    for ResentEvent { event, transaction } in events {
-        let ticket = ResendTicket { page, row: fingerprint(&event) };
-        let place = Place::new(&transaction, cx.resending.next_number());
-        let id = event.text(Role::Id).unwrap_or_default().to_vec();
-        let routed = match cx.pipeline.router.route(event, &transaction) {
-            Routed::Deliver(event) => event.again(&asked_at, to.as_ref()).ok_or_else(no_route),
-            Routed::Dropped(event, route) => {
-                cx.receipts.discarded(&event, cx.now, || dropped_by(Some(route), None));
-                Err(no_route())
-            }
-            Routed::Unmatched(event) => {
-                cx.receipts.discarded(&event, cx.now, || dropped_by(None, None));
-                Err(no_route())
-            }
-            Routed::Undeliverable(event) if SCHEMA_CODES.contains(&event.word) => {
-                cx.resending.pages.skip_invalid(ticket, &event, now);
-                continue;
-            }
-            Routed::Undeliverable(event) => Err(event.reason),
-        };
-        match routed {
-            Ok(event) if cx.resending.pages.settle_if_known(ticket, event.ordering_key, now) => {}
-            Err(reason) => cx.resending.pages.skip(ticket, &id, &reason, now),
-            Ok(event)
-                if parker.blocking_group(&event, place).is_some()
-                    || cx.resending.pages.must_withhold(&event) =>
-            {
-                cx.resending.pages.withhold(ticket, &event, now);
-            }
-            Ok(event) => {
-                cx.send(Unsettled::new(event, place, Origin::Resent(ticket), Share::default()));
-            }
-        }
+fn send_page(cx: &mut Context<'_>, parker: &mut Parker, mut page: ResendPage) {
+    page.resumed.iter().for_each(|key| cx.resending.reporter.resume(*key));
+    for event in std::mem::take(&mut page.events) {
+        cx.resending.reporter.on_accepted(event.ticket);
+        route(cx, parker, &page, event);
     }
-    noted.send(end_keys(cx, parker, ended)).ok();
-}
-
-/// Returns the keys that received live events while they were resent; `None` if there were too many to track.
-fn end_keys(cx: &mut Context<'_>, parker: &mut Parker, keys: Vec<u64>) -> Option<Vec<NotedKey>> {
-    if cx.resending.has_overflowed() && !keys.is_empty() {
-        let held = cx.resending.watch(Vec::new());
-        parker.release_live(cx, held);
-        return None;
-    }
-    let mut unfinished = Vec::new();
-    for key in keys {
+    for key in page.ended {
         let (noted, held) = cx.resending.end_key(key, cx.now.instant);
-        unfinished.extend(noted);
+        cx.resending.reporter.report(ResendReport::Noted(key, noted));
         parker.release_live(cx, held);
     }
-    Some(unfinished)
+    for key in page.finished {
+        let held = cx.resending.unwatch(key);
+        parker.release_live(cx, held);
+    }
 }
 
-fn no_route() -> Failure {
-    Failure::definite("no route delivers the event")
+fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: ResentEvent) {
+    let ResentEvent { ticket, event, transaction, is_omitted } = event;
+    let key = cx.pipeline.router.ordering_key(&event);
+    let discarded =
+        || (ResendRejection::Discarded, Failure::definite("no route delivers the event"), None);
+    let (rejection, failure, destination) = match cx.pipeline.router.route(event, &transaction) {
+        Routed::Deliver(event) => match event.again(&page.asked_at, page.to.as_ref()) {
+            Some(event) if is_omitted => {
+                (ResendRejection::Other, behind(), Some(event.destination.name().into_owned()))
+            }
+            Some(event) => {
+                let place = Place::new(&transaction, cx.resending.next_number());
+                return send(
+                    cx,
+                    parker,
+                    ticket,
+                    Unsettled::new(event, place, Origin::Resent(ticket), Share::default()),
+                );
+            }
+            None => discarded(),
+        },
+        Routed::Dropped(event, route) => {
+            cx.receipts.discarded(&event, cx.now, || dropped_by(Some(route), None));
+            discarded()
+        }
+        Routed::Unmatched(event) => {
+            cx.receipts.discarded(&event, cx.now, || dropped_by(None, None));
+            discarded()
+        }
+        Routed::Undeliverable(event) => {
+            // An earlier schema may have accepted the event, whatever the route does with it now.
+            let rejection = match SCHEMA_CODES.contains(&event.word) {
+                true => ResendRejection::SchemaViolation,
+                false => resent::rejection(cx, event.route, &event.reason),
+            };
+            (
+                rejection,
+                event.reason,
+                Some(event.destination).filter(|it| !it.is_empty() && page.to.is_none()),
+            )
+        }
+    };
+    let (result, pauses_key) = (
+        ResendResult::Rejected(rejection, failure),
+        !is_omitted && resent::may_deduplicate(cx, None),
+    );
+    cx.resending.reporter.on_outcome(
+        ticket,
+        key,
+        ResendOutcome { result, destination, may_have_arrived: false, pauses_key },
+    );
+}
+
+fn send(cx: &mut Context<'_>, parker: &Parker, ticket: ResendTicket, event: Unsettled) {
+    let (groups, routed) = (&parker.queues().groups, &event.event);
+    if let Some(cause) =
+        groups.blocking(routed.sink, &routed.destination).and_then(|it| groups.cause(it))
+    {
+        let attempt =
+            FailedAttempt { failure: cause.failure.clone(), healthy_at: None, is_blocked: true };
+        resent::report(cx, ticket, &event, ResendResult::Failed(attempt));
+    } else if parker.blocking_group(routed, event.place).is_some()
+        || cx.resending.reporter.must_withhold(ticket, routed.ordering_key)
+    {
+        resent::on_blocked(cx, ticket, &event);
+    } else {
+        cx.send(event);
+    }
 }

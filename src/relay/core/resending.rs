@@ -1,7 +1,6 @@
-//! The state of a resend: its pages in flight, and the live events that its keys have received meanwhile. Those are
-//! *noted*, and sent again after the key's old events.
+//! The live events that the keys of a resend receive meanwhile. They are *noted*, and sent again after the key's old events.
 
-mod pages;
+mod reporter;
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -9,11 +8,10 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
-use self::pages::ResendPages;
-pub use self::pages::fingerprint;
+use self::reporter::ResendReporter;
 use super::unsettled::Unsettled;
 use crate::primitives::sabotage::{self, Fault};
-use crate::relay::resend::{NotedEvent, NotedKey};
+use crate::relay::resend::NotedEvent;
 use crate::routing::RoutedEvent;
 
 /// Queries may not see the latest transactions yet, but only one per connection can be in that state.
@@ -28,11 +26,13 @@ const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct Resending {
     recent: VecDeque<u32>,
     watched: HashMap<u64, WatchedKey, FixedState>,
-    pub pages: ResendPages,
-    /// Numbers pages and events.
+    pub reporter: ResendReporter,
+    /// Numbers the resent events.
     sequence: u32,
     held: usize,
     noted: usize,
+    /// Some live events were not noted, so that no key can end.
+    has_overflowed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -59,27 +59,34 @@ impl Resending {
         self.held
     }
 
-    /// Replaces the watched keys, and returns the events that were held.
-    pub fn watch(&mut self, keys: impl IntoIterator<Item = u64>) -> Vec<Unsettled> {
-        let held = self.release_all();
-        self.noted = 0;
-        self.watched = keys.into_iter().map(|key| (key, WatchedKey::default())).collect();
+    /// Replaces the watched keys, and returns the events that were held. A key that stays watched keeps its noted events.
+    pub fn watch(&mut self, keys: Vec<u64>) -> Vec<Unsettled> {
+        let (held, mut earlier) = (self.release_all(), std::mem::take(&mut self.watched));
+        if std::mem::take(&mut self.has_overflowed) {
+            earlier.clear();
+        }
+        self.watched =
+            keys.into_iter().map(|key| (key, earlier.remove(&key).unwrap_or_default())).collect();
+        self.noted = self.watched.values().map(|it| it.noted.len()).sum();
+        held
+    }
+
+    /// Returns the events that were held.
+    pub fn unwatch(&mut self, key: u64) -> Vec<Unsettled> {
+        let held = self.release_key(Some(key));
+        self.noted -= self.watched.remove(&key).map_or(0, |it| it.noted.len());
         held
     }
 
     /// Notes a live event if its key is watched.
     pub fn note(&mut self, event: &RoutedEvent) {
-        let key = event.ordering_key.filter(|_| !self.has_overflowed());
+        let key = event.ordering_key.filter(|_| !self.has_overflowed);
         if let Some(watched) = key.and_then(|key| self.watched.get_mut(&key)) {
             let id = String::from_utf8_lossy(&event.id).into_owned();
             watched.noted.push(NotedEvent { id, xid: event.transaction.id() });
             self.noted += 1;
+            self.has_overflowed = self.noted > MAX_NOTED;
         }
-    }
-
-    /// Whether some live events were not noted, so that no key can end.
-    pub fn has_overflowed(&self) -> bool {
-        self.noted > MAX_NOTED
     }
 
     /// Holds a live event if its key is about to end. Otherwise notes and returns it.
@@ -97,19 +104,20 @@ impl Resending {
         Some(event)
     }
 
-    /// The key's old events are sent. Returns its noted events, or else ends the key and returns its held events.
-    pub fn end_key(&mut self, key: u64, now: Instant) -> (Option<NotedKey>, Vec<Unsettled>) {
-        let Some(watched) = self.watched.get_mut(&key) else { return Default::default() };
+    /// The key's old events are sent. Returns its noted events, and its held events if there are none.
+    pub fn end_key(&mut self, key: u64, now: Instant) -> (Option<Vec<NotedEvent>>, Vec<Unsettled>) {
+        let Some(watched) = self.watched.get_mut(&key).filter(|_| !self.has_overflowed) else {
+            return (None, self.release_key(Some(key)));
+        };
         let noted = std::mem::take(&mut watched.noted);
         self.noted -= noted.len();
         if noted.is_empty() || sabotage::active(Fault::EndStale) {
-            let held = self.watched.remove(&key).and_then(|key| key.held);
-            return (None, self.release(held.map(|(_, events)| events).unwrap_or_default()));
+            return (Some(Vec::new()), self.release_key(Some(key)));
         }
         if noted.len() <= MAX_NOTED_AT_END {
             watched.held.get_or_insert((now, Vec::new()));
         }
-        (Some(NotedKey { ordering_key: key, events: noted }), Vec::new())
+        (Some(noted), Vec::new())
     }
 
     pub fn release_all(&mut self) -> Vec<Unsettled> {
@@ -150,7 +158,6 @@ impl Resending {
         let held = self.watched.values().flat_map(|it| &it.held).flat_map(|(_, events)| events);
         assert_eq!(self.held, held.count());
         assert_eq!(self.noted, self.watched.values().flat_map(|it| &it.noted).count());
-        let pages = origins.iter().filter_map(|it| Some(it.ticket()?.page));
-        self.pages.check_invariants(&Vec::from_iter(pages));
+        assert_eq!(self.reporter.in_flight(), origins.iter().filter_map(|it| it.ticket()).count());
     }
 }

@@ -4,6 +4,7 @@ use super::queues::{QueueId, RetryId};
 use crate::outbox::Place;
 use crate::primitives::window::Share;
 use crate::relay::parked::Refusal;
+use crate::relay::resend::ResendTicket;
 use crate::routing::RoutedEvent;
 
 #[derive(Debug)]
@@ -37,13 +38,6 @@ pub enum Origin {
     Resent(ResendTicket),
     /// From the lookahead. The next session reads it again, whatever its outcome.
     Probe,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ResendTicket {
-    pub page: u32,
-    /// The fingerprint of the event's row.
-    pub row: u64,
 }
 
 impl Origin {

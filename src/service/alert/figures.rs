@@ -84,6 +84,7 @@ impl Readings {
             M::PublicationGap => flag(relay.publication_gap.is_some()),
             M::TableGaps => Some(monitor?.gaps.len() as f64),
             M::ManualTableGaps => Some(RankedGaps::manual(&monitor?.gaps).count() as f64),
+            M::IncompleteKeys => Some(monitor?.incomplete_keys.0.len() as f64),
             M::UnaccountedRows => {
                 Some(monitor?.receipts.as_ref().map_or(0, |it| it.unaccounted_rows) as f64)
             }
@@ -317,6 +318,10 @@ impl Readings {
             }
             M::TableGaps => words_of_gaps(&RankedGaps::all(&report.gaps))?,
             M::ManualTableGaps => words_of_gaps(&RankedGaps::manual(&report.gaps))?,
+            M::IncompleteKeys => {
+                let (headline, fix) = report.incomplete_keys.problem()?;
+                (headline, Vec::new(), Some(fix))
+            }
             M::UnaccountedRows => {
                 let (headline, fix) = report.receipts.as_ref()?.problem()?;
                 (headline, Vec::new(), Some(fix))

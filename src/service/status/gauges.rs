@@ -247,6 +247,11 @@ fn of_gaps(monitor: &SlotReport) -> Gauges {
         ),
         one("table_gaps", "Gaps that wait for a backfill or an operator", seen(Some(all.count()))),
         one("manual_table_gaps", "Gaps that need an operator", seen(Some(manual.count()))),
+        one(
+            "incomplete_keys",
+            "Keys and tables that a resend may have left on an old event",
+            seen(Some(monitor.incomplete_keys.0.len() as u64)),
+        ),
         one("table_gap_rows", "Lower bound of the unpublished rows in gaps", seen(all.rows())),
     ]
 }

@@ -32,6 +32,7 @@ pub enum ProblemKind {
     UnaccountedRows,
     UnreadRows,
     Parked,
+    IncompleteKeys,
     ScheduleFailed,
     ScheduleOverdue,
     Resharding,

@@ -101,7 +101,9 @@ async fn a_resend_keeps_order_through_a_failure_and_stops_only_a_dead_key() {
     });
     let (passed, output) = run(&outbox.settings, "resend", &["--all"]);
     assert!(
-        !passed && output.contains("1 key kept failing") && output.contains("96 of 100"),
+        !passed
+            && output.contains("1 key may end with an old event")
+            && output.contains("96 of 100"),
         "{output}"
     );
     let of_key = |key| Vec::from_iter(numbers(&server, 100).into_iter().filter(|n| n % 20 == key));

@@ -77,12 +77,21 @@ pub fn needed_rows(rows: &Table) -> String {
 
 /// The ids, as a query, of the table's events that the relay with this `slot` has yet to deliver.
 pub fn parked_ids(rows: &Table, slot: &str) -> String {
+    own_ids(rows, slot, "fate IN ('parked', 'halted')")
+}
+
+/// The same with its skipped and dead events.
+pub fn stored_ids(rows: &Table, slot: &str) -> String {
+    own_ids(rows, slot, "true")
+}
+
+fn own_ids(rows: &Table, slot: &str, condition: &str) -> String {
     let (slot, schema, table) =
         (literal(slot), stored_forms(&rows.name.schema), stored_forms(&rows.name.table));
     ids(
         rows,
         &format!(
-            "slot = {slot} AND fate IN ('parked', 'halted') AND table_schema IN ({schema}) AND table_name IN ({table})"
+            "slot = {slot} AND {condition} AND table_schema IN ({schema}) AND table_name IN ({table})"
         ),
     )
 }

@@ -213,7 +213,7 @@ impl Breakers {
         all.filter(|(_, it)| it.is_open()).map(|(name, it)| (name, &it.failure)).chain(partitions)
     }
 
-    pub(super) fn why_open(&self, event: &RoutedEvent, lane: Option<Lane>) -> Option<&Failure> {
+    pub fn why_open(&self, event: &RoutedEvent, lane: Option<Lane>) -> Option<&Failure> {
         let mut breakers =
             self.destinations.get(&*event.destination.name()).into_iter().chain(&self.sink);
         let of_partition = || Some(&self.partitions.get(&lane?)?.1);

@@ -180,6 +180,11 @@ impl Outgoing {
         events.into_iter().zip(reasons).collect()
     }
 
+    /// `None` unless the sink makes one request per event.
+    pub fn concurrency(&self, destination: &Destination) -> Option<usize> {
+        self.slots.as_ref().map(|it| it.concurrency(destination))
+    }
+
     fn prune_slots(&mut self) {
         self.slots.iter_mut().for_each(|it| it.retain(|id| self.order.get(*id).is_some()));
     }

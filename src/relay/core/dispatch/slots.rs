@@ -123,6 +123,13 @@ impl RequestSlots {
         slots.queue(is_probe).queued.push_back(id);
     }
 
+    /// How many requests the destination is known to take in parallel.
+    pub(super) fn concurrency(&self, destination: &Destination) -> usize {
+        let is_reduced = self.limit.is_reduced()
+            || self.destinations.get(destination).is_some_and(|it| it.limit.is_reduced());
+        if is_reduced { self.in_flight.len() + 1 } else { self.concurrency }
+    }
+
     /// Drops the queued deliveries that have left the sink.
     pub(super) fn retain(&mut self, exists: impl Fn(&DeliveryId) -> bool) {
         self.turns.retain(|name| {

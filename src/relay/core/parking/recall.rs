@@ -4,20 +4,24 @@ use super::Parker;
 use crate::primitives::failure::Failure;
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::MAX_PROBES;
+use crate::relay::core::resent;
 use crate::relay::core::unsettled::{Origin, Unsettled};
 
 impl Parker {
     /// Takes back from the sinks the unsent events that follow a rejected one, or whose destination is blocked.
-    pub(super) fn recall_blocked(&mut self, cx: &mut Context<'_>) {
+    pub(in crate::relay::core) fn recall_blocked(&mut self, cx: &mut Context<'_>) {
         for index in cx.pipeline.dispatch.indexes() {
             let (sink, queues) = (cx.pipeline.dispatch.sink_mut(index), &self.queues);
-            let pages = &cx.resending.pages;
-            if queues.is_empty() && !sink.has_blocked() && !pages.has_failed_keys() {
+            let reporter = &cx.resending.reporter;
+            if queues.is_empty() && !sink.has_blocked() && reporter.in_flight() == 0 {
                 continue;
             }
             let must_wait = |it: &Unsettled| {
                 queues.must_recall(it.queue(), it.origin, it.place)
-                    || it.origin.ticket().is_some() && pages.must_withhold(&it.event)
+                    || it
+                        .origin
+                        .ticket()
+                        .is_some_and(|ticket| reporter.must_withhold(ticket, it.event.ordering_key))
             };
             for (event, reason) in sink.take_waiting(must_wait, cx.now.instant) {
                 self.on_recalled(cx, event, reason);
@@ -36,9 +40,7 @@ impl Parker {
                 self.hold_or_send(cx, event, group);
             }
             Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
-            Origin::Resent(ticket) => {
-                cx.resending.pages.withhold(ticket, &event.event, cx.now.instant);
-            }
+            Origin::Resent(ticket) => resent::on_blocked(cx, ticket, &event),
             Origin::Probe => {}
         }
     }

@@ -13,6 +13,7 @@ use crate::relay::backend::Storage;
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
 use crate::relay::core::recorder::dropped_by;
+use crate::relay::core::resent;
 use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::parked::{Fate, Refusal};
 use crate::relay::receipt::{Disposition, FinalOutcome};
@@ -34,18 +35,7 @@ impl Parker {
             return self.outage.rejected_probes.extend((!failure.is_of_event()).then_some(event));
         }
         if let Origin::Resent(ticket) = event.origin {
-            if failure.is_of_event() {
-                return cx.resending.pages.skip(ticket, &event.event.id, &failure, cx.now.instant);
-            }
-            let breakers = &cx.pipeline.dispatch.sink_mut(event.event.sink).breakers;
-            let healthy_at = breakers.healthy_at(&event.event);
-            return cx.resending.pages.fail(
-                ticket,
-                &event.event,
-                failure,
-                healthy_at,
-                cx.now.instant,
-            );
+            return resent::on_failure(cx, ticket, &event, failure);
         }
         let mut cause = convert::cause(cx, &event.event, failure);
         cx.pipeline.journal.see(

@@ -454,6 +454,8 @@ fn whatever_is_wrong_has_words() {
     slot.lag.unread =
         Some(UnreadStatus { example: Some("a".to_owned()), ..UnreadStatus::default() });
     slot.receipts = Some(ReceiptStatus { unaccounted_rows: 1, ..ReceiptStatus::default() });
+    slot.incomplete_keys =
+        serde_json::from_str(r#"[{"table": "a", "cause": "failed", "description": "a"}]"#).unwrap();
     slot.gaps.push(TableGap { fix: Some(CHECK.to_string()), ..TableGap::default() });
     let figures = slot.slot.as_mut().unwrap();
     figures.wal_status = Some("extended".to_owned());

@@ -82,6 +82,7 @@ fn relations(metric: M) -> (Vec<Kind>, &'static str) {
         M::TableGaps => (&[Kind::Gap, Kind::Backfill], DELAYED),
         M::ManualTableGaps => (&[Kind::Gap], DELAYED),
         M::UnaccountedRows => (&[Kind::UnaccountedRows], DELAYED),
+        M::IncompleteKeys => (&[Kind::IncompleteKeys], "consumers may have outdated state"),
         M::AuditLagSeconds => (&[], "delivery is unaffected, but receipts accumulate"),
         M::ScheduleOverdueSeconds => (&[Kind::ScheduleOverdue], DELAYED),
         M::ScheduleErrors => (&[Kind::ScheduleFailed], DELAYED),

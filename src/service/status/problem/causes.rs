@@ -236,7 +236,7 @@ fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
     )
 }
 
-fn of_database(monitor: &SlotReport) -> [Option<Problem>; 5] {
+fn of_database(monitor: &SlotReport) -> [Option<Problem>; 6] {
     let (shards, receipts, unread) =
         (monitor.shards.as_ref(), monitor.receipts.as_ref(), monitor.lag.unread.as_ref());
     [
@@ -257,6 +257,12 @@ fn of_database(monitor: &SlotReport) -> [Option<Problem>; 5] {
             Critical,
             receipts.and_then(ReceiptStatus::problem),
             "these rows may not have been delivered; retention keeps them",
+        ),
+        (
+            Kind::IncompleteKeys,
+            Warning,
+            monitor.incomplete_keys.problem(),
+            "consumers may have outdated state for these keys until their next event",
         ),
         (
             Kind::ReceiptsDiscarded,

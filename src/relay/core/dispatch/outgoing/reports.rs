@@ -26,6 +26,9 @@ pub struct Outcomes {
     /// Destinations that have taken something, if anybody wants to know.
     pub took: Vec<(SinkIndex, Destination)>,
     pub counts_refusals: bool,
+    /// The settled events with their ordering keys, while a resend needs them.
+    pub acks: Vec<(Origin, Option<u64>, SinkIndex, Destination)>,
+    pub lists_acks: bool,
     /// How many events were dropped under `unroutable: drop`.
     pub unroutable: u64,
     /// Events that the broker does not take, each with how often it was tried.
@@ -180,6 +183,9 @@ impl Outgoing {
         outcomes.freed.extend(closed.map(|name| (self.index, name)));
         self.budget.refill(0.25);
         outcomes.settled.push((origin, place));
+        if outcomes.lists_acks {
+            outcomes.acks.push((origin, event.ordering_key, self.index, event.destination.clone()));
+        }
         if outcomes.counts_refusals {
             outcomes.took.push((self.index, event.destination.clone()));
         }

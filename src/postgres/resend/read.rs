@@ -1,0 +1,95 @@
+//! Reads listed rows by their IDs.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use postgres_protocol::escape::escape_identifier;
+use tokio::time::sleep;
+
+use super::machine::{PAGE_BYTES, ReadRow, ResendRow};
+use super::rows::ResendTable;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::text_array;
+use crate::postgres::store::parked::stored_ids;
+use crate::postgres::table::Progress;
+use crate::postgres::table::page::{PageLimits, PageQuery, select};
+use crate::primitives::failure::Failure;
+
+const VISIBILITY_INTERVAL: Duration = Duration::from_millis(5);
+
+impl ResendTable {
+    /// The first of `wanted` that fit into a page, at least one. A deleted row is `None`.
+    pub(super) async fn read_rows(
+        &self,
+        session: &SqlSession,
+        slot: &str,
+        wanted: &[ResendRow],
+        max_event_size: usize,
+    ) -> Result<Vec<Option<ReadRow>>, Failure> {
+        let Self { table, key, place, .. } = self;
+        let ids: Vec<String> = wanted.iter().map(|row| row.id.clone()).collect();
+        if ids.is_empty() || !table.has_column(&table.id) {
+            return Ok(vec![None; ids.len()]);
+        }
+        // An ID may be unique only within its key.
+        let names = text_array(wanted.iter().map(|row| format!("{}:{}", row.key, row.id)));
+        let id = escape_identifier(&table.id);
+        let position = format!("array_position({names}, concat({key}, ':', {id}))");
+        let details =
+            format!("concat({place}, ':', concat({id}) IN ({}))", stored_ids(table, slot));
+        let rows = format!(
+            "{} WHERE {} AND {position} IS NOT NULL",
+            select(table, &position, Some(&details)),
+            table.has_id_in(&ids)
+        );
+        let limits = PageLimits { rows: ids.len(), bytes: PAGE_BYTES, event: max_event_size };
+        let page = PageQuery { lock_timeout: "10s", ..PageQuery::new(rows) }
+            .read(session, table, None, limits)
+            .await?;
+        // Positions are counted from 1.
+        let count =
+            page.cut_at().map_or(ids.len(), |position| usize::try_from(position).unwrap_or(1));
+        let mut found = HashMap::<_, Vec<ReadRow>>::new();
+        for row in page.rows {
+            let parse = || {
+                let (place, is_stored) = row.identity.as_ref()?.split_once(':')?;
+                Some((
+                    wanted.get(usize::try_from(row.place - 1).ok()?)?,
+                    place.parse().ok()?,
+                    is_stored == "t",
+                ))
+            };
+            let (name, place, is_stored) = parse().ok_or_else(|| {
+                Failure::definite("reading events to resend: unexpected query result")
+            })?;
+            found.entry((name.key, name.id.clone())).or_default().push(ReadRow {
+                event: row.event,
+                xid: row.xid,
+                place,
+                is_stored,
+            });
+        }
+        let take = |row: &ResendRow| {
+            let namesakes = found.get_mut(&(row.key, row.id.clone()))?;
+            match namesakes.iter().position(|it| it.place == row.place) {
+                Some(index) if namesakes.len() > 1 => Some(namesakes.remove(index)),
+                _ => namesakes.iter().max_by_key(|it| it.place).cloned(),
+            }
+        };
+        Ok(wanted.iter().take(count).map(take).collect())
+    }
+}
+
+/// Waits until queries see these committed transactions. A slot can send one earlier, especially with a synchronous standby.
+pub(super) async fn until_visible(session: &SqlSession, xids: &[u32]) -> Result<(), Failure> {
+    if xids.is_empty() {
+        return Ok(());
+    }
+    loop {
+        let now = Progress::now(session).await?.snapshot;
+        if xids.iter().all(|xid| now.sees(now.whole(*xid))) {
+            return Ok(());
+        }
+        sleep(VISIBILITY_INTERVAL).await;
+    }
+}

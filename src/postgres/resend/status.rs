@@ -1,0 +1,68 @@
+//! The incomplete keys, as `status` and the alerts show them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::postgres::store::incomplete::{IncompleteCause, IncompleteEntry};
+use crate::primitives::advice::RESEND;
+use crate::primitives::unit::counted;
+
+/// How many entries a message names.
+const EXAMPLES: usize = 3;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct IncompleteStatus(pub Vec<IncompleteKeyStatus>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncompleteKeyStatus {
+    pub table: String,
+    /// `None` for a whole table.
+    pub key: Option<String>,
+    pub destination: Option<String>,
+    /// The first missing one.
+    pub event: Option<String>,
+    pub cause: IncompleteCause,
+    pub description: String,
+}
+
+impl IncompleteStatus {
+    pub fn of(entries: &[IncompleteEntry]) -> Self {
+        let status = |it: &IncompleteEntry| IncompleteKeyStatus {
+            table: it.table.to_string(),
+            key: it.key_name(),
+            destination: it.missing.destination.clone(),
+            event: it.key.as_ref().map(|_| it.missing.event.clone()),
+            cause: it.missing.cause,
+            description: it.describe(),
+        };
+        let mut keys: Vec<_> = entries.iter().map(status).collect();
+        keys.sort_by_key(|it| it.key.is_some());
+        Self(keys)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The cause and the fix.
+    pub fn problem(&self) -> Option<(String, String)> {
+        let subject = self
+            .0
+            .first()?
+            .key
+            .as_ref()
+            .map_or("keys".to_owned(), |_| counted(self.0.len() as u64, "key"));
+        let examples =
+            Vec::from_iter(self.0.iter().take(EXAMPLES).map(|it| &*it.description)).join("; ");
+        let rest = if self.0.len() > EXAMPLES {
+            format!("; `{RESEND} --incomplete --dry-run` lists all")
+        } else {
+            String::new()
+        };
+        let fix = match self.0.iter().all(|it| it.cause == IncompleteCause::Deleted) {
+            true => format!("write a new event for each key, or `{RESEND} --dismiss --reason WHY`"),
+            false => format!("fix the cause, then `{RESEND} --incomplete`"),
+        };
+        Some((format!("{subject} may end with an old event after a resend: {examples}{rest}"), fix))
+    }
+}

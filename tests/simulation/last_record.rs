@@ -1,0 +1,76 @@
+//! Each key ends on its newest event, or is listed as incomplete. The webhook deduplicates resent events; the brokers do not.
+
+use std::collections::BTreeMap;
+
+use crate::actions::{Broker, Key, Kind, NO_KEY, Setting};
+use crate::checks::{Checked, ensure};
+use crate::coverage::Reached;
+use crate::sinks::Message;
+use crate::world::World;
+
+impl World<'_> {
+    /// A webhook discards a resent event that it has processed. The others must arrive in order.
+    pub fn is_processed(&self, message: &Message) -> Checked<bool> {
+        let (id, key) = (message.event, self.wal.events[message.event].key);
+        if !message.is_resent || key == NO_KEY {
+            return Ok(true);
+        }
+        let earlier = || {
+            self.messages.iter().filter(|it| {
+                it.asked_at == message.asked_at
+                    && it.topic == message.topic
+                    && it.broker == message.broker
+                    && self.wal.events[it.event].key == key
+            })
+        };
+        let deduplicates = self.has(Setting::Webhook) && message.broker == Broker::RabbitMq;
+        if earlier().any(|it| it.event == id) {
+            return Ok(!deduplicates);
+        }
+        // A resumed resend retries a rejected event at a broker, and then repeats the rest of its key.
+        let is_retry = !deduplicates
+            && (self.facts[id].was_rejected || self.wal.events[id].kind != Kind::Valid);
+        ensure!(
+            Resend,
+            is_retry || earlier().all(|it| it.event < id),
+            "resent event {id} was overtaken"
+        );
+        Ok(true)
+    }
+
+    /// After the drain.
+    pub fn check_last_records(&mut self) -> Checked {
+        let counts = |id: usize| {
+            !self.facts[id].is_abandoned
+                && !self.facts[id].is_discarded
+                && !self.resend.unlisted.contains(&id)
+        };
+        let mut keys = BTreeMap::<_, Vec<&Message>>::new();
+        for message in self.messages.iter().filter(|it| it.topic.is_some() && counts(it.event)) {
+            keys.entry((self.wal.events[message.event].key, message.topic))
+                .or_default()
+                .push(message);
+        }
+        for ((key, _), messages) in keys {
+            let (ids, last) =
+                (Vec::from_iter(messages.iter().map(|it| it.event)), messages[messages.len() - 1]);
+            let is_stale = key != NO_KEY
+                && !self.facts[last.event].may_be_late
+                && ids.last() != ids.iter().max();
+            self.coverage.mark_if(Reached::ResendChecked, last.is_resent);
+            self.coverage.mark_if(Reached::KeyIncomplete, is_stale);
+            ensure!(
+                LastRecord,
+                !is_stale || last.is_resent && self.is_listed(key),
+                "key {key} ends on an old event: {ids:?}"
+            );
+        }
+        Ok(())
+    }
+
+    fn is_listed(&self, key: Key) -> bool {
+        self.resend.incomplete.iter().any(|entry| {
+            entry.key.as_ref().is_none_or(|it| it.parts.last() == Some(&Some(key.to_string())))
+        })
+    }
+}
