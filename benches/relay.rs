@@ -120,6 +120,8 @@ mod refusing;
 mod report;
 #[path = "relay/requests.rs"]
 mod requests;
+#[path = "relay/resend.rs"]
+mod resend;
 #[path = "relay/routes.rs"]
 mod routes;
 #[path = "relay/run.rs"]
@@ -191,6 +193,7 @@ fn main() {
         parked_key::all(&bench, &mut report).await;
         parked_backlog::all(&bench, &mut report).await;
         degraded::all(&mut report).await;
+resend::all(&mut report).await;
         shards::all(&bench, &mut report).await;
         report.finish();
     });

@@ -426,6 +426,27 @@ tests:
       - eval_time: 2m
         alertname: PgoutboxUnaccountedRows
         exp_alerts: []
+  - name: PgoutboxIncompleteKeys
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_incomplete_keys{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 2x4 0x4"
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: PgoutboxIncompleteKeys
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: keys that may end on an old event: 2"
+              description: "`pgoutbox status` names the keys and the cause, and `pgoutbox resend --incomplete` repairs them."
+              runbook_url: docs/runbooks/incomplete-keys.md
+      - eval_time: 2m
+        alertname: PgoutboxIncompleteKeys
+        exp_alerts: []
   - name: PgoutboxAuditOverdue
     interval: 1m
     input_series:

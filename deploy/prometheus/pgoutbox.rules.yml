@@ -151,6 +151,15 @@ groups:
           summary: "{{ $labels.relay }}: published rows without a receipt: {{ $value }}"
           description: "These rows count as published but may never have been sent. `pgoutbox audit` lists them, and resends or accepts them."
           runbook_url: docs/runbooks/unaccounted-rows.md
+      - alert: PgoutboxIncompleteKeys
+        expr: pgoutbox_incomplete_keys > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: keys that may end on an old event: {{ $value }}"
+          description: "`pgoutbox status` names the keys and the cause, and `pgoutbox resend --incomplete` repairs them."
+          runbook_url: docs/runbooks/incomplete-keys.md
       - alert: PgoutboxAuditOverdue
         expr: pgoutbox_audit_lag_seconds > 86400
         for: 60m

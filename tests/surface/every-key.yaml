@@ -173,6 +173,7 @@ alerts:
     - table_gaps: {above: 0}
     - manual_table_gaps: {above: 0}
     - unaccounted_rows: {above: 0}
+    - incomplete_keys: {above: 0}
     - audit_lag_seconds: {above: 1d}
     - schedule_errors: {above: 0}
     - schedule_overdue_seconds: {above: 5m}

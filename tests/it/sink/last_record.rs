@@ -1,5 +1,8 @@
 //! Each key ends on its newest event, at a webhook that does not deduplicate. A test with a fault runs with and without it.
 
+mod resend;
+mod rollback;
+
 use std::sync::Arc;
 
 use parking_lot::Mutex;

@@ -104,12 +104,15 @@ impl JobRange {
     }
 
     fn start_table(&mut self) {
-        let next = self.tables.front().map(|it| it.layout.clone());
+        let mut next = self.tables.front().map(|it| it.layout.clone());
         let (progress, layout) = (&mut self.job.progress, &mut self.layout);
         if let Some(table) = next.as_ref().map(|it| it.name.sql()) {
             let start = Some((table.clone(), i64::MIN));
             progress.started = progress.started.take().filter(|_| layout.is_lagging).max(start);
             progress.cursor = Some(ResendCursor { table, key: i64::MIN, place: i64::MAX });
+        }
+        if let Some((new, old)) = next.as_mut().zip(layout.table.take()).filter(|(new, old)| new.oid == old.oid) {
+            new.name = old.name;
         }
         layout.is_lagging &= next.is_some();
         layout.rejected.clear();
