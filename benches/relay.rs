@@ -193,7 +193,7 @@ fn main() {
         parked_key::all(&bench, &mut report).await;
         parked_backlog::all(&bench, &mut report).await;
         degraded::all(&mut report).await;
-resend::all(&mut report).await;
+        resend::all(&mut report).await;
         shards::all(&bench, &mut report).await;
         report.finish();
     });

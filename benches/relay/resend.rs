@@ -24,16 +24,19 @@ pub(crate) async fn all(report: &mut Report) {
 }
 
 async fn rates(keys: u32) -> [f64; 2] {
-    let (database, nginx) = (Database::create(Server::Newest, "resend").await, Nginx::start("return 204;"));
+    let (database, nginx) =
+        (Database::create(Server::Newest, "resend").await, Nginx::start("return 204;"));
     let delay = Delay::start(nginx.port, Duration::from_millis(250)).await;
     database.create_outbox().await;
     database.sql().run("ALTER TABLE outbox ADD seq bigserial").await;
-    let settings = Settings::stdout(&database).with("sinks.out", json!({"http": {"url": format!("http://127.0.0.1:{}", delay.port)}}));
+    let settings = Settings::stdout(&database)
+        .with("sinks.out", json!({"http": {"url": format!("http://127.0.0.1:{}", delay.port)}}));
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
     let rate = async |before: u32| {
         let begun = reached(&relay, DELIVERED, f64::from(before + 1)).await;
-        f64::from(EVENTS) / (reached(&relay, DELIVERED, f64::from(before + EVENTS)).await - begun).as_secs_f64()
+        f64::from(EVENTS)
+            / (reached(&relay, DELIVERED, f64::from(before + EVENTS)).await - begun).as_secs_f64()
     };
     let insert = format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)

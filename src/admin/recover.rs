@@ -240,6 +240,9 @@ impl Request {
             if !self.options.skip {
                 state.edit(oid, |entry| *entry.recoveries.get_or_insert(0) += 1);
             }
+            if self.options.skip || selection.is_some() {
+                state.edit(oid, |entry| entry.closed_gap = None);
+            }
             // A polling relay then marks what this covers.
             state.edit(oid, |entry| (entry.progress, entry.mark) = (from.clone(), None));
             state.edit_pin(oid, |pin| {
@@ -247,6 +250,7 @@ impl Request {
                     (Vec::from_iter(selection), Vec::new(), None);
             });
         }
+        state.edit(oid, |entry| drop(entry.closed_gap.take_if(|_| !without.is_empty())));
         // A backfill under way continues from its cursor.
         state.edit_pin(oid, |pin| {
             pin.repair = Repair::Requested;

@@ -128,6 +128,8 @@ pub enum Fault {
     ForgetIncomplete,
     /// A resumed resend retries the rows that were rejected.
     RetryRejected,
+    /// Lets a row from before a gap follow the backfill without repeating it.
+    NeverRepeatBackfill,
     /// The first Kafka producer has no address of a broker, as librdkafka after one said that the cluster has none.
     ForgetBrokers,
     /// Leaves parked events under the sink and ordering key of an earlier configuration.

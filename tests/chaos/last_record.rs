@@ -10,6 +10,7 @@ use crate::common::blocking::pause;
 use crate::faults::Fault;
 use crate::ledger::Outcome;
 use crate::oracle::Owed;
+use crate::relay::Instance;
 use crate::walk::Walk;
 
 /// How long after a freeze or a stalled link the requests in flight may still arrive.
@@ -45,6 +46,7 @@ impl LastRecords {
 impl Walk<'_> {
     /// Waits, because a relay may still be repeating events. Earlier releases lack this guarantee.
     pub fn check_last_records(&mut self) -> Result {
+        self.await_resends()?;
         let deadline = Instant::now() + self.options.timeout;
         while let Some(stale) = self.stale_key()?.filter(|_| self.options.old_binary.is_none()) {
             if Instant::now() > deadline {
@@ -57,6 +59,38 @@ impl Walk<'_> {
         let checked = std::mem::take(&mut self.last_records.events).len();
         self.totals.add("walks", "last records checked", checked);
         Ok(())
+    }
+
+    fn has_open_resend(&self) -> Result<bool> {
+        let open = self.sql.rows("SELECT slot FROM pgoutbox.relay WHERE resend ? 'asked_at' AND resend ->> 'ended_at' IS NULL")?.concat();
+        Ok(self
+            .live_relays()
+            .into_iter()
+            .flat_map(|it| self.slots(it))
+            .any(|it| open.contains(&it)))
+    }
+
+    /// Whether the relay's status names the key, or a whole table.
+    fn is_reported(&self, relay: usize, key: &str) -> bool {
+        self.relays[relay].instances.iter().filter_map(Instance::status).any(|status| {
+            let mut entries = status["monitor"]["incomplete_keys"].as_array().into_iter().flatten();
+            entries.any(|it| it["key"].as_str().is_none_or(|it| it.ends_with(key)))
+        })
+    }
+
+    pub fn await_resends(&mut self) -> Result {
+        let deadline = Instant::now() + 2 * self.options.timeout;
+        while self.has_open_resend()? {
+            if Instant::now() > deadline {
+                return Err("stalled: a resend does not end".into());
+            }
+            self.live_relays().into_iter().try_for_each(|relay| self.attend(relay, 1))?;
+            for relay in self.live_relays() {
+                self.cli(relay, &["resend", "--no-wait"], 3000)?;
+            }
+            pause(300);
+        }
+        self.consume(true)
     }
 
     /// The last and the newest event of such a key.
@@ -78,9 +112,7 @@ impl Walk<'_> {
                 Some(table) => is_ordered && self.present(table)?.contains(&new.number),
                 None => self.relays[relay].exposed.is_none() && !self.relays[relay].polls,
             };
-            // A known limitation: the slot can repeat a row from before a gap, but none from within it.
-            let is_past_gap = new.duties[&relay].is_in_gap && !self.relays[relay].has_only_polled;
-            if is_covered && !is_past_gap {
+            if is_covered && !self.is_reported(relay, &new.key) {
                 return Ok(Some([(relay, last), (relay, new.number)]));
             }
         }

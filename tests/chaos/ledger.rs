@@ -58,8 +58,6 @@ pub struct Duty {
     pub skipped: bool,
     pub was_parked: bool,
     pub was_late: bool,
-    /// The slot may lack it.
-    pub is_in_gap: bool,
     pub is_dead_letter: bool,
     /// The sink of each delivery.
     pub deliveries: Vec<usize>,
@@ -139,7 +137,6 @@ impl Event {
         let Some(duty) = self.duties.get_mut(&relay).filter(|duty| duty.is_pending()) else {
             return;
         };
-        duty.is_in_gap |= exposure >= Exposure::Gap;
         if !has_row && exposure >= Exposure::Gap {
             duty.may_be_lost = Some("deleted row or message in a gap or while polling");
         }

@@ -160,7 +160,7 @@ impl Walk<'_> {
         *newest = number.max(*newest);
         let is_late = is_first && *newest > number;
         duty.was_late |= is_late;
-        let is_exempt = resent || duty.may_be_late.is_some() || duty.may_be_lost.is_some();
+        let is_exempt = duty.may_be_late.is_some() || duty.may_be_lost.is_some();
         self.last_records.record((relay, sink, event.key.clone()), number, is_exempt);
         Ok((is_late && duty.may_be_late.is_none()).then_some(Overtaking {
             owed,

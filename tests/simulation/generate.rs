@@ -99,6 +99,9 @@ pub fn history(seed: u64) -> History {
         kinds: [subset(&mut rng, &kinds), vec![Kind::Valid; 4]].concat(),
         rng,
     };
+    if seed % 5 == 4 {
+        return History { settings, actions: generator.resends(&weights, length) };
+    }
     let outage = generator.rng.random_bool(0.1).then(|| generator.outage());
     let outage = outage.or_else(|| {
         generator
@@ -111,6 +114,27 @@ pub fn history(seed: u64) -> History {
 }
 
 impl Generator {
+    /// Delivers some events, and resends them among other actions. The keys then fall idle, because a new event hides a rewind.
+    fn resends(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {
+        let (events, idle_from) =
+            (self.rng.random_range(3..16), self.rng.random_range(0..length / 2));
+        let mut actions = vec![Action::AcceptPoison(true)];
+        actions.extend((0..events).flat_map(|_| [self.insert(), Action::Run]));
+        actions.extend([Action::Run, Action::SavePosition, Action::AcceptPoison(false)]);
+        for index in 0..length {
+            let action = match self.rng.random_range(0..6) {
+                0 | 1 => Action::Resend(pick(&mut self.rng, &self.keys)),
+                2 => Action::RunSink(self.broker()),
+                _ => CHOICES[self.rng.sample(weights)].2(self),
+            };
+            actions.extend(
+                (index < idle_from || !matches!(action, Action::Insert(..))).then_some(action),
+            );
+        }
+        actions.extend(self.rng.random_bool(0.5).then_some(Action::CancelResend));
+        actions
+    }
+
     fn insert(&mut self) -> Action {
         Action::Insert(
             pick(&mut self.rng, &self.keys),

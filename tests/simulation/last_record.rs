@@ -46,17 +46,20 @@ impl World<'_> {
                 && !self.resend.unlisted.contains(&id)
         };
         let mut keys = BTreeMap::<_, Vec<&Message>>::new();
-        for message in self.messages.iter().filter(|it| it.topic.is_some() && counts(it.event)) {
+        for message in self.messages.iter().filter(|it| it.topic.is_some()) {
             keys.entry((self.wal.events[message.event].key, message.topic))
                 .or_default()
                 .push(message);
         }
         for ((key, _), messages) in keys {
-            let (ids, last) =
-                (Vec::from_iter(messages.iter().map(|it| it.event)), messages[messages.len() - 1]);
-            let is_stale = key != NO_KEY
-                && !self.facts[last.event].may_be_late
-                && ids.last() != ids.iter().max();
+            let ids = Vec::from_iter(messages.iter().map(|it| it.event));
+            let newest = ids.iter().copied().filter(|id| counts(*id)).max();
+            // An operator can retry an abandoned event alone.
+            let is_final =
+                |it: &&Message| counts(it.event) || it.is_resent || Some(it.event) > newest;
+            let Some(last) = messages.into_iter().rfind(is_final) else { continue };
+            let is_stale =
+                key != NO_KEY && !self.facts[last.event].may_be_late && Some(last.event) < newest;
             self.coverage.mark_if(Reached::ResendChecked, last.is_resent);
             self.coverage.mark_if(Reached::KeyIncomplete, is_stale);
             ensure!(

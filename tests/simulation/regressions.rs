@@ -362,3 +362,13 @@ fn a_key_is_incomplete_if_a_route_is_removed_during_its_resend() {
         Resend(2), AckOnly(RabbitMq, 4), Reconfigure(RemoveRoute(2)),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_redelivered_live_event_does_not_revive_its_rejected_copy() {
+    replay(&[DeadLetterTopic, SmallWindow, Webhook], &[
+        Insert(1, 0, Valid), Insert(1, 3, Valid), Run, Insert(1, 3, Unsendable), Insert(1, 3, Valid), Run,
+        Insert(1, 3, Valid), Insert(1, 0, Valid), Resend(1), Resend(1), RunSink(Kafka), RunSink(RabbitMq),
+        Resend(1), RunSink(Kafka), Resend(1), Reconfigure(RenameSinks),
+    ]);
+}

@@ -1,9 +1,11 @@
 //! Hands pages to the relay, and keeps the ledger while it waits.
 
+use std::hash::BuildHasher as _;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -116,6 +118,9 @@ impl Feed {
                 id: row.event.text(Role::Id).map(|id| String::from_utf8_lossy(id).into_owned()),
                 identity: row.identity.take()?,
                 ordering_key: ordering.of_event(&row.event),
+                event_type: FixedState::default()
+                    .hash_one([Role::AggregateType, Role::EventType].map(|it| row.event.text(it))),
+                is_superseded: false,
             })
         };
         Some(MarkedRows {

@@ -24,7 +24,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const LOGGED: u32 = 3;
 /// A failing batch is split to isolate the row at fault, up to this many batches.
 const MOST_BATCHES: usize = 16;
-/// With this many rows left, the followers of an unmarkable row are marked after all, or one busy key would suspend its table.
+/// With this many rows left, only a key's newest row of each type stays behind an unmarkable one, or one busy key would suspend its table.
 const MAX_HELD: usize = 1000;
 
 /// Rows of one page.
@@ -40,8 +40,11 @@ pub(super) struct SettledRow {
     pub(super) id: Option<String>,
     /// See [`Table::identity`].
     pub(super) identity: String,
-    /// `None` if the row is marked regardless of others.
     pub(super) ordering_key: Option<u64>,
+    /// A hash of its aggregate type and event type, which usually determine its destination.
+    pub(super) event_type: u64,
+    /// It is marked regardless of the earlier rows of its key.
+    pub(super) is_superseded: bool,
 }
 
 #[derive(Debug, Default)]
@@ -101,10 +104,11 @@ impl Marks {
         }
         self.batches.retain(|batch| !batch.rows.rows.is_empty());
         if self.waiting().map(|it| it.rows.len()).sum::<usize>() > MAX_HELD {
-            self.batches
-                .iter_mut()
-                .flat_map(|it| &mut it.rows.rows)
-                .for_each(|row| row.ordering_key = None);
+            let mut newest = HashSet::new();
+            for row in self.batches.iter_mut().flat_map(|it| &mut it.rows.rows).rev() {
+                row.is_superseded =
+                    !newest.insert((row.ordering_key, row.event_type)) || newest.len() > MAX_HELD;
+            }
         }
         Ok(())
     }
@@ -135,7 +139,9 @@ impl Attempt {
         holder: &ParkingHolder,
         blocked: &HashSet<u64>,
     ) -> Result<(), Failure> {
-        let is_free = |row: &&SettledRow| row.ordering_key.is_none_or(|it| !blocked.contains(&it));
+        let is_free = |row: &&SettledRow| {
+            row.is_superseded || row.ordering_key.is_none_or(|it| !blocked.contains(&it))
+        };
         let (mut ready, mut locker) = (Vec::from_iter(self.rows.rows.iter().filter(is_free)), None);
         while !ready.is_empty() {
             let Unmarked { identities, pid } = self.rows.write(session, holder, &ready).await?;
@@ -149,7 +155,8 @@ impl Attempt {
                     row.ordering_key
                         .filter(|_| is_locked && !sabotage::active(Fault::MarkPastLock)),
                 );
-                !is_locked && row.ordering_key.is_none_or(|it| !keys.contains(&it))
+                !is_locked
+                    && (row.is_superseded || row.ordering_key.is_none_or(|it| !keys.contains(&it)))
             });
             locker = Some(pid);
         }

@@ -7,6 +7,7 @@
 //! 5. [`next_session`] chooses a backfill. The poller sends the target's rows from [`backfill_start`] on, and then
 //!    [`State::backfilled`] removes the pin.
 //! 6. [`next_session`] chooses to stream again, and [`StreamState::insert`](super::StreamState::insert) suppresses the overlap.
+//! 7. [`State::end_overlap`] pins the table again if a row from before the gap was not suppressed.
 //!
 //! A table that cannot be backfilled automatically keeps streaming. It rejoins in step 3 if the stream has brought all
 //! its unpublished rows.
@@ -43,7 +44,7 @@ pub(super) struct PinnedTables {
 /// What a survey means for a table's pin.
 #[derive(Debug)]
 pub(super) enum PinChange {
-    Target(Target),
+    Target(Arc<Table>, Target),
     Rejoin(Progress),
     Error(Failure),
     ClearError,
@@ -89,6 +90,23 @@ impl PinnedTables {
         // Parked events get the new name when the next session starts.
         let renamed = state.renames(catalog).into_iter().filter_map(|(oid, ..)| catalog.get(oid));
         held.extend(renamed.flat_map(|table| &table.members));
+        permit.closed_gaps.clear();
+        for table in catalog
+            .tables
+            .values()
+            .chain(catalog.others.values())
+            .filter(|_| permit.overlap.is_some())
+        {
+            if let Some(gap) = state
+                .entry(table.oid)
+                .and_then(|it| it.closed_gap.as_ref())
+                .filter(|it| !it.must_repeat)
+            {
+                permit
+                    .closed_gaps
+                    .extend(table.members.iter().map(|it| (*it, (table.oid, gap.closed_by))));
+            }
+        }
         self.reported.retain(|oid| watched.contains(oid));
         if watched.is_empty() {
             self.witnessed = Digests::default();
@@ -118,9 +136,9 @@ impl PinnedTables {
 
     /// What to store of the surveys' outcomes.
     pub(super) fn changes(&self, settled: Lsn) -> Vec<(u32, PinChange)> {
-        let change = |outcome: &Outcome| match outcome {
+        let change = |table: &Arc<Table>, outcome: &Outcome| match outcome {
             Outcome::Running => None,
-            Outcome::Target(target) => Some(PinChange::Target(target.clone())),
+            Outcome::Target(target) => Some(PinChange::Target(Arc::clone(table), target.clone())),
             Outcome::Inventory { progress, end, digests }
                 if *end <= settled && self.has_streamed(digests) =>
             {
@@ -132,7 +150,7 @@ impl PinnedTables {
             }
         };
         self.unreported()
-            .filter_map(|(table, outcome)| Some((table.oid, change(outcome)?)))
+            .filter_map(|(table, outcome)| Some((table.oid, change(table, outcome)?)))
             .collect()
     }
 
@@ -196,7 +214,12 @@ impl PinnedTables {
 impl PinChange {
     pub(super) fn apply(&self, state: &mut State, oid: u32) {
         match self {
-            Self::Target(target) => state.set_target(oid, target),
+            Self::Target(table, target) => {
+                if !target.is_empty() {
+                    state.note_gap(table, &target.progress.snapshot);
+                }
+                state.set_target(oid, target);
+            }
             Self::Rejoin(progress) => state.backfilled(oid, progress),
             Self::Error(failure) => state.set_error(oid, failure),
             Self::ClearError => state.edit_pin(oid, |pin| pin.error = None),

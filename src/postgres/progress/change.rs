@@ -17,6 +17,9 @@ pub struct StateChange {
     pub(super) pins: Vec<(u32, PinChange)>,
     /// A snapshot whose rows are settled.
     pub(super) proof: Option<WalSnapshot>,
+    /// See [`StreamReport::repeats_backfill`](super::StreamReport::repeats_backfill).
+    pub(super) repeats_backfill: Option<u32>,
+    pub(super) ends_overlap: bool,
     pub(super) position: Lsn,
 }
 
@@ -27,6 +30,14 @@ impl StateChange {
             state.observe(&self.config.source, catalog);
         }
         self.pins.iter().for_each(|(oid, change)| change.apply(state, *oid));
+        if let Some(oid) = self.repeats_backfill {
+            state.edit(oid, |entry| {
+                entry.closed_gap.iter_mut().for_each(|it| it.must_repeat = true)
+            });
+        }
+        if self.ends_overlap {
+            state.end_overlap();
+        }
         if let Some(WalSnapshot { progress, at, .. }) = &self.proof {
             state.advance(progress);
             state.checkpoint.at = at.clone().or(state.checkpoint.at.take());

@@ -46,6 +46,12 @@ impl BackfillOverlap {
         }
     }
 
+    /// Whether the event commits within the overlap, and cannot be suppressed.
+    pub(super) fn lacks(&self, event: &OutboxEvent, commit_lsn: Lsn) -> bool {
+        commit_lsn < self.until
+            && ![&self.settled, &self.discarded].iter().any(|it| it.contains(event))
+    }
+
     /// `None` for an event that must never be sent. That the backfill's snapshot saw the transaction would not do: the row may
     /// have been deleted before the scan.
     pub(super) fn classify(&mut self, event: OutboxEvent, commit_lsn: Lsn) -> Option<Change> {

@@ -1,6 +1,6 @@
 //! The two messages between the reader and the tracker. Each has one author and is replaced whole.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ pub struct StreamReport {
     pub blocked_since: Option<Instant>,
     /// The digests of the rows of [`Permit::watched`] that the tracker has not taken yet.
     pub witnessed: Vec<u64>,
+    /// The table whose backfill must be repeated after the row that waits at the gate.
+    pub repeats_backfill: Option<u32>,
     pub protocol: Protocol,
     /// How often the reader has reconnected to change the protocol.
     pub reconnects: u32,
@@ -87,6 +89,8 @@ pub struct Permit {
     pub(super) held: BTreeSet<u32>,
     /// Relations that are pinned but keep streaming.
     pub(super) watched: BTreeSet<u32>,
+    /// By relation: its table, and the transaction that closed its gap. Only until the backfill is due to be repeated.
+    pub(super) closed_gaps: BTreeMap<u32, (u32, u64)>,
     /// What delays the backfill.
     pub(super) delay: Option<Failure>,
     /// Why the last check did not complete.

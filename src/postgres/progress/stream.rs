@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use self::streamed::Blocks;
 use super::overlap::BackfillOverlap;
 use super::permit::{MAX_WITNESSED, Permit, Protocol, StreamReport, Urgency};
-use crate::outbox::{OutboxEvent, Shape};
+use crate::outbox::{OutboxEvent, Shape, Transaction};
 use crate::postgres::table::digest;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
@@ -112,21 +112,46 @@ impl StreamState {
     }
 
     /// Whether the relation's next row must pass [`StreamState::admit`].
-    pub fn is_gated(&self, relation: u32) -> bool {
+    pub fn is_gated(&self, relation: u32, event: &OutboxEvent, transaction: &Transaction) -> bool {
         self.unchecked.contains(&relation)
+            || self.report.repeats_backfill.is_some()
+            || self.rewound_table(relation, event, transaction).is_some()
+    }
+
+    /// The table, if this row from before its gap would be sent after its backfill, and the state does not say so yet (rule 16).
+    fn rewound_table(
+        &self,
+        relation: u32,
+        event: &OutboxEvent,
+        transaction: &Transaction,
+    ) -> Option<u32> {
+        let (oid, closed_by) = *self.permit.closed_gaps.get(&relation)?;
+        let (snapshot, _) = self.permit.catalog_check.as_ref()?;
+        let is_rewound = snapshot.whole(transaction.xid) <= closed_by
+            && !self.permit.held.contains(&relation)
+            && self.overlap.lacks(event, transaction.commit_lsn);
+        (is_rewound && !sabotage::active(Fault::NeverRepeatBackfill)).then_some(oid)
     }
 
     /// Whether the catalog was checked after the open transaction, and the relation has no backfill ahead (rule 9).
     /// If not, the reader is blocked, and asks again with the next permit.
-    pub fn admit(&mut self, now: Instant, relation: u32, xid: u32) -> bool {
+    pub fn admit(
+        &mut self,
+        now: Instant,
+        relation: u32,
+        event: &OutboxEvent,
+        transaction: &Transaction,
+    ) -> bool {
         let since = *self.report.blocked_since.get_or_insert(now);
         let is_checked = self.permit.catalog_check.as_ref().is_some_and(|(snapshot, began)| {
-            snapshot.sees(snapshot.whole(xid)) || *began > since + VISIBILITY
+            snapshot.sees(snapshot.whole(transaction.xid)) || *began > since + VISIBILITY
         });
-        if !is_checked {
+        let rewound = self.rewound_table(relation, event, transaction);
+        let is_new = std::mem::replace(&mut self.report.repeats_backfill, rewound) != rewound;
+        if !is_checked || is_new {
             self.request_check(Urgency::Immediate);
         }
-        let is_admitted = is_checked && !self.permit.held.contains(&relation);
+        let is_admitted = is_checked && rewound.is_none() && !self.permit.held.contains(&relation);
         if is_admitted {
             self.report.blocked_since = None;
             self.unchecked.remove(&relation);

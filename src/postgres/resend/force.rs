@@ -32,9 +32,11 @@ pub async fn force_cancel(
     };
     for attempt in 1..=ATTEMPTS {
         let Some(seen) = open_job().await? else { break };
-        let tables = ResendTable::of_job(session, config, &mut router, &seen, &database)
-            .await
-            .unwrap_or_default();
+        let tables = match ResendTable::of_job(session, config, &mut router, &seen, &database).await
+        {
+            Err(_) if seen.current_layout().is_some_and(|it| !it.is_lagging) => Vec::new(),
+            tables => tables?,
+        };
         let keys = open_keys(session, &mut router, &tables, &seen, slot).await;
         let edit = Edit::begin(session, slot).await?;
         let Some(mut job) = open_job().await? else { return edit.end().await };
@@ -89,7 +91,7 @@ async fn open_keys(
     let (known, (_, started), cursor) =
         (layout.table.as_ref()?, job.progress.started.as_ref()?, job.progress.cursor.as_ref()?);
     let table = tables.iter().find(|it| it.selected().layout == *known)?;
-    let mut keys = table.keys(session, router, Some(cursor)).await.ok()?;
+    let mut keys = table.keys(session, router, cursor).await.ok()?;
     keys.retain(|it| it.key <= *started);
     let (rows, _) = table
         .rows(session, &keys)

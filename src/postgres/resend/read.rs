@@ -10,7 +10,7 @@ use super::machine::{PAGE_BYTES, ReadRow, ResendRow};
 use super::rows::ResendTable;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::text_array;
-use crate::postgres::store::parked::stored_ids;
+use crate::postgres::store::parked::are_stored;
 use crate::postgres::table::Progress;
 use crate::postgres::table::page::{PageLimits, PageQuery, select};
 use crate::primitives::failure::Failure;
@@ -35,11 +35,9 @@ impl ResendTable {
         let names = text_array(wanted.iter().map(|row| format!("{}:{}", row.key, row.id)));
         let id = escape_identifier(&table.id);
         let position = format!("array_position({names}, concat({key}, ':', {id}))");
-        let details =
-            format!("concat({place}, ':', concat({id}) IN ({}))", stored_ids(table, slot));
         let rows = format!(
             "{} WHERE {} AND {position} IS NOT NULL",
-            select(table, &position, Some(&details)),
+            select(table, &position, Some(&format!("{place}::text"))),
             table.has_id_in(&ids)
         );
         let limits = PageLimits { rows: ids.len(), bytes: PAGE_BYTES, event: max_event_size };
@@ -50,16 +48,20 @@ impl ResendTable {
         let count =
             page.cut_at().map_or(ids.len(), |position| usize::try_from(position).unwrap_or(1));
         let mut found = HashMap::<_, Vec<ReadRow>>::new();
-        for row in page.rows {
+        let stored = are_stored(
+            session,
+            slot,
+            &table.name,
+            &Vec::from_iter(page.rows.iter().map(|it| &it.event)),
+        )
+        .await?;
+        for (row, is_stored) in page.rows.into_iter().zip(stored) {
             let parse = || {
-                let (place, is_stored) = row.identity.as_ref()?.split_once(':')?;
-                Some((
-                    wanted.get(usize::try_from(row.place - 1).ok()?)?,
-                    place.parse().ok()?,
-                    is_stored == "t",
-                ))
+                wanted
+                    .get(usize::try_from(row.place - 1).ok()?)
+                    .zip(row.identity.as_ref()?.parse().ok())
             };
-            let (name, place, is_stored) = parse().ok_or_else(|| {
+            let (name, place) = parse().ok_or_else(|| {
                 Failure::definite("reading events to resend: unexpected query result")
             })?;
             found.entry((name.key, name.id.clone())).or_default().push(ReadRow {

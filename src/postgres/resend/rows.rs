@@ -189,12 +189,15 @@ impl ResendTable {
         &self,
         session: &SqlSession,
         router: &mut Router,
-        cursor: Option<&ResendCursor>,
+        cursor: &ResendCursor,
     ) -> Result<Vec<ResendKey>, Failure> {
         let Self { key, place, condition, .. } = self;
         let wanted = match cursor {
-            None => condition.clone(),
-            Some(ResendCursor { key: last, place: reached, .. }) => {
+            ResendCursor { key: i64::MIN, .. } => condition.clone(),
+            ResendCursor { key: last, place: i64::MAX, .. } => {
+                format!("({condition}) AND {key} > {last}")
+            }
+            ResendCursor { key: last, place: reached, .. } => {
                 let rest = format!("{key} = {last} AND {place} > {reached}");
                 let wanted = if self.only { condition } else { &self.are_events };
                 let rest = format!("{rest} AND ({wanted})");

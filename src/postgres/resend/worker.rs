@@ -14,7 +14,7 @@ use crate::postgres::client::{Settings, SqlSession, renew_after};
 use crate::postgres::store::RenewedSession;
 use crate::postgres::store::incomplete;
 use crate::postgres::store::parked::{OTHER_HOLDER, ParkingHolder};
-use crate::postgres::store::resend_job;
+use crate::postgres::store::resend_job::{self, JobState, ResendJob};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::relay::resend::{ReportSender, ResendOrder, ResendReport, Resender, WatchRequest};
@@ -58,6 +58,7 @@ pub async fn start(
             holder,
             set,
             tables: Vec::new(),
+            saved: None,
             orders,
             sender,
             reports,
@@ -75,6 +76,7 @@ struct ResendWorker {
     holder: ParkingHolder,
     set: String,
     tables: Vec<ResendTable>,
+    saved: Option<Box<ResendJob>>,
     orders: mpsc::Sender<ResendOrder>,
     sender: ReportSender,
     reports: mpsc::UnboundedReceiver<ResendReport>,
@@ -124,7 +126,7 @@ impl ResendWorker {
             }
             ResendStep::FindKeys { oid, cursor, awaits_backlog } => {
                 let session = session.get().await?;
-                let keys = table(oid)?.keys(session, router, Some(&cursor)).await?;
+                let keys = table(oid)?.keys(session, router, &cursor).await?;
                 if awaits_backlog && !keys.is_empty() {
                     until_delivered(session, &holder.slot, &table(oid)?.table).await?;
                 }
@@ -161,6 +163,14 @@ impl ResendWorker {
                     .await
                     .map_err(|_| session_ended())?;
             }
+            // A paused job writes nothing.
+            ResendStep::Save(Some(job), edits)
+                if edits.is_empty() && self.saved.as_ref() == Some(&job) =>
+            {
+                let stored = resend_job::read(session.get().await?, &holder.slot).await?;
+                let open = stored.filter(|it| it.is_open() && it.asked_at == job.asked_at);
+                machine.on_saved(JobState::of(open.map(|it| it.is_canceled)), Instant::now());
+            }
             ResendStep::Save(job, edits) => {
                 let state = resend_job::save_fenced(
                     session.get().await?,
@@ -170,6 +180,7 @@ impl ResendWorker {
                     &edits,
                 )
                 .await?;
+                self.saved = job;
                 machine.on_saved(state, Instant::now());
             }
             ResendStep::Wait(deadline) => self.wait(deadline).await,

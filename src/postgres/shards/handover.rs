@@ -117,6 +117,18 @@ impl<'a> Handover<'a> {
                 format!("has an unfinished resend: `{RESEND}`")
             } else if let Some((table, pin)) = gap {
                 format!("has a gap in table `{table}` ({}): `{CHECK}`", pin.reason)
+            } else if streams
+                && state
+                    .registry
+                    .tables
+                    .values()
+                    .flat_map(|it| &it.closed_gap)
+                    .any(|it| it.must_repeat || !it.is_passed)
+            {
+                format!(
+                    "has not streamed past its last backfill{}",
+                    if is_running { "" } else { "; start its relay" }
+                )
             } else if streams && state.checkpoint.position < needed {
                 let advice = if is_running { "" } else { "; start its relay" };
                 format!("has not delivered up to {needed}{advice}")

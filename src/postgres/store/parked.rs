@@ -20,7 +20,7 @@ pub use holder::{OTHER_HOLDER, ParkingHolder};
 pub use inquiry::{ahead_of, undelivered_before};
 pub use keys::{StoredIdentity, stored_identities};
 pub use operator::{check_unambiguous, find, revive, show, skip};
-pub use own_row::{needed_rows, parked_ids, stored_ids};
+pub use own_row::{are_stored, needed_rows, parked_ids};
 pub use read::{kept, kept_since, load, totals, units};
 pub use rerouting::{rename_tables, reroute};
 pub use write::{ParkedWrite, bury, park, refuse, remove};

@@ -237,10 +237,7 @@ pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<J
             &[&slot, &json(&job.progress)?, &json(&job.layout)?, &json(&job.asked_at)?],
         )
         .await?;
-    Ok(saved.map_or(
-        JobState::Ended,
-        |row| if row.get(0) { JobState::Canceled } else { JobState::Open },
-    ))
+    Ok(JobState::of(saved.map(|row| row.get(0))))
 }
 
 /// The same with edits of the incomplete keys, in one transaction that requires the session's epoch. After a failure, drop the session.
@@ -272,6 +269,13 @@ pub enum JobState {
     Open,
     Canceled,
     Ended,
+}
+
+impl JobState {
+    /// `None` if the job is not open.
+    pub fn of(is_canceled: Option<bool>) -> Self {
+        is_canceled.map_or(Self::Ended, |it| if it { Self::Canceled } else { Self::Open })
+    }
 }
 
 /// An SQL condition that any relay's open job has begun to resend `table`, one of its partitions or one of its parents.

@@ -8,6 +8,7 @@ mod exemption;
 mod predicate;
 mod partitions;
 mod observe;
+mod repeat;
 mod action;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,8 @@ pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Sourc
 pub use self::exemption::{CLOCK_SKEW, CreatedRange, Exemption, LossCause, ReceiptLoss};
 pub use self::horizon::{Horizon, ReceiptPeriod, TableHorizon};
 pub use self::registry::{
-    Entry, Inherited, Membership, Partitions, Pin, Registry, Repair, ReplacedSet, Selection, Target,
+    ClosedGap, Entry, Inherited, Membership, Partitions, Pin, Registry, Repair, ReplacedSet,
+    Selection, Target,
 };
 use crate::postgres::table::Progress;
 use crate::primitives::advice::CHECK;
@@ -172,6 +174,7 @@ impl State {
         let checkpoint = &mut self.checkpoint;
         (checkpoint.source, checkpoint.owns_slot, checkpoint.discards_slot) =
             (Source::Tables, true, true);
+        self.end_overlap();
     }
 
     /// The same for a slot that could not be drained.

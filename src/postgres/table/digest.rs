@@ -31,6 +31,10 @@ impl Digests {
         !self.0.is_empty() && self.remove(digest(event))
     }
 
+    pub fn contains(&self, event: &OutboxEvent) -> bool {
+        self.0.contains_key(&digest(event))
+    }
+
     pub fn distinct(&self) -> usize {
         self.0.len()
     }

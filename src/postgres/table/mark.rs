@@ -101,10 +101,12 @@ impl Table {
         let version = "ROW(pg_relation_filenode(tableoid), ctid, xmin)::text";
         let Some(key) = &self.key else { return version.to_owned() };
         let key = key.iter().map(|column| escape_identifier(column)).collect::<Vec<_>>().join(", ");
-        // The key of a deleted row can be reused, and after TRUNCATE its order value too. A rewrite repeats the rows in flight.
-        let inserted = self.order_sql().or(self.created_at_sql()).unwrap_or("0".to_owned());
+        // The key and the order value of a deleted row can be reused. A rewrite repeats the rows in flight.
+        let inserted =
+            [self.order_sql(), self.created_at_sql(), self.xid.as_deref().map(escape_identifier)];
+        let inserted: String = inserted.into_iter().flatten().map(|it| format!(", {it}")).collect();
         format!(
-            "CASE num_nulls({key}) WHEN 0 THEN ROW({key}, {inserted}, pg_relation_filenode(tableoid))::text ELSE {version} END"
+            "CASE num_nulls({key}) WHEN 0 THEN ROW({key}{inserted}, pg_relation_filenode(tableoid))::text ELSE {version} END"
         )
     }
 

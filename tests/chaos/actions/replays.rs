@@ -76,3 +76,48 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.destinations[sink].route.as_object_mut().ok_or("no route")?.remove("dead_letter");
     walk.settle().map(|()| true)
 }
+
+/// The resend takes a few seconds, so that the next actions interrupt it.
+pub fn resend_all(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let rate = (walk.events.len() / 3).max(10).to_string();
+    walk.try_command(relay, &["resend", "--all", "--no-wait", "--rate", &rate])
+}
+
+/// Cancels a resend once it has sent something, possibly after a kill or by force.
+pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let resends = |walk: &Walk| {
+        walk.events.iter().filter_map(|it| Some(it.duties.get(&relay)?.resends)).sum::<usize>()
+    };
+    let before = resends(walk);
+    resend_all(walk, relay)?;
+    wait_up_to(3, || walk.consume(false).map(|()| resends(walk) > before))?;
+    if walk.rng.random() {
+        walk.relays[relay].instances.clear();
+    }
+    let command = ["resend", "--cancel", "--no-wait", "--force"];
+    let words = walk.rng.random_range(3..=4);
+    walk.try_command(relay, &command[..words])
+}
+
+/// A webhook rejects the resent copy of a key's newest event. The key must be reported until it is repaired.
+pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let (sink, table) = (walk.relays[relay].sink, walk.pick_table(|it| it.shape.seq));
+    if walk.destinations[sink].webhook_server().is_none() || table.is_none() {
+        return Ok(false);
+    }
+    walk.settle()?;
+    walk.write_to(table, Kind::Plain, 2 * PAGE)?;
+    let (number, key) =
+        walk.events.last().map(|it| (it.number, it.key.clone())).ok_or("no event")?;
+    walk.retired_keys += KEYS_PER_SOURCE;
+    walk.await_delivery()?;
+    walk.begin_step(&format!("event {number} is rejected in a resend"));
+    walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(move |it| {
+        let is_resent = it.headers.contains_key("pgoutbox-resent");
+        if is_resent && it.headers["eventtype"] == format!("event-{number}") { 422 } else { 204 }
+    });
+    walk.cli(relay, &["resend", "--key", &key], 20_000)?;
+    walk.check_last_records()?;
+    walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(|_| 204);
+    walk.cli(relay, &["resend", "--incomplete"], 20_000).map(|_| true)
+}

@@ -172,6 +172,39 @@ async fn no_row_is_marked_before_a_locked_one_of_its_key() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_newest_of_many_rows_stays_unmarked_behind_a_locked_one() {
+    let scene = Scene::new("table", STATUS, None).await;
+    scene.write([1]).await;
+    let locker = scene.outbox.database.connect().await;
+    locker.run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', 'a', 'x', '{"n": 2}' FROM generate_series(1, 1000)"#).await;
+    locker.run(LOCK_FIRST).await;
+    let mut relay = scene.start();
+    scene.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) > 0").await;
+    relay.terminate().await;
+    locker.run("COMMIT").await;
+    let _relay = scene.start();
+    assert!(scene.history().await.ends_with(&[1, 2]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
+    let run = async |scene: Scene| {
+        let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+        scene.write([1]).await;
+        sql.run(&format!("DELETE FROM outbox; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
+        scene.write([2]).await;
+        sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
+        let _relay = scene.start();
+        scene.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @? '$.tables.* ? (@.closed_gap.is_passed == true && !exists(@.pin))'"#).await;
+        scene.history().await
+    };
+    assert_eq!(
+        without_and_with("never_repeat_backfill", "wal", XID, run).await,
+        (vec![2, 1, 2], vec![2, 1])
+    );
+}
+
 /// Streams two events, and prepares polling by a status column.
 async fn before_switch_to_polling() -> Scene {
     let mut scene = Scene::new("wal", &format!("{XID}; {STATUS}"), None).await;

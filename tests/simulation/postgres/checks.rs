@@ -119,17 +119,8 @@ impl World<'_> {
             let is_committed =
                 data.deleted.contains(&last) || data.rows.iter().any(|it| it.0 == last);
             let is_ordered = |id: RowId| table.is_ordered() || !self.facts[id].is_unordered;
-            // A known limitation: the slot can repeat a row from before a gap, but none from within it.
-            let is_past_gap = |id: RowId| {
-                let was_passed = self.was_slot_disturbed && self.facts[id].is_only_in_table;
-                rows[last].is_streamed() && (!rows[id].is_streamed() || was_passed)
-            };
             let newer = self.server.visible(table).map(|it| it.0).find(|&id| {
-                id > last
-                    && rows[id].key == key
-                    && self.facts[id].is_delivered
-                    && is_ordered(id)
-                    && !is_past_gap(id)
+                id > last && rows[id].key == key && self.facts[id].is_delivered && is_ordered(id)
             });
             ensure!(
                 LastRecord,

@@ -37,6 +37,11 @@ fn rule_1_a_table_without_a_proof_is_pinned() {
 }
 
 #[test]
+fn rule_16_a_row_from_before_a_gap_repeats_the_backfill() {
+    is_caught(Fault::NeverRepeatBackfill, LastRecord, &[&[ORDER], &[Delete(0)], &GAP[..3]]);
+}
+
+#[test]
 fn rule_2_a_new_table_has_published_nothing() {
     is_caught(Fault::TrustNewTables, Published, &[&[CreateTenant, Write(Tenant, 0, Event)]]);
 }

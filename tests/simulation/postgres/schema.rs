@@ -20,6 +20,8 @@ pub struct Definition {
     pub lacks_column: bool,
     /// The DDL statement that added it to the publication.
     pub published_by: Option<u64>,
+    /// The transaction of that statement.
+    pub publisher: u64,
     /// The number of its last DDL statement.
     pub version: u64,
 }
@@ -102,6 +104,7 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
                 false => continue,
             };
             let mut table = Table::clone(&id.describe(definition));
+            table.covered_by = vec![definition.publisher as u32];
             table.fingerprint = definition.published_by.map(|it| it.to_string());
             list.insert(id.oid(), Arc::new(table));
         }

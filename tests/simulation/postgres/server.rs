@@ -206,7 +206,14 @@ impl Server {
         let has_changed = after.exists && after != before;
         if has_changed {
             self.ddl_statements += 1;
-            self.execute(Change::Ddl(table, Definition { version: self.ddl_statements, ..after }));
+            let xid = self.assign_xid();
+            let publisher =
+                if after.published_by == before.published_by { before.publisher } else { xid };
+            self.append(
+                xid,
+                Change::Ddl(table, Definition { version: self.ddl_statements, publisher, ..after }),
+            );
+            self.end(xid);
         }
         has_changed
     }

@@ -272,8 +272,9 @@ impl Stream {
         let (is_new, table) =
             (known.is_none(), known.unwrap_or_else(|| table.describe(definition)));
         let (transaction, ordinal, has_events) = self.open.as_mut().unwrap();
-        if self.progress.is_gated(oid) {
-            if !self.progress.admit(world.now.instant, oid, transaction.xid) {
+        let event = world.server.event(id, &table);
+        if self.progress.is_gated(oid, &event, transaction) {
+            if !self.progress.admit(world.now.instant, oid, &event, transaction) {
                 world
                     .coverage
                     .mark_if(Reached::Held, world.server.data.state.pin_of(oid).is_some());
@@ -284,7 +285,6 @@ impl Stream {
                 return false;
             }
         }
-        let event = world.server.event(id, &table);
         if let Some(change) = self.progress.insert(oid, event, transaction.commit_lsn) {
             let is_backfilled = matches!(change, Change::Overlap { is_backfilled: true, .. });
             world.coverage.mark_if(Reached::Overlap, is_backfilled);

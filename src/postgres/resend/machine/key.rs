@@ -133,7 +133,7 @@ impl KeyReplay {
         }
     }
 
-    /// Appends the live events from the first unknown one on.
+    /// Appends the live events that follow the known rows.
     pub(super) fn on_noted(&mut self, events: Vec<NotedEvent>) {
         let is_done = events.is_empty() && self.next() == self.rows.len();
         self.catch_up = Some(if is_done { CatchUp::Done } else { CatchUp::Needed });
@@ -142,9 +142,12 @@ impl KeyReplay {
         }
         let known: HashSet<_> = self.rows.iter().map(|row| &row.id).collect();
         let (key, place) = (self.key.key, self.rows.last().map_or(self.key.first, |row| row.place));
-        let new = events.into_iter().skip_while(|it| known.contains(&it.id));
-        let new: Vec<_> = new.map(|it| ResendRow { key, place, id: it.id }).collect();
-        self.rows.extend(new);
+        let first = events.iter().rposition(|it| known.contains(&it.id)).map_or(0, |it| it + 1);
+        self.rows.extend(events.into_iter().skip(first).map(|it| ResendRow {
+            key,
+            place,
+            id: it.id,
+        }));
     }
 
     /// Settles the leading rows. If one must be repeated and none is in flight, rewinds to it and returns its failure.

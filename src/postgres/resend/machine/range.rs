@@ -111,7 +111,9 @@ impl JobRange {
             progress.started = progress.started.take().filter(|_| layout.is_lagging).max(start);
             progress.cursor = Some(ResendCursor { table, key: i64::MIN, place: i64::MAX });
         }
-        if let Some((new, old)) = next.as_mut().zip(layout.table.take()).filter(|(new, old)| new.oid == old.oid) {
+        if let Some((new, old)) =
+            next.as_mut().zip(layout.table.take()).filter(|(new, old)| new.oid == old.oid)
+        {
             new.name = old.name;
         }
         layout.is_lagging &= next.is_some();

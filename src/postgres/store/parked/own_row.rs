@@ -1,11 +1,13 @@
 //! Values that are too large to be kept twice: they stay in the event's own row, for as long as it is there.
 
+use std::collections::HashSet;
+
 use postgres_protocol::escape::escape_identifier;
 
-use super::text::TextColumn;
+use super::text::{TextColumn, unescape};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Value};
 use crate::postgres::client::{SqlSession, is_lasting};
-use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::postgres::replication::rows::unique_key;
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
@@ -77,23 +79,46 @@ pub fn needed_rows(rows: &Table) -> String {
 
 /// The ids, as a query, of the table's events that the relay with this `slot` has yet to deliver.
 pub fn parked_ids(rows: &Table, slot: &str) -> String {
-    own_ids(rows, slot, "fate IN ('parked', 'halted')")
-}
-
-/// The same with its skipped and dead events.
-pub fn stored_ids(rows: &Table, slot: &str) -> String {
-    own_ids(rows, slot, "true")
-}
-
-fn own_ids(rows: &Table, slot: &str, condition: &str) -> String {
     let (slot, schema, table) =
         (literal(slot), stored_forms(&rows.name.schema), stored_forms(&rows.name.table));
     ids(
         rows,
         &format!(
-            "slot = {slot} AND {condition} AND table_schema IN ({schema}) AND table_name IN ({table})"
+            "slot = {slot} AND fate IN ('parked', 'halted') AND table_schema IN ({schema}) AND table_name IN ({table})"
         ),
     )
+}
+
+/// For each of these events of `table`: whether the relay with this `slot` has it as parked, skipped or dead.
+pub async fn are_stored(
+    session: &SqlSession,
+    slot: &str,
+    table: &TableName,
+    events: &[&OutboxEvent],
+) -> Result<Vec<bool>, Failure> {
+    let ids = events.iter().filter_map(|it| it.text(Role::Id));
+    let mut ids: Vec<_> = ids
+        .flat_map(|id| [TextColumn::Unicode, TextColumn::Ascii].map(|it| it.escape(id)))
+        .collect();
+    ids.dedup();
+    let sql = format!(
+        "SELECT id, aggregate_id FROM pgoutbox.parked WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({}) AND id = ANY ({})",
+        literal(slot),
+        stored_forms(&table.schema),
+        stored_forms(&table.table),
+        text_array(ids)
+    );
+    let rows = session.texts("reading `pgoutbox.parked`", &sql).await?;
+    // An ID may be unique only within its aggregate.
+    let stored: HashSet<_> =
+        rows.iter().map(|row| [0, 1].map(|column| row.get(column).map(unescape))).collect();
+    let is_stored = |event: &&OutboxEvent| {
+        !stored.is_empty()
+            && stored.contains(
+                &[Role::Id, Role::AggregateId].map(|it| event.text(it).map(<[u8]>::to_vec)),
+            )
+    };
+    Ok(events.iter().map(is_stored).collect())
 }
 
 /// A query for the ids of the stored events that meet `condition`, as `concat(id)` prints them.

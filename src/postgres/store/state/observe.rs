@@ -196,6 +196,7 @@ impl State {
             let mut entry =
                 known.cloned().unwrap_or_else(|| Entry::new(table, Progress::default(), None));
             entry.partitions.clear();
+            entry.closed_gap = None;
             let key = entry.key.as_ref().map(|key| key.in_copy(table));
             let leftovers = entry.leftovers.iter().map(Leftovers::in_copy).collect();
             (table.oid, Entry { progress: Progress::default(), pin, key, leftovers, ..entry })

@@ -86,6 +86,8 @@ pub struct Entry {
     /// Published rows that were locked when `mark` was adopted, as [`Table::identity`] and [`Table::event_hash`]. They are not sent again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmarked: Vec<(String, String)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closed_gap: Option<Box<ClosedGap>>,
     /// How often `recover` has asked for published rows again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recoveries: Option<u32>,
@@ -110,6 +112,20 @@ pub struct Pin {
     /// Replaces the table's progress for some of its partitions or children.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<Inherited>,
+}
+
+/// The latest backfill of a publication gap, which may have to be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ClosedGap {
+    /// As they were before it.
+    pub progress: Progress,
+    pub pin: Pin,
+    /// The transaction that published the table again.
+    pub closed_by: u64,
+    /// The slot has since sent a row of that transaction or an earlier one.
+    pub must_repeat: bool,
+    /// The slot has passed the backfill.
+    pub is_passed: bool,
 }
 
 /// By OID: the progress of a partition that is being detached, or `None` while that of its table holds.
@@ -210,6 +226,7 @@ impl Entry {
             mark: None,
             unmarked: Vec::new(),
             recoveries: None,
+            closed_gap: None,
             leftovers: Vec::new(),
             horizon: None,
             exemptions: Vec::new(),

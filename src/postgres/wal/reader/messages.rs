@@ -102,22 +102,26 @@ impl Reader {
                 "a row's column count does not match its Relation message",
             ));
         }
-        if self.progress.is_gated(relation_id) {
-            let xid = self.transaction.map_or(0, |open| open.transaction.xid);
-            self.wait_for_permit(|progress, now| progress.admit(now, relation_id, xid))?;
+        let (event, transaction) = (
+            OutboxEvent { shape, tuple },
+            self.transaction.ok_or_else(outside_transaction)?.transaction,
+        );
+        if self.progress.is_gated(relation_id, &event, &transaction) {
+            self.wait_for_permit(|progress, now| {
+                progress.admit(now, relation_id, &event, &transaction)
+            })?;
             if self.halted {
                 return Ok(());
             }
             // Only the tables that a session starts with are read under their current names.
             let is_new = !self.subscription.names.contains_key(&relation_id);
-            if is_new && self.progress.has_stale_name(relation_id, &shape) {
+            if is_new && self.progress.has_stale_name(relation_id, &event.shape) {
                 return Err(Failure::transient(
                     "a table was created and renamed during the session",
                 ));
             }
         }
         let open = self.transaction.ok_or_else(outside_transaction)?;
-        let event = OutboxEvent { shape, tuple };
         match self.progress.insert(relation_id, event, open.transaction.commit_lsn) {
             Some(change) => self.event(change)?,
             None => {

@@ -9,6 +9,8 @@ impl Scene {
     /// Starts a relay, and lets it deliver this many events of the key `a`.
     pub(super) async fn delivered(&self, count: u32) -> Relay {
         let relay = Relay::streaming(&self.outbox.settings).await;
+        let database = &self.outbox.database;
+        database.sql().run(&format!("GRANT DELETE ON outbox TO {}", database.name())).await;
         self.write(1..=count).await;
         self.wait_for(count).await;
         self.expect(0, "wait", "");
@@ -22,7 +24,11 @@ impl Scene {
         let words = Vec::from_iter(command.split(' '));
         let output = Relay::command(&self.outbox.settings, words[0], &words[1..]);
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.code() == Some(code) && said.contains(text), "{command}: {}: {said}", output.status);
+        assert!(
+            output.status.code() == Some(code) && said.contains(text),
+            "{command}: {}: {said}",
+            output.status
+        );
     }
 
     /// Resends the key `a` up to event 2. Event 3 then fails as in an outage.
@@ -30,7 +36,8 @@ impl Scene {
         self.respond(|n| if n == 3 { 401 } else { 204 });
         self.expect(0, &format!("resend {selection} --no-wait"), "");
         self.wait_for(2).await;
-        self.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE resend ->> 'waits' LIKE '%401%'").await;
+        self.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE resend ->> 'waits' LIKE '%401%'")
+            .await;
     }
 
     #[track_caller]
@@ -49,7 +56,7 @@ async fn a_rejected_newest_event_is_reported_until_a_repair_or_a_live_event() {
     scene.respond(|n| if n > 1 { 422 } else { 204 });
     scene.expect(1, "resend --all", "key `order/a` of `public.outbox` at `/events`");
     relay.wait_status("the warning", |it| it["problems"].to_string().contains("order/a")).await;
-    scene.expect(0, "status", "resend --incomplete");
+    scene.expect(0, "status", "--incomplete`");
     scene.expect(1, "resend --incomplete", "could not be repaired");
     scene.respond(|_| 204);
     scene.expect(0, "resend --incomplete", "2 of 2 events");
@@ -117,7 +124,10 @@ async fn a_resend_follows_a_renamed_table_and_restarts_for_a_new_key() {
     scene.half_resent("--all --table outbox").await;
     relay.terminate().await;
     scene.outbox.database.sql().run("ALTER TABLE outbox RENAME TO events").await;
-    scene.set("source.postgres.tables", json!([{"table": "public.events", "order_by": ["aggregate_id"]}]));
+    scene.set(
+        "source.postgres.tables",
+        json!([{"table": "public.events", "order_by": ["aggregate_id"]}]),
+    );
     scene.respond(|_| 204);
     let _relay = Relay::streaming(&scene.outbox.settings).await;
     scene.expect(0, "resend", "done");
@@ -133,7 +143,12 @@ async fn statements_keep_their_order_without_an_identity_column() {
     scene.write(1..=3).await;
     scene.outbox.database.sql().run("COMMIT").await;
     scene.wait_for(3).await;
-    scene.outbox.database.sql().run("CREATE INDEX reversed ON outbox (payload DESC); CLUSTER outbox USING reversed").await;
+    scene
+        .outbox
+        .database
+        .sql()
+        .run("CREATE INDEX reversed ON outbox (payload DESC); CLUSTER outbox USING reversed")
+        .await;
     scene.expect(0, "resend --all", "does not record insertion order");
     assert!(scene.accepted.lock().ends_with(&[3, 1, 2, 3]), "{:?}", scene.accepted.lock());
 }
@@ -141,7 +156,8 @@ async fn statements_keep_their_order_without_an_identity_column() {
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none() {
     let scene = Scene::new("wal", XID, None).await;
-    let (mut relay, database) = (Relay::streaming(&scene.outbox.settings).await, &scene.outbox.database);
+    let (mut relay, database) =
+        (Relay::streaming(&scene.outbox.settings).await, &scene.outbox.database);
     scene.outbox.insert_keys("order", OTHERS..OTHERS + 1001, 0).await;
     database.sql().run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', aggregate_id, type, '{"n": 1}' FROM outbox"#).await;
     wait_until("all events", async || (scene.accepted.lock().len() >= 2002).then_some(())).await;

@@ -21,7 +21,12 @@ fn programs(scene: &Scene) -> Option<[PathBuf; 2]> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn either_release_completes_a_resend_of_the_other() {
-    for (sequence, command) in [([1, 0, 0], "resend"), ([1, 0, 1], "resend --cancel"), ([0, 1, 1], "resend"), ([0, 1, 0], "resend --cancel")] {
+    for (sequence, command) in [
+        ([1, 0, 0], "resend"),
+        ([1, 0, 1], "resend --cancel"),
+        ([0, 1, 1], "resend"),
+        ([0, 1, 0], "resend --cancel"),
+    ] {
         let mut scene = Scene::new("wal", XID, None).await;
         let Some(programs) = programs(&scene) else { return };
         scene.outbox.settings.program.clone_from(&programs[sequence[0]]);
