@@ -32,7 +32,9 @@ impl World<'_> {
             && (self.facts[id].was_rejected || self.wal.events[id].kind != Kind::Valid);
         ensure!(
             Resend,
-            is_retry || earlier().all(|it| it.event < id),
+            is_retry
+                || self.resend.incomplete.iter().any(|it| it.key.is_none())
+                || earlier().all(|it| it.event < id),
             "resent event {id} was overtaken"
         );
         Ok(true)

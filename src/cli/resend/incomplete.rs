@@ -47,7 +47,9 @@ impl ResendArgs {
             }
         }
         let remaining = self.select(jobs).await?.len();
-        let fix = format!("write a new event for each key, or `{RESEND} --dismiss --reason WHY`");
+        let fix = format!(
+            "bring the consumers up to date, for example with a new event for each key, then `{RESEND} --dismiss --reason WHY`"
+        );
         match error {
             Some(failure) if failure.known_fix().is_some() => Err(failure),
             Some(failure) => Err(failure.fix(fix)),

@@ -102,9 +102,9 @@ impl PinnedTables {
                 .and_then(|it| it.closed_gap.as_ref())
                 .filter(|it| !it.must_repeat)
             {
-                permit
-                    .closed_gaps
-                    .extend(table.members.iter().map(|it| (*it, (table.oid, gap.closed_by))));
+                permit.closed_gaps.extend(
+                    table.members.iter().map(|it| (*it, (table.oid, gap.closed_by, gap.is_nested))),
+                );
             }
         }
         self.reported.retain(|oid| watched.contains(oid));

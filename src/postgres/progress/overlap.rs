@@ -46,10 +46,8 @@ impl BackfillOverlap {
         }
     }
 
-    /// Whether the event commits within the overlap, and cannot be suppressed.
-    pub(super) fn lacks(&self, event: &OutboxEvent, commit_lsn: Lsn) -> bool {
-        commit_lsn < self.until
-            && ![&self.settled, &self.discarded].iter().any(|it| it.contains(event))
+    pub(super) fn contains(&self, event: &OutboxEvent) -> bool {
+        self.settled.contains(event) || self.discarded.contains(event)
     }
 
     /// `None` for an event that must never be sent. That the backfill's snapshot saw the transaction would not do: the row may

@@ -89,8 +89,8 @@ pub struct Permit {
     pub(super) held: BTreeSet<u32>,
     /// Relations that are pinned but keep streaming.
     pub(super) watched: BTreeSet<u32>,
-    /// By relation: its table, and the transaction that closed its gap. Only until the backfill is due to be repeated.
-    pub(super) closed_gaps: BTreeMap<u32, (u32, u64)>,
+    /// By relation: its table, with `closed_by` and `is_nested` of that table's gap. Only until the backfill is due to be repeated.
+    pub(super) closed_gaps: BTreeMap<u32, (u32, u64, bool)>,
     /// What delays the backfill.
     pub(super) delay: Option<Failure>,
     /// Why the last check did not complete.

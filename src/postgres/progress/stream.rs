@@ -125,11 +125,12 @@ impl StreamState {
         event: &OutboxEvent,
         transaction: &Transaction,
     ) -> Option<u32> {
-        let (oid, closed_by) = *self.permit.closed_gaps.get(&relation)?;
+        let (oid, closed_by, is_nested) = *self.permit.closed_gaps.get(&relation)?;
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
         let is_rewound = snapshot.whole(transaction.xid) <= closed_by
             && !self.permit.held.contains(&relation)
-            && self.overlap.lacks(event, transaction.commit_lsn);
+            && transaction.commit_lsn < self.overlap.until
+            && (is_nested || !self.overlap.contains(event));
         (is_rewound && !sabotage::active(Fault::NeverRepeatBackfill)).then_some(oid)
     }
 

@@ -20,6 +20,7 @@ use crate::postgres::store::View;
 use crate::postgres::store::resend_job::TableLayout;
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, Table, key_part, output_text};
+use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::cut;
 use crate::primitives::timestamp::Timestamp;
@@ -113,7 +114,33 @@ impl ResendTable {
                 .for_each(|it| *it = table.name.to_string());
             *renamed = Self::new(table, are_events, key_columns, &filter, job.only);
         }
+        let has_keys = job.progress.started.as_ref().is_some_and(|(_, key)| *key > i64::MIN);
+        let current = job
+            .current_layout()
+            .filter(|it| has_keys && it.database == database)
+            .and_then(|it| it.table.as_ref());
+        tables
+            .iter()
+            .filter(|it| current.is_some_and(|known| known.oid == it.table.oid))
+            .try_for_each(|it| it.require_columns(&job.filter))?;
         Ok(tables)
+    }
+
+    /// Without a column that has selected rows before, the filter would silently omit the remaining ones.
+    fn require_columns(&self, filter: &ResendFilter) -> Result<(), Failure> {
+        let lacks =
+            |role| matches!(self.table.shape.role(role), RoleSource::Null | RoleSource::Missing);
+        let columns = [
+            ("creation time", filter.since.or(filter.until).is_some() && !self.has_time),
+            ("event type", filter.event_type.is_some() && lacks(Role::EventType)),
+            ("aggregate type", filter.aggregate_type.is_some() && lacks(Role::AggregateType)),
+        ];
+        let Some((column, _)) = columns.iter().find(|(_, is_lost)| *is_lost) else { return Ok(()) };
+        Err(Failure::fixable(format!(
+            "table `{}` no longer has the {column} column that the resend selects by",
+            self.table.name
+        ))
+        .fix(format!("restore the column, or `{RESEND} --cancel`")))
     }
 
     pub(super) fn selected(&self) -> SelectedTable {

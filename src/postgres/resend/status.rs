@@ -1,5 +1,7 @@
 //! The incomplete keys, as `status` and the alerts show them.
 
+use std::collections::HashSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::store::incomplete::{IncompleteCause, IncompleteEntry};
@@ -46,12 +48,13 @@ impl IncompleteStatus {
 
     /// The cause and the fix.
     pub fn problem(&self) -> Option<(String, String)> {
+        let keys: HashSet<_> = self.0.iter().map(|it| (&it.table, &it.key)).collect();
         let subject = self
             .0
             .first()?
             .key
             .as_ref()
-            .map_or("keys".to_owned(), |_| counted(self.0.len() as u64, "key"));
+            .map_or("keys".to_owned(), |_| counted(keys.len() as u64, "key"));
         let examples =
             Vec::from_iter(self.0.iter().take(EXAMPLES).map(|it| &*it.description)).join("; ");
         let rest = if self.0.len() > EXAMPLES {

@@ -207,7 +207,13 @@ fn undecided(state: &State, table: &Table, is_own: bool) -> Option<String> {
 fn published(state: &State, read: &Table, cleaned: &Table) -> String {
     let outside: Vec<_> =
         cleaned.members.iter().filter(|oid| !read.members.contains(oid)).collect();
-    format!("({} OR tableoid = ANY (ARRAY{outside:?}::oid[]))", state.published(read))
+    let repeated = state
+        .pending_repeat(read.oid)
+        .map_or("false".to_owned(), |it| it.progress.unpublished(read));
+    format!(
+        "({} AND NOT {repeated} OR tableoid = ANY (ARRAY{outside:?}::oid[]))",
+        state.published(read)
+    )
 }
 
 async fn relatives(

@@ -117,14 +117,7 @@ impl<'a> Handover<'a> {
                 format!("has an unfinished resend: `{RESEND}`")
             } else if let Some((table, pin)) = gap {
                 format!("has a gap in table `{table}` ({}): `{CHECK}`", pin.reason)
-            } else if streams
-                && state
-                    .registry
-                    .tables
-                    .values()
-                    .flat_map(|it| &it.closed_gap)
-                    .any(|it| it.must_repeat || !it.is_passed)
-            {
+            } else if state.oids().into_iter().any(|oid| state.pending_repeat(oid).is_some()) {
                 format!(
                     "has not streamed past its last backfill{}",
                     if is_running { "" } else { "; start its relay" }

@@ -37,6 +37,9 @@ impl CommittedRows {
         state: &State,
         table: &Table,
     ) -> Result<bool, Failure> {
+        if state.pending_repeat(table.oid).is_some() {
+            return Ok(true);
+        }
         let (progress, then) = (state.progress(table.oid), &self.then);
         // Only the horizon covers rows with a NULL `xid`.
         if state.mark(table).is_none()

@@ -2,6 +2,7 @@
 //!
 //! All shards share the list. It is JSON in `polled` of the row `<slot>/keys/state`, which earlier releases ignore.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
@@ -163,14 +164,19 @@ pub async fn read(session: &SqlSession, set: &str) -> Result<Vec<IncompleteEntry
     let mut list: Vec<IncompleteEntry> =
         serde_json::from_str(text).map_err(|error| Failure::definite(DOING).cause(error))?;
     let (database, oids) =
-        (database_id(session).await?, Vec::from_iter(list.iter().map(|it| i64::from(it.oid))));
-    let sql = "SELECT class.oid, nspname::text, relname::text FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = relnamespace
-               WHERE class.oid = ANY ($1::bigint[]::oid[])";
-    for row in session.query(DOING, sql, &[&oids]).await? {
-        for entry in
-            list.iter_mut().filter(|it| it.oid == row.get::<_, u32>(0) && it.database == database)
-        {
-            entry.table = TableName { schema: row.get(1), table: row.get(2) };
+        (database_id(session).await?, BTreeSet::from_iter(list.iter().map(|it| i64::from(it.oid))));
+    let sql = "SELECT known.oid, nspname::text, relname::text
+               FROM unnest($1::bigint[]::oid[]) AS known (oid)
+               JOIN pg_class AS class ON class.oid IN (known.oid, pg_partition_root(known.oid)::oid)
+               JOIN pg_namespace AS schema ON schema.oid = relnamespace ORDER BY class.oid <> known.oid";
+    let rows = session.query(DOING, sql, &[&Vec::from_iter(oids)]).await?;
+    for entry in list.iter_mut().filter(|it| it.database == database) {
+        let own = rows.iter().filter(|row| row.get::<_, u32>(0) == entry.oid);
+        let names: Vec<_> =
+            own.map(|row| TableName { schema: row.get(1), table: row.get(2) }).collect();
+        // A conversion to partitions gives the table's name to its new parent.
+        if let Some(name) = names.first().filter(|_| !names.contains(&entry.table)) {
+            entry.table.clone_from(name);
         }
     }
     Ok(list)

@@ -2,7 +2,6 @@
 
 use super::context::Context;
 use super::parking::Parker;
-use super::queues::behind;
 use super::recorder::dropped_by;
 use super::resent;
 use super::unsettled::{Origin, Unsettled};
@@ -59,9 +58,11 @@ fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: Resent
         || (ResendRejection::Discarded, Failure::definite("no route delivers the event"), None);
     let (rejection, failure, destination) = match cx.pipeline.router.route(event, &transaction) {
         Routed::Deliver(event) => match event.again(&page.asked_at, page.to.as_ref()) {
-            Some(event) if is_omitted => {
-                (ResendRejection::Other, behind(), Some(event.destination.name().into_owned()))
-            }
+            Some(event) if is_omitted => (
+                ResendRejection::Other,
+                Failure::definite("this resend has already failed for the event or its key"),
+                Some(event.destination.name().into_owned()),
+            ),
             Some(event) => {
                 let place = Place::new(&transaction, cx.resending.next_number());
                 return send(

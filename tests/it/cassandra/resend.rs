@@ -68,3 +68,17 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_stop() {
     has_words(&succeeds(&scene.settings, "resend --cancel --force"), &["canceled"]);
     assert!(scene.resent().len() < 500);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redirected_resend_fails_if_the_newest_event_of_a_key_is_rejected() {
+    let scene = Scene::without_group().await;
+    scene.topics.create("small", 1, 1, &[("max.message.bytes", "1000")]).await;
+    let value = Some((0..4000).map(|_| rand::random()).collect());
+    scene.keyspace.insert(OutboxRow::aged(1, 0, 600)).await;
+    scene.keyspace.insert(OutboxRow { value, ..OutboxRow::aged(2, 0, 300) }).await;
+    succeeds(&scene.settings, "init");
+    let _relay = Relay::streaming(&scene.settings).await;
+    succeeds(&scene.settings, "wait --timeout 5m");
+    let resend = format!("resend --all --topic {}", scene.topics.name("small"));
+    fails(&scene.settings, &resend, &["may end with an old event"]);
+}

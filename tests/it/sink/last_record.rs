@@ -205,6 +205,22 @@ async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
+    let mut scene = Scene::new("wal", XID, None).await;
+    scene.set("sinks.out.http.timeout", json!("5m"));
+    let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+    scene.write([1]).await;
+    sql.run(&format!("DELETE FROM outbox; GRANT DELETE ON outbox TO {name}; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
+    scene.write([2]).await;
+    sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
+    scene.respond(|n| if n == 1 { HANG } else { 204 });
+    let _relay = scene.start();
+    scene.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE resend @@ '$.tables.*.closed_gap.must_repeat == true'").await;
+    scene.expect(0, "clean --keep 1ms", "has not published");
+    assert_eq!(sql.value("SELECT count(*) FROM outbox").await.unwrap(), "1");
+}
+
 /// Streams two events, and prepares polling by a status column.
 async fn before_switch_to_polling() -> Scene {
     let mut scene = Scene::new("wal", &format!("{XID}; {STATUS}"), None).await;

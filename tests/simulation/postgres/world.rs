@@ -45,6 +45,7 @@ pub struct World<'h> {
     pub is_synchronized: bool,
     /// The slot may be at a position that the stored state cannot explain.
     pub was_slot_disturbed: bool,
+    pub has_lost_commits: bool,
     /// See [`Action::MoveSlotAtReconnect`].
     pub moves_slot: bool,
     pub stores_receipts: bool,
@@ -114,6 +115,7 @@ impl<'h> World<'h> {
             last_records: BTreeMap::new(),
             is_synchronized: history.iter().any(parks),
             was_slot_disturbed: false,
+            has_lost_commits: false,
             stores_receipts: true,
             fails_receipts: false,
             discarded: DiscardedReceipts::default(),
@@ -217,6 +219,7 @@ impl<'h> World<'h> {
             }
             Action::Failover(lag, has_slot) => {
                 let records = server.wal.len().saturating_sub(lag).max(server.replicated);
+                self.has_lost_commits |= records < server.wal.len();
                 self.coverage.mark_if(Reached::LaggingFailover, records < server.wal.len());
                 server.slot.retain(|_| has_slot);
                 server.restart(records);

@@ -80,7 +80,19 @@ impl JobRange {
         let has_changed =
             self.layout.table.as_ref().is_some_and(|it| Some(&it.signature) != signature);
         if has_changed {
-            self.abandon(IncompleteCause::TableChanged, list);
+            // A deduplicating receiver could accept a rejected row in the second pass, and discard its successors.
+            let has_rejections = current.is_some()
+                && (self.job.progress.not_sent > 0 || !self.layout.rejected.is_empty());
+            if has_rejections || self.has_begun_keys() {
+                self.abandon(
+                    if has_rejections {
+                        IncompleteCause::Rejected
+                    } else {
+                        IncompleteCause::TableChanged
+                    },
+                    list,
+                );
+            }
         }
         if !has_oids {
             let earlier = tables.iter().filter(|it| it.layout.name.sql() < name);
@@ -132,7 +144,7 @@ impl JobRange {
     /// Whether `entry` stands for the whole current table, which this job resends completely.
     pub(super) fn repairs_table(&self, entry: &IncompleteEntry) -> bool {
         let is_own = entry.asked_at == self.job.asked_at
-            && entry.missing.cause == IncompleteCause::TooManyKeys;
+            && entry.missing.cause != IncompleteCause::TableChanged;
         entry.key.is_none()
             && !is_own
             && self.concerns(entry)
@@ -149,9 +161,7 @@ impl JobRange {
 
     /// The begun keys cannot be completed or listed, so their table is recorded.
     pub(super) fn abandon(&self, cause: IncompleteCause, list: &mut IncompleteList) {
-        if let Some(table) =
-            self.layout.table.as_ref().filter(|_| self.has_begun_keys() && !self.job.only)
-        {
+        if let Some(table) = self.layout.table.as_ref().filter(|_| !self.job.only) {
             list.add(self.job.table_entry(table, &self.layout.database, &self.slot, cause));
         }
     }

@@ -126,6 +126,8 @@ pub struct ClosedGap {
     pub must_repeat: bool,
     /// The slot has passed the backfill.
     pub is_passed: bool,
+    /// It began within the overlap of another backfill, whose repeated keys are not suppressed.
+    pub is_nested: bool,
 }
 
 /// By OID: the progress of a partition that is being detached, or `None` while that of its table holds.

@@ -5,7 +5,18 @@ use crate::postgres::table::{PgSnapshot, Table};
 
 const REASON: &str = "the slot sent rows from before its gap after its backfill";
 
+impl ClosedGap {
+    fn is_pending(&self) -> bool {
+        self.must_repeat || !self.is_passed
+    }
+}
+
 impl State {
+    /// The table's last backfill, while it may still be repeated.
+    pub fn pending_repeat(&self, oid: u32) -> Option<&ClosedGap> {
+        self.entry(oid)?.closed_gap.as_deref().filter(|it| it.is_pending())
+    }
+
     /// Notes the start of a backfill, if the table's publication has changed since its progress. `now` is a later snapshot.
     pub fn note_gap(&mut self, table: &Table, now: &PgSnapshot) {
         let Some(entry) =
@@ -22,17 +33,19 @@ impl State {
             return;
         };
         let pin = Pin { reason: REASON.to_owned(), error: None, target: None, ..pin.clone() };
+        let is_nested = self.checkpoint.position < self.checkpoint.overlap_until;
         let new = ClosedGap {
             progress: entry.progress.clone(),
             pin,
             closed_by,
             must_repeat: false,
             is_passed: false,
+            is_nested,
         };
         self.edit(table.oid, |entry| {
-            let pending = entry.closed_gap.take().filter(|it| it.must_repeat || !it.is_passed);
+            let pending = entry.closed_gap.take().filter(|it| it.is_pending());
             entry.closed_gap =
-                Some(ClosedGap { closed_by, ..pending.map_or(new, |it| *it) }.into());
+                Some(ClosedGap { closed_by, is_nested, ..pending.map_or(new, |it| *it) }.into());
         });
     }
 
@@ -42,7 +55,7 @@ impl State {
         let entries = self.registry.tables.iter().filter(|(_, it)| it.pin.is_none() || !has_slot);
         let gaps = entries.filter_map(|(oid, it)| Some((*oid, it.closed_gap.as_deref()?)));
         let due: Vec<_> = gaps
-            .filter(|(_, it)| it.must_repeat || !it.is_passed || !has_slot)
+            .filter(|(_, it)| it.is_pending() || !has_slot)
             .map(|(oid, it)| (oid, it.clone()))
             .collect();
         for (oid, gap) in due {

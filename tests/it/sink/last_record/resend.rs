@@ -169,3 +169,22 @@ async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none()
     scene.init();
     scene.expect(0, "resend --incomplete", "no incomplete keys");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resend_waits_for_a_column_of_its_filter() {
+    let scene = Scene::new("wal", XID, None).await;
+    let (mut relay, sql) = (scene.delivered(4).await, scene.outbox.database.sql());
+    scene.half_resent("--since 1h").await;
+    relay.terminate().await;
+    sql.run("ALTER TABLE outbox RENAME created_at TO other").await;
+    scene.respond(|_| 204);
+    let _relay = Relay::streaming(&scene.outbox.settings).await;
+    scene
+        .wait_for_row(
+            "SELECT 1 FROM pgoutbox.relay WHERE resend ->> 'waits' LIKE '%creation time%'",
+        )
+        .await;
+    sql.run("ALTER TABLE outbox RENAME other TO created_at").await;
+    scene.expect(0, "resend", "done");
+    scene.assert_complete(4);
+}
