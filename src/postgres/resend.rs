@@ -4,6 +4,7 @@
 //! be asked for while no relay runs.
 
 pub mod machine;
+mod filter;
 mod rows;
 mod read;
 mod delivered;

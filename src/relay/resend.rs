@@ -18,8 +18,11 @@ use crate::routing::ResendTarget;
 /// Capacity of the order queue.
 const ORDERS: usize = 4;
 
-/// Bounded by the events in flight and the watched keys.
-pub type ReportSender = mpsc::UnboundedSender<ResendReport>;
+/// The capacity of a report queue, which allocates on demand. A watched key or an event in flight causes at most 17 reports
+/// before the next order, so the queue never fills.
+pub const MAX_REPORTS: usize = 1 << 20;
+
+pub type ReportSender = mpsc::Sender<ResendReport>;
 
 /// Identifies one attempt to resend an event. It grows within a session.
 pub type ResendTicket = u64;

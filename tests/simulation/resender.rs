@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::parked::TableName;
-use pgoutbox::internals::relay::{Input, ResendOrder, ResendReport, WatchRequest};
+use pgoutbox::internals::relay::{Input, MAX_REPORTS, ResendOrder, ResendReport, WatchRequest};
 use pgoutbox::internals::resend::{
     IncompleteEntry, JobState, ReadRow, ResendJob, ResendKey, ResendLayout, ResendLimits,
     ResendMachine, ResendRow, ResendStep, SelectedTable, TableLayout,
@@ -39,8 +39,8 @@ pub struct StoredResend {
 
 pub struct Resender {
     machine: ResendMachine,
-    sender: mpsc::UnboundedSender<ResendReport>,
-    reports: mpsc::UnboundedReceiver<ResendReport>,
+    sender: mpsc::Sender<ResendReport>,
+    reports: mpsc::Receiver<ResendReport>,
     /// A page that has not reached the core yet.
     order: Option<ResendOrder>,
     pub fails_next_query: bool,
@@ -60,7 +60,7 @@ impl Resender {
             incomplete.clone(),
             world.now.instant,
         );
-        let (sender, reports) = mpsc::unbounded_channel();
+        let (sender, reports) = mpsc::channel(MAX_REPORTS);
         let watch = WatchRequest {
             keys: Vec::new(),
             incomplete: machine.incomplete_keys(),
@@ -144,10 +144,10 @@ impl Session<'_, '_> {
                     .is_ok());
             }
             _ if std::mem::take(fails_next_query) => {
-                machine.on_error(&Failure::transient("connection lost"), now)
+                machine.on_error(&Failure::transient("connection lost"), now);
             }
             ResendStep::Load => {
-                machine.on_loaded(world.resend.job.clone(), world.resend.incomplete.clone(), now)
+                machine.on_loaded(world.resend.job.clone(), world.resend.incomplete.clone(), now);
             }
             ResendStep::Describe(job) => {
                 world.coverage.mark_if(Reached::ResendRestarted, job.has_open_range());

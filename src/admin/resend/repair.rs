@@ -32,7 +32,7 @@ impl ResendOptions {
             match to {
                 Some(ResendTarget::Topic(topic)) => options.topic = Some(topic),
                 Some(ResendTarget::Exchange(exchange, key)) => {
-                    (options.exchange, options.routing_key) = (Some(exchange), key)
+                    (options.exchange, options.routing_key) = (Some(exchange), key);
                 }
                 None => {}
             }

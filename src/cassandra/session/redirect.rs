@@ -14,8 +14,8 @@ use crate::config::Config;
 use crate::outbox::{OutboxEvent, Role, Transaction};
 use crate::primitives::failure::Failure;
 use crate::relay::resend::{
-    Attempts, ResendOrder, ResendPage, ResendRejection, ResendReport, ResendResult, ResendTicket,
-    ResentEvent, WatchRequest, log_not_sent,
+    Attempts, MAX_REPORTS, ResendOrder, ResendPage, ResendRejection, ResendReport, ResendResult,
+    ResendTicket, ResentEvent, WatchRequest, log_not_sent,
 };
 use crate::report::resend::MAX_REASONS;
 use crate::routing::Router;
@@ -47,7 +47,7 @@ pub(super) struct RedirectedPage {
     /// What holds once the page is delivered.
     pub(super) progress: ResendProgress,
     /// The current attempt.
-    reports: Option<mpsc::UnboundedReceiver<ResendReport>>,
+    reports: Option<mpsc::Receiver<ResendReport>>,
     results: BTreeMap<ResendTicket, ResendResult>,
     size: usize,
     retry_at: Instant,
@@ -123,7 +123,7 @@ impl Redirect {
         let ordering_keys: Vec<_> = page.events.iter().filter_map(|it| it.key).collect();
         // The core refuses an event that would overtake a parked one. Only a watch tells which keys have one.
         let ((reply, watched), (reports, receiver)) =
-            (oneshot::channel(), mpsc::unbounded_channel());
+            (oneshot::channel(), mpsc::channel(MAX_REPORTS));
         let watch =
             WatchRequest { keys: ordering_keys.clone(), incomplete: Vec::new(), reports, reply };
         self.orders.send(ResendOrder::Watch(watch)).await.map_err(|_| ending())?;

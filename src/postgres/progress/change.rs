@@ -32,7 +32,7 @@ impl StateChange {
         self.pins.iter().for_each(|(oid, change)| change.apply(state, *oid));
         if let Some(oid) = self.repeats_backfill {
             state.edit(oid, |entry| {
-                entry.closed_gap.iter_mut().for_each(|it| it.must_repeat = true)
+                entry.closed_gap.iter_mut().for_each(|it| it.must_repeat = true);
             });
         }
         if self.ends_overlap {

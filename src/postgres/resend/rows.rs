@@ -10,12 +10,12 @@ use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::filter::condition;
 use super::machine::{BATCH_KEYS, ResendKey, ResendRow, SelectedTable};
-use super::{ResendFilter, ResendJob, SelectedRow};
+use super::{ResendFilter, ResendJob};
 use crate::config::{Config, PostgresConfig};
-use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
 use crate::postgres::store::View;
 use crate::postgres::store::resend_job::TableLayout;
 use crate::postgres::store::state::State;
@@ -23,7 +23,6 @@ use crate::postgres::table::{Catalog, Table, key_part, output_text};
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::cut;
-use crate::primitives::timestamp::Timestamp;
 use crate::report::resend::ResendCursor;
 use crate::routing::{KeyColumns, Router, ordering_hash};
 
@@ -312,56 +311,4 @@ impl ResendTable {
         };
         found.iter().map(parsed).collect()
     }
-}
-
-/// What an operator knows it by: `true` and not `t`, and a `char(n)` without its blanks.
-fn role(shape: &Shape, role: Role) -> String {
-    match shape.role(role) {
-        RoleSource::Column(index) => {
-            let name = shape.columns.get(*index).map_or("", |it| &it.name);
-            format!("{}::text", escape_identifier(name))
-        }
-        RoleSource::Literal(value) => literal(&String::from_utf8_lossy(value)),
-        RoleSource::Null | RoleSource::Missing => "NULL::text".to_owned(),
-    }
-}
-
-fn condition(
-    table: &Table,
-    are_events: &str,
-    filter: &ResendFilter,
-    parts: &[String],
-    time: Option<&str>,
-) -> String {
-    let (shape, mut conditions) = (&*table.shape, vec![are_events.to_owned()]);
-    let ResendFilter { ids, key, event_type, aggregate_type, since, until, table: name, rows } =
-        filter;
-    if name.as_ref().is_some_and(|it| *it != table.name.table && *it != table.name.to_string()) {
-        return "false".to_owned();
-    }
-    conditions.extend(rows.as_ref().map(|rows| SelectedRow::condition(rows, table)));
-    if !ids.is_empty() {
-        // As texts: of several tables, one may have other ids.
-        let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
-        conditions.push(format!("{} IN ({})", role(shape, Role::Id), ids.join(", ")));
-    }
-    if let Some(key) = key {
-        let (key, id) = (literal(key), role(shape, Role::AggregateId));
-        let parts = parts.join(", ");
-        conditions.push(format!(
-            "({id} = {key} OR array_to_string(ARRAY[{parts}]::text[], '/', '') = {key})"
-        ));
-    }
-    for (wanted, of) in [(event_type, Role::EventType), (aggregate_type, Role::AggregateType)] {
-        conditions
-            .extend(wanted.as_ref().map(|text| format!("{} = {}", role(shape, of), literal(text))));
-    }
-    for (moment, comparison) in [(since, ">="), (until, "<")] {
-        let at = |moment: &Timestamp| match time {
-            Some(time) => format!("{time} {comparison} {}", literal(&moment.to_string())),
-            None => "false".to_owned(),
-        };
-        conditions.extend(moment.as_ref().map(at));
-    }
-    conditions.join(" AND ")
 }

@@ -17,7 +17,9 @@ use crate::postgres::store::parked::{OTHER_HOLDER, ParkingHolder};
 use crate::postgres::store::resend_job::{self, JobState, ResendJob};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
-use crate::relay::resend::{ReportSender, ResendOrder, ResendReport, Resender, WatchRequest};
+use crate::relay::resend::{
+    MAX_REPORTS, ReportSender, ResendOrder, ResendReport, Resender, WatchRequest,
+};
 use crate::routing::Router;
 
 /// Starts the resender, which resumes an open job.
@@ -40,7 +42,7 @@ pub async fn start(
         renew_after(source.wal_sender_timeout),
     );
     let (router, config, (sender, reports)) =
-        (Router::new(config), config.clone(), mpsc::unbounded_channel());
+        (Router::new(config), config.clone(), mpsc::channel(MAX_REPORTS));
     Ok(Resender::spawn(|orders, wake| {
         // The session's first acknowledgement can already complete a key.
         let watch = WatchRequest {
@@ -79,7 +81,7 @@ struct ResendWorker {
     saved: Option<Box<ResendJob>>,
     orders: mpsc::Sender<ResendOrder>,
     sender: ReportSender,
-    reports: mpsc::UnboundedReceiver<ResendReport>,
+    reports: mpsc::Receiver<ResendReport>,
     wake: Arc<Notify>,
 }
 

@@ -134,7 +134,7 @@ impl IncompleteEdit {
                 match list.iter_mut().find(|it| it.has_subject_of(entry)) {
                     // A newer row that is gone stays missing.
                     Some(known) if known.missing.place > entry.missing.place => {
-                        known.asked_at = entry.asked_at
+                        known.asked_at = entry.asked_at;
                     }
                     Some(known) => known.clone_from(entry),
                     None if is_full => {

@@ -205,7 +205,7 @@ impl Parker {
     pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {
         let Outcomes { settled, took, refused, freed, has_returns, acks, .. } = outcomes;
         acks.drain(..).for_each(|(origin, key, sink, destination)| {
-            resent::on_ack(cx, origin, key, sink, &destination)
+            resent::on_ack(cx, origin, key, sink, &destination);
         });
         settled.drain(..).for_each(|(origin, place)| self.settle(cx, origin, place));
         took.drain(..).for_each(|destination| self.queues.groups.clear_rejections(&destination));

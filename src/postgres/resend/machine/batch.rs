@@ -267,7 +267,7 @@ impl KeyBatch {
             matches!(outcome.result, ResendResult::Rejected(ResendRejection::Discarded, _));
         match (&outcome.result, replay.rows.get(index)) {
             (ResendResult::Acknowledged { concurrency }, _) => {
-                pacing.on_acknowledged(now - at, *concurrency)
+                pacing.on_acknowledged(now - at, *concurrency);
             }
             (ResendResult::Rejected(..), Some(row))
                 if outcome.pauses_key && replay.key.ordering_key.is_some() =>

@@ -217,13 +217,13 @@ impl JobRun {
         let JobPhase::Send(batch) = &mut self.phase else { return };
         match report {
             ResendReport::Outcome(ticket, outcome) => {
-                batch.on_outcome(ticket, outcome, &mut self.range, &mut self.pacing, now)
+                batch.on_outcome(ticket, outcome, &mut self.range, &mut self.pacing, now);
             }
             ResendReport::Noted(key, Some(events)) => {
-                batch.on_noted(key, events, &mut self.range, now)
+                batch.on_noted(key, events, &mut self.range, now);
             }
             ResendReport::Noted(_, None) => {
-                (batch.is_draining, self.max_keys) = (true, (batch.size() / 2).max(1))
+                (batch.is_draining, self.max_keys) = (true, (batch.size() / 2).max(1));
             }
             ResendReport::LiveAck(key, destination) => batch
                 .watched(key)

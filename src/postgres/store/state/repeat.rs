@@ -12,9 +12,14 @@ impl ClosedGap {
 }
 
 impl State {
-    /// The table's last backfill, while it may still be repeated.
+    /// The table's last backfill, while it may still be repeated. A first backfill counts only once that is certain.
     pub fn pending_repeat(&self, oid: u32) -> Option<&ClosedGap> {
-        self.entry(oid)?.closed_gap.as_deref().filter(|it| it.is_pending())
+        let gap = self
+            .entry(oid)?
+            .closed_gap
+            .as_deref()
+            .filter(|_| self.checkpoint.source == Source::Slot)?;
+        (gap.must_repeat || !gap.is_passed && !gap.progress.snapshot.is_empty()).then_some(gap)
     }
 
     /// Notes the start of a backfill, if the table's publication has changed since its progress. `now` is a later snapshot.

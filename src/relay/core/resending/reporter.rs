@@ -82,6 +82,6 @@ impl ResendReporter {
 
     pub fn report(&self, report: ResendReport) {
         // The resender ends before a draining session does.
-        self.reports.as_ref().and_then(|it| it.send(report).ok());
+        self.reports.as_ref().and_then(|it| it.try_send(report).ok());
     }
 }

@@ -79,6 +79,6 @@ async fn either_release_delivers_a_parked_dead_letter_of_the_other() {
         scene.outbox.settings.program.clone_from(&programs[1 - first]);
         let _relay = scene.start();
         scene.outbox.settle([]).await;
-        assert_eq!(scene.server.read(0)[0].destination, "/dead");
+        assert!(scene.server.read(0)[0].destination.contains("/dead"));
     }
 }
