@@ -54,7 +54,7 @@ impl State {
         });
     }
 
-    /// The slot has sent all that the backfills have read, or is given up. A gap stays known, because a crash can rewind the slot.
+    /// The slot has sent all that the backfills have read, or is dropped. A gap stays known, because a crash can rewind the slot.
     pub fn end_overlap(&mut self) {
         let has_slot = self.checkpoint.source == Source::Slot;
         let entries = self.registry.tables.iter().filter(|(_, it)| it.pin.is_none() || !has_slot);
