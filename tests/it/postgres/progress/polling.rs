@@ -108,7 +108,8 @@ async fn a_locked_row_holds_back_a_bounded_number_of_marks(mut scene: Scene) -> 
     scene.run(&Vec::from_iter(all.iter().map(|n| event("outbox", *n))).join(";")).await;
     let _lock = scene.begin("SELECT FROM outbox WHERE seq = 1 FOR UPDATE").await;
     let relay = scene.start().await;
-    scene.wait_for("SELECT count(processed_at) = 1000 FROM outbox").await;
+    // A restart repeats the locked row, so the newest row must follow it.
+    scene.wait_for("SELECT array_agg(seq ORDER BY seq) = '{1,1001}' FROM outbox WHERE processed_at IS NULL").await;
     delivers(&relay, &all).await
 }
 

@@ -137,6 +137,7 @@ fn threshold(rule: &AlertRule) -> String {
         AlertMetric::OtherPrimaries => "pgoutbox_other_primaries > 0".to_owned(),
         AlertMetric::InactiveShards => "(pgoutbox_inactive_shards) > 0".to_owned(),
         AlertMetric::UnaccountedRows => "pgoutbox_unaccounted_rows > 0".to_owned(),
+        AlertMetric::IncompleteKeys => "pgoutbox_incomplete_keys > 0".to_owned(),
         AlertMetric::UnreadBuckets => "pgoutbox_unread_buckets > 0".to_owned(),
         AlertMetric::ScheduleErrors => "pgoutbox_schedule_errors > 0".to_owned(),
         // Yes or no.
