@@ -11,6 +11,7 @@
 //! the replication connection.
 
 mod feedback;
+mod contact;
 mod link;
 mod queries;
 mod guard;
@@ -239,11 +240,14 @@ impl Wal {
 
     pub fn health(&self) -> Health {
         let permit = Arc::clone(&self.link.permit.borrow());
+        let silence = self.contact_deadline().filter(|it| Instant::now() >= *it).map(|_| {
+            Failure::transient("sending is paused until the server responds, because a standby may have taken the slot")
+        });
         let report = self.link.report.lock();
         Health {
             heard: report.received.into(),
             gap: permit.gap.clone(),
-            stall: permit.stall(Instant::now(), &report),
+            stall: permit.stall(Instant::now(), &report).or(silence),
             state_error: permit.state_error.clone(),
             needs_reopen: permit.reopen.is_some(),
             is_exhausted: false,
@@ -252,7 +256,13 @@ impl Wal {
     }
 
     pub fn owned_until(&self) -> Option<Now> {
-        self.link.alive_at.lock().map(|at| at + MAX_PAUSE)
+        let until = (*self.link.alive_at.lock())? + MAX_PAUSE;
+        let instant = self.contact_deadline().map_or(until.instant, |it| it.min(until.instant));
+        Some(Now { instant, ..until })
+    }
+
+    fn contact_deadline(&self) -> Option<Instant> {
+        self.link.contact.lock().deadlines(self.server.wal_sender_timeout).map(|[_, stop]| stop)
     }
 
     pub async fn server_stops(&self, grace: Duration) {

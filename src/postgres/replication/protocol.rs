@@ -81,12 +81,12 @@ impl Frame {
     }
 }
 
-/// When the server sent a whole XLogData message, in microseconds since 1970.
+/// When the server sent a whole XLogData or keepalive message, in microseconds since 1970.
 pub(super) fn sent_micros(message: &[u8]) -> Option<i64> {
-    let [COPY_DATA_TAG, _, _, _, _, b'w', header @ ..] =
-        message.get(..FRAME_HEADER + XLOG_DATA_HEADER)?
-    else {
-        return None;
+    let header = match message {
+        [COPY_DATA_TAG, _, _, _, _, b'w', ..] => message.get(..FRAME_HEADER + XLOG_DATA_HEADER)?,
+        [COPY_DATA_TAG, _, _, _, _, b'k', header @ .., _] => header,
+        _ => return None,
     };
     i64::from_be_bytes(*header.last_chunk()?)
         .checked_add(POSTGRES_EPOCH.as_micros().try_into().ok()?)

@@ -39,7 +39,7 @@ pub struct Stream {
     window: Window,
     max_frame: usize,
     skim: Option<Skim>,
-    /// When the last data was sent, in microseconds since 1970 by the server's clock.
+    /// When the last message was sent, in microseconds since 1970 by the server's clock.
     pub sent_micros: i64,
 }
 

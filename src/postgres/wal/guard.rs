@@ -192,6 +192,13 @@ impl Guard {
     /// Gives the tracker the current positions, and then `input`.
     fn step(&mut self, input: Input) {
         let (now, confirmed) = (Instant::now(), self.confirmed.borrow().lsn());
+        let is_response = match &input {
+            Input::Failed(failure) => failure.peer_code().is_some(),
+            input => matches!(input, Input::Connected | Input::Response(_)),
+        };
+        if is_response && self.queries.owned.is_some() {
+            self.link.contact.lock().on_response(now);
+        }
         let report = self.link.report.lock().take();
         for input in [Input::Confirmed(confirmed), Input::Report(report), input] {
             self.tracker.step(now, input, &mut self.effects);

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Duration, Instant, timeout_at};
 
+use super::contact::ServerContact;
 use crate::postgres::progress::{Permit, StreamReport, StreamState, Urgency};
 use crate::postgres::store::receipts::DiscardedReceipts;
 use crate::primitives::clock::Now;
@@ -38,6 +39,8 @@ pub(super) struct Link {
     pub(super) stopping: watch::Sender<Option<Instant>>,
     /// More rows may count as published.
     pub(super) published: Arc<Notify>,
+    /// From both.
+    pub(super) contact: Mutex<ServerContact>,
     /// From the store, once the session owns the state.
     pub(super) discarded: OnceLock<DiscardedReceipts>,
 }

@@ -49,6 +49,14 @@ impl Reader {
             self.require_open()?;
         }
         *self.channels.link.alive_at.lock() = Some(now);
+        let mut contact = self.channels.link.contact.lock();
+        contact.on_data(self.stream.sent_micros, now.instant);
+        if contact
+            .deadlines(self.server.wal_sender_timeout)
+            .is_some_and(|[query, _]| now.instant >= query)
+        {
+            self.channels.link.routine_check.notify_one();
+        }
         Ok(())
     }
 
