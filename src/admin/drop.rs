@@ -7,6 +7,7 @@ use crate::config::{Config, PostgresConfig, Secret, Shard};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::shards;
 use crate::postgres::store::members::Members;
+use crate::postgres::store::{incomplete, resend_job};
 use crate::postgres::teardown::{self, Leaving};
 use crate::primitives::advice::DROP;
 use crate::primitives::failure::Failure;
@@ -26,6 +27,7 @@ pub struct DropPlan {
     options: DropOptions,
     refusal: Option<Failure>,
     pub steps: Vec<DropStep>,
+    pub warnings: Vec<String>,
 }
 
 impl DropPlan {
@@ -60,7 +62,27 @@ pub async fn plan(
         refusal = refusal.or(leaving.refusal(&session).await?);
     }
     let steps = teardown::steps(&session, set, &all).await?;
-    Ok(DropPlan { session, options, refusal, steps })
+    let warnings = stale_keys(&session, set, &all).await;
+    Ok(DropPlan { session, options, refusal, steps, warnings })
+}
+
+/// The keys that a resend leaves on an old event. State that is unreadable, or predates resends, does not prevent the drop.
+async fn stale_keys(session: &SqlSession, set: Option<&str>, all: &[Leaving]) -> Vec<String> {
+    let Some(set) = set.filter(|_| all.iter().any(|it| it.has_marker)) else { return Vec::new() };
+    let entries = incomplete::read(session, set).await.unwrap_or_default();
+    let mut warnings = Vec::from_iter(
+        entries.iter().map(|it| format!("{} may end with an old event", it.describe())),
+    );
+    for slot in all.iter().filter_map(|it| it.name.as_deref()) {
+        if let Ok(Some(job)) = resend_job::read(session, slot).await
+            && job.is_open()
+            && !job.only
+            && job.has_open_range()
+        {
+            warnings.push(format!("the relay with slot `{slot}` has an unfinished resend, whose keys in progress may end with an old event; repeat that resend with its successor"));
+        }
+    }
+    warnings
 }
 
 /// The relay, or every shard that its set has, had or is about to have.

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::screen::print;
+use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::drop::{self, DropOptions};
 use crate::config::{Config, Secret, SourceConfig};
@@ -57,6 +57,7 @@ impl DropArgs {
             SourceConfig::Postgres(source) => {
                 file.refuse_shard("drop")?;
                 let plan = drop::plan(&config.for_postgres(source), options).await?;
+                plan.warnings.iter().for_each(|it| note(&format!("warning: {it}")));
                 if !dry_run {
                     drop::apply(&plan).await?;
                 }

@@ -29,7 +29,7 @@ impl TargetConfig {
     }
 
     /// Every template in it, and whether that decides where an event goes.
-    pub(super) fn templates(&self) -> Vec<(&TemplateText, bool)> {
+    pub fn templates(&self) -> Vec<(&TemplateText, bool)> {
         match self {
             Self::Topic { topic, key, .. } => {
                 [(topic, true)].into_iter().chain(key.iter().map(|key| (key, false))).collect()

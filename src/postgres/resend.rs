@@ -6,6 +6,7 @@
 pub mod machine;
 mod filter;
 mod rows;
+mod routes;
 mod read;
 mod delivered;
 mod force;

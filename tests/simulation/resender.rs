@@ -159,7 +159,11 @@ impl Session<'_, '_> {
                 };
                 machine.on_tables(
                     "database".to_owned(),
-                    vec![SelectedTable { layout, has_all_rows: job.filter.key.is_none() }],
+                    vec![SelectedTable {
+                        layout,
+                        routes: world.routing.route_hashes(),
+                        has_all_rows: job.filter.key.is_none(),
+                    }],
                 );
             }
             ResendStep::FindKeys { cursor, .. } => {

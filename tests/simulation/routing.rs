@@ -14,6 +14,13 @@ pub struct Routing {
 }
 
 impl Routing {
+    pub fn route_hashes(&self) -> Vec<u32> {
+        (0..TOPICS)
+            .filter(|it| !self.is_removed[*it])
+            .map(|it| 2 * it as u32 + u32::from(self.is_moved[it]))
+            .collect()
+    }
+
     pub fn apply(&mut self, edit: Edit) {
         match edit {
             Edit::RenameSinks => self.is_renamed ^= true,

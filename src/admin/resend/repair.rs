@@ -3,7 +3,7 @@
 use super::{ResendJobs, ResendOptions};
 use crate::postgres::resend::SelectedRow;
 use crate::postgres::store::Edit;
-use crate::postgres::store::incomplete::{self, IncompleteCause, IncompleteEdit, IncompleteEntry};
+use crate::postgres::store::incomplete::{self, IncompleteEdit, IncompleteEntry};
 use crate::primitives::failure::Failure;
 use crate::routing::ResendTarget;
 
@@ -11,16 +11,15 @@ impl ResendOptions {
     /// One resend for each recorded table, and one for the other keys of each target. Each comes with the entries that it covers.
     pub fn repairs(entries: &[IncompleteEntry]) -> Vec<(Self, Vec<IncompleteEntry>)> {
         let scope = |entry: &IncompleteEntry| {
-            let is_whole = entries
-                .iter()
-                .any(|it| it.key.is_none() && (&it.table, &it.to) == (&entry.table, &entry.to));
+            let is_whole = entries.iter().any(|it| {
+                it.key.is_none()
+                    && !it.is_rerouted()
+                    && (&it.table, &it.to) == (&entry.table, &entry.to)
+            });
             (entry.to.clone(), is_whole.then(|| entry.table.to_string()))
         };
-        let mut rest: Vec<_> = entries
-            .iter()
-            .filter(|it| it.missing.cause != IncompleteCause::Deleted)
-            .cloned()
-            .collect();
+        let mut rest: Vec<_> =
+            entries.iter().filter(|it| it.missing.cause.is_repairable()).cloned().collect();
         let mut repairs = Vec::new();
         while let Some(first) = rest.first().map(scope) {
             let group: Vec<_> = rest.extract_if(.., |it| scope(it) == first).collect();

@@ -74,7 +74,7 @@ fn open_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout> {
     tables
         .iter()
         .filter(|it| Some(&it.table.name.sql()) >= first)
-        .map(|it| it.selected().layout)
+        .map(ResendTable::layout)
         .collect()
 }
 
@@ -90,7 +90,7 @@ async fn open_keys(
         job.current_layout().filter(|it| !it.is_lagging && !job.only && job.has_open_range())?;
     let (known, (_, started), cursor) =
         (layout.table.as_ref()?, job.progress.started.as_ref()?, job.progress.cursor.as_ref()?);
-    let table = tables.iter().find(|it| it.selected().layout == *known)?;
+    let table = tables.iter().find(|it| it.layout() == *known)?;
     let mut keys = table.keys(session, router, cursor).await.ok()?;
     keys.retain(|it| it.key <= *started);
     let (rows, _) = table

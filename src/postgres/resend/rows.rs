@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::filter::condition;
 use super::machine::{BATCH_KEYS, ResendKey, ResendRow, SelectedTable};
+use super::routes::route_hashes;
 use super::{ResendFilter, ResendJob};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Transaction, Tuple, Value};
@@ -142,10 +143,15 @@ impl ResendTable {
         .fix(format!("restore the column, or `{RESEND} --cancel`")))
     }
 
-    pub(super) fn selected(&self) -> SelectedTable {
+    pub(super) fn layout(&self) -> TableLayout {
         let signature = format!("{}, {}", self.key, self.place);
+        TableLayout { oid: self.table.oid, name: self.table.name.clone(), signature }
+    }
+
+    pub(super) fn selected(&self, config: &Config<PostgresConfig>) -> SelectedTable {
         SelectedTable {
-            layout: TableLayout { oid: self.table.oid, name: self.table.name.clone(), signature },
+            layout: self.layout(),
+            routes: route_hashes(config, &self.table.name),
             has_all_rows: self.condition == self.are_events,
         }
     }

@@ -62,9 +62,15 @@ impl IncompleteStatus {
         } else {
             String::new()
         };
-        let fix = match self.0.iter().all(|it| it.cause == IncompleteCause::Deleted) {
-            true => format!("write a new event for each key, or `{RESEND} --dismiss --reason WHY`"),
-            false => format!("fix the cause, then `{RESEND} --incomplete`"),
+        let dismiss = format!("`{RESEND} --dismiss --reason WHY`");
+        let fix = if self.0.iter().any(|it| it.cause.is_repairable()) {
+            format!("fix the cause, then `{RESEND} --incomplete`")
+        } else if self.0.iter().any(|it| it.cause == IncompleteCause::Rerouted) {
+            format!(
+                "if a former destination is still in use, resend these keys to it; then {dismiss}"
+            )
+        } else {
+            format!("write a new event for each key, or {dismiss}")
         };
         Some((format!("{subject} may end with an old event after a resend: {examples}{rest}"), fix))
     }

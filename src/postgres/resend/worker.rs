@@ -124,7 +124,7 @@ impl ResendWorker {
                 let session = session.get().await?;
                 let database = incomplete::database_id(session).await?;
                 *tables = ResendTable::of_job(session, config, router, &job, &database).await?;
-                machine.on_tables(database, tables.iter().map(ResendTable::selected).collect());
+                machine.on_tables(database, tables.iter().map(|it| it.selected(config)).collect());
             }
             ResendStep::FindKeys { oid, cursor, awaits_backlog } => {
                 let session = session.get().await?;

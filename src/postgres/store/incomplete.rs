@@ -63,6 +63,7 @@ pub enum IncompleteCause {
     Parked,
     Canceled,
     TableChanged,
+    Rerouted,
     TooManyKeys,
 }
 
@@ -80,6 +81,11 @@ impl MissingEvents {
 }
 
 impl IncompleteCause {
+    /// Whether `resend --incomplete` can send what is missing.
+    pub fn is_repairable(self) -> bool {
+        !matches!(self, Self::Deleted | Self::Rerouted)
+    }
+
     pub fn describe(self) -> &'static str {
         match self {
             Self::Failed => "delivery kept failing",
@@ -88,6 +94,7 @@ impl IncompleteCause {
             Self::Parked => "it had parked events",
             Self::Canceled => "the resend was canceled",
             Self::TableChanged => "the table or its ordering key changed during the resend",
+            Self::Rerouted => "the routes changed during the resend",
             Self::TooManyKeys => "too many keys to list; the relay has logged them",
         }
     }
@@ -98,6 +105,11 @@ impl IncompleteEntry {
     pub fn key_name(&self) -> Option<String> {
         let parts = self.key.as_ref()?.parts.iter().map(|it| it.as_deref().unwrap_or_default());
         Some(Vec::from_iter(parts).join("/"))
+    }
+
+    /// It concerns a former destination, so only a dismissal removes it.
+    pub fn is_rerouted(&self) -> bool {
+        self.missing.cause == IncompleteCause::Rerouted
     }
 
     /// One printable line.
@@ -118,6 +130,7 @@ impl IncompleteEntry {
     fn has_subject_of(&self, other: &Self) -> bool {
         (self.oid, &self.key, &self.database, &self.to, &self.missing.destination)
             == (other.oid, &other.key, &other.database, &other.to, &other.missing.destination)
+            && self.is_rerouted() == other.is_rerouted()
             && (self.key.is_some() || self.slot == other.slot)
     }
 }
@@ -138,7 +151,11 @@ impl IncompleteEdit {
                     }
                     Some(known) => known.clone_from(entry),
                     None if is_full => {
-                        let missing = MissingEvents::unknown(IncompleteCause::TooManyKeys);
+                        let missing = MissingEvents::unknown(if entry.is_rerouted() {
+                            IncompleteCause::Rerouted
+                        } else {
+                            IncompleteCause::TooManyKeys
+                        });
                         Self::Add(IncompleteEntry { key: None, missing, ..entry.clone() })
                             .apply(list);
                     }

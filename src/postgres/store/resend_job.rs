@@ -80,6 +80,10 @@ pub struct ResendLayout {
     pub is_lagging: bool,
     /// The table of the cursor, until it is complete.
     pub table: Option<TableLayout>,
+    /// A hash of each of its routes, in order.
+    pub routes: Vec<u32>,
+    /// The keys up to this one began under other routes.
+    pub rerouted: Option<i64>,
     /// The database in which the OIDs are valid.
     pub database: String,
     pub completed_tables: BTreeSet<u32>,

@@ -62,6 +62,9 @@ pub async fn execute(session: &SqlSession, steps: &[DropStep]) -> Result<(), Fai
         }
     }
     let sql: String = steps.iter().filter_map(DropStep::statement).collect();
+    if sql.is_empty() {
+        return Ok(());
+    }
     session.ddl("dropping the relay's database objects", &sql, LOCK_RETRIES).await
 }
 

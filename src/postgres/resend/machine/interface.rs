@@ -45,6 +45,8 @@ pub struct ResendLimits {
 #[derive(Clone, Debug)]
 pub struct SelectedTable {
     pub layout: TableLayout,
+    /// A hash of each of its routes, in order.
+    pub routes: Vec<u32>,
     /// The job's filter excludes none of its events.
     pub has_all_rows: bool,
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::interface::{ResendKey, SelectedTable};
 use super::key::KeyReplay;
 use super::list::IncompleteList;
-use crate::postgres::store::incomplete::{IncompleteCause, IncompleteEntry};
+use crate::postgres::store::incomplete::{IncompleteCause, IncompleteEntry, MissingEvents};
 use crate::postgres::store::resend_job::{ResendJob, ResendLayout};
 use crate::report::resend::ResendCursor;
 
@@ -79,6 +79,9 @@ impl JobRange {
         let signature = current.as_ref().map(|it| &it.layout.signature);
         let has_changed =
             self.layout.table.as_ref().is_some_and(|it| Some(&it.signature) != signature);
+        if let Some(SelectedTable { routes, .. }) = &current {
+            self.set_routes(routes);
+        }
         if has_changed {
             // A deduplicating receiver could accept a rejected row in the second pass, and discard its successors.
             let has_rejections = current.is_some()
@@ -115,6 +118,15 @@ impl JobRange {
         self.layout.table.get_or_insert(layout).oid = oid;
     }
 
+    /// An appended route takes no event from the others.
+    fn set_routes(&mut self, routes: &[u32]) {
+        if !routes.starts_with(&self.layout.routes) && self.has_begun_keys() {
+            self.layout.rerouted = Some(self.begun);
+        }
+        self.must_save |= self.layout.routes != routes;
+        self.layout.routes = routes.to_vec();
+    }
+
     fn start_table(&mut self) {
         let mut next = self.tables.front().map(|it| it.layout.clone());
         let (progress, layout) = (&mut self.job.progress, &mut self.layout);
@@ -130,6 +142,8 @@ impl JobRange {
         }
         layout.is_lagging &= next.is_some();
         layout.rejected.clear();
+        layout.routes = self.tables.front().map(|it| it.routes.clone()).unwrap_or_default();
+        layout.rerouted = None;
         (layout.table, layout.missing, self.begun) = (next, Vec::new(), i64::MIN);
     }
 
@@ -156,13 +170,20 @@ impl JobRange {
             it.layout.name == entry.table
                 || it.layout.oid == entry.oid && self.layout.database == entry.database
         };
-        !self.job.only && entry.to == self.job.to && self.tables.front().is_some_and(is_same)
+        !self.job.only
+            && !entry.is_rerouted()
+            && entry.to == self.job.to
+            && self.tables.front().is_some_and(is_same)
     }
 
     /// The begun keys cannot be completed or listed, so their table is recorded.
     pub(super) fn abandon(&self, cause: IncompleteCause, list: &mut IncompleteList) {
         if let Some(table) = self.layout.table.as_ref().filter(|_| !self.job.only) {
-            list.add(self.job.table_entry(table, &self.layout.database, &self.slot, cause));
+            for cause in
+                self.layout.rerouted.map(|_| IncompleteCause::Rerouted).into_iter().chain([cause])
+            {
+                list.add(self.job.table_entry(table, &self.layout.database, &self.slot, cause));
+            }
         }
     }
 
@@ -197,7 +218,14 @@ impl JobRange {
         let table =
             self.tables.front().filter(|_| !self.job.only && replay.key.ordering_key.is_some());
         let mut is_stopped = replay.stopped == Some(IncompleteCause::Failed);
-        for (table, missing) in table.into_iter().cycle().zip(replay.completeness.incomplete()) {
+        let rerouted = replay.rows.first().filter(|_| Some(replay.key.key) <= self.layout.rerouted);
+        let rerouted = rerouted.map(|row| MissingEvents {
+            event: row.id.clone(),
+            ..MissingEvents::unknown(IncompleteCause::Rerouted)
+        });
+        for (table, missing) in
+            table.into_iter().cycle().zip(replay.completeness.incomplete().chain(&rerouted))
+        {
             let entry = self.job.table_entry(
                 &table.layout,
                 &self.layout.database,
@@ -219,6 +247,7 @@ impl JobRange {
 
     pub(super) fn set_cursor(&mut self, key: i64, place: i64) {
         self.job.progress.cursor.iter_mut().for_each(|it| (it.key, it.place) = (key, place));
+        self.layout.rerouted.take_if(|last| (*last, i64::MAX) <= (key, place));
         while self.layout.rejected.first().is_some_and(|it| (it.key, it.place) <= (key, place)) {
             self.layout.rejected.pop_first();
         }

@@ -188,3 +188,30 @@ async fn a_resend_waits_for_a_column_of_its_filter() {
     scene.expect(0, "resend", "done");
     scene.assert_complete(4);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_whose_route_changes_is_listed_until_it_is_dismissed() {
+    let mut scene = Scene::new("wal", XID, None).await;
+    let mut relay = scene.delivered(4).await;
+    scene.half_resent("--all").await;
+    relay.terminate().await;
+    scene.set("routes.0.path", json!("/other"));
+    scene.respond(|_| 204);
+    let _relay = Relay::streaming(&scene.outbox.settings).await;
+    scene.expect(1, "resend", "key `order/a` of `public.outbox` (the routes changed");
+    scene.expect(0, "resend --all", "");
+    scene.expect(0, "resend --dismiss --reason test", "order/a");
+    scene.assert_complete(4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drop_warns_of_an_open_resend_and_of_incomplete_keys() {
+    let scene = Scene::new("wal", XID, None).await;
+    let mut relay = scene.delivered(4).await;
+    scene.half_resent("--all").await;
+    relay.terminate().await;
+    let drop = format!("drop --force --url {}", scene.outbox.database.admin_url());
+    scene.expect(0, &format!("{drop} --dry-run"), "unfinished resend");
+    scene.expect(1, "resend --cancel --force", "");
+    scene.expect(0, &drop, "order/a");
+}
