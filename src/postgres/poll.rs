@@ -53,6 +53,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Health};
+use crate::routing::Router;
 
 /// Batches on their way to the relay.
 const BATCHES: usize = 4;
@@ -91,6 +92,7 @@ impl TableSource {
         catalog: Catalog,
         start: Position,
         window: Window,
+        router: Router,
     ) -> (Self, mpsc::Receiver<Batch>) {
         let (batches_to, batches) = mpsc::channel(BATCHES);
         let (confirmed, confirmed_seen) = watch::channel(start);
@@ -101,6 +103,7 @@ impl TableSource {
         let feed = Feed {
             ledger,
             window,
+            router,
             batches: batches_to,
             confirmed: confirmed_seen,
             health: Arc::clone(&health),

@@ -19,6 +19,7 @@ use crate::postgres::store::state::Action;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{OpenContext, Opened, Stream};
+use crate::routing::Router;
 
 impl Postgres {
     pub(super) async fn start_polling(
@@ -50,8 +51,15 @@ impl Postgres {
             overlap,
             uncompared: uncompared.failures.clone(),
         };
-        let (table, batches) =
-            TableSource::start(polling, session, owner, catalog, start, context.window.clone());
+        let (table, batches) = TableSource::start(
+            polling,
+            session,
+            owner,
+            catalog,
+            start,
+            context.window.clone(),
+            Router::new(config),
+        );
         let source = PostgresSource::Table(table, uncompared);
         Ok(Opened::Stream(Box::new(Stream { source, batches, start, store, storage, resender })))
     }

@@ -21,6 +21,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::window::{Share, Window};
 use crate::relay::source::{Batch, Change, Health};
+use crate::routing::Router;
 
 /// The longest time without a sign of life.
 pub(super) const TURN: Duration = Duration::from_secs(1);
@@ -28,6 +29,7 @@ pub(super) const TURN: Duration = Duration::from_secs(1);
 pub(super) struct Feed {
     pub(super) ledger: Ledger,
     pub(super) window: Window,
+    pub(super) router: Router,
     pub(super) batches: mpsc::Sender<Batch>,
     pub(super) confirmed: watch::Receiver<Position>,
     pub(super) health: Arc<Mutex<Health>>,
@@ -110,7 +112,7 @@ impl Feed {
         }
     }
 
-    fn marked(&self, table: &Arc<Table>, rows: &mut [PolledRow]) -> Option<MarkedRows> {
+    fn marked(&mut self, table: &Arc<Table>, rows: &mut [PolledRow]) -> Option<MarkedRows> {
         let mark = self.ledger.state.mark(table)?.clone();
         let ordering = table.ordering();
         let row = |row: &mut PolledRow| {
@@ -118,8 +120,7 @@ impl Feed {
                 id: row.event.text(Role::Id).map(|id| String::from_utf8_lossy(id).into_owned()),
                 identity: row.identity.take()?,
                 ordering_key: ordering.of_event(&row.event),
-                event_type: FixedState::default()
-                    .hash_one([Role::AggregateType, Role::EventType].map(|it| row.event.text(it))),
+                destination: FixedState::default().hash_one(self.router.destination(&row.event)),
                 is_superseded: false,
             })
         };

@@ -2,7 +2,7 @@
 //!
 //! The later rows of its key stay unmarked too, so that a restart repeats them after it.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const LOGGED: u32 = 3;
 /// A failing batch is split to isolate the row at fault, up to this many batches.
 const MOST_BATCHES: usize = 16;
-/// With this many rows left, only a key's newest row of each type stays behind an unmarkable one, or one busy key would suspend its table.
+/// With this many rows left, only a key's newest row for the same destination stays behind an unmarkable one, or one busy key would suspend its table.
 const MAX_HELD: usize = 1000;
 
 /// Rows of one page.
@@ -41,8 +41,8 @@ pub(super) struct SettledRow {
     /// See [`Table::identity`].
     pub(super) identity: String,
     pub(super) ordering_key: Option<u64>,
-    /// A hash of its aggregate type and event type, which usually determine its destination.
-    pub(super) event_type: u64,
+    /// A hash of its sink and destination.
+    pub(super) destination: u64,
     /// It is marked regardless of the earlier rows of its key.
     pub(super) is_superseded: bool,
 }
@@ -104,13 +104,21 @@ impl Marks {
         }
         self.batches.retain(|batch| !batch.rows.rows.is_empty());
         if self.waiting().map(|it| it.rows.len()).sum::<usize>() > MAX_HELD {
-            let mut newest = HashSet::new();
-            for row in self.batches.iter_mut().flat_map(|it| &mut it.rows.rows).rev() {
-                row.is_superseded =
-                    !newest.insert((row.ordering_key, row.event_type)) || newest.len() > MAX_HELD;
-            }
+            self.supersede();
         }
         Ok(())
+    }
+
+    /// Releases all rows but the newest of each key, and the newest of each destination that has an earlier row of that key.
+    fn supersede(&mut self) {
+        let (mut counts, mut keys) = (HashMap::<_, usize>::new(), HashSet::new());
+        for row in self.waiting().flat_map(|it| &it.rows) {
+            *counts.entry((row.ordering_key, row.destination)).or_default() += 1;
+        }
+        for row in self.batches.iter_mut().flat_map(|it| &mut it.rows.rows).rev() {
+            let ends_destination = counts.remove(&(row.ordering_key, row.destination)) > Some(1);
+            row.is_superseded = !keys.insert(row.ordering_key) && !ends_destination;
+        }
     }
 
     fn on_failure(&mut self, index: usize, failure: Failure) {

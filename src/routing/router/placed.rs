@@ -40,6 +40,15 @@ impl Router {
         self.placed(&Row::new(event, transaction)).unwrap_or(Placed::Nowhere)
     }
 
+    /// Like [`Router::place`], without encoding anything.
+    pub fn destination(&mut self, event: &OutboxEvent) -> Option<(SinkIndex, Destination)> {
+        let transaction = Transaction::default();
+        let row = Row::new(event, &transaction);
+        let route =
+            self.plans.of(&event.shape, &self.routes, &self.source).routes.first(&row).ok()??;
+        Some((route.sink, route.target.as_ref()?.destination(&row, &mut self.names).ok()?))
+    }
+
     fn placed(&mut self, row: &Row<'_>) -> Result<Placed, Obstacle> {
         let plan = self.plans.of(&row.event.shape, &self.routes, &self.source);
         let route = match plan.routes.first(row)? {
