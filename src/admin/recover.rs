@@ -250,13 +250,15 @@ impl Request {
                     (Vec::from_iter(selection), Vec::new(), None);
             });
         }
-        state.edit(oid, |entry| drop(entry.closed_gap.take_if(|_| !without.is_empty())));
+        let exclusions =
+            || without.iter().map(|id| Selection { condition: table.other_than(id), scope: None });
+        state.edit(oid, |entry| {
+            entry.closed_gap.iter_mut().for_each(|it| it.pin.selections.extend(exclusions()));
+        });
         // A backfill under way continues from its cursor.
         state.edit_pin(oid, |pin| {
             pin.repair = Repair::Requested;
-            pin.selections.extend(
-                without.iter().map(|id| Selection { condition: table.other_than(id), scope: None }),
-            );
+            pin.selections.extend(exclusions());
         });
     }
 }

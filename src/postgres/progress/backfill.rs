@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use tracing::warn;
 
+use super::overlap::GapWatch;
 use super::permit::MAX_WITNESSED;
 use super::{Goal, Outcome, Permit, ReopenReason, TrackerConfig};
 use crate::config::{PostgresConfig, SourceMode};
@@ -97,14 +98,8 @@ impl PinnedTables {
             .chain(catalog.others.values())
             .filter(|_| permit.overlap.is_some())
         {
-            if let Some(gap) = state
-                .entry(table.oid)
-                .and_then(|it| it.closed_gap.as_ref())
-                .filter(|it| !it.must_repeat)
-            {
-                permit.closed_gaps.extend(
-                    table.members.iter().map(|it| (*it, (table.oid, gap.closed_by, gap.is_nested))),
-                );
+            if let Some(watch) = state.entry(table.oid).and_then(|it| GapWatch::of(table.oid, it)) {
+                permit.closed_gaps.extend(table.members.iter().map(|it| (*it, watch.clone())));
             }
         }
         self.reported.retain(|oid| watched.contains(oid));

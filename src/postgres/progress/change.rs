@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::backfill::PinChange;
 use super::{TrackerConfig, WalSnapshot};
-use crate::postgres::store::state::State;
+use crate::postgres::store::state::{GapStage, State};
 use crate::postgres::table::Catalog;
 use crate::primitives::lsn::Lsn;
 
@@ -17,8 +17,8 @@ pub struct StateChange {
     pub(super) pins: Vec<(u32, PinChange)>,
     /// A snapshot whose rows are settled.
     pub(super) proof: Option<WalSnapshot>,
-    /// See [`StreamReport::repeats_backfill`](super::StreamReport::repeats_backfill).
-    pub(super) repeats_backfill: Option<u32>,
+    /// See [`StreamReport::rewinds`](super::StreamReport::rewinds).
+    pub(super) rewinds: Option<(u32, GapStage)>,
     pub(super) ends_overlap: bool,
     pub(super) position: Lsn,
 }
@@ -30,9 +30,9 @@ impl StateChange {
             state.observe(&self.config.source, catalog);
         }
         self.pins.iter().for_each(|(oid, change)| change.apply(state, *oid));
-        if let Some(oid) = self.repeats_backfill {
+        if let Some((oid, stage)) = self.rewinds {
             state.edit(oid, |entry| {
-                entry.closed_gap.iter_mut().for_each(|it| it.must_repeat = true);
+                entry.closed_gap.iter_mut().for_each(|it| it.stage = it.stage.max(stage));
             });
         }
         if self.ends_overlap {

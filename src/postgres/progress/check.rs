@@ -245,9 +245,9 @@ impl Tracker {
             catalog: self.has_new_catalog.then(|| Arc::clone(&self.catalog)),
             pins: settled.map(|settled| self.pinned.changes(settled)).unwrap_or_default(),
             proof: self.checkpoints.proof(now, check, is_final, stored, &self.own_transactions),
-            repeats_backfill: self.report.repeats_backfill,
+            rewinds: self.report.rewinds,
             ends_overlap: *settled >= Some(self.state.checkpoint.overlap_until)
-                && self.report.repeats_backfill.is_none(),
+                && self.report.rewinds.is_none(),
             position: Lsn::ZERO,
         };
         let mut changed = self.state.clone();

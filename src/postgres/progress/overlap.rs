@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 
 use crate::outbox::OutboxEvent;
-use crate::postgres::table::{Digests, digest};
+use crate::postgres::store::state::{Entry, GapStage};
+use crate::postgres::table::{Digests, PgSnapshot, digest};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::parked::{Fate, ParkedEvent};
@@ -66,5 +67,38 @@ impl BackfillOverlap {
             0 => Change::Event(event),
             _ => Change::Overlap { is_backfilled: self.settled.take(&event), event },
         })
+    }
+}
+
+/// What the reader needs of a table's [`Entry::closed_gap`] (rule 16).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct GapWatch {
+    pub(super) oid: u32,
+    pub(super) is_nested: bool,
+    closed_by: Option<u64>,
+    backfilled: PgSnapshot,
+    stage: GapStage,
+}
+
+impl GapWatch {
+    pub(super) fn of(oid: u32, entry: &Entry) -> Option<Self> {
+        let (gap, backfilled) = (entry.closed_gap.as_ref()?, entry.progress.snapshot.clone());
+        Some(Self {
+            oid,
+            is_nested: gap.is_nested,
+            closed_by: gap.closed_by,
+            backfilled,
+            stage: gap.stage,
+        })
+    }
+
+    /// The stage after a row of this transaction is sent, if that changes it.
+    pub(super) fn next_stage(&self, xid: u64) -> Option<GapStage> {
+        let stage =
+            match Some(xid) <= self.closed_by && !sabotage::active(Fault::NeverRepeatBackfill) {
+                true => Some(GapStage::MustRepeat),
+                false => self.backfilled.sees(xid).then_some(GapStage::Rewound),
+            };
+        stage.filter(|it| *it > self.stage)
     }
 }

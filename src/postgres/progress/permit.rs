@@ -7,7 +7,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::overlap::BackfillOverlap;
+use super::overlap::GapWatch;
 use crate::postgres::replication::slot;
+use crate::postgres::store::state::GapStage;
 use crate::postgres::table::{Catalog, PgSnapshot};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -32,8 +34,8 @@ pub struct StreamReport {
     pub blocked_since: Option<Instant>,
     /// The digests of the rows of [`Permit::watched`] that the tracker has not taken yet.
     pub witnessed: Vec<u64>,
-    /// The table whose backfill must be repeated after the row that waits at the gate.
-    pub repeats_backfill: Option<u32>,
+    /// The table and the stage to store before the row that waits at the gate.
+    pub rewinds: Option<(u32, GapStage)>,
     pub protocol: Protocol,
     /// How often the reader has reconnected to change the protocol.
     pub reconnects: u32,
@@ -89,8 +91,8 @@ pub struct Permit {
     pub(super) held: BTreeSet<u32>,
     /// Relations that are pinned but keep streaming.
     pub(super) watched: BTreeSet<u32>,
-    /// By relation: its table, with `closed_by` and `is_nested` of that table's gap. Only until the backfill is due to be repeated.
-    pub(super) closed_gaps: BTreeMap<u32, (u32, u64, bool)>,
+    /// By relation, until the slot has passed the backfills.
+    pub(super) closed_gaps: BTreeMap<u32, GapWatch>,
     /// What delays the backfill.
     pub(super) delay: Option<Failure>,
     /// Why the last check did not complete.

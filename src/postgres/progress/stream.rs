@@ -12,6 +12,7 @@ use self::streamed::Blocks;
 use super::overlap::BackfillOverlap;
 use super::permit::{MAX_WITNESSED, Permit, Protocol, StreamReport, Urgency};
 use crate::outbox::{OutboxEvent, Shape, Transaction};
+use crate::postgres::store::state::GapStage;
 use crate::postgres::table::digest;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
@@ -114,24 +115,24 @@ impl StreamState {
     /// Whether the relation's next row must pass [`StreamState::admit`].
     pub fn is_gated(&self, relation: u32, event: &OutboxEvent, transaction: &Transaction) -> bool {
         self.unchecked.contains(&relation)
-            || self.report.repeats_backfill.is_some()
+            || self.report.rewinds.is_some()
             || self.rewound_table(relation, event, transaction).is_some()
     }
 
-    /// The table, if this row from before its gap would be sent after its backfill, and the state does not say so yet (rule 16).
+    /// The table and its new stage, if this row would be sent after its backfill, and the state does not say so yet (rule 16).
     fn rewound_table(
         &self,
         relation: u32,
         event: &OutboxEvent,
         transaction: &Transaction,
-    ) -> Option<u32> {
-        let (oid, closed_by, is_nested) = *self.permit.closed_gaps.get(&relation)?;
+    ) -> Option<(u32, GapStage)> {
+        let gap = self.permit.closed_gaps.get(&relation)?;
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
-        let is_rewound = snapshot.whole(transaction.xid) <= closed_by
-            && !self.permit.held.contains(&relation)
+        let stage = gap.next_stage(snapshot.whole(transaction.xid))?;
+        let is_sent = !self.permit.held.contains(&relation)
             && transaction.commit_lsn < self.overlap.until
-            && (is_nested || !self.overlap.contains(event));
-        (is_rewound && !sabotage::active(Fault::NeverRepeatBackfill)).then_some(oid)
+            && (gap.is_nested || !self.overlap.contains(event));
+        is_sent.then_some((gap.oid, stage))
     }
 
     /// Whether the catalog was checked after the open transaction, and the relation has no backfill ahead (rule 9).
@@ -148,7 +149,7 @@ impl StreamState {
             snapshot.sees(snapshot.whole(transaction.xid)) || *began > since + VISIBILITY
         });
         let rewound = self.rewound_table(relation, event, transaction);
-        let is_new = std::mem::replace(&mut self.report.repeats_backfill, rewound) != rewound;
+        let is_new = std::mem::replace(&mut self.report.rewinds, rewound) != rewound;
         if !is_checked || is_new {
             self.request_check(Urgency::Immediate);
         }

@@ -20,9 +20,9 @@ pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Sourc
 pub use self::exemption::{CLOCK_SKEW, CreatedRange, Exemption, LossCause, ReceiptLoss};
 pub use self::horizon::{Horizon, ReceiptPeriod, TableHorizon};
 pub use self::registry::{
-    ClosedGap, Entry, Inherited, Membership, Partitions, Pin, Registry, Repair, ReplacedSet,
-    Selection, Target,
+    Entry, Inherited, Membership, Partitions, Pin, Registry, Repair, ReplacedSet, Selection, Target,
 };
+pub use self::repeat::{ClosedGap, GapStage};
 use crate::postgres::table::Progress;
 use crate::primitives::advice::CHECK;
 use crate::primitives::failure::Failure;
@@ -163,6 +163,7 @@ impl State {
     /// Switches to a new slot. Rows committed before its `position` must come from the tables.
     pub fn attach_slot(&mut self, position: Lsn) {
         self.pin_all(Repair::Requested, "it may have rows that predate the slot");
+        self.interrupt_overlap();
         let checkpoint = &mut self.checkpoint;
         checkpoint.position = position.max(checkpoint.position.plus(2));
         (checkpoint.source, checkpoint.round, checkpoint.discards_slot) =
@@ -180,6 +181,7 @@ impl State {
     /// The same for a slot that could not be drained.
     pub fn abandon_slot(&mut self, reason: &str) {
         self.pin_all(Repair::Requested, reason);
+        self.interrupt_overlap();
         self.detach_slot();
     }
 }

@@ -173,18 +173,21 @@ async fn no_row_is_marked_before_a_locked_one_of_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_newest_of_many_rows_stays_unmarked_behind_a_locked_one() {
-    let scene = Scene::new("table", STATUS, None).await;
-    scene.write([1]).await;
+async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one() {
+    let mut scene =
+        Scene::new("table", &format!("{STATUS}, ADD path text DEFAULT 'first'"), None).await;
+    scene.set("routes.0.path", json!("/${path}"));
+    scene.write(1..=3).await;
     let locker = scene.outbox.database.connect().await;
-    locker.run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', 'a', 'x', '{"n": 2}' FROM generate_series(1, 1000)"#).await;
+    locker.run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, path)
+                  SELECT 'order', 'a', type, '{"n": 4}', 'second' FROM outbox, generate_series(1, 998) WHERE seq = 1"#).await;
     locker.run(LOCK_FIRST).await;
     let mut relay = scene.start();
-    scene.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) > 0").await;
+    scene.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) >= 998").await;
     relay.terminate().await;
     locker.run("COMMIT").await;
     let _relay = scene.start();
-    assert!(scene.history().await.ends_with(&[1, 2]));
+    assert_eq!(scene.history().await[1001..], [1, 3, 4]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -196,7 +199,7 @@ async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
         scene.write([2]).await;
         sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
         let _relay = scene.start();
-        scene.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @? '$.tables.* ? (@.closed_gap.is_passed == true && !exists(@.pin))'"#).await;
+        scene.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @? '$.tables.* ? (@.closed_gap.stage == "passed" && !exists(@.pin))'"#).await;
         scene.history().await
     };
     assert_eq!(
@@ -216,9 +219,34 @@ async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
     sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
     scene.respond(|n| if n == 1 { HANG } else { 204 });
     let _relay = scene.start();
-    scene.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE resend @@ '$.tables.*.closed_gap.must_repeat == true'").await;
+    scene.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @@ '$.tables.*.closed_gap.stage == "must_repeat"'"#).await;
     scene.expect(0, "clean --keep 1ms", "has not published");
     assert_eq!(sql.value("SELECT count(*) FROM outbox").await.unwrap(), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backfill_is_repeated_if_the_slot_is_lost_while_it_repeats_a_key() {
+    let run = async |mut scene: Scene| {
+        scene.set("sinks.out.http.timeout", json!("5m"));
+        let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+        scene.republish().await;
+        scene.write(1..=3).await;
+        sql.run("DELETE FROM outbox WHERE seq < 3").await;
+        scene.respond(|n| if n == 2 { HANG } else { 204 });
+        let mut relay = scene.start();
+        scene.wait_for(1).await;
+        relay.kill();
+        let drop_slot = format!("SELECT pg_drop_replication_slot('{name}')");
+        wait_until("a free slot", async || sql.try_run(&drop_slot).await.ok()).await;
+        scene.respond(|_| 204);
+        scene.expect(0, "recover", "");
+        let _relay = scene.start();
+        scene.history().await
+    };
+    assert_eq!(
+        without_and_with("never_repeat_backfill", "wal", XID, run).await,
+        (vec![3, 1, 3], vec![3, 1])
+    );
 }
 
 /// Streams two events, and prepares polling by a status column.
@@ -334,6 +362,28 @@ async fn a_poller_stops_sending_before_its_lease_expires() {
     relay.wait_status("the pause", |it| it["state"] != "streaming").await;
     proxy.resume();
     assert_eq!(scene.history().await.last(), Some(&40));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_behind_a_hanging_proxy_stops_sending_before_it_loses_the_slot() {
+    let mut scene = Scene::new("wal", XID, None).await;
+    let proxy = Proxy::start(scene.outbox.database.cluster().port()).await;
+    scene.set("source.postgres.url", json!(scene.outbox.database.relay_url_at(proxy.port())));
+    scene.set("source.postgres.wal_sender_timeout", json!("8s"));
+    scene.set("source.postgres.window", json!({"events": 4}));
+    scene.set("max_rate", json!(2));
+    scene.write(1..=90).await;
+    let relay = scene.start();
+    scene.wait_for(1).await;
+    proxy.freeze();
+    scene
+        .wait_for_row(
+            "SELECT 1 FROM pg_replication_slots WHERE database = current_database() AND NOT active",
+        )
+        .await;
+    let sent = scene.server.requests();
+    scene.outbox.database.sql().run("SELECT pg_sleep(2)").await;
+    assert!(scene.server.requests() <= sent + 1, "{}", relay.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]

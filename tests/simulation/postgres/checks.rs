@@ -119,8 +119,6 @@ impl World<'_> {
             let is_committed =
                 data.deleted.contains(&last) || data.rows.iter().any(|it| it.0 == last);
             let is_ordered = |id: RowId| table.is_ordered() || !self.facts[id].is_unordered;
-            // A known limitation: another client has moved the slot past this row, but not past the last one.
-            let was_passed = |id: RowId| self.was_slot_disturbed && self.facts[id].is_only_in_table;
             // A failover can lose the record that a backfill must be repeated.
             let was_forgotten = |id: RowId| self.has_lost_commits && !rows[id].is_streamed();
             let newer = self.server.visible(table).map(|it| it.0).find(|&id| {
@@ -128,7 +126,6 @@ impl World<'_> {
                     && rows[id].key == key
                     && self.facts[id].is_delivered
                     && is_ordered(id)
-                    && !was_passed(id)
                     && !was_forgotten(id)
             });
             ensure!(

@@ -146,6 +146,7 @@ impl State {
             self.pin_all(Repair::Backfill, "the server was upgraded");
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
+            self.interrupt_overlap();
             self.checkpoint.replaced_at = Some(now);
         }
         if confirmed > self.checkpoint.position

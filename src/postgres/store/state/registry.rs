@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
+use super::ClosedGap;
 use super::{Exemption, ReceiptPeriod, TableHorizon};
 use crate::config::{PostgresConfig, Shard};
 use crate::postgres::replication::quote::TableName;
@@ -112,22 +113,6 @@ pub struct Pin {
     /// Replaces the table's progress for some of its partitions or children.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<Inherited>,
-}
-
-/// The latest backfill of a publication gap, which may have to be repeated.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct ClosedGap {
-    /// As they were before it.
-    pub progress: Progress,
-    pub pin: Pin,
-    /// The transaction that published the table again.
-    pub closed_by: u64,
-    /// The slot has since sent a row of that transaction or an earlier one.
-    pub must_repeat: bool,
-    /// The slot has passed the backfill.
-    pub is_passed: bool,
-    /// It began within the overlap of another backfill, whose repeated keys are not suppressed.
-    pub is_nested: bool,
 }
 
 /// By OID: the progress of a partition that is being detached, or `None` while that of its table holds.
