@@ -33,6 +33,7 @@ impl World<'_> {
         ensure!(
             Resend,
             is_retry
+                || self.facts[id].may_be_late
                 || self.resend.incomplete.iter().any(|it| it.key.is_none())
                 || earlier().all(|it| it.event < id),
             "resent event {id} was overtaken"
