@@ -2,7 +2,7 @@
 
 use ring::digest::{Context, SHA256};
 
-use crate::config::{Config, MatchConfig, PostgresConfig, TargetConfig};
+use crate::config::{Config, MatchConfig, PostgresConfig, SinkConfig, TargetConfig};
 use crate::postgres::replication::quote::TableName;
 
 /// For each route of the table, a hash of what decides the destination and the message key. Templates can contain secrets.
@@ -21,7 +21,7 @@ pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -
                 }
             }
             if !matches!(route.target, TargetConfig::Nowhere) {
-                config.sinks.get(route.sink).into_iter().for_each(|(name, _)| add(name));
+                config.sinks.get(route.sink).into_iter().for_each(|(_, sink)| add(&address(sink)));
             }
             for (template, _) in route.target.templates() {
                 add(&format!("{:?} {:?}", template.parts, template.rename));
@@ -29,4 +29,18 @@ pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -
             hash.finish().as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes)
         })
         .collect()
+}
+
+/// Without credentials, which can be rotated during a resend.
+fn address(sink: &SinkConfig) -> String {
+    match sink {
+        SinkConfig::Kafka(it) => it.brokers.join(","),
+        SinkConfig::RabbitMq(it) => Vec::from_iter(
+            it.servers.iter().map(|it| format!("{}:{}/{}", it.host, it.port, it.vhost)),
+        )
+        .join(","),
+        SinkConfig::Http(it) => it.endpoint.url.expose().split('?').take(1).collect(),
+        SinkConfig::Nats(it) => it.servers.join(","),
+        SinkConfig::Stdout | SinkConfig::Null => String::new(),
+    }
 }

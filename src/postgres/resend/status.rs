@@ -33,7 +33,7 @@ impl IncompleteStatus {
             table: it.table.to_string(),
             key: it.key_name(),
             destination: it.missing.destination.clone(),
-            event: it.key.as_ref().map(|_| it.missing.event.clone()),
+            event: Some(it.missing.event.clone()).filter(|id| !id.is_empty()),
             cause: it.missing.cause,
             description: it.describe(),
         };

@@ -47,7 +47,7 @@ pub struct IncompleteKey {
 pub struct MissingEvents {
     /// `None` if it is unknown.
     pub destination: Option<String>,
-    /// The ID of the first one. Empty for a table.
+    /// The ID of the first one. Empty if it is unknown, as for a table.
     pub event: String,
     /// A repair must reach this place.
     pub place: i64,

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
-use super::incomplete::{self, IncompleteCause, IncompleteEdit, IncompleteEntry, MissingEvents};
+use super::incomplete::{
+    self, IncompleteCause, IncompleteEdit, IncompleteEntry, IncompleteKey, MissingEvents,
+};
 use super::parked::{OTHER_HOLDER, ParkingHolder};
 use super::write::Edit;
 use crate::postgres::client::SqlSession;
@@ -89,7 +91,8 @@ pub struct ResendLayout {
     pub completed_tables: BTreeSet<u32>,
     /// The rejected rows beyond the cursor, which a deduplicating receiver must not get later.
     pub rejected: BTreeSet<RejectedRow>,
-    /// What the cursor's key lacks before the cursor.
+    /// The cursor's key while it is unfinished, and what it lacks before the cursor.
+    pub key: Option<IncompleteKey>,
     pub missing: Vec<MissingEvents>,
 }
 

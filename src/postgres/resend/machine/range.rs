@@ -143,7 +143,7 @@ impl JobRange {
         layout.is_lagging &= next.is_some();
         layout.rejected.clear();
         layout.routes = self.tables.front().map(|it| it.routes.clone()).unwrap_or_default();
-        layout.rerouted = None;
+        (layout.rerouted, layout.key) = (None, None);
         (layout.table, layout.missing, self.begun) = (next, Vec::new(), i64::MIN);
     }
 
@@ -209,7 +209,23 @@ impl JobRange {
     /// Moves the cursor within an unfinished key.
     pub(super) fn checkpoint(&mut self, replay: &KeyReplay, place: i64) {
         self.set_cursor(replay.key.key, place);
+        self.layout.key = replay.key.ordering_key.map(|_| replay.key.identity());
         self.layout.missing = replay.completeness.incomplete().cloned().collect();
+    }
+
+    /// Records the cursor's key if it is unfinished and the table continues with another: its remaining rows were deleted.
+    pub(super) fn require_continuation(&mut self, next: Option<i64>, list: &mut IncompleteList) {
+        let key = self.layout.key.take_if(|it| Some(it.number) != next && !self.job.only);
+        let Some((key, table)) = key.zip(self.tables.front()) else { return };
+        let (number, cause) = (key.number, IncompleteCause::Deleted);
+        let entry = self.job.table_entry(&table.layout, &self.layout.database, &self.slot, cause);
+        let missing = MissingEvents {
+            place: self.cursor().place.saturating_add(1),
+            ..MissingEvents::unknown(cause)
+        };
+        list.add(IncompleteEntry { key: Some(key), missing, ..entry });
+        self.job.progress.stopped += 1;
+        self.set_cursor(number, i64::MAX);
     }
 
     /// Moves the cursor past a finished key, and records what became of it.
@@ -242,11 +258,11 @@ impl JobRange {
         self.job.progress.stopped += u64::from(is_stopped && !replay.is_counted);
         self.job.progress.left_out += u64::from(replay.stopped == Some(IncompleteCause::Parked));
         self.set_cursor(replay.key.key, i64::MAX);
-        self.layout.missing.clear();
     }
 
     pub(super) fn set_cursor(&mut self, key: i64, place: i64) {
         self.job.progress.cursor.iter_mut().for_each(|it| (it.key, it.place) = (key, place));
+        (self.layout.key, self.layout.missing) = (None, Vec::new());
         self.layout.rerouted.take_if(|last| (*last, i64::MAX) <= (key, place));
         while self.layout.rejected.first().is_some_and(|it| (it.key, it.place) <= (key, place)) {
             self.layout.rejected.pop_first();

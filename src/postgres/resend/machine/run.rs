@@ -165,6 +165,7 @@ impl JobRun {
 
     pub(super) fn on_keys(&mut self, mut keys: Vec<ResendKey>, list: &mut IncompleteList) {
         let range = &mut self.range;
+        range.require_continuation(keys.first().map(|it| it.key), list);
         let Some(last) = keys.last() else { return range.finish_table(list) };
         range.on_keys(last);
         // Keys that differ only in SQL go into different batches.

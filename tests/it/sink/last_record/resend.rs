@@ -215,3 +215,14 @@ async fn drop_warns_of_an_open_resend_and_of_incomplete_keys() {
     scene.expect(1, "resend --cancel --force", "");
     scene.expect(0, &drop, "order/a");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_whose_remaining_rows_are_deleted_during_a_restart_is_listed() {
+    let scene = Scene::new("wal", XID, None).await;
+    let mut relay = scene.delivered(4).await;
+    scene.half_resent("--all").await;
+    relay.terminate().await;
+    scene.outbox.database.sql().run("DELETE FROM outbox").await;
+    let _relay = Relay::streaming(&scene.outbox.settings).await;
+    scene.expect(1, "resend", "key `order/a`");
+}
