@@ -241,7 +241,8 @@ impl Wal {
     pub fn health(&self) -> Health {
         let permit = Arc::clone(&self.link.permit.borrow());
         let silence = self.contact_deadline().filter(|it| Instant::now() >= *it).map(|_| {
-            Failure::transient("sending is paused until the server responds, because a standby may have taken the slot")
+            let cause = permit.failure.as_ref().map(|it| format!(": {it}")).unwrap_or_default();
+            Failure::transient(format!("sending is paused until a query succeeds, because a standby may have taken the slot{cause}"))
         });
         let report = self.link.report.lock();
         Health {

@@ -96,7 +96,7 @@ pub struct Permit {
     /// What delays the backfill.
     pub(super) delay: Option<Failure>,
     /// Why the last check did not complete.
-    pub(super) failure: Option<Failure>,
+    pub failure: Option<Failure>,
     /// The same, once it has proved to be lasting.
     pub state_error: Option<Failure>,
     pub(super) overlap: Option<Arc<BackfillOverlap>>,

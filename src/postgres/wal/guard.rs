@@ -192,8 +192,9 @@ impl Guard {
     /// Gives the tracker the current positions, and then `input`.
     fn step(&mut self, input: Input) {
         let (now, confirmed) = (Instant::now(), self.confirmed.borrow().lsn());
+        // A full server refuses this relay, but may serve a standby. One that is shutting down serves neither.
         let is_response = match &input {
-            Input::Failed(failure) => failure.peer_code().is_some(),
+            Input::Failed(failure) => failure.peer_code() == Some(CANNOT_CONNECT_NOW),
             input => matches!(input, Input::Connected | Input::Response(_)),
         };
         if is_response && self.queries.owned.is_some() {
