@@ -234,7 +234,9 @@ async fn unsettled(
             )));
         }
     }
-    for table in catalog.tables.values().filter(|it| !streams || state.pin_of(it.oid).is_some()) {
+    let is_read =
+        |oid| !streams || state.pin_of(oid).is_some() || state.pending_repeat(oid).is_some();
+    for table in catalog.tables.values().filter(|it| is_read(it.oid)) {
         if rows.has_pending(session, state, table).await? {
             let why =
                 state.pin_of(table.oid).map(|pin| format!(" ({})", pin.reason)).unwrap_or_default();

@@ -82,6 +82,9 @@ impl Leaving {
             return Ok(Some((waiting, RUN.to_owned())));
         }
         let Some(View { stored, state, catalog, .. }) = &view else { return Ok(None) };
+        // A backfill that must be repeated counts as undelivered.
+        let state = &mut state.clone();
+        state.end_overlap();
         // The slot is more exact than the stored progress, except for pinned tables.
         let is_streamed = has_slot && state.checkpoint.source == Source::Slot;
         let tables =

@@ -1,5 +1,6 @@
 //! Each key ends on its newest event, at a webhook that does not deduplicate. A test with a fault runs with and without it.
 
+mod backfill;
 mod resend;
 mod rollback;
 
@@ -123,36 +124,6 @@ async fn without_and_with<T>(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
-    let run = async |scene: Scene| {
-        scene.republish().await;
-        scene.write(1..=3).await;
-        scene.outbox.database.sql().run("DELETE FROM outbox WHERE seq = 2").await;
-        let _relay = scene.start();
-        scene.wait_for(2).await;
-        scene.history().await
-    };
-    assert_eq!(
-        without_and_with("suppress_per_event", "wal", XID, run).await,
-        (vec![1, 3, 2, 3], vec![1, 3, 2])
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backfill_repeats_an_updated_row_with_the_rest_of_its_key() {
-    let scene = Scene::new("wal", "SELECT", None).await;
-    let mut relay = Relay::streaming(&scene.outbox.settings).await;
-    scene.write(1..=3).await;
-    scene.outbox.settle([]).await;
-    relay.terminate().await;
-    scene.outbox.database.sql().run("UPDATE outbox SET type = type WHERE seq = 2").await;
-    scene.republish().await;
-    let _relay = scene.start();
-    let history = scene.history().await;
-    assert!(history[3..].ends_with(&[2, 3]), "{history:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn no_row_is_marked_before_a_locked_one_of_its_key() {
     let run = async |scene: Scene| {
         scene.write(1..=2).await;
@@ -188,65 +159,6 @@ async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one()
     locker.run("COMMIT").await;
     let _relay = scene.start();
     assert_eq!(scene.history().await[1001..], [1, 3, 4]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
-    let run = async |scene: Scene| {
-        let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
-        scene.write([1]).await;
-        sql.run(&format!("DELETE FROM outbox; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
-        scene.write([2]).await;
-        sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
-        let _relay = scene.start();
-        scene.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @? '$.tables.* ? (@.closed_gap.stage == "passed" && !exists(@.pin))'"#).await;
-        scene.history().await
-    };
-    assert_eq!(
-        without_and_with("never_repeat_backfill", "wal", XID, run).await,
-        (vec![2, 1, 2], vec![2, 1])
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
-    let mut scene = Scene::new("wal", XID, None).await;
-    scene.set("sinks.out.http.timeout", json!("5m"));
-    let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
-    scene.write([1]).await;
-    sql.run(&format!("DELETE FROM outbox; GRANT DELETE ON outbox TO {name}; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
-    scene.write([2]).await;
-    sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
-    scene.respond(|n| if n == 1 { HANG } else { 204 });
-    let _relay = scene.start();
-    scene.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @@ '$.tables.*.closed_gap.stage == "must_repeat"'"#).await;
-    scene.expect(0, "clean --keep 1ms", "has not published");
-    assert_eq!(sql.value("SELECT count(*) FROM outbox").await.unwrap(), "1");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backfill_is_repeated_if_the_slot_is_lost_while_it_repeats_a_key() {
-    let run = async |mut scene: Scene| {
-        scene.set("sinks.out.http.timeout", json!("5m"));
-        let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
-        scene.republish().await;
-        scene.write(1..=3).await;
-        sql.run("DELETE FROM outbox WHERE seq < 3").await;
-        scene.respond(|n| if n == 2 { HANG } else { 204 });
-        let mut relay = scene.start();
-        scene.wait_for(1).await;
-        relay.kill();
-        let drop_slot = format!("SELECT pg_drop_replication_slot('{name}')");
-        wait_until("a free slot", async || sql.try_run(&drop_slot).await.ok()).await;
-        scene.respond(|_| 204);
-        scene.expect(0, "recover", "");
-        let _relay = scene.start();
-        scene.history().await
-    };
-    assert_eq!(
-        without_and_with("never_repeat_backfill", "wal", XID, run).await,
-        (vec![3, 1, 3], vec![3, 1])
-    );
 }
 
 /// Streams two events, and prepares polling by a status column.

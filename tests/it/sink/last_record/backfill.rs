@@ -1,0 +1,119 @@
+//! The slot repeats rows of a backfill.
+
+use serde_json::json;
+
+use super::{Scene, XID, without_and_with};
+use crate::common::webhook_server::HANG;
+use crate::support::{Relay, wait_until};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
+    let run = async |scene: Scene| {
+        scene.republish().await;
+        scene.write(1..=3).await;
+        scene.outbox.database.sql().run("DELETE FROM outbox WHERE seq = 2").await;
+        let _relay = scene.start();
+        scene.wait_for(2).await;
+        scene.history().await
+    };
+    assert_eq!(
+        without_and_with("suppress_per_event", "wal", XID, run).await,
+        (vec![1, 3, 2, 3], vec![1, 3, 2])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backfill_repeats_an_updated_row_with_the_rest_of_its_key() {
+    let scene = Scene::new("wal", "SELECT", None).await;
+    let mut relay = Relay::streaming(&scene.outbox.settings).await;
+    scene.write(1..=3).await;
+    scene.outbox.settle([]).await;
+    relay.terminate().await;
+    scene.outbox.database.sql().run("UPDATE outbox SET type = type WHERE seq = 2").await;
+    scene.republish().await;
+    let _relay = scene.start();
+    let history = scene.history().await;
+    assert!(history[3..].ends_with(&[2, 3]), "{history:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
+    let run = async |scene: Scene| {
+        let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+        scene.write([1]).await;
+        sql.run(&format!("DELETE FROM outbox; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
+        scene.write([2]).await;
+        sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
+        let _relay = scene.start();
+        scene.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @? '$.tables.* ? (@.closed_gap.stage == "passed" && !exists(@.pin))'"#).await;
+        scene.history().await
+    };
+    assert_eq!(
+        without_and_with("never_repeat_backfill", "wal", XID, run).await,
+        (vec![2, 1, 2], vec![2, 1])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
+    let mut scene = Scene::new("wal", XID, None).await;
+    scene.set("sinks.out.http.timeout", json!("5m"));
+    let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+    scene.write([1]).await;
+    sql.run(&format!("DELETE FROM outbox; GRANT DELETE ON outbox TO {name}; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
+    scene.write([2]).await;
+    sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
+    scene.respond(|n| if n == 1 { HANG } else { 204 });
+    let _relay = scene.start();
+    scene.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @@ '$.tables.*.closed_gap.stage == "must_repeat"'"#).await;
+    scene.expect(0, "clean --keep 1ms", "has not published");
+    assert_eq!(sql.value("SELECT count(*) FROM outbox").await.unwrap(), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
+    let mut scene = Scene::new("wal", XID, None).await;
+    scene.set("monitor", json!({"interval": "10m"}));
+    let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+    scene.write([1]).await;
+    sql.run(&format!("DELETE FROM outbox; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
+    scene.write([2]).await;
+    sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
+    let mut relay = scene.start();
+    scene.wait_for(1).await;
+    scene.expect(0, "wait", "");
+    assert_eq!(*scene.accepted.lock(), [2, 1, 2]);
+    relay.terminate().await;
+    // As after a crash between the slot's confirmation and the repeat.
+    sql.run(r#"UPDATE pgoutbox.relay SET resend = replace(resend::text, '"passed"', '"must_repeat"')::jsonb WHERE slot LIKE '%/state'"#).await;
+    scene.expect(
+        1,
+        &format!("drop --url {}", scene.outbox.database.admin_url()),
+        "undelivered rows",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backfill_is_repeated_if_the_slot_is_lost_while_it_repeats_a_key() {
+    let run = async |mut scene: Scene| {
+        scene.set("sinks.out.http.timeout", json!("5m"));
+        let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+        scene.republish().await;
+        scene.write(1..=3).await;
+        sql.run("DELETE FROM outbox WHERE seq < 3").await;
+        scene.respond(|n| if n == 2 { HANG } else { 204 });
+        let mut relay = scene.start();
+        scene.wait_for(1).await;
+        relay.kill();
+        let drop_slot = format!("SELECT pg_drop_replication_slot('{name}')");
+        wait_until("a free slot", async || sql.try_run(&drop_slot).await.ok()).await;
+        scene.respond(|_| 204);
+        scene.expect(0, "recover", "");
+        let _relay = scene.start();
+        scene.history().await
+    };
+    assert_eq!(
+        without_and_with("never_repeat_backfill", "wal", XID, run).await,
+        (vec![3, 1, 3], vec![3, 1])
+    );
+}
