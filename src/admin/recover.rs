@@ -54,6 +54,8 @@ pub struct RecoverPlan<'a> {
     /// The unpublished rows that become published.
     pub skipped: Option<SkipNotice>,
     pub fate: SlotFate,
+    /// It sends rows that may have been delivered long ago.
+    pub repeats: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,6 +112,7 @@ pub async fn plan(
     let (now, before) = (Progress::now(&session).await?, view.state.clone());
     let from = start(&session, &options, &now).await?;
     let mut request = Request { from, now, options, excluded: Vec::new() };
+    let repeats = view.catalog.tables.values().any(|it| request.repeats(&view, it));
     let mut unfiltered = view.clone();
     request.apply_to(config, &mut unfiltered);
     for id in &request.options.without {
@@ -136,7 +139,17 @@ pub async fn plan(
         (Source::Tables, SourceMode::Wal) => SlotFate::Created,
         (Source::Tables, SourceMode::Table) => SlotFate::None,
     };
-    Ok(RecoverPlan { session, config, request, slot: name, unsent, unordered, skipped, fate })
+    Ok(RecoverPlan {
+        session,
+        config,
+        request,
+        slot: name,
+        unsent,
+        unordered,
+        skipped,
+        fate,
+        repeats,
+    })
 }
 
 /// Applies the request to the state as it is now, and fences the running session.
@@ -211,7 +224,18 @@ impl Request {
         }
         view.state.checkpoint.replaced_at = None;
         for table in view.catalog.tables.values() {
+            if self.repeats(view, table) {
+                view.state.edit(table.oid, |entry| *entry.recoveries.get_or_insert(0) += 1);
+            }
             self.apply_to_table(&mut view.state, table);
+        }
+    }
+
+    /// In a restored database, only a status column still tells which rows were delivered.
+    fn repeats(&self, view: &View, table: &Table) -> bool {
+        match self.from.is_some() && self.options.selects(table) {
+            true => !self.options.skip,
+            false => !view.stored.is_trusted && view.state.mark(table).is_none(),
         }
     }
 
@@ -237,9 +261,6 @@ impl Request {
             let is_later = !stored.snapshot.covers(&from.snapshot) && !stored.snapshot.is_empty();
             let from =
                 if is_later && state.checkpoint.source == Source::Slot { &stored } else { from };
-            if !self.options.skip {
-                state.edit(oid, |entry| *entry.recoveries.get_or_insert(0) += 1);
-            }
             if self.options.skip || selection.is_some() {
                 state.edit(oid, |entry| entry.closed_gap = None);
             }

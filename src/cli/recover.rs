@@ -79,7 +79,6 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
 impl RecoverArgs {
     async fn recover(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let Self { url, from, all, condition, tables, skip, accept, without, dry_run, .. } = self;
-        let repeats = all || from.is_some();
         let options = RecoverOptions { url, from, all, condition, tables, skip, accept, without };
         let plan = recover::plan(config, options).await?;
         let (name, unsent) = (plan.slot, &plan.unsent);
@@ -95,11 +94,11 @@ impl RecoverArgs {
                 ),
             ));
         }
-        if repeats && config.sinks.iter().any(|(_, it)| matches!(it, SinkConfig::Http(_))) {
+        if plan.repeats && config.sinks.iter().any(|(_, it)| matches!(it, SinkConfig::Http(_))) {
             let text = "a webhook that remembers only recent `webhook-id` values ends each key on an old event";
             lines.push((
                 "warning",
-                format!("{text}; to repeat delivered events, use `{RESEND} --all`"),
+                format!("{text}; `{RESEND} --all` repeats delivered events with new IDs"),
             ));
         }
         match plan.fate {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::brokers::Broker;
 use crate::common::blocking::pause;
 use crate::faults::Fault;
 use crate::ledger::Outcome;
@@ -100,7 +101,14 @@ impl Walk<'_> {
             // After a route has moved, the rest of the key goes to the other sink.
             let has_moved =
                 new.duties.get(&relay).is_none_or(|it| it.deliveries.iter().any(|to| *to != sink));
+            // A receiver that deduplicates accepts only the repeats that first went to the other sink.
+            let was_unknown = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats)
+                && old
+                    .duties
+                    .get(&relay)
+                    .is_some_and(|it| it.resends == 0 && it.deliveries[0] != sink);
             if last == new.number
+                || was_unknown
                 || has_moved
                 || self.relays[relay].dropped
                 || [old.outcome, new.outcome] != [Outcome::Committed; 2]

@@ -339,6 +339,9 @@ async fn recover_warns_before_it_repeats_events_to_a_webhook() {
     let warns = |command| Relay::follow(&scene.outbox.settings, command).contains("`webhook-id`");
     assert!(warns("pgoutbox recover --all --dry-run"));
     assert!(!warns("pgoutbox recover --dry-run"));
+    let restore = "CREATE TEMP TABLE dump AS TABLE pgoutbox.relay; TRUNCATE pgoutbox.relay; INSERT INTO pgoutbox.relay TABLE dump";
+    scene.outbox.database.sql().run(restore).await;
+    assert!(warns("pgoutbox recover --dry-run"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

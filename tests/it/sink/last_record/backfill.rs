@@ -84,13 +84,16 @@ async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
     scene.expect(0, "wait", "");
     assert_eq!(*scene.accepted.lock(), [2, 1, 2]);
     relay.terminate().await;
-    // As after a crash between the slot's confirmation and the repeat.
-    sql.run(r#"UPDATE pgoutbox.relay SET resend = replace(resend::text, '"passed"', '"must_repeat"')::jsonb WHERE slot LIKE '%/state'"#).await;
-    scene.expect(
-        1,
-        &format!("drop --url {}", scene.outbox.database.admin_url()),
-        "undelivered rows",
-    );
+    let drop = format!("drop --dry-run --url {}", scene.outbox.database.admin_url());
+    // The second is the state after a crash between the slot's confirmation and the repeat.
+    for (stage, code, text) in [("passed", 0, "slot"), ("must_repeat", 1, "undelivered rows")] {
+        sql.run(&format!(
+            r#"UPDATE pgoutbox.relay SET resend = replace(resend::text, '"passed"', '"{stage}"')::jsonb,
+               epoch = pg_current_xact_id()::text::bigint WHERE slot LIKE '%/state'"#
+        ))
+        .await;
+        scene.expect(code, &drop, text);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
