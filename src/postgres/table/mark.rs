@@ -96,10 +96,12 @@ impl Table {
 
     /// An SQL expression whose text identifies one row, so that no unread row is marked.
     ///
-    /// Without a key it is the row version: a row that is updated while in flight stays unmarked and is redelivered.
+    /// Without a key or a substitute it is the row version: a row that is updated while in flight stays unmarked and is redelivered.
     pub fn identity(&self) -> String {
         let version = "ROW(pg_relation_filenode(tableoid), ctid, xmin)::text";
-        let Some(key) = &self.key else { return version.to_owned() };
+        let Some(key) = self.key.clone().or_else(|| self.substitute_key()) else {
+            return version.to_owned();
+        };
         let key = key.iter().map(|column| escape_identifier(column)).collect::<Vec<_>>().join(", ");
         // The key and the order value of a deleted row can be reused. A rewrite repeats the rows in flight.
         let inserted =
@@ -108,6 +110,17 @@ impl Table {
         format!(
             "CASE num_nulls({key}) WHEN 0 THEN ROW({key}{inserted}, pg_relation_filenode(tableoid))::text ELSE {version} END"
         )
+    }
+
+    /// No index makes these columns unique, but rows that also share their creation time or `xid` are copies of one event.
+    fn substitute_key(&self) -> Option<Vec<String>> {
+        let is_dated = self.xid.is_some() || self.created_at_sql().is_some();
+        let order = self.order.clone().filter(|_| is_dated && self.has_column(&self.id))?;
+        let aggregate = match self.shape.role(Role::AggregateId) {
+            RoleSource::Column(index) => self.shape.columns.get(*index).map(|it| it.name.clone()),
+            _ => None,
+        };
+        Some([order, self.id.clone()].into_iter().chain(aggregate).collect())
     }
 
     /// An SQL expression for a hash of the row's event, as text. An identity alone can be reused, after a `DELETE` and a sequence reset.

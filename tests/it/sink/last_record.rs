@@ -364,3 +364,18 @@ async fn a_deferred_mark_is_not_applied_to_a_new_event_with_the_same_id() {
     scene.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) = 2").await;
     assert_eq!(scene.history().await, [1, 2, 3, 4]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_does_not_repeat_an_unmarked_row_of_a_table_without_a_key() {
+    let scene =
+        Scene::new("table", &format!("{STATUS}; CREATE TABLE child () INHERITS (outbox)"), None)
+            .await;
+    scene.write(1..=2).await;
+    let updater = scene.outbox.database.connect().await;
+    updater.run("BEGIN; UPDATE outbox SET type = type WHERE seq = 1").await;
+    let _relay = scene.start();
+    scene.wait_for(2).await;
+    updater.run("COMMIT").await;
+    scene.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) = 2").await;
+    assert_eq!(scene.history().await, [1, 2]);
+}
