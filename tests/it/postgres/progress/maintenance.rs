@@ -23,7 +23,8 @@ const REWRITE: &str = "ALTER TABLE outbox ALTER type TYPE varchar(20) USING type
 
 async fn a_repack_changes_nothing(server: Server) {
     let scene = Scene::new(server).await;
-    scene.run(ALL_TABLES).await;
+    // pg_repack's copy has no replica identity, so it could not replay a published update of the state.
+    scene.run(&format!("{ALL_TABLES} WITH (publish = 'insert')")).await;
     scene.admin(&["init"]);
     let mut relay = scene.start().await;
     scene.insert(1).await;
