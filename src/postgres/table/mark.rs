@@ -99,10 +99,13 @@ impl Table {
     /// Without a key or a substitute it is the row version: a row that is updated while in flight stays unmarked and is redelivered.
     pub fn identity(&self) -> String {
         let version = "ROW(pg_relation_filenode(tableoid), ctid, xmin)::text";
-        let Some(key) = self.key.clone().or_else(|| self.substitute_key()) else {
+        let key = self
+            .key
+            .as_ref()
+            .map(|key| Vec::from_iter(key.iter().map(|it| escape_identifier(it))).join(", "));
+        let Some(key) = key.or_else(|| self.substitute_key()) else {
             return version.to_owned();
         };
-        let key = key.iter().map(|column| escape_identifier(column)).collect::<Vec<_>>().join(", ");
         // The key and the order value of a deleted row can be reused. A rewrite repeats the rows in flight.
         let inserted =
             [self.order_sql(), self.created_at_sql(), self.xid.as_deref().map(escape_identifier)];
@@ -112,15 +115,10 @@ impl Table {
         )
     }
 
-    /// No index makes these columns unique, but rows that also share their creation time or `xid` are copies of one event.
-    fn substitute_key(&self) -> Option<Vec<String>> {
+    /// No index makes it unique, but rows that also share their creation time or `xid` are copies of one event.
+    fn substitute_key(&self) -> Option<String> {
         let is_dated = self.xid.is_some() || self.created_at_sql().is_some();
-        let order = self.order.clone().filter(|_| is_dated && self.has_column(&self.id))?;
-        let aggregate = match self.shape.role(Role::AggregateId) {
-            RoleSource::Column(index) => self.shape.columns.get(*index).map(|it| it.name.clone()),
-            _ => None,
-        };
-        Some([order, self.id.clone()].into_iter().chain(aggregate).collect())
+        Some(format!("{}, {}", self.order_sql().filter(|_| is_dated)?, self.event_hash()))
     }
 
     /// An SQL expression for a hash of the row's event, as text. An identity alone can be reused, after a `DELETE` and a sequence reset.

@@ -379,3 +379,20 @@ async fn an_update_does_not_repeat_an_unmarked_row_of_a_table_without_a_key() {
     scene.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) = 2").await;
     assert_eq!(scene.history().await, [1, 2]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_with_another_payload_is_not_marked_with_its_original() {
+    let scene = Scene::new("table", &format!("{STATUS}, DROP CONSTRAINT outbox_pkey"), None).await;
+    scene.write([1]).await;
+    let locker = scene.outbox.database.connect().await;
+    locker.run(LOCK_FIRST).await;
+    let _relay = scene.start();
+    scene.wait_for(1).await;
+    locker
+        .run(
+            r#"CREATE TEMP TABLE new AS TABLE outbox; UPDATE new SET payload = '{"n": 2}';
+                  INSERT INTO outbox OVERRIDING SYSTEM VALUE TABLE new; COMMIT"#,
+        )
+        .await;
+    assert_eq!(scene.history().await, [1, 2]);
+}
