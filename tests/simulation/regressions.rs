@@ -372,3 +372,13 @@ fn a_redelivered_live_event_does_not_revive_its_rejected_copy() {
         Resend(1), RunSink(Kafka), Resend(1), Reconfigure(RenameSinks),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn an_event_that_is_retried_after_an_uncertain_skip_is_delivered() {
+    replay(&[], &[
+        Insert(1, 1, Valid), Run, Insert(2, 1, Valid), Run, Deny(1), RunSink(Kafka), Insert(2, 1, Valid),
+        Insert(2, 0, Valid), RunSource, BrokerDown(Kafka), Refresh, Run, Crash, RunSource, Skip(4),
+        Execute(Uncertain), Run, Retry(4),
+    ]);
+}

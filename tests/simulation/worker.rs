@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::outbox::Value;
 use pgoutbox::internals::parked::{Fate, ParkedEvent};
-use pgoutbox::internals::relay::{StoreAnswer, StoreJob};
+use pgoutbox::internals::relay::{ParkedRequest, StoreAnswer, StoreJob};
 
 use crate::actions::Execution;
 use crate::coverage::Reached;
@@ -57,6 +57,15 @@ impl Worker {
         world
             .coverage
             .mark_if(Reached::UncertainWrite, execution == Execution::Uncertain && is_write(&job));
+        // The lost answer would have warned the operator, who may retry the skipped events.
+        if let (Execution::Uncertain, StoreJob::Ask(ParkedRequest::Skip { filter, .. })) =
+            (execution, &job)
+        {
+            filter
+                .ids
+                .iter()
+                .for_each(|id| world.facts[id.parse::<usize>().unwrap()].may_repeat = true);
+        }
         let failure = || Failure::transient("the store failed");
         self.answers.extend(match (execution, &job) {
             (Execution::Complete | Execution::Partial, _) | (_, StoreJob::Refuse(..)) => answer,

@@ -47,7 +47,7 @@ pub(super) struct Parker {
     /// Stored events that were permanently rejected. The next removal marks them as dead.
     dead: Vec<(Place, Refusal)>,
     request: Option<PendingRequest>,
-    /// The store may have queues that the core lacks: after a failed request, or for new dead letters.
+    /// The store may have queues for new dead letters that the core lacks.
     must_reconcile: bool,
     /// Stored events that an earlier session may have transmitted, or that were delivered during their skip.
     stored_doubts: Doubts,

@@ -52,6 +52,8 @@ pub struct Queues {
     /// The keys in [`KeyState::Due`] and in [`KeyState::Stale`].
     due: VecDeque<QueueId>,
     stale: Vec<QueueId>,
+    /// A failed request may have changed the store. A page that was loaded since can lack a row although the counts agree.
+    pub has_uncertain_change: bool,
     retries: Retries,
     budgets: Budgets,
     started_at: Option<Instant>,

@@ -134,7 +134,7 @@ impl Parker {
     ) -> Option<Result<ParkedAnswer, Failure>> {
         let request = self.request.take()?.request;
         // The request may have committed before it failed.
-        self.must_reconcile |= result.is_err() && request != ParkedRequest::Refresh;
+        self.queues.has_uncertain_change |= result.is_err() && request != ParkedRequest::Refresh;
         Some(result.map(|(affected, content)| {
             let affected: HashSet<Place> = affected.into_iter().collect();
             match request {

@@ -17,12 +17,13 @@ pub struct StoredQueue {
 }
 
 impl Queues {
-    /// Whether reading the store again would resolve a stale key.
+    /// Whether reading the store again would resolve an uncertain change or a stale key.
     pub fn needs_reconciliation(&self) -> bool {
-        !self.stale.is_empty() && {
-            let retrying = self.keys_with_page();
-            self.stale.iter().any(|id| !retrying.contains(id))
-        }
+        self.has_uncertain_change
+            || !self.stale.is_empty() && {
+                let retrying = self.keys_with_page();
+                self.stale.iter().any(|id| !retrying.contains(id))
+            }
     }
 
     /// `stored` are all stored queues, oldest first. Removes and returns the held events that are skipped or stored by
@@ -35,6 +36,7 @@ impl Queues {
     ) -> Vec<HeldEvent> {
         let (settled, mut changed) = self.extract_held(is_skipped);
         changed.extend(self.differing_keys(&stored));
+        self.has_uncertain_change = false;
         changed.sort_unstable();
         changed.dedup();
         self.unlist(&changed);
@@ -96,7 +98,10 @@ impl Queues {
     fn differing_keys(&self, stored: &[StoredQueue]) -> Vec<QueueId> {
         let (mut agreeing, mut differing) = (HashSet::new(), self.stale.clone());
         for (queue, key) in stored.iter().filter_map(|it| Some((it, self.keys.get(&it.id)?))) {
-            let has_first = key.retry().is_some() || key.next_stored == queue.first;
+            let has_first = match key.retry() {
+                Some(_) => !self.has_uncertain_change,
+                None => key.next_stored == queue.first,
+            };
             if has_first && key.stored == queue.events {
                 agreeing.insert(queue.id);
             } else {
