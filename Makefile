@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help example test-frameworks check-examples check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down test-hosts test-arm64 check-setup writable-prefix
+.PHONY: help example test-frameworks check-examples check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench bench-outage compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down test-hosts test-arm64 check-setup writable-prefix
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -88,6 +88,12 @@ bench: ## Measure throughput, latency and memory; write the results to target/be
 compare: export BENCH_ONLY ?= compare
 compare: ## Compare with Debezium, pg_recvlogical and a polling loop; write target/compare.md
 	@dev/services install build postgres kafka debezium
+	cargo bench --locked --features internals --bench relay --no-run
+	dev/with-services bench postgres -- cargo bench --locked --features internals --bench relay
+
+bench-outage: export BENCH_ONLY ?= outage
+bench-outage: ## Measure the WAL that broker outages retain, and the recovery; write target/outage.svg
+	@dev/services install build postgres kafka rabbitmq alertmanager debezium
 	cargo bench --locked --features internals --bench relay --no-run
 	dev/with-services bench postgres -- cargo bench --locked --features internals --bench relay
 

@@ -37,13 +37,18 @@ mod support {
     mod kafka_connect;
     mod keyspace;
     mod management;
+    mod outage;
     mod pool;
+    mod private_alertmanager;
     mod private_kafka;
     mod private_postgres;
     mod private_rabbit;
     mod process;
     mod rabbit;
+    mod rabbit_message;
     mod rabbit_node;
+    mod rabbit_reader;
+    mod reader;
     mod relay;
     mod services;
     mod settings;
@@ -56,10 +61,14 @@ mod support {
     pub(crate) use database::Database;
     pub(crate) use kafka_connect::KafkaConnect;
     pub(crate) use keyspace::{Keyspace, OutboxRow};
+    pub(crate) use outage::{OutageScene, OutageSink};
+    pub(crate) use private_alertmanager::PrivateAlertmanager;
     pub(crate) use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka};
     pub(crate) use private_postgres::PrivatePostgres;
     pub(crate) use private_rabbit::PrivateRabbit;
     pub(crate) use rabbit::{EXCHANGE, QueueKind, Rabbit};
+    pub(crate) use rabbit_reader::RabbitReader;
+    pub(crate) use reader::Reader;
     pub(crate) use relay::Relay;
     pub(crate) use services::{
         RabbitVersion, Server, debezium_libraries, kafka_brokers, kafka_libraries, postgres_client,
@@ -67,7 +76,9 @@ mod support {
     pub(crate) use settings::Settings;
     pub(crate) use topic::Topics;
     pub(crate) use versions::is_soak;
-    pub(crate) use wait::{wait_until, wait_while_moving};
+    pub(crate) use wait::{Patience, wait_until, wait_while_moving};
+
+    use crate::common::http;
 }
 
 #[path = "relay/audit.rs"]
@@ -100,6 +111,8 @@ mod load;
 mod many_tables;
 #[path = "relay/memory.rs"]
 mod memory;
+#[path = "relay/outage.rs"]
+mod outage;
 #[path = "relay/parked_backlog.rs"]
 mod parked_backlog;
 #[path = "relay/parked_key.rs"]
@@ -161,6 +174,10 @@ fn main() {
         let mut report = Report::new();
         if report.wants_only("compare") {
             compare::all(&mut report).await;
+            return report.finish();
+        }
+        if report.wants_only("outage") {
+            outage::all(&mut report).await;
             return report.finish();
         }
         routes::all(&mut report);

@@ -110,8 +110,9 @@ pub mod internals {
         };
         pub use crate::relay::receipt::{FinalOutcome, ReceiptBatch, ReceiptKey};
         pub use crate::relay::report::journal::Journal;
+        pub use crate::relay::report::state::BudgetState;
         pub use crate::relay::resend::{MAX_REPORTS, ResendOrder, ResendReport, WatchRequest};
-        pub use crate::relay::source::{Batch, Change, Health};
+        pub use crate::relay::source::{Batch, Change, Health, RetainedLog};
         pub use crate::relay::store::{
             ParkReceipt, SessionStart, Store, StoreAnswer, StoreContent, StoreJob,
         };

@@ -12,6 +12,8 @@ pub mod table;
 pub mod scan;
 pub mod store;
 pub mod shards;
+pub mod budget;
+pub mod recovery;
 pub mod progress;
 mod survey;
 pub mod wal;

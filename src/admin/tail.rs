@@ -6,6 +6,7 @@ use tokio::sync::mpsc;
 
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::backend::{PostgresSource, UncomparedTables};
+use crate::postgres::budget::SlotBudget;
 use crate::postgres::client::Settings;
 use crate::postgres::preflight::{Reading, preflight};
 use crate::postgres::store::StateFormat;
@@ -35,6 +36,7 @@ pub async fn start(
         return Err(failure);
     }
     let subscription = Subscription {
+        budget: SlotBudget::default(),
         settings,
         // Not like a relay's, which is how the holder of a slot is recognized.
         application_name: "pgoutbox tail".to_owned(),

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::diagnosis::diagnose;
 use super::connection;
-use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
+use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode, WalBudget};
 use crate::postgres::client::{Settings, SqlSession, functions, renew_after};
 use crate::postgres::replication::slot;
 use crate::postgres::schedule::ScheduleTable;
@@ -181,10 +181,22 @@ impl Committed {
                 true => Progress::now(session).await?.snapshot.xmax,
                 false => self.progress.snapshot.xmax,
             };
-            if let Some((count, first, reason)) =
+            if let Some((count, first, reason, is_transient)) =
                 parked::undelivered_before(session, slot, self.time, xmax).await?
             {
-                return Err(undeliverable(count, &first, reason.as_deref()));
+                // The slot advances during an outage, which therefore must not end the wait.
+                if !is_transient
+                    || source.mode != SourceMode::Wal
+                    || source.wal_budget == WalBudget::Off
+                {
+                    return Err(undeliverable(count, &first, reason.as_deref()));
+                }
+                obstacle.get_or_insert_with(|| {
+                    format!(
+                        "{} not delivered yet, starting with `{first}`",
+                        counted(count, "parked event")
+                    )
+                });
             }
             if obstacle.is_none() && ReceiptAccess::read(session, None).await?.may_read() {
                 let status =

@@ -38,7 +38,7 @@ Reads the relay's progress from the database, for all shards. Events that a rout
 as delivered. Scheduled events count if they are due, and a failed one is an error.
 After a timeout, it takes up to 4 s more to find the cause.
 
-Exit codes: 0 once everything committed before the call is delivered; 1 on a timeout, or if one of those events is parked,
+Exit codes: 0 once everything committed before the call is delivered; 1 on a timeout, or if one of those events is rejected and parked,
 dead-lettered in the database or listed as unaccounted for; 2 if the configuration is invalid.
 
 Examples:

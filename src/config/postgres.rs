@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::field::{Field, Fields};
+use super::field::{Field, Fields, switch};
 use super::password::password_or_iam;
 use super::{
     ConfigError, LogicalConfig, PasswordSource, Secret, Sharding, SizeLimits, TableConfig,
@@ -17,7 +17,7 @@ const AUTO_GATHER: Duration = Duration::from_millis(8);
 /// With a shorter one, polling would keep a processor busy.
 pub(super) const LEAST_POLL: Duration = Duration::from_millis(10);
 
-const KEYS: [&str; 20] = [
+const KEYS: [&str; 22] = [
     "url",
     "password",
     "password_command",
@@ -29,6 +29,8 @@ const KEYS: [&str; 20] = [
     "shard",
     "origin",
     "large_transactions",
+    "wal_budget",
+    "on_slot_lost",
     "tables",
     "messages",
     "window",
@@ -58,6 +60,9 @@ pub struct PostgresConfig {
     pub origin: Origin,
     /// `large_transactions: stream`.
     pub streams_large_transactions: bool,
+    pub wal_budget: WalBudget,
+    /// `on_slot_lost: recover`.
+    pub recovers_lost_slot: bool,
     /// The outbox tables that are named.
     pub tables: Vec<TableConfig>,
     /// Others, by their names. Which there are, only the server knows.
@@ -87,6 +92,15 @@ pub enum SourceMode {
     Wal,
     /// In the tables themselves, by queries.
     Table,
+}
+
+/// The confirmed lag above which an outage parks events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WalBudget {
+    #[default]
+    Off,
+    Auto,
+    Bytes(u64),
 }
 
 /// Whether the relay stores a receipt for each event.
@@ -150,6 +164,10 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
         streams_large_transactions: fields.read_or("large_transactions", "spill", |field| {
             field.choice(&[("spill", false), ("stream", true)])
         })?,
+        wal_budget: fields.read_or("wal_budget", "auto", wal_budget)?,
+        recovers_lost_slot: fields.read_or("on_slot_lost", "halt", |field| {
+            field.choice(&[("halt", false), ("recover", true)])
+        })?,
         tables,
         patterns,
         messages,
@@ -172,6 +190,11 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
     if let Some(obstacle) = source.obstacle_to_shards().filter(|_| source.sharding.is_split()) {
         let location = fields.get("shard").unwrap_or(field).key_location;
         return Err(ConfigError::invalid(location, obstacle));
+    }
+    if source.recovers_lost_slot && (!source.messages.is_empty() || source.origin == Origin::None) {
+        return Err(fields.need("on_slot_lost")?.invalid(
+            "must be `halt` with `messages` or `origin: none`: a backfill has no logical messages, and cannot tell a row's origin",
+        ));
     }
     Ok(source.for_shard(source.sharding.own))
 }
@@ -199,6 +222,14 @@ fn polled(
         );
     }
     Ok(())
+}
+
+fn wal_budget(field: &Field<'_>) -> Result<WalBudget, ConfigError> {
+    Ok(match field.text()? {
+        text if text == "auto" => WalBudget::Auto,
+        text if switch(&text) == Some(false) => WalBudget::Off,
+        _ => WalBudget::Bytes(field.size(1 << 20, 1 << 60)? as u64),
+    })
 }
 
 /// `None` is `auto`.

@@ -25,7 +25,7 @@ use crate::postgres::preflight::{Preflight, Reading, preflight};
 use crate::postgres::replication::publication;
 use crate::postgres::store::state::Action;
 use crate::postgres::store::{Decision, Edit, Owner, Unsent, View};
-use crate::postgres::{resend, store};
+use crate::postgres::{budget, recovery, resend, store};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled, Storage};
@@ -64,6 +64,14 @@ impl Backend for Postgres {
         Ok(warnings.chain(report.restricted.iter().map(|it| Notice::Info(text(it)))).collect())
     }
 
+    async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
+        if self.cursor_name().is_none() {
+            return Ok(false);
+        }
+        let session = client::connect(&self.settings, "pgoutbox check").await?;
+        budget::is_exceeded(&session, &config.for_postgres(&self.source)).await
+    }
+
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<PostgresSource>, Failure> {
         let config = Box::new(context.config.for_postgres(&self.source));
         let context = context.with_config(&config);
@@ -81,7 +89,12 @@ impl Backend for Postgres {
                 self.tell_what_a_failover_lost(None, context.journal).await;
                 self.start_polling(context, action).await?
             }
-            action => self.start_streaming(context, &report, action).await?,
+            action => match self.start_streaming(context, &report, action).await {
+                Ok(opened) => opened,
+                Err(failure) => {
+                    return Err(Box::pin(self.retry_if_recoverable(&config, failure)).await);
+                }
+            },
         };
         if matches!(opened, Opened::Stream(_)) {
             (self.lost, self.standby) = (None, Standby::default());
@@ -102,7 +115,12 @@ impl Backend for Postgres {
     ) -> (Failure, Option<Setback>) {
         let config = &config.for_postgres(&self.source);
         self.receipts.unrecorded.extend(unrecorded);
-        let mut lost = Lost { failure, position, left: source.abandon().await };
+        let left = source.abandon().await;
+        let mut lost = Lost {
+            failure: Box::pin(self.retry_if_recoverable(config, failure)).await,
+            position,
+            left,
+        };
         let is_lasting = lost.failure.class() != Class::Transient;
         let is_row = is_lasting && lost.left.unsendable.is_some();
         self.overlap = Overlap::default();
@@ -162,10 +180,39 @@ impl Postgres {
             } else if needs_slot && report.slot.as_ref().is_some_and(|slot| slot.holder.is_some()) {
                 self.tell_what_a_failover_lost(None, context.journal).await;
                 self.standby.wait_for_slot(context, &self.settings, slot).await?;
+            } else if report.recovers_slot {
+                self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
+                let session = client::connect(&self.settings, "pgoutbox check").await?;
+                if Box::pin(recovery::recover(&session, &context.config.source, slot)).await? {
+                    let message = "recovering the invalidated slot; rows that were deleted before delivery are lost";
+                    warn!(slot, "{message}");
+                    context.journal.note(Tone::Warning, message);
+                }
             } else {
                 return Ok(report);
             }
         }
+    }
+
+    /// An invalidation can end a stream with an error that would halt the relay. Another replica may have recovered it already.
+    async fn retry_if_recoverable(
+        &self,
+        config: &Config<PostgresConfig>,
+        failure: Failure,
+    ) -> Failure {
+        // `object_not_in_prerequisite_state`, `undefined_file` and `undefined_object`
+        let is_of_slot = matches!(failure.peer_code(), Some("55000" | "58P01" | "42704"));
+        let recovers = |it: Preflight| {
+            it.recovers_slot || matches!(it.decision, Some(Decision::RunFromTables))
+        };
+        if is_of_slot
+            && config.source.recovers_lost_slot
+            && self.cursor_name().is_some()
+            && checked(config, &self.settings).await.is_ok_and(recovers)
+        {
+            return Failure::transient("the slot is being recovered").cause(failure);
+        }
+        failure
     }
 
     /// Gives up a slot that the server cannot decode any further, if `recover` has permitted that.

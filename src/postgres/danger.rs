@@ -21,7 +21,7 @@ pub const STREAM_LARGE_TRANSACTIONS: &str = "if large transactions on other tabl
 /// The fix for a slot that needs more WAL than it may retain.
 pub fn retain_more_wal() -> Remedy {
     Remedy::Reload {
-        intro: "start the relay, or fix what holds its slot back; to retain more WAL: ",
+        intro: "until the slot advances again, retain more WAL: ",
         name: "max_slot_wal_keep_size",
         value: "…".to_owned(),
         note: "",

@@ -3,7 +3,7 @@
 //! ```text
 //!  look (one statement) ─▶ watcher ─▶ report ─▶ watch (status, metrics, alerts), warnings in the log
 //!                          ├── age: since when the WAL has been past a position
-//!                          └── forecast: how fast the slot's room is used up
+//!                          └── exhaustion: when the slot, the volume and parking run out
 //! ```
 //!
 //! Where the tables are polled there is no slot: then it counts what is not sent yet.
@@ -13,10 +13,12 @@
 
 mod backfill;
 mod report;
+mod archiver;
 mod look;
 mod spill;
 mod age;
 mod forecast;
+mod exhaustion;
 mod watcher;
 mod tables;
 
@@ -27,7 +29,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 use tracing::{debug, error, warn};
 
 pub use backfill::BackfillProgress;
-pub use report::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
+pub use report::{HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender};
 
 use super::client::{Settings, SqlSession, connect, renew_after};
 use super::danger::Danger;

@@ -55,6 +55,8 @@ pub struct Preflight {
     /// What slot and marker mean together; `None` without a configured slot, or where they could
     /// not be read.
     pub decision: Option<Decision>,
+    /// The slot is invalid, and `on_slot_lost: recover` applies.
+    pub recovers_slot: bool,
 }
 
 impl Preflight {

@@ -34,6 +34,7 @@ use self::guard::Guard;
 use self::link::Link;
 pub use self::queries::read_snapshot;
 use self::reader::{Channels, Reader};
+use super::budget::SlotBudget;
 use super::progress::{BackfillOverlap, Permit, Protocol, StreamState, WalSnapshot};
 use super::store::{Owner, StateFormat};
 use super::table::Catalog;
@@ -76,6 +77,7 @@ pub struct Subscription {
     /// How often the catalogue is looked at while nothing requires it.
     pub interval: Duration,
     pub format: StateFormat,
+    pub budget: SlotBudget,
     /// Set if the relay switches to polling once it has streamed up to here.
     pub drain: Option<WalSnapshot>,
     /// The reply timeouts of the preceding sessions.
@@ -247,6 +249,8 @@ impl Wal {
         let report = self.link.report.lock();
         Health {
             heard: report.received.into(),
+            // No position is reported during a gap, so parking would release nothing.
+            log: self.link.log.lock().filter(|_| permit.gap.is_none()),
             gap: permit.gap.clone(),
             stall: permit.stall(Instant::now(), &report).or(silence),
             state_error: permit.state_error.clone(),

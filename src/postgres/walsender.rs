@@ -2,6 +2,7 @@
 
 use super::client::SqlSession;
 use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
 
 /// Whether the row `activity` of `pg_stat_activity` is a walsender at work. Waits for WAL, the client or a standby have the
 /// type `Client`. A role sees this for its own sessions without `pg_monitor`.
@@ -16,6 +17,9 @@ pub struct WalsenderProbe {
     /// `synchronous_standby_names` matches it.
     pub is_synchronous: bool,
     pub is_busy: bool,
+    pub wal_end: Lsn,
+    /// `max_slot_wal_keep_size`.
+    pub slot_limit: Option<u64>,
 }
 
 impl WalsenderProbe {
@@ -29,13 +33,16 @@ impl WalsenderProbe {
             format!("EXISTS (SELECT FROM pg_stat_get_activity({pid}) AS activity WHERE {IS_BUSY})")
         });
         let sql = format!(
-            "SELECT current_setting('synchronous_standby_names'), {}",
+            "SELECT current_setting('synchronous_standby_names'), {}, (pg_current_wal_lsn() - '0/0')::bigint,
+                    pg_size_bytes(current_setting('max_slot_wal_keep_size'))",
             is_busy.as_deref().unwrap_or("false")
         );
         let row = session.query_one("checking the walsender", &sql, &[]).await?;
         Ok(Self {
             is_synchronous: matching_standby_name(row.get(0), application_name).is_some(),
             is_busy: row.get(1),
+            wal_end: Lsn::new(row.get::<_, i64>(2).cast_unsigned()),
+            slot_limit: row.get::<_, i64>(3).try_into().ok(),
         })
     }
 }

@@ -130,6 +130,8 @@ pub enum Fault {
     RetryRejected,
     /// Lets a row from before a gap follow the backfill without repeating it.
     NeverRepeatBackfill,
+    /// An outage never parks events, whatever the lag.
+    IgnoreWalBudget,
     /// The first Kafka producer has no address of a broker, as librdkafka after one said that the cluster has none.
     ForgetBrokers,
     /// Leaves parked events under the sink and ordering key of an earlier configuration.

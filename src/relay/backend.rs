@@ -26,6 +26,11 @@ pub trait Backend {
     /// Checks everything that [`Backend::open`] needs. Returns the findings that do not prevent a start.
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure>;
 
+    /// Whether nobody reads the stream, and it retains more than its [budget](super::source::RetainedLog).
+    async fn is_over_budget(&self, _config: &Config) -> Result<bool, Failure> {
+        Ok(false)
+    }
+
     /// Takes ownership of the stream and fences the previous owner. May wait for it; safe to cancel.
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<Self::Source>, Failure>;
 

@@ -11,6 +11,7 @@
 //! | [`parking`] | events that must wait, in [`queues`]; store jobs and operator requests |
 //! | [`overlap`] | the keys that the stream repeats after a backfill |
 //! | [`lookahead`] | what was read past a full window during an outage |
+//! | [`pressure`] | whether an outage parks events to release the source's log, and how many |
 //! | [`resend`] | events being resent, and live events that wait for them |
 //! | [`shutdown`] | the phase of the session and its deadline |
 //! | [`doubts`] | unacknowledged events that a broker may have |
@@ -22,6 +23,7 @@ mod budget;
 mod doubts;
 mod order;
 mod overlap;
+mod pressure;
 mod queues;
 mod unsettled;
 mod interface;
@@ -68,7 +70,7 @@ use crate::primitives::sabotage::{self, Fault};
 /// The interval at which the driver must send [`Input::Tick`].
 pub const TICK: Duration = Duration::from_millis(250);
 /// The interval between sweeps while the window is more than half full.
-const SWEEP_UNDER_PRESSURE: Duration = Duration::from_millis(20);
+const HALF_FULL_SWEEP: Duration = Duration::from_millis(20);
 /// How long to wait for acknowledgements after the source is lost. Each one avoids a duplicate.
 const LOST_SOURCE_GRACE: Duration = Duration::from_secs(2);
 /// How long to wait for acknowledgements before reopening. All other events wait too.
@@ -100,6 +102,7 @@ impl<'a> Core<'a> {
         };
         pipeline.dispatch.begin_session(&session.recoveries);
         pipeline.repeated.begin_session(&session);
+        pipeline.pressure.begin_session(now.instant);
         pipeline.set_active(true);
         let takes_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
         let mut cx = Context::new(pipeline, start, takes_receipts, now);
@@ -237,6 +240,12 @@ impl<'a> Core<'a> {
 
     fn on_tick(&mut self, health: Health, effects: &mut Effects) {
         self.health = health;
+        self.parker.update_pressure(&mut self.cx, self.health.log);
+        let Pipeline { pressure, startup_failure, dispatch, .. } = &mut *self.cx.pipeline;
+        if self.intake.is_looking_ahead() {
+            pressure.allowance = 0;
+        }
+        startup_failure.take_if(|_| dispatch.sinks().all(|it| it.is_away() || it.is_connected()));
         self.sweep();
         let must_reread = self.look_ahead();
         effects.status = Some(self.status().snapshot());
@@ -251,15 +260,21 @@ impl<'a> Core<'a> {
         }
     }
 
-    /// Starts or continues the lookahead. Returns whether its outage is over, so that the stream must be read again.
+    /// Starts or continues the lookahead. Returns whether the stream must be read again: its outage is over, or events must be parked.
     fn look_ahead(&mut self) -> bool {
         let Self { cx, intake, parker, health, .. } = self;
         if !parker.is_outage(cx) {
             parker.set_starved(false);
             return intake.is_looking_ahead();
         }
+        if intake.is_looking_ahead()
+            && health.log.is_some_and(|log| cx.pipeline.pressure.abandons_lookahead(log))
+        {
+            return true;
+        }
         let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
         if may_probe
+            && !cx.pipeline.pressure.fits_cap
             && parker.is_window_full(cx)
             && parker.can_make_room()
             && !parker.will_park_letters(cx)
@@ -300,7 +315,7 @@ impl<'a> Core<'a> {
     /// The work that follows every input.
     fn advance(&mut self, effects: &mut Effects) {
         let now = self.cx.now.instant;
-        if now >= self.swept_at + SWEEP_UNDER_PRESSURE && self.parker.is_under_pressure(&self.cx) {
+        if now >= self.swept_at + HALF_FULL_SWEEP && self.parker.is_half_full(&self.cx) {
             self.sweep();
         }
         self.parker.retry_due(&mut self.cx);
@@ -322,7 +337,7 @@ impl<'a> Core<'a> {
     }
 
     fn load(&self) -> Load {
-        if !self.is_running() || self.parker.is_under_pressure(&self.cx) {
+        if !self.is_running() || self.parker.is_half_full(&self.cx) {
             Load::Urgent
         } else if self.intake.has_backlog(self.cx.now.instant) {
             Load::Backlog

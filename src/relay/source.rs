@@ -55,6 +55,17 @@ pub struct Health {
     pub needs_reopen: bool,
     /// It reads nothing more until all its events are settled, as at the end of a backfill.
     pub is_exhausted: bool,
+    /// `None` unless the source retains a log for unconfirmed events, and has a budget for it.
+    pub log: Option<RetainedLog>,
+}
+
+/// The log that a source keeps from the confirmed position on.
+#[derive(Clone, Copy, Debug)]
+pub struct RetainedLog {
+    /// Current even while the window is full.
+    pub end: Position,
+    /// In bytes.
+    pub budget: u64,
 }
 
 /// The control handle of an open stream. Drop the stream's batches before `finish` or `abort`.

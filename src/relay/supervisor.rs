@@ -25,9 +25,10 @@ use crate::config::{Config, OnHalt};
 use crate::net::registry::{self, LoadedSchemas};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure};
-use crate::primitives::metrics::Metrics;
+use crate::primitives::metrics::{Metrics, SinkMetrics};
 use crate::primitives::span::SpanQueue;
-use crate::sink::{Mailbox, start};
+use crate::sink::start::{self, StartMode};
+use crate::sink::{Mailbox, Sink};
 
 /// Backoff after a transient failure and in standby. Short, because it delays recovery from a failover.
 const RETRY: Pauses = Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
@@ -65,6 +66,10 @@ pub struct Relay<B> {
     pub schemas: Arc<OnceLock<LoadedSchemas>>,
     /// Notified by the mailbox of every sink.
     sink_reports: Arc<Notify>,
+    /// Until the pipeline takes them.
+    started_sinks: Vec<(Sink, Mailbox, SinkMetrics)>,
+    /// Why the last attempt to start them failed.
+    sink_failure: Option<Failure>,
     has_streamed: bool,
     readiness: Readiness,
     desk: Desk,
@@ -94,6 +99,8 @@ impl<B: Backend> Relay<B> {
             skip: options.skip,
             spans: None,
             sink_reports: Arc::default(),
+            started_sinks: Vec::new(),
+            sink_failure: None,
             has_streamed: options.is_reload,
             schemas: Arc::default(),
             readiness: Readiness::default(),
@@ -125,6 +132,27 @@ impl<B: Backend> Relay<B> {
             new.map_or(Ok(()), |fault| Err(fault.failure))?;
         }
         self.load_schemas().await
+    }
+
+    /// Connects while the previous relay still runs, so that a healthy sink does not wait for an unreachable one.
+    pub async fn connect_early(&mut self) -> Result<(), Failure> {
+        if self.config.sinks.len() > 1 {
+            self.start_sinks(StartMode::Regardless).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps reporting an outage of the previous relay until this one has its own figures.
+    pub fn inherit_outage(&self, mut previous: RelayStatus) {
+        previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
+        previous.sinks.iter_mut().for_each(|sink| sink.delivered = 0);
+        if previous.sinks.iter().any(|sink| sink.outage().is_some()) {
+            self.publisher.update(|status| {
+                (status.sinks, status.parked) = (previous.sinks, previous.parked);
+                (status.window_events, status.oldest_unacknowledged) =
+                    (previous.window_events, previous.oldest_unacknowledged);
+            });
+        }
     }
 
     /// Loads them once, so that a registry outage after a reload's validation does not stop delivery.
@@ -177,14 +205,19 @@ impl<B: Backend> Relay<B> {
             }
         }
         self.load_schemas().await?;
+        // Without its only broker, a relay leaves the stream to a healthy replica for as long as the budget allows.
+        let startup_failure = match self.sink_failure.take() {
+            Some(failure) => self.backend.is_over_budget(&self.config).await?.then_some(failure),
+            None => None,
+        };
+        let needs_broker = self.config.sinks.len() == 1 && startup_failure.is_none();
+        self.start_sinks(if needs_broker { StartMode::WithBroker } else { StartMode::Regardless })
+            .await?;
         let mut dispatch =
             Dispatch::new(self.config.max_rate, self.journal.clone(), rand::random());
-        for (index, (name, config)) in self.config.sinks.iter().enumerate() {
-            let mailbox = Mailbox::new(Arc::clone(&self.sink_reports));
-            let metrics = self.metrics.sink(name).cloned();
-            let metrics = metrics.ok_or_else(|| Failure::configuration("a sink has no metrics"))?;
-            let sink = start::start(&self.config, index, &mailbox, &metrics, false).await;
-            let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;
+        for ((name, config), (sink, mailbox, metrics)) in
+            self.config.sinks.iter().zip(self.started_sinks.drain(..))
+        {
             dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
             if let Some(queue) = &self.spans {
                 dispatch.record_spans(queue.clone(), config.messaging_system());
@@ -193,13 +226,31 @@ impl<B: Backend> Relay<B> {
                 dispatch.batch_adaptively(self.config.max_sink_delay());
             }
         }
-        Ok(Pipeline::new(
+        let mut pipeline = Pipeline::new(
             &self.config,
             dispatch,
             Arc::clone(&self.metrics),
             self.journal.clone(),
             self.skip.clone(),
-        ))
+        );
+        pipeline.startup_failure = startup_failure.filter(|_| self.config.sinks.len() == 1);
+        Ok(pipeline)
+    }
+
+    /// Starts those that are not running yet.
+    async fn start_sinks(&mut self, mode: StartMode) -> Result<(), Failure> {
+        for (index, (name, _)) in
+            self.config.sinks.iter().enumerate().skip(self.started_sinks.len())
+        {
+            let mailbox = Mailbox::new(Arc::clone(&self.sink_reports));
+            let metrics = self.metrics.sink(name).cloned();
+            let metrics = metrics.ok_or_else(|| Failure::configuration("a sink has no metrics"))?;
+            let sink = start::start(&self.config, index, &mailbox, &metrics, mode).await;
+            self.sink_failure = sink.as_ref().err().cloned();
+            let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;
+            self.started_sinks.push((sink, mailbox, metrics));
+        }
+        Ok(())
     }
 
     fn publish_failed_sink(&self, sink: &str, failure: &Failure) {

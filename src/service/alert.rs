@@ -3,16 +3,15 @@
 //! ```text
 //!  status, slot report, metrics ─▶ readings ─▶ rules ─▶ latest alerts ─▶ a task for each receiver
 //!                                  figures     state     who fires,      Alertmanager's API (v2),
-//!                                  and causes            who is over     a webhook
+//!                                  explanation           who is over     a webhook
 //! ```
 //!
 //! Everything before the receivers is pure: no clock, no I/O. A receiver that cannot be reached costs
 //! nothing except its own retries.
 
 mod readings;
-mod causes;
-mod waiting;
 mod figures;
+mod explanation;
 mod rule;
 mod receiver;
 

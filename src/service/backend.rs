@@ -97,6 +97,10 @@ impl Backend for AnyBackend {
         either!(self, it => Box::pin(it.preflight(config)).await)
     }
 
+    async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
+        either!(self, it => Box::pin(it.is_over_budget(config)).await)
+    }
+
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<AnySource>, Failure> {
         Ok(match self {
             Self::Postgres(it) => {

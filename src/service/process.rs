@@ -70,6 +70,7 @@ impl Service {
         loop {
             let (metrics, config) = (Arc::clone(&relay.metrics), relay.config.clone());
             let listen = self.server.as_ref().and(config.http_listen);
+            let previous = relay.status();
             let export = export_spans(&mut relay);
             let ended = Box::pin(run_one(relay, &config, listen, &mut asked)).await?;
             let Some((next, bound, certificate)) = ended else {
@@ -80,6 +81,7 @@ impl Service {
                 return Ok(());
             };
             relay = next;
+            relay.inherit_outage(previous.borrow().clone());
             for (outcome, more) in [("applied", 1), ("refused", 0)] {
                 let before = metrics.reloads.with_label_values(&[outcome]).get();
                 relay.metrics.reloads.with_label_values(&[outcome]).inc_by(before + more);
@@ -241,6 +243,7 @@ async fn prepare(
         }
         _ => None,
     };
+    next.connect_early().await?;
     Ok((next, bound, certificate))
 }
 

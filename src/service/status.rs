@@ -33,7 +33,7 @@ pub use gaps::{GapSummary, RankedGaps};
 pub use headline::{Headline, WalRoom};
 pub use line::StatusLine;
 pub use lines::{lines, set_lines, slot_summary};
-pub use problem::{Problem, ProblemKind, ProblemTracker};
+pub use problem::{Problem, ProblemKind, ProblemTracker, causes_of};
 
 /// A consumer group's status omits these fields, and its `monitor` has only those.
 const POSTGRES_FIELDS: [&str; 5] =

@@ -15,19 +15,28 @@ use crate::sink::{Mailbox, Sink, SinkClient, TrialDetails, http, stdout};
 /// How long a sink that was only tried may take to stop: nothing was sent.
 const TRIAL_GRACE: Duration = Duration::from_secs(1);
 
-/// Starts the sink at `index` of the configuration: to run, or only to see whether it would. As a trial it
-/// creates nothing, and if it fails on one destination it reports that one to `mailbox` as blocked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartMode {
+    /// Creates nothing. A destination that fails is reported to the mailbox as blocked.
+    Trial,
+    /// Fails unless the broker is reachable.
+    WithBroker,
+    /// Keeps connecting in the background.
+    Regardless,
+}
+
+/// Starts the sink at `index` of the configuration.
 pub async fn start(
     config: &Config,
     index: usize,
     mailbox: &Mailbox,
     metrics: &SinkMetrics,
-    is_trial: bool,
+    mode: StartMode,
 ) -> Result<Sink, Failure> {
     let Some((name, sink)) = config.sinks.get(index) else {
         return Err(Failure::configuration("there is no such sink"));
     };
-    let needs_broker = is_trial || config.sinks.len() == 1;
+    let (is_trial, needs_broker) = (mode == StartMode::Trial, mode != StartMode::Regardless);
     let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
     let context =
         SinkContext { relay: &config.name, is_polling, is_trial, needs_broker, mailbox, metrics };
@@ -139,7 +148,7 @@ async fn trials(config: &Config) -> Result<Vec<(Trial, Mailbox)>, Failure> {
     for (index, (name, settings)) in config.sinks.iter().enumerate() {
         let Some(metrics) = metrics.sink(name) else { continue };
         let mailbox = Mailbox::default();
-        let outcome = match start(config, index, &mailbox, metrics, true).await {
+        let outcome = match start(config, index, &mailbox, metrics, StartMode::Trial).await {
             Ok(sink) => {
                 let details = sink.trial_details();
                 sink.stop(TRIAL_GRACE).await;

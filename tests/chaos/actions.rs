@@ -5,6 +5,7 @@ mod commands;
 mod deployment;
 mod maintenance;
 mod outage;
+mod pressure;
 mod degraded;
 mod parking;
 mod processes;
@@ -77,6 +78,8 @@ pub static ACTIONS: &[Action] = actions![
     scheduling::reschedule 35,
     scheduling::cancel 30,
     outage::sink_outage 7,
+    pressure::wal_pressure 5,
+    pressure::invalidate_slots 8,
     replays::long_backfill 10,
     replays::dead_letter 8,
     replays::resend_all 10,

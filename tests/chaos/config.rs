@@ -35,6 +35,10 @@ impl Walk<'_> {
         if relay.streams && self.options.old_binary.is_none() {
             source["large_transactions"] = json!("stream");
         }
+        if self.options.old_binary.is_none() {
+            source["wal_budget"] = json!("1MiB");
+            source["on_slot_lost"] = json!(if self.scenario.messages { "halt" } else { "recover" });
+        }
         if relay.polls {
             source["mode"] = json!("table");
             source["poll_interval"] = json!("250ms");

@@ -6,3 +6,5 @@ pub(crate) mod life;
 pub(crate) mod parking;
 pub(crate) mod start;
 pub(crate) mod losses;
+pub(crate) mod wal_budget;
+pub(crate) mod slot_recovery;

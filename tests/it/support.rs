@@ -27,6 +27,8 @@ mod private_registry;
 mod private_pooler;
 mod webhook;
 mod http_mock;
+#[expect(dead_code, reason = "only the benchmark starts brokers of its own")]
+mod outage;
 mod browser;
 mod settings;
 mod certificates;
@@ -42,6 +44,7 @@ pub(crate) use database::Database;
 pub(crate) use http_mock::HttpMock;
 pub(crate) use kafka_connect::KafkaConnect;
 pub(crate) use keyspace::{Keyspace, OutboxRow};
+pub(crate) use outage::{OutageScene, OutageSink};
 pub(crate) use parked::{listed, parked, run_parked, skip};
 pub(crate) use pool::{Lent, Pool};
 pub(crate) use private_alertmanager::{PASSWORD, PrivateAlertmanager, USER};

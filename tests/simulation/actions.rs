@@ -124,6 +124,10 @@ pub enum Action {
     /// If the relay is idle: all topics of this broker become unavailable, the other broker goes down, and this many
     /// events are committed. The relay must report `blocked` and park nothing.
     Outage(Broker, u8),
+    /// The same, with this broker up or down, and then more WAL than the budget. The position must pass every event.
+    LongOutage(Broker, u8, bool),
+    /// Other tables write this many bytes of WAL.
+    OtherWal(u64),
     /// The position must have passed every event. Never generated.
     ExpectConfirmed,
     /// The sink must have this many unacknowledged messages. Never generated.

@@ -30,7 +30,7 @@ situations! {
     MissingRow, Fenced, Skipped, Retried, ResendChecked, ResendCaughtUp, WindowFull, CrashWithPendingJob,
     WriteAfterTakeover, CleanStop, Reconnect, CarriedReceipts, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
     Outage, Lookahead, Withdrawn, SkippedInDoubt, BreakerOpen, TimedOut, Isolated, ResendRestarted,
-    KeyIncomplete, KeyRepaired,
+    KeyIncomplete, KeyRepaired, WalPressure, ParkingCapped, SlotReleased,
 }
 
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use rand::{Rng as _, SeedableRng as _};
 use crate::actions::{
     Action, Broker, Degradation, Edit, Execution, History, Kind, NO_KEY, Setting, TOPICS,
 };
-use crate::source::MAX_BATCH;
+use crate::source::{MAX_BATCH, WAL_BUDGET};
 
 struct Generator {
     rng: SmallRng,
@@ -41,6 +41,7 @@ const CHOICES: &[Choice] = &[
     (3, 0.6, |it| Action::Deny(it.topic())),
     (3, 0.3, |it| Action::Unavailable(it.topic())),
     (1, 0.3, Generator::outage),
+    (3, 0.4, |it| Action::OtherWal(WAL_BUDGET * pick(&mut it.rng, &[1, 3, 100]))),
     (3, 0.4, |it| Action::Degrade(it.topic(), it.degradation())),
     (3, 1.0, |it| Action::Allow(it.topic())),
     (3, 0.5, |it| Action::AcceptPoison(it.rng.random())),
@@ -144,7 +145,12 @@ impl Generator {
     }
 
     fn outage(&mut self) -> Action {
-        Action::Outage(self.broker(), self.rng.random_range(1..12))
+        let (broker, events) = (self.broker(), self.rng.random_range(1..12));
+        if self.rng.random() {
+            Action::Outage(broker, events)
+        } else {
+            Action::LongOutage(broker, events, self.rng.random())
+        }
     }
 
     fn degradation(&mut self) -> Degradation {

@@ -20,6 +20,7 @@ fn every_sabotage_of_the_core_is_caught() {
         (Fault::EndStale, Check::LastRecord),
         (Fault::ForgetIncomplete, Check::LastRecord),
         (Fault::ResendPastFailure, Check::Resend),
+        (Fault::IgnoreWalBudget, Check::Isolation),
         (Fault::SkipReroute, Check::Order),
         (Fault::ConfirmBeforeReceipt, Check::Receipt),
         (Fault::RemoveBeforeReceipt, Check::Receipt),

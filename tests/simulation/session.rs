@@ -11,8 +11,8 @@ use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::parked::{Fate, Place};
 use pgoutbox::internals::relay::{
-    Batch, Core, Effects, End, Health, Input, ParkedRequest, Pipeline, ResendOrder, Storage,
-    StoreAnswer, StoreJob, TICK,
+    Batch, BudgetState, Core, Effects, End, Health, Input, ParkedRequest, Pipeline, ResendOrder,
+    RetainedLog, Storage, StoreAnswer, StoreJob, TICK,
 };
 use pgoutbox::internals::replication::Window;
 use pgoutbox::internals::sink::Pace;
@@ -23,7 +23,7 @@ use crate::coverage::Reached;
 use crate::fixtures::select;
 use crate::resender::{MAX_STEPS, Resender};
 use crate::sinks::{Client, Conditions, MAX_PARTITIONS, SharedClient};
-use crate::source::{MAX_BATCH, Stream};
+use crate::source::{MAX_BATCH, Stream, WAL_BUDGET};
 use crate::store;
 use crate::worker::Worker;
 use crate::world::World;
@@ -185,7 +185,11 @@ impl<'a, 'h> Session<'a, 'h> {
             }
             Action::Degrade(topic, how) => self.change(|it| it.degraded[topic] = Some(how)),
             Action::Isolate(topic, how) => self.isolate(topic, how)?,
-            Action::Outage(broker, events) => self.outage(broker, events)?,
+            Action::Outage(broker, events) => _ = self.outage(broker, events, false)?,
+            Action::LongOutage(broker, events, is_down) => {
+                self.long_outage(broker, events, is_down)?
+            }
+            Action::OtherWal(bytes) => self.world.wal.write_other(bytes),
             Action::ExpectConfirmed => self.expect_confirmed()?,
             Action::ExpectInFlight(broker, count) => {
                 let in_flight = self.clients[broker as usize].0.lock().in_flight();
@@ -367,7 +371,17 @@ impl<'a, 'h> Session<'a, 'h> {
             let wal = &self.world.wal;
             let is_exhausted =
                 wal.table_read.is_some() && self.stream.received() == wal.source_end();
-            self.step(Input::Tick(Health { is_exhausted, ..Health::default() }))?;
+            let log = wal
+                .table_read
+                .is_none()
+                .then(|| RetainedLog { end: wal.end(), budget: WAL_BUDGET });
+            self.step(Input::Tick(Health { is_exhausted, log, ..Health::default() }))?;
+            self.world
+                .coverage
+                .mark_if(Reached::WalPressure, self.budget_state() == BudgetState::Parking);
+            self.world
+                .coverage
+                .mark_if(Reached::ParkingCapped, self.budget_state() == BudgetState::Capped);
             let mut sinks = self.effects.status.iter().flat_map(|it| &it.sinks);
             let is_open =
                 sinks.any(|it| it.open_breakers.iter().any(|it| it.reason.contains("no response")));

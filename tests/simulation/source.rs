@@ -16,6 +16,9 @@ use crate::store::Log;
 /// The most changes in one batch.
 pub const MAX_BATCH: usize = 4;
 
+/// Events alone never reach it, and a tenth of it pays for one parked event.
+pub const WAL_BUDGET: u64 = 10_000;
+
 /// Leaves an LSN for table reads between a commit and its end.
 const RECORD: u64 = 3;
 
@@ -66,6 +69,10 @@ impl Wal {
     pub fn advance(&mut self) -> Position {
         self.end += RECORD;
         self.end()
+    }
+
+    pub fn write_other(&mut self, bytes: u64) {
+        self.end += bytes.next_multiple_of(RECORD);
     }
 
     pub fn commit(&mut self) {

@@ -9,6 +9,8 @@ source:
     publication: example
     origin: none
     large_transactions: stream
+    wal_budget: 2GiB
+    on_slot_lost: halt
     window: {bytes: 16MiB, events: 1000}
     max_event_size: 1MiB
     gather: 5ms

@@ -6,6 +6,7 @@
 
 mod role;
 mod wal;
+mod outage;
 mod spill;
 mod failover;
 mod table;
@@ -47,6 +48,7 @@ pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<F
     collect(&mut findings, "role", role::ask(context)).await;
     collect(&mut findings, "retention of WAL", wal::retention(context, slot)).await;
     collect(&mut findings, "volume of WAL", wal::volume(context)).await;
+    collect(&mut findings, "outage settings", outage::ask(context)).await;
     collect(&mut findings, "decoding", spill::ask(context)).await;
     collect(&mut findings, "failover", failover::ask(context, slot)).await;
     collect(&mut findings, "tables", table::ask(context)).await;

@@ -18,6 +18,8 @@ fn what_is_shown_has_the_defaults() {
         publication: pgoutbox
         origin: any
         large_transactions: spill
+        wal_budget: auto
+        on_slot_lost: halt
         tables:
         - public.outbox
         window:

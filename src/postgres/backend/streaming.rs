@@ -12,6 +12,7 @@ use super::standby::SLOT_ACTIVE;
 use super::take::Takeover;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::Position;
+use crate::postgres::budget::SlotBudget;
 use crate::postgres::client::{self, SqlSession};
 use crate::postgres::poll::RowMarker;
 use crate::postgres::preflight::Preflight;
@@ -90,6 +91,7 @@ impl Postgres {
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),
             interval: config.monitor.interval,
             format,
+            budget: SlotBudget::new(config, report.view.as_ref()),
             drain,
         };
         let (window, metrics) = (context.window.clone(), Arc::clone(context.metrics));

@@ -22,7 +22,7 @@ const FIRST_STEP: Duration = Duration::from_secs(25);
 /// one that moves in steps.
 const LEAST_SHARE: f64 = 0.25;
 /// Until an end further away than this, something else will change.
-const HORIZON_SECONDS: f64 = 30.0 * 86_400.0;
+pub(super) const HORIZON_SECONDS: f64 = 30.0 * 86_400.0;
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Statement, ToStatement};
 
+use super::archiver::Archiver;
 use super::report::SlotReport;
 use crate::postgres::client::{self, Managed, Settings, SqlSession};
 use crate::postgres::walsender::IS_BUSY;
@@ -80,8 +81,16 @@ SELECT json_build_object(
     'sees_others', pg_has_role('pg_read_all_stats', 'USAGE'),
     'lists_wal',
         has_function_privilege('pg_ls_waldir()', 'EXECUTE') AND NOT pg_is_in_recovery(),
-    'oldest_restart_lsn',
-        (SELECT min(restart_lsn) FROM slot WHERE wal_status IS DISTINCT FROM 'lost'),
+    'max_wal_size', pg_size_bytes(current_setting('max_wal_size')),
+    'oldest_other_slot', (SELECT json_build_array(slot_name, restart_lsn) FROM slot
+        WHERE wal_status <> 'lost' AND restart_lsn IS NOT NULL AND slot_name IS DISTINCT FROM $1::text::name
+        ORDER BY restart_lsn LIMIT 1),
+    'archiver', (SELECT json_build_object(
+            'file', CASE WHEN has_failed THEN last_failed_wal ELSE last_archived_wal END,
+            'has_failed', has_failed,
+            'segment_size', pg_size_bytes(current_setting('wal_segment_size')))
+        FROM pg_stat_archiver, LATERAL (SELECT (last_failed_time > coalesce(last_archived_time, '-infinity')) IS TRUE) AS last (has_failed)
+        WHERE current_setting('archive_mode') <> 'off'),
     'inbox_duplicates', ($inbox_duplicates$),
     'slot', (SELECT row_to_json(shown) FROM shown WHERE name = $1::text::name),
     'other_slots', (SELECT coalesce(json_agg(shown ORDER BY restart_lsn), '[]')
@@ -151,8 +160,11 @@ pub(super) struct Look {
     /// `synchronous_standby_names`.
     #[serde(default)]
     pub(super) standby_names: String,
-    /// The first WAL that any slot keeps.
-    pub(super) oldest_restart_lsn: Option<Lsn>,
+    pub(super) max_wal_size: u64,
+    /// Its name and `restart_lsn`.
+    pub(super) oldest_other_slot: Option<(String, Lsn)>,
+    /// `None` with `archive_mode = off`.
+    pub(super) archiver: Option<Archiver>,
 }
 
 /// What the files of `pg_wal` show.

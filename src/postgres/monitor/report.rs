@@ -84,6 +84,11 @@ pub struct SlotReport {
     pub free_bytes: Option<u64>,
     /// Seconds until the WAL has filled its volume. `None`: unknown, or it does not grow.
     pub seconds_to_full_disk: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_filled_by: Option<WalHolder>,
+    /// Only during an outage in which parking can release the slot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seconds_to_full_parking: Option<f64>,
     /// Figures that are not available, and what it takes to get them, a line each.
     pub missing: Vec<String>,
     /// What endangers the slot or the server, a line each, with what to type.
@@ -130,6 +135,15 @@ impl SlotReport {
         let slot = self.slot.as_ref().filter(|_| self.max_slot_wal_keep_size.is_none())?;
         Some(Danger::unlimited(&slot.name))
     }
+}
+
+/// What keeps the server from recycling WAL.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WalHolder {
+    Slot,
+    OtherSlot(String),
+    Archiver,
 }
 
 /// One replication slot (`pg_replication_slots`, `pg_stat_replication_slots`).

@@ -5,13 +5,13 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 
 use super::age::{Age, Ages};
-use super::forecast::Growth;
+use super::exhaustion::{Exhaustion, VolumeUsage};
 use super::look::{Look, WalFiles};
 use super::report::{SlotFigures, SlotReport, Walsender};
 use crate::config::{MonitorConfig, WalVolume};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::report::state::RelayStatus;
+use crate::relay::report::state::{RelayStatus, State};
 
 /// Before there are samples, the WAL's files show an age; they are not looked at more often for that.
 const FILES_AGAIN: Duration = Duration::from_secs(30);
@@ -23,9 +23,7 @@ pub(super) struct Watcher {
     /// The relay's own, for what it must be granted.
     pub(super) role: String,
     ages: Ages,
-    slot_growth: Growth,
-    /// Of all WAL that the server keeps, for whichever slot.
-    server_growth: Growth,
+    exhaustion: Exhaustion,
     file_age: Option<FileAge>,
     /// Since when the slot has been seen without a reader.
     inactive_since: Option<Duration>,
@@ -51,12 +49,10 @@ pub(super) struct Disk {
 
 impl Watcher {
     pub(super) fn new(config: MonitorConfig, role: String) -> Self {
-        let growth = || Growth::new(config.interval);
         Self {
             role,
             ages: Ages::default(),
-            slot_growth: growth(),
-            server_growth: growth(),
+            exhaustion: Exhaustion::new(config.interval),
             file_age: None,
             inactive_since: None,
             busy_since: None,
@@ -68,11 +64,9 @@ impl Watcher {
     /// that position.
     pub(super) fn remember(&mut self, now: Duration, look: &Look) -> Option<Lsn> {
         let (position, slot) = (look.report.wal_position, look.report.slot.as_ref());
-        let restart = slot.and_then(|slot| slot.restart_lsn);
         let confirmed = slot.and_then(|slot| slot.confirmed_flush_lsn);
         self.ages.look(now, position);
-        self.slot_growth.look(now, position, restart, confirmed);
-        self.server_growth.look(now, position, look.oldest_restart_lsn, None);
+        self.exhaustion.add_sample(now, look);
         let is_for_size = matches!(self.config.wal_volume, Some(WalVolume::Size(_)));
         let is_for_age = confirmed.is_some_and(|confirmed| {
             matches!(self.ages.of(now, confirmed), Age::AtLeast(_))
@@ -87,29 +81,21 @@ impl Watcher {
     pub(super) fn report(
         &mut self,
         now: Duration,
-        look: Look,
+        mut look: Look,
         disk: &Disk,
         relay: &RelayStatus,
     ) -> SlotReport {
         let missing = self.missing(&look, disk, relay);
-        let room_left = self.room_left(&look, disk);
+        let volume = self.volume(&look, disk);
+        self.exhaustion.forecast(&mut look, volume, relay.wal_budget);
         let mut report = look.report;
         report.lag.looked_at = Some(Timestamp::now());
-        report.wal_bytes_per_second = self.server_growth.bytes_per_second();
-        report.free_bytes = room_left.and_then(|left| left.try_into().ok());
-        report.seconds_to_full_disk =
-            room_left.and_then(|left| self.server_growth.seconds_until_full(left));
         if let Some(slot) = &mut report.slot {
             self.note_reader(now, slot);
             // WAL that is not read yet: all that is not confirmed, if the relay has read nothing.
             let unheard = report.wal_position.bytes_since(relay.received.lsn());
             report.unread_wal_bytes = slot.confirmed_lag_bytes.map(|lag| lag.min(unheard));
             report.lag.lag_seconds = self.lag(now, slot, disk, relay);
-            report.seconds_to_exhaustion = match slot.safe_wal_size {
-                _ if slot.is_lost() => Some(0.0),
-                Some(left) => self.slot_growth.seconds_until_full(left),
-                None => None,
-            };
         }
         self.note_work(now, report.walsender.as_mut(), relay.received.lsn());
         report.missing = missing;
@@ -165,18 +151,20 @@ impl Watcher {
         Some(least.max(of_file).as_secs_f64().max(of_event))
     }
 
-    /// Bytes that still fit on the WAL's volume.
-    fn room_left(&self, look: &Look, disk: &Disk) -> Option<i64> {
-        let left = match (&self.config.wal_volume, &disk.free) {
-            (Some(WalVolume::Size(size)), _) => {
-                let kept = || Some(look.report.wal_position.bytes_since(look.oldest_restart_lsn?));
-                let used = disk.files.and_then(|files| files.used_bytes).or_else(kept)?;
-                size.saturating_sub(used)
-            }
+    fn volume(&self, look: &Look, disk: &Disk) -> Option<VolumeUsage> {
+        let retained = look
+            .retained_from()
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|it| look.report.wal_position.bytes_since(it));
+        let wal = disk.files.and_then(|files| files.used_bytes).or(retained);
+        let free = match (&self.config.wal_volume, &disk.free) {
+            (Some(WalVolume::Size(size)), _) => size.saturating_sub(wal?),
             (Some(WalVolume::Path(_)), Some(Ok(free))) => *free,
             _ => return None,
         };
-        Some(i64::try_from(left).unwrap_or(i64::MAX))
+        Some(VolumeUsage { wal: wal.unwrap_or_default(), free })
     }
 
     /// A line for the figures that are not available for one reason, with what to do about it.
@@ -205,13 +193,27 @@ impl Watcher {
                     .to_owned(),
             ),
         });
-        let until_full = "the time until the disk is full";
+        let until_full = "the time until the disk is full is unknown";
         if let Some(Err(why)) = &disk.free {
             lines.push(format!("{until_full}: `monitor.wal_volume_path` {why}"));
-        } else if self.config.wal_volume.is_none() && look.report.max_slot_wal_keep_size.is_none() {
+        } else if self.config.wal_volume.is_none()
+            && (look.report.max_slot_wal_keep_size.is_none() || look.archiver.is_some())
+        {
             lines.push(format!(
                 "{until_full}: set `monitor.wal_volume_size` or `monitor.wal_volume_path`"
             ));
+        } else if look.archiver.as_ref().is_some_and(|it| it.position().is_none()) {
+            lines.push(
+                "the forecast omits the archiver until `pg_stat_archiver` names a WAL segment"
+                    .to_owned(),
+            );
+        }
+        if matches!(relay.state, State::Standby { .. } | State::Starting { .. })
+            && relay.sinks.iter().any(|it| !it.connected)
+        {
+            lines.push(
+                "the forecast omits parking, because this relay does not read the slot".to_owned(),
+            );
         }
         lines
     }

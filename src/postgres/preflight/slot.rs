@@ -4,6 +4,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::{Context, Preflight};
 use crate::postgres::gap::TableGap;
+use crate::postgres::recovery;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
 use crate::postgres::store::{self, Decision, StateFormat, TableState, Unsent, View};
@@ -22,7 +23,7 @@ pub async fn ask(
     name: &str,
     preflight: &mut Preflight,
 ) -> Result<(), Failure> {
-    let Preflight { findings, slot, view, decision, .. } = preflight;
+    let Preflight { findings, slot, view, decision, recovers_slot, .. } = preflight;
     *slot = slot::describe(context.session, name).await?;
     let unusable = match StateFormat::read(context.session, name).await? {
         StateFormat::V0 => {
@@ -40,7 +41,7 @@ pub async fn ask(
         None => {
             *view = View::read(context.session, &context.config.source).await?;
             // Another instance may have created the slot and stored that since the first query.
-            if slot.is_none() {
+            if slot.as_ref().is_none_or(SlotInfo::is_lost) {
                 *slot = slot::describe(context.session, name).await?;
             }
             let judged = judge(context, name, slot.as_ref(), view.as_ref()).await?;
@@ -48,6 +49,25 @@ pub async fn ask(
             judged.1
         }
     };
+    let Context { config, settings, session } = context;
+    if let Some((lost, view)) = refused.as_ref().zip(view.as_ref())
+        && config.source.recovers_lost_slot
+        && recovery::is_invalidated(view)
+        && slot.as_ref().is_some_and(|it| wrong_kind(name, it, &settings.dbname).is_none())
+    {
+        let (obstacle, lost) =
+            (recovery::obstacle(session, settings, view).await?, Finding::of(lost));
+        *recovers_slot = obstacle.is_none();
+        findings.push(match obstacle {
+            Some(why) => Finding {
+                message: format!("{}; automatic recovery is not safe: {why}", lost.message),
+                ..lost
+            },
+            None => Finding::warning(lost.subject, lost.message)
+                .fix("none is needed: the relay recovers it (`on_slot_lost: recover`)"),
+        });
+        return Ok(());
+    }
     match (refused, slot) {
         (Some(failure), _) => findings.push(Finding::of(&failure)),
         (None, Some(slot)) if !matches!(decision, Some(Decision::RunFromTables)) => {

@@ -64,8 +64,12 @@ impl State {
             .checkpoint
             .replaced_at
             .filter(|at| Timestamp::now().seconds_since(*at) < REPLACED_SECONDS)?;
+        let what = match self.checkpoint.was_invalidated {
+            true => "invalidated by PostgreSQL and recovered automatically",
+            false => "recreated or advanced by another client",
+        };
         let reason = format!(
-            "the slot was recreated or advanced by another client (detected at {}); rows are backfilled, but deleted rows and \
+            "the slot was {what} (detected at {}); rows are backfilled, but deleted rows and \
              logical messages that it skipped are lost",
             at.second()
         );

@@ -28,6 +28,7 @@ use crate::primitives::advice::CHECK;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
+use crate::primitives::timestamp::Timestamp;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
@@ -183,5 +184,13 @@ impl State {
         self.pin_all(Repair::Requested, reason);
         self.interrupt_overlap();
         self.detach_slot();
+    }
+
+    /// The same without an operator, who is told by a gap.
+    pub fn recover_invalidated_slot(&mut self, wal_end: Lsn, now: Timestamp) {
+        self.abandon_slot("PostgreSQL invalidated the slot");
+        let checkpoint = &mut self.checkpoint;
+        (checkpoint.position, checkpoint.replaced_at, checkpoint.was_invalidated) =
+            (wal_end, Some(now), true);
     }
 }

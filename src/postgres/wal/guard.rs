@@ -175,6 +175,7 @@ impl Guard {
             let (pid, now) = (*link.silent_walsender.lock(), Instant::now());
             let probe = WalsenderProbe::read(session, &subscription.application_name, pid).await?;
             link.is_synchronous.store(probe.is_synchronous, Ordering::Relaxed);
+            *link.log.lock() = subscription.budget.log(probe);
             *link.busy_at.lock() = probe.is_busy.then_some(now);
             Ok(())
         };

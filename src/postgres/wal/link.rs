@@ -12,6 +12,7 @@ use crate::postgres::progress::{Permit, StreamReport, StreamState, Urgency};
 use crate::postgres::store::receipts::DiscardedReceipts;
 use crate::primitives::clock::Now;
 use crate::primitives::lsn::Lsn;
+use crate::relay::source::RetainedLog;
 
 #[derive(Debug, Default)]
 pub(super) struct Link {
@@ -31,6 +32,7 @@ pub(super) struct Link {
     pub(super) has_timed_out: AtomicBool,
     /// From the guard.
     pub(super) permit: watch::Sender<Arc<Permit>>,
+    pub(super) log: Mutex<Option<RetainedLog>>,
     /// When the silent walsender was last seen at work.
     pub(super) busy_at: Mutex<Option<Instant>>,
     /// `synchronous_standby_names` matches the walsender, so any confirmation could release a commit.

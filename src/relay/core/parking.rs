@@ -1,7 +1,7 @@
 //! Moves events between the sinks, the waiting [queues](super::queues) and the store.
 //!
 //! This file decides which events must wait and when they are stored. [`rejection`] applies the routes' policies,
-//! [`retry`] sends waiting events again, [`requests`] serves operators, [`outage`] suspends parking, and [`recall`]
+//! [`retry`] sends waiting events again, [`requests`] serves operators, [`outage`] suspends parking up to the [`wal_budget`], and [`recall`]
 //! takes events back from the sinks.
 
 mod convert;
@@ -9,6 +9,7 @@ mod rejection;
 mod retry;
 mod requests;
 mod outage;
+mod wal_budget;
 mod recall;
 
 use std::collections::HashSet;
@@ -30,7 +31,7 @@ use crate::outbox::{Place, Position};
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::backend::Storage;
-use crate::relay::parked::{Fate, Refusal};
+use crate::relay::parked::{Fate, ParkedTotals, Refusal};
 use crate::relay::report::journal::SeenOutcome;
 use crate::relay::store::{ParkReceipt, StoreAnswer, StoreJob};
 use crate::routing::{RoutedEvent, SinkIndex};
@@ -112,7 +113,7 @@ impl Parker {
     }
 
     /// Whether the window is half full, so that waiting events are stored without delay.
-    pub(super) fn is_under_pressure(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn is_half_full(&self, cx: &Context<'_>) -> bool {
         let limits = &cx.pipeline.limits;
         self.unsettled(cx) >= limits.window_events / 2
             || cx.pipeline.window().held() >= limits.window_bytes / 2
@@ -137,7 +138,7 @@ impl Parker {
         self.has_store()
             && (queues.has_store_job()
                 || queues.delivered().len() > 0
-                || queues.has_unwritten(self.is_parking_suspended(cx), cx.now.instant))
+                || queues.has_unwritten(self.outage_allowance(cx), cx.now.instant))
     }
 
     pub(super) fn on_position(&mut self, position: Position) {
@@ -257,7 +258,8 @@ impl Parker {
     }
 
     fn on_parked(&mut self, cx: &mut Context<'_>, receipt: &ParkReceipt) {
-        let settled = self.queues.on_written(&receipt.missing, cx.now.instant);
+        let (settled, bytes) = self.queues.on_written(&receipt.missing, cx.now.instant);
+        cx.pipeline.pressure.on_parked(ParkedTotals { events: settled.len() as u64, bytes });
         if let Some((first, barrier)) = settled.iter().min().zip(receipt.barrier) {
             cx.marks.depends(*first, barrier);
         }
@@ -291,7 +293,7 @@ impl Parker {
             Flush::All
         } else if self.has_request() {
             Flush::ForRequest
-        } else if self.is_under_pressure(cx) {
+        } else if self.is_half_full(cx) {
             Flush::All
         } else {
             Flush::Overdue
@@ -302,8 +304,8 @@ impl Parker {
         if !self.may_write() {
             return;
         }
-        let is_suspended = self.is_parking_suspended(cx);
-        let events = self.queues.begin_write(flush, is_suspended, cx.now.instant);
+        let allowance = self.outage_allowance(cx);
+        let events = self.queues.begin_write(flush, allowance, cx.now.instant);
         if !events.is_empty() {
             let events = events
                 .into_iter()

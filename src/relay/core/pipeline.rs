@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::dispatch::Dispatch;
 use super::overlap::RepeatedKeys;
+use super::pressure::WalPressure;
 use crate::config::{Config, OnHalt};
+use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
 use crate::relay::backend::Setback;
@@ -21,6 +23,9 @@ pub struct Pipeline {
     pub dispatch: Dispatch,
     /// The core clears it once the stream has passed it.
     pub setback: Option<Setback>,
+    /// Why the only sink could not start with its broker. The core clears it once the sink reports its own state.
+    pub startup_failure: Option<Failure>,
+    pub(super) pressure: WalPressure,
     pub(super) router: Router,
     pub(super) limits: Limits,
     pub(super) metrics: Arc<Metrics>,
@@ -68,6 +73,8 @@ impl Pipeline {
         Self {
             dispatch,
             setback: None,
+            startup_failure: None,
+            pressure: WalPressure::default(),
             repeated: RepeatedKeys::default(),
             router: Router::new(config),
             held_window: Window::new(limits.window_bytes / HELD_DIVISOR),

@@ -10,7 +10,7 @@ use crate::primitives::failure::{Class, Failure};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::snapshot::SessionSnapshot;
 use crate::relay::report::state::{
-    HoldsBack, PublicationGap, SinkStatus, State, StateError, combine,
+    BlockedDestination, HoldsBack, PublicationGap, SinkStatus, State, StateError, combine,
 };
 use crate::relay::source::Health;
 
@@ -48,7 +48,11 @@ impl StatusView<'_> {
             return Some(combine(dispatch.sinks().filter_map(Outgoing::state)));
         }
         let reason = |sink: &Outgoing| {
-            let failure = self.parker.why_unavailable(self.cx, sink)?;
+            let failure = self.parker.why_unavailable(self.cx, sink).or(self
+                .cx
+                .pipeline
+                .startup_failure
+                .as_ref())?;
             Some(format!("sink `{}`: {failure}", sink.name))
         };
         let reasons: Vec<String> = dispatch.sinks().map(reason).collect::<Option<_>>()?;
@@ -73,6 +77,7 @@ impl StatusView<'_> {
             blocked_by: self.oldest_unsettled(),
             sinks: pipeline.dispatch.sinks().map(|sink| self.sink_status(sink)).collect(),
             parked: queues.report(|sink| pipeline.dispatch.name(sink).unwrap_or_default()),
+            wal_budget: pipeline.pressure.status,
             halted_events: queues.halted_events(),
             publication_gap: self.health.gap.as_ref().map(gap),
             state_error: self.health.state_error.as_ref().map(|failure| StateError {
@@ -104,6 +109,9 @@ impl StatusView<'_> {
 
     fn sink_status(&self, sink: &Outgoing) -> SinkStatus {
         let mut status = sink.status();
+        status.blocked.extend(
+            self.cx.pipeline.startup_failure.iter().map(|it| BlockedDestination::new(None, it)),
+        );
         status.throttled = sink.throttling(self.cx.now.instant);
         // A breaker whose events were all skipped stays open, but affects nothing.
         if self.parker.queues().groups.failing(sink.index).next().is_some()
@@ -129,7 +137,7 @@ impl StatusView<'_> {
         let can_park = why.is_none()
             && self.parker.has_store()
             && queues.halted_state().is_none()
-            && !self.parker.is_outage(self.cx);
+            && (!self.parker.is_outage(self.cx) || pipeline.pressure.fits_cap);
         if can_park || pipeline.dispatch.sinks().any(Outgoing::is_moving) {
             return None;
         }

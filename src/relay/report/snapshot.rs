@@ -1,8 +1,8 @@
 //! The part of a relay's status that a running session determines.
 
 use super::state::{
-    HaltedEvent, HoldsBack, ParkedStatus, PublicationGap, RelayStatus, SinkStatus, State,
-    StateError,
+    BudgetStatus, HaltedEvent, HoldsBack, ParkedStatus, PublicationGap, RelayStatus, SinkStatus,
+    State, StateError,
 };
 use crate::outbox::Position;
 
@@ -18,6 +18,7 @@ pub struct SessionSnapshot {
     pub blocked_by: Option<HoldsBack>,
     pub sinks: Vec<SinkStatus>,
     pub parked: ParkedStatus,
+    pub wal_budget: Option<BudgetStatus>,
     pub halted_events: Vec<HaltedEvent>,
     pub publication_gap: Option<PublicationGap>,
     pub state_error: Option<StateError>,
@@ -35,6 +36,7 @@ impl SessionSnapshot {
         status.blocked_by = self.blocked_by;
         status.sinks = self.sinks;
         status.parked = self.parked;
+        status.wal_budget = self.wal_budget;
         status.halted_events = self.halted_events;
         status.publication_gap = self.publication_gap;
         status.state_error = self.state_error;

@@ -4,6 +4,7 @@
 //! that was asked for. [`combine`] makes one state of them. [`RelayStatus`] is what the relay publishes (by
 //! `tokio::sync::watch`) for the HTTP endpoint, the slot's monitor and the alerts.
 
+mod budget;
 mod parked;
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,7 @@ use crate::outbox::Position;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
+pub use budget::{BudgetState, BudgetStatus};
 pub use parked::{ObstacleStatus, ParkedStatus, decide};
 
 /// The state of one relay.
@@ -162,6 +164,9 @@ pub struct RelayStatus {
     pub sinks: Vec<SinkStatus>,
     /// What could not be delivered, and why.
     pub parked: ParkedStatus,
+    /// `None` without a budget, and unless this relay streams from the slot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wal_budget: Option<BudgetStatus>,
     /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
     pub halted_events: Vec<HaltedEvent>,
     /// What the publication leaves out: while it does, idle positions are not confirmed.
@@ -212,7 +217,7 @@ impl RelayStatus {
 
     /// Removes what only a running session keeps current.
     pub fn clear_session(&mut self) {
-        (self.window_full, self.state_error) = (false, None);
+        (self.window_full, self.state_error, self.wal_budget) = (false, None, None);
         self.blocked_by
             .iter_mut()
             .for_each(|it| it.reason = Some("the relay is not reading".to_owned()));

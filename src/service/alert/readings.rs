@@ -11,6 +11,9 @@ use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
+/// A sink reports a fault within this many seconds of its first events.
+const WARM_UP: f64 = 30.0;
+
 /// One moment on both clocks: durations are measured on the one that never jumps, and the other is
 /// shown.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +28,8 @@ pub(super) struct Readings {
     pub(super) slot: SlotReport,
     /// Whether this relay holds the slot.
     pub(super) is_active: bool,
+    /// This relay has not run for long enough to tell that its sinks work.
+    pub(super) is_warming_up: bool,
     pub(super) time: Timestamp,
     /// Outbox tables in daily partitions that have none for tomorrow.
     pub(super) missing_partitions: i64,
@@ -39,6 +44,7 @@ pub(super) struct Readings {
 /// What must be remembered for the next readings.
 #[derive(Debug, Default)]
 pub(super) struct History {
+    first_session: Option<Moment>,
     delivered: Option<(u64, Moment)>,
     confirmed: Option<(Lsn, Moment)>,
     /// All failures so far, as they were counted within about the last minute.
@@ -74,7 +80,11 @@ impl History {
         // A backfill holds the position by design.
         let confirmed =
             (has_position && is_behind && slot.backfill.is_none()).then_some(relay.confirmed.lsn());
+        self.first_session = self.first_session.or(is_active.then_some(now));
+        let is_idle = relay.state.is_ready() && relay.undelivered() == 0;
         Readings {
+            is_warming_up: !is_idle
+                && self.first_session.is_none_or(|at| now.seconds_since(at) < WARM_UP),
             time: now.time,
             since_delivery: unchanged_for(&mut self.delivered, delivered, now),
             since_confirm: unchanged_for(&mut self.confirmed, confirmed, now),

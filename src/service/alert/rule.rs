@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 
-use super::figures::Explanation;
+use super::explanation::Explanation;
 use super::readings::{Moment, Readings};
 use crate::config::{AlertRule, Config, Severity};
 use crate::primitives::host;
@@ -48,6 +48,8 @@ pub(super) struct RuleState {
     /// Since when the metric has been where the state must change: past the threshold, or while the
     /// alert fires, back at `clear`.
     turning_since: Option<Moment>,
+    /// The alert began before the last reload.
+    is_inherited: bool,
     /// The alert while it fires.
     pub(super) alert: Option<Alert>,
 }
@@ -92,7 +94,7 @@ pub(super) fn take_over<'a>(
 ) {
     for alert in alerts {
         match rules.iter_mut().find(|it| it.rule.labels == alert.labels) {
-            Some(known) => known.alert = Some(alert.clone()),
+            Some(known) => (known.alert, known.is_inherited) = (Some(alert.clone()), true),
             None => alert.ends_at = Some(now.time),
         }
     }
@@ -106,7 +108,14 @@ impl RuleState {
             labels.extend(rule.labels.clone());
             let rule = AlertRule { labels, ..rule.clone() };
 
-            Self { rule, value: None, condition: None, turning_since: None, alert: None }
+            Self {
+                rule,
+                value: None,
+                condition: None,
+                turning_since: None,
+                is_inherited: false,
+                alert: None,
+            }
         };
         config.alerts.rules.iter().map(inactive).collect()
     }
@@ -125,7 +134,9 @@ impl RuleState {
             // As long as it is not over, it says how things are now.
             self.alert = Some(self.describe(value, readings, starts_at));
         }
-        if self.value.is_none() || past.is_some() == fires_since.is_some() {
+        let is_unknown = self.value.is_none()
+            || fires_since.is_some() && readings.is_provisional(metric, self.is_inherited);
+        if is_unknown || past.is_some() == fires_since.is_some() {
             self.turning_since = None;
             return None;
         }
@@ -133,7 +144,7 @@ impl RuleState {
         if now.instant.saturating_duration_since(since.instant) < duration {
             return None;
         }
-        self.turning_since = None;
+        (self.turning_since, self.is_inherited) = (None, false);
         if let Some(alert) = self.alert.take() {
             return Some(Alert { ends_at: Some(now.time), ..alert });
         }
@@ -143,12 +154,14 @@ impl RuleState {
 
     fn describe(&mut self, value: f64, readings: &Readings, starts_at: Timestamp) -> Alert {
         let AlertRule { name, metric, severity, labels, runbook_url, .. } = &self.rule;
-        let Explanation { headline, cause, fix } = readings.explain(*metric);
+        let Explanation { headline, details, fix } = readings.explain(*metric);
+        let (cause, mut summary) = (details.join("; "), headline.clone());
+        summary.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
         let relay = labels.get("relay").map_or("", String::as_str);
         let colon = if cause.is_empty() { "" } else { ": " };
         let rule = format!("{} {}", metric.name(), self.rule_in_words());
         let mut annotations = BTreeMap::from([
-            ("summary", format!("relay `{relay}`: {headline}")),
+            ("summary", format!("{summary} (relay `{relay}`)")),
             ("description", format!("{headline}{colon}{cause} (rule: {rule})")),
         ]);
         self.condition = Some(headline);

@@ -1,6 +1,7 @@
-//! The ranked list of current problems, which `status`, the web UI, `/readyz` and `check` all show (docs/status.md).
+//! The ranked list of current problems, which `status`, the web UI, `/readyz`, `check` and the alerts all show (docs/status.md).
 
 mod causes;
+mod latent;
 mod alerts;
 
 use std::cmp::Reverse;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub use self::alerts::causes_of;
 use super::{StatusAnswer, Tone};
 use crate::config::Severity;
 use crate::primitives::advice::CHECK;
@@ -76,7 +78,7 @@ impl ProblemTracker {
     pub fn update(&self, status: &StatusAnswer) -> Vec<Problem> {
         let mut problems = causes::find(status);
         problems.sort_by_key(|it| it.kind);
-        alerts::group(&status.alerts, &mut problems);
+        alerts::group(status, &mut problems);
         problems.sort_by_key(|it| (Reverse(it.severity), it.kind));
         let mut onsets = self.0.lock();
         let earlier = std::mem::take(&mut *onsets);

@@ -47,6 +47,7 @@ pub(super) struct TopicMonitor {
     /// How often a topic that is well is looked at.
     refresh: Duration,
     observed: Instant,
+    has_connected: bool,
     /// Answers to the questions asked last, until all have come.
     answers: Option<Receiver<Inspected>>,
     /// Those about topics that do not move: taken in together.
@@ -59,6 +60,7 @@ impl TopicMonitor {
         let refresh = properties::number(&shared.client, "topic.metadata.refresh.interval.ms");
         let refresh = refresh.filter(|refresh| *refresh > 0);
         Self {
+            has_connected: shared.mailbox.is_connected(),
             blocks: Blocks::new(shared.mailbox.clone()),
             health: ProducerHealth::new(properties::socket_timeout(&shared.client)),
             shared,
@@ -88,6 +90,14 @@ impl TopicMonitor {
         }
         let now = Instant::now();
         let (mut wait, mut topics) = (LOOK, self.shared.topics().list.clone());
+        // Before the first event, no lookup would notice that a broker has come up.
+        if topics.is_empty()
+            && !self.has_connected
+            && producer.client().fetch_cluster_id(Duration::ZERO).is_some()
+        {
+            self.has_connected = true;
+            self.shared.connected();
+        }
         topics.retain(|topic| {
             let due = self.due(topic, now);
             wait = wait.min(due.saturating_duration_since(now));

@@ -11,8 +11,11 @@ use super::{Certificates, http, wait_until};
 use crate::common::port::free_port;
 use crate::common::process::{Process, give_away, server_command, server_directory};
 
-/// One that tells nobody.
-const CONFIGURATION: &str = "route: {receiver: nobody}\nreceivers: [{name: nobody}]\n";
+/// One that tells nobody, and has the shipped inhibition rules.
+const CONFIGURATION: &str = concat!(
+    "route: {receiver: nobody}\nreceivers: [{name: nobody}]\n",
+    include_str!("../../../deploy/alertmanager/inhibit-rules.yml")
+);
 
 /// Whom one with TLS lets in.
 pub(crate) const USER: &str = "relay";
@@ -83,6 +86,16 @@ impl PrivateAlertmanager {
         let (code, body) = http::get(self.port, "/api/v2/alerts").await.expect("an answer");
         assert_eq!(code, 200, "{body}");
         serde_json::from_str(&body).unwrap()
+    }
+
+    /// The sorted names of the alerts in this state: `active` or `suppressed`.
+    pub(crate) async fn names(&self, state: &str) -> Vec<String> {
+        let alerts = self.alerts().await.into_iter().filter(|it| it["status"]["state"] == state);
+        let mut names = Vec::from_iter(
+            alerts.map(|it| it["labels"]["alertname"].as_str().unwrap().replace("Pgoutbox", "")),
+        );
+        names.sort();
+        names
     }
 
     async fn wait_ready(&mut self) {

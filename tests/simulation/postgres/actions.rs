@@ -69,6 +69,8 @@ pub enum Action {
     Restore,
     /// Another client drops the slot and creates it again.
     ReplaceSlot,
+    /// PostgreSQL invalidates the slot, and a replica recovers it.
+    InvalidateSlot,
 
     /// Restarts the relay with `Legacy` removed from its configuration, or added again.
     ToggleLegacy,

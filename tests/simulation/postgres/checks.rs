@@ -11,7 +11,7 @@ use crate::coverage::situations;
 situations! {
     Backfilled, BackfillResumed, BackfillParked, CopyReleased, Overlap, Rejoined, Recovered, NewSlot, ReplacedSlot, Drain,
     Gap, Held, Renamed, Tagged, Fenced, UncertainWrite, LaggingFailover, Resumed, CleanStop, BlockedSurvey,
-    DiscardedReceipts, CarriedReceipts, DiscardedLarge, FellBack, ReturnedToProtocol2,
+    DiscardedReceipts, CarriedReceipts, DiscardedLarge, FellBack, ReturnedToProtocol2, InvalidatedSlot,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -39,6 +39,7 @@ const CHOICES: &[Choice] = &[
     (1, 0.35, |it| Action::Failover(it.rng.random_range(0..6), it.rng.random_bool(0.8))),
     (1, 0.05, |_| Action::Restore),
     (1, 0.15, |_| Action::ReplaceSlot),
+    (1, 0.15, |_| Action::InvalidateSlot),
     (1, 0.25, |_| Action::ToggleLegacy),
     (2, 0.5, |_| Action::FollowRename),
     (1, 0.15, |_| Action::SwitchToPolling),

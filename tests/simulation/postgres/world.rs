@@ -237,6 +237,15 @@ impl<'h> World<'h> {
                 self.forfeit_deleted(Lsn::ZERO);
                 return Some(Exit::Process);
             }
+            Action::InvalidateSlot => {
+                server.slot.clear();
+                let mut state = self.stored_state();
+                state.recover_invalidated_slot(self.server.wal_end(), self.now.wall);
+                self.take_over(state);
+                self.was_slot_disturbed = true;
+                self.coverage.mark(Reached::InvalidatedSlot);
+                return Some(Exit::Process);
+            }
             Action::ToggleLegacy => self.settings.omits_legacy ^= true,
             Action::FollowRename => self.settings.lists_new_name = server.data.tables[0].is_renamed,
             Action::SwitchToPolling if settings.polls => {}

@@ -7,6 +7,8 @@ source:
     slot: shop
     origin: none
     large_transactions: stream
+    wal_budget: 2GiB
+    on_slot_lost: halt
     receipts: on
     window: {bytes: 32MiB, events: "20000"}
     tables:

@@ -3,6 +3,8 @@
 use serde_json::json;
 
 use super::*;
+use crate::postgres::monitor::{HoldingTransaction, WalHolder};
+use crate::relay::report::state::BudgetStatus;
 
 const MIB: u64 = 1 << 20;
 /// Where the made-up slots begin.
@@ -21,7 +23,7 @@ fn look(ahead: u64) -> Look {
         "max_slot_wal_keep_size": 100 * MIB,
         "sees_others": true,
         "lists_wal": true,
-        "oldest_restart_lsn": start,
+        "max_wal_size": 1024 * MIB,
         "slot": {
             "name": "mine",
             "restart_lsn": start,
@@ -163,4 +165,69 @@ fn a_slot_that_is_not_there_is_said_to_be_missing() {
     let report = Scene::new(None).report(5, gone);
     assert!(report.slot.is_none() && report.lag.lag_seconds.is_none());
     assert!(report.missing.iter().any(|line| line.contains("`mine`")), "{:?}", report.missing);
+}
+
+/// The report after 50 s at 1 MiB/s, on a volume of 2,000 MiB.
+fn forecast(budget: Option<BudgetStatus>, change: impl Fn(&mut Look)) -> SlotReport {
+    let mut scene = Scene::new(Some(WalVolume::Size(2000 * MIB)));
+    scene.relay.wal_budget = budget;
+    (1..=10).fold(SlotReport::default(), |_, n| {
+        let mut look = look(5 * n * MIB);
+        change(&mut look);
+        scene.report(5 * n, look)
+    })
+}
+
+#[test]
+fn the_slot_limit_bounds_slots_but_not_the_archiver() {
+    let with = |file: &str, has_failed| {
+        let archiver = json!({"file": file, "has_failed": has_failed, "segment_size": 16 * MIB});
+        forecast(None, |it| {
+            it.archiver = serde_json::from_value(archiver.clone()).unwrap();
+            it.oldest_other_slot = Some(("other".to_owned(), Lsn::new(START)));
+        })
+    };
+    let healthy = with("000000010000000000000042", false);
+    assert_eq!((healthy.seconds_to_exhaustion, healthy.seconds_to_full_disk), (Some(50.0), None));
+    for report in [with("000000010000000000000040", true), with("00000001000000000000003F", false)]
+    {
+        assert_eq!(
+            (report.seconds_to_full_disk, report.disk_filled_by),
+            (Some(1950.0), Some(WalHolder::Archiver))
+        );
+    }
+    assert!(
+        with("00000002.history", true).missing.iter().any(|it| it.contains("omits the archiver"))
+    );
+}
+
+#[test]
+fn parking_postpones_only_what_it_can_prevent() {
+    let budget = Some(BudgetStatus {
+        bytes: 60 * MIB,
+        parking_headroom: Some(5000 * MIB),
+        ..BudgetStatus::default()
+    });
+    let unlimited = |change: fn(&mut Look)| {
+        forecast(budget, |it| {
+            it.report.max_slot_wal_keep_size = None;
+            change(it);
+        })
+    };
+    let report = unlimited(|_| {});
+    assert_eq!(
+        (report.seconds_to_full_parking, report.seconds_to_full_disk),
+        (Some(5000.0), Some(6950.0))
+    );
+    assert_eq!(
+        forecast(budget, |_| {}).seconds_to_exhaustion,
+        Some(50.0),
+        "the limit is reached first"
+    );
+    let held = unlimited(|it| {
+        it.report.holding.push(HoldingTransaction { age_seconds: 90.0, ..Default::default() })
+    });
+    assert_eq!(held.seconds_to_full_disk, Some(1950.0));
+    let other = unlimited(|it| it.oldest_other_slot = Some(("other".to_owned(), Lsn::new(START))));
+    assert_eq!(other.disk_filled_by, Some(WalHolder::OtherSlot("other".to_owned())));
 }

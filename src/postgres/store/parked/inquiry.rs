@@ -11,9 +11,9 @@ const DOING: &str = "reading `pgoutbox.parked`";
 
 // A polled event has its creation time in place of the commit time, and a restored one has a foreign transaction ID.
 const UNDELIVERED: &str = "\
-SELECT count(*) OVER (), id, reason FROM pgoutbox.parked
+SELECT count(*) OVER (), id, reason, fate = 'parked' AND coalesce(class, 'transient') = 'transient' AS is_transient FROM pgoutbox.parked
 WHERE slot = $1 AND fate <> 'skipped' AND (committed_at <= $2::text::timestamptz OR (($3 - 1 - xid) & 4294967295) < 2147483648)
-ORDER BY commit_lsn, ordinal LIMIT 1";
+ORDER BY is_transient, commit_lsn, ordinal LIMIT 1";
 
 /// The ID of the first event that the one at `place` waits for, and why it was rejected. `None` if that one is the first.
 pub async fn ahead_of(
@@ -37,13 +37,13 @@ pub async fn ahead_of(
 }
 
 /// How many stored events, other than skipped ones, were committed by `time` or before the transaction `xmax`. Also the ID
-/// of the first, and why it was rejected.
+/// of the first, why it was rejected, and whether all of them only wait for an unavailable destination.
 pub async fn undelivered_before(
     session: &SqlSession,
     slot: &str,
     time: Timestamp,
     xmax: u64,
-) -> Result<Option<(u64, String, Option<String>)>, Failure> {
+) -> Result<Option<(u64, String, Option<String>, bool)>, Failure> {
     let first = session
         .query_opt(DOING, UNDELIVERED, &[&slot, &time.to_string(), &xmax.cast_signed()])
         .await?;
@@ -52,6 +52,7 @@ pub async fn undelivered_before(
             row.get::<_, i64>(0).unsigned_abs(),
             text_of(row.get(1)),
             row.get::<_, Option<&str>>(2).map(text_of),
+            row.get(3),
         )
     }))
 }

@@ -31,6 +31,9 @@ pub struct Checkpoint {
     pub overlap_until: Lsn,
     /// When the slot was found to have been replaced.
     pub replaced_at: Option<Timestamp>,
+    /// The relay replaced it, under `on_slot_lost: recover`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_invalidated: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

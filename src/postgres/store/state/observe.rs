@@ -147,7 +147,7 @@ impl State {
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
             self.interrupt_overlap();
-            self.checkpoint.replaced_at = Some(now);
+            (self.checkpoint.replaced_at, self.checkpoint.was_invalidated) = (Some(now), false);
         }
         if confirmed > self.checkpoint.position
             && slot::lacks_receipts(confirmed)

@@ -192,7 +192,12 @@ impl Breakers {
         self.sink.is_some() && self.acknowledged_at.is_none_or(|at| now >= at + QUIET)
     }
 
-    pub(super) fn acknowledged_at(&self) -> Option<Instant> {
+    pub(super) fn is_failing(&self, destination: &str) -> bool {
+        self.destinations.contains_key(destination)
+            || self.partitions.values().any(|(topic, ..)| topic == destination)
+    }
+
+    pub fn acknowledged_at(&self) -> Option<Instant> {
         self.acknowledged_at
     }
 

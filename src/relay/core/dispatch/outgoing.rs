@@ -257,6 +257,16 @@ impl Outgoing {
         self.blocked.whole().is_some()
     }
 
+    pub fn is_connected(&self) -> bool {
+        self.mailbox.is_connected()
+    }
+
+    /// Whether this destination is reported as unavailable, or has failed since its last response.
+    pub fn is_failing(&self, destination: &str) -> bool {
+        self.breakers.is_failing(destination)
+            || self.blocked.failure(destination).is_some_and(Failure::is_unavailability)
+    }
+
     /// What the sink itself reports as unavailable.
     pub fn unavailability(&self) -> Option<&Failure> {
         self.blocked.unavailability()

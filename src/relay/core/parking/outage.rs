@@ -1,7 +1,8 @@
 //! Recognizes an outage, in which no destination accepts events.
 //!
 //! Parking lets other events pass a failing destination. In an outage none could, so the events stay in the source
-//! instead of being copied to the database. [`lookahead`](crate::relay::core::lookahead) finds a healthy destination whose
+//! instead of being copied to the database, until there is [WAL pressure](crate::relay::core::pressure).
+//! [`lookahead`](crate::relay::core::lookahead) finds a healthy destination whose
 //! first event is behind the full window.
 
 use std::time::Duration;
@@ -68,11 +69,12 @@ impl Parker {
         }
     }
 
-    /// Whether events of unavailable destinations are kept out of the store. A skip applies to stored events.
-    pub(super) fn is_parking_suspended(&self, cx: &Context<'_>) -> bool {
+    /// How many bytes may be stored for unavailable destinations. A skip applies to stored events.
+    pub(super) fn outage_allowance(&self, cx: &Context<'_>) -> u64 {
         let is_recovering = self.outage.recovers_until.is_some_and(|until| cx.now.instant < until);
-        (self.outage.is_active || is_recovering || self.is_outage(cx))
+        let is_suspended = (self.outage.is_active || is_recovering || self.is_outage(cx))
             && !self.outage.is_starved
-            && !self.has_skip_request()
+            && !self.has_skip_request();
+        if is_suspended { cx.pipeline.pressure.allowance } else { u64::MAX }
     }
 }

@@ -45,12 +45,15 @@ impl Parker {
         }
     }
 
-    /// While another sink accepts events, those of an unreachable one must not fill the window.
+    /// While another sink accepts events, those of an unreachable one must not fill the window or delay a stop.
+    /// Under WAL pressure, they must not hold back the position.
     pub(super) fn evict_from_unreachable_sinks(&mut self, cx: &mut Context<'_>) {
-        if !self.has_store() || self.queues.store.is_full() || self.is_outage(cx) {
+        let releases_wal = cx.pipeline.pressure.evicts();
+        if !self.has_store() || self.queues.store.is_full() || self.is_outage(cx) && !releases_wal {
             return;
         }
-        let is_urgent = cx.shutdown.is_running() && self.is_under_pressure(cx);
+        let is_urgent = cx.shutdown.is_stopping()
+            || cx.shutdown.is_running() && (releases_wal || self.is_half_full(cx));
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
             if (is_urgent || sink.is_emptied())
@@ -65,11 +68,11 @@ impl Parker {
 
     pub(super) fn update_breakers(&mut self, cx: &mut Context<'_>) {
         let (is_full, is_tight, total) =
-            (self.is_window_full(cx), self.is_under_pressure(cx), self.unsettled(cx));
+            (self.is_window_full(cx), self.is_half_full(cx), self.unsettled(cx));
+        let releases_wal = cx.pipeline.pressure.evicts();
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
-            if is_full
-                && sink.unsettled() > total / 4
+            if (releases_wal || is_full && sink.unsettled() > total / 4)
                 && self.has_store()
                 && !self.queues.store.is_full()
             {
@@ -88,15 +91,17 @@ impl Parker {
             if !cx.may_send() || !cx.pipeline.dispatch.sink_mut(index).breakers.is_any_open() {
                 continue;
             }
-            let (is_outage, may_probe) =
-                (self.is_outage(cx), cx.shutdown.is_running() && !self.has_request());
+            let (keeps_held, may_probe) = (
+                self.is_outage(cx) && !cx.pipeline.pressure.evicts(),
+                cx.shutdown.is_running() && !self.has_request(),
+            );
             let mut probes = 0..MAX_PROBES.min(cx.pipeline.limits.window_events / 4).max(1);
             let stays = |event: &Unsettled| {
                 may_probe
                     && match event.origin {
                         Origin::Probe => true,
                         Origin::Stored { .. } => probes.next().is_some(),
-                        Origin::Held { .. } => is_outage && probes.next().is_some(),
+                        Origin::Held { .. } => keeps_held && probes.next().is_some(),
                         Origin::Live { .. } | Origin::Resent(_) => false,
                     }
             };

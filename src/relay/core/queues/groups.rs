@@ -9,6 +9,7 @@ use tracing::{info, warn};
 use super::backoff::WaitingKeys;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{BEHIND, Failure, FailureScope};
+use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, SinkIndex};
 
@@ -26,6 +27,9 @@ const MAX_EARLY: usize = 200;
 const MAX_REJECTIONS: u32 = 3;
 /// Further groups ignore the destination, which can differ for every event.
 const MAX_GROUPS: usize = 1000;
+/// Beyond this many groups, new ones are logged once per interval.
+const LOGGED_GROUPS: usize = 3;
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(u32);
@@ -65,6 +69,7 @@ pub struct FailureGroups {
     /// By sink, destination and error code.
     by_cause: HashMap<(Option<SinkIndex>, String, String), GroupId>,
     last: GroupId,
+    log: Option<LogLimit>,
     /// Per destination: the consecutive rejections with one code, that code, and their group.
     rejections: HashMap<(SinkIndex, Destination), (u32, String, GroupId)>,
 }
@@ -150,10 +155,13 @@ impl FailureGroups {
     pub(super) fn record_failure(&mut self, cause: Cause, now: Instant) -> GroupId {
         let Some(id) = self.find(&cause) else {
             let Cause { destination, failure, event, .. } = &cause;
-            warn!(
-                event, destination, reason = %failure, fix = failure.known_fix().unwrap_or(""),
-                "an event cannot be delivered; later events with the same ordering key will wait"
-            );
+            let suppressed = self.log.get_or_insert(LogLimit::new(LOG_INTERVAL)).admit(now);
+            if suppressed.is_some() || self.all.len() < LOGGED_GROUPS {
+                warn!(
+                    event, destination, reason = %failure, fix = failure.known_fix().unwrap_or(""), suppressed,
+                    "an event cannot be delivered; later events with the same ordering key will wait"
+                );
+            }
             return self.insert(cause, now);
         };
         let group = self.get_mut(id);
@@ -231,7 +239,8 @@ impl FailureGroups {
     }
 
     pub fn remove_unused(&mut self) {
-        for (_, group) in self.all.extract_if(.., |_, it| it.keys + it.retries == 0) {
+        let resolved: Vec<_> = self.all.extract_if(.., |_, it| it.keys + it.retries == 0).collect();
+        for (_, group) in resolved.into_iter().take(LOGGED_GROUPS) {
             let Cause { destination, failure, .. } = group.cause;
             info!(destination, was = %failure, "delivery failure resolved");
         }

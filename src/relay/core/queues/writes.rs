@@ -8,6 +8,7 @@ use super::{BlockedKey, HeldEvent, HeldEvents, KeyState, QueueId, Queues};
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
+use crate::relay::core::pressure::parking_cost;
 use crate::relay::parked::{Fate, ParkedTotals};
 
 /// Most failures end within this time, so an event is held for this long before it is written.
@@ -71,20 +72,28 @@ impl StoreWrites {
         if self.is_full() {
             return MAX_WRITE;
         }
+        let room = self.room();
         ParkedTotals {
-            events: MAX_WRITE.events.min(self.limits.events - self.events()),
-            bytes: MAX_WRITE.bytes.min(self.limits.bytes - self.bytes),
+            events: MAX_WRITE.events.min(room.events),
+            bytes: MAX_WRITE.bytes.min(room.bytes),
+        }
+    }
+
+    pub fn room(&self) -> ParkedTotals {
+        ParkedTotals {
+            events: self.limits.events.saturating_sub(self.events()),
+            bytes: self.limits.bytes.saturating_sub(self.bytes),
         }
     }
 }
 
 impl Queues {
-    /// The events to write now, each with its fate in the store. In an outage, those of unavailable destinations are
-    /// written only if that is required.
+    /// The events to write now, each with its fate in the store. Those of unavailable destinations may cost
+    /// `allowance` bytes, unless their write is required.
     pub fn begin_write(
         &mut self,
         flush: Flush,
-        is_outage: bool,
+        mut allowance: u64,
         now: Instant,
     ) -> Vec<(QueueId, &HeldEvent, Fate)> {
         let is_delayed = self.store.failure.as_ref().is_some_and(|(_, until)| now < *until);
@@ -95,18 +104,22 @@ impl Queues {
             let first = held.events.front()?;
             let is_overdue = now - first.since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
             let required = self.required_write(*id, held, flush, is_overdue);
-            let optional =
-                || optional_write(held, flush, is_overdue, is_outage && self.awaits_recovery(*id));
+            let is_metered = required.is_none()
+                && !held.is_halted()
+                && allowance < u64::MAX
+                && self.awaits_recovery(*id);
+            let optional = || optional_write(held, flush, is_overdue, is_metered && allowance == 0);
             Some((
                 first.number,
                 *id,
                 required.or_else(|| optional().filter(|_| !self.store.is_full()))?,
+                is_metered,
             ))
         };
         let mut planned: Vec<_> = self.writable(now).filter_map(plan).collect();
         planned.sort_unstable();
         let (limit, mut events, mut bytes) = (self.store.write_limit(), 0, 0);
-        for (_, id, mode) in planned {
+        for (_, id, mode, is_metered) in planned {
             let Some(held) = self.held.get_mut(&id) else { continue };
             let mut count = held.events.len();
             if let WriteMode::ParkHalted(first) = mode {
@@ -116,6 +129,13 @@ impl Queues {
             for event in held.events.range(..count) {
                 if events >= limit.events || bytes >= limit.bytes {
                     break;
+                }
+                // Later events must not take the allowance that a large one waits for.
+                if is_metered {
+                    allowance = allowance.saturating_sub(parking_cost(&event.event));
+                    if allowance == 0 {
+                        break;
+                    }
                 }
                 (events, bytes) = (events + 1, bytes + event.event.tuple.size() as u64);
                 held.writing += 1;
@@ -156,10 +176,10 @@ impl Queues {
         (earlier > 0 || stalls_replay).then_some(WriteMode::Park)
     }
 
-    /// The store has all events of the write but the `missing` ones. Returns the numbers of those that this settles.
-    pub fn on_written(&mut self, missing: &[Place], now: Instant) -> Vec<u64> {
+    /// The store has all events of the write but the `missing` ones. Returns the numbers and the size of those that this settles.
+    pub fn on_written(&mut self, missing: &[Place], now: Instant) -> (Vec<u64>, u64) {
         self.store.failure = None;
-        let mut settled = Vec::new();
+        let (mut settled, before) = (Vec::new(), self.store.bytes);
         for (id, mode) in std::mem::take(&mut self.store.writing) {
             let Some(mut held) = self.held.remove(&id) else { continue };
             held.events
@@ -176,7 +196,7 @@ impl Queues {
             held.end_write();
             self.held.extend((!held.events.is_empty()).then_some((id, held)));
         }
-        settled
+        (settled, self.store.bytes - before)
     }
 
     fn count_stored(&mut self, id: QueueId, event: &HeldEvent) {
@@ -202,9 +222,11 @@ impl Queues {
     }
 
     /// Whether [`Flush::All`] would write more.
-    pub fn has_unwritten(&self, is_outage: bool, now: Instant) -> bool {
+    pub fn has_unwritten(&self, allowance: u64, now: Instant) -> bool {
+        let is_capped =
+            allowance < u64::MAX && self.held().any(|it| parking_cost(&it.event) >= allowance);
         let stays = |(id, held): (&QueueId, &HeldEvents)| {
-            held.is_halted() || is_outage && self.awaits_recovery(*id)
+            held.is_halted() || is_capped && self.awaits_recovery(*id)
         };
         self.store.failure.is_none() && !self.store.is_full() && !self.writable(now).all(stays)
     }

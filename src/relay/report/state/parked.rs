@@ -9,9 +9,6 @@ use crate::primitives::advice::{PARKED_SHOW, PARKED_SKIP};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
-/// A summary names at most this many error codes.
-const SUMMARIZED: usize = 3;
-
 /// The events that wait since a destination does not take them, in `pgoutbox.parked` and in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
@@ -69,28 +66,34 @@ impl ParkedStatus {
         (self.max_events > 0).then_some(self)
     }
 
-    /// The total, then the most frequent causes: ``27 events are parked: 26 due to `A`, 1 due to `B` ``.
-    pub fn summary(&self) -> Option<String> {
-        self.obstacles.first()?;
+    /// The largest obstacle with the most frequent error code.
+    pub fn main_obstacle(&self) -> Option<&ObstacleStatus> {
         let mut by_code = BTreeMap::<&str, u64>::new();
         for obstacle in &self.obstacles {
             *by_code.entry(&obstacle.code).or_default() += obstacle.events;
         }
+        self.obstacles.iter().min_by_key(|it| Reverse((by_code.get(&*it.code), it.events)))
+    }
+
+    /// The main cause, then the total: ``topic `a` does not exist: 27 events are parked, 1 for other causes``.
+    pub fn summary(&self) -> Option<String> {
+        let main = self.main_obstacle()?;
         // The list of obstacles is bounded, and the totals omit events that are being retried from memory.
-        let total = by_code.values().sum::<u64>().max(self.events + self.waiting);
-        let mut codes: Vec<_> = by_code.into_iter().collect();
-        codes.sort_by_key(|(_, events)| Reverse(*events));
-        codes.truncate(SUMMARIZED);
-        let rest = total - codes.iter().map(|(_, events)| events).sum::<u64>();
-        let causes = codes.iter().map(|(code, events)| format!("{events} due to `{code}`"));
-        let causes: Vec<_> = causes.chain((rest > 0).then(|| format!("and {rest} more"))).collect();
-        let state = match self.events {
-            0 => "waiting".to_owned(),
-            parked if parked < total => format!("waiting ({parked} parked)"),
-            _ => "parked".to_owned(),
+        let total =
+            self.obstacles.iter().map(|it| it.events).sum::<u64>().max(self.events + self.waiting);
+        let others = match self
+            .obstacles
+            .iter()
+            .filter(|it| it.reason != main.reason)
+            .map(|it| it.events)
+            .sum()
+        {
+            0u64 => String::new(),
+            events => format!(", {events} of them for other causes"),
         };
         let are = if total == 1 { "is" } else { "are" };
-        Some(format!("{} {are} {state}: {}", counted(total, "event"), causes.join(", ")))
+        let state = if self.events < total { "waiting" } else { "parked" };
+        Some(format!("{}: {} {are} {state}{others}", main.reason, counted(total, "event")))
     }
 
     /// What the limits count.
@@ -152,6 +155,7 @@ mod tests {
     fn the_summary_adds_up_codes_and_counts_what_is_not_listed() {
         let obstacle = |(code, events): (&str, u64)| ObstacleStatus {
             code: code.to_owned(),
+            reason: format!("`{code}` is missing"),
             events,
             ..ObstacleStatus::default()
         };
@@ -159,7 +163,7 @@ mod tests {
         let parked = ParkedStatus { events: 18, waiting: 2, obstacles, ..ParkedStatus::default() };
         assert_eq!(
             parked.summary().unwrap(),
-            "20 events are waiting (18 parked): 7 due to `b`, 5 due to `c`, 2 due to `d`, and 6 more"
+            "`b` is missing: 20 events are waiting, 8 of them for other causes"
         );
         assert_eq!(ParkedStatus::default().summary(), None);
     }

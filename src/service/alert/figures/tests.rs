@@ -1,12 +1,14 @@
 //! What is read from a relay's status, and what is said of it.
 
+use super::super::explanation::Explanation;
 use super::super::readings::{History, Moment};
 use super::*;
 use crate::config::AlertRule;
 use crate::postgres::client::{Managed, Manager};
 use crate::postgres::gap::TableGap;
-use crate::postgres::monitor::{HoldingTransaction, SlotReport, Walsender};
+use crate::postgres::monitor::{HoldingTransaction, SlotReport, WalHolder, Walsender};
 use crate::postgres::store::receipts::ReceiptStatus;
+use crate::primitives::advice::CHECK;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
@@ -14,6 +16,7 @@ use crate::relay::report::state::{
     BlockedDestination, HoldsBack, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus,
 };
 use crate::report::lag::{LagReport, UnreadStatus};
+use crate::service::status::{ProblemTracker, StatusAnswer};
 
 fn sink(delivered: u64) -> SinkStatus {
     SinkStatus { name: "events".to_owned(), connected: true, delivered, ..SinkStatus::default() }
@@ -132,7 +135,10 @@ fn topics_with_new_partitions_are_named() {
     let changed = SinkStatus { changed_topics: vec!["orders".to_owned()], ..sink(7) };
     let readings = read(RelayStatus { sinks: vec![sink(7), changed], ..relay() }, report());
     check(&readings, M::PartitionsChanged, 1.0);
-    assert_eq!(known(&readings, M::PartitionsChanged).1.cause, "`orders`");
+    assert_eq!(
+        known(&readings, M::PartitionsChanged).1.headline,
+        "the partition count of `orders` changed, which remaps keys"
+    );
 }
 
 #[test]
@@ -150,7 +156,7 @@ fn failures_are_those_of_the_last_minute_by_reason() {
     let (value, explanation) = known(&at(90.0, 90.0), M::FailuresPerMinute);
     assert!((55.0..=65.0).contains(&value), "{value}");
     let cause = "in sink `events`: NOT_ENOUGH_REPLICAS";
-    assert!(explanation.cause.ends_with(cause), "{explanation:?}");
+    assert!(explanation.details[0].ends_with(cause), "{explanation:?}");
     for second in [120.0, 180.0, 200.0] {
         at(second, 90.0);
     }
@@ -180,10 +186,11 @@ fn a_sink_without_its_broker_is_not_one_that_is_blocked() {
     let readings = read(RelayStatus { sinks: vec![away, stuck], ..relay() }, report());
     let (count, explanation) = known(&readings, M::SinksDisconnected);
     assert!((count - 1.0).abs() < f64::EPSILON);
-    assert_eq!(explanation.cause, "sink `events`: connection refused");
+    assert_eq!(explanation.headline, "sink `events` cannot connect to its broker");
+    assert_eq!(explanation.details, ["connection refused"]);
     let (count, explanation) = known(&readings, M::SinksBlocked);
     assert!((count - 1.0).abs() < f64::EPSILON);
-    assert_eq!(explanation.cause, "sink `tasks`: `payments`: low on memory");
+    assert_eq!(explanation.headline, "`payments` of sink `tasks` is blocked: low on memory");
 }
 
 #[test]
@@ -194,8 +201,9 @@ fn a_sink_is_blocked_too_by_an_event_that_must_not_be_parked() {
     let readings = read(RelayStatus { state, parked: parked.clone(), ..relay() }, report());
     check(&readings, M::SinksBlocked, 1.0);
     let (_, explanation) = known(&readings, M::SinksBlocked);
-    assert!(
-        explanation.cause.starts_with("sink `events`: 43 events with 2 keys have been waiting")
+    assert_eq!(
+        (&*explanation.headline, explanation.fix.as_deref()),
+        ("event `7`", Some("kafka-acls.sh --add"))
     );
     // An operator is told of it by the halt.
     let state = State::Halted { reason: "event `7`".to_owned(), fix: None };
@@ -222,7 +230,6 @@ fn a_halt_names_its_events_and_what_to_type() {
         explanation.headline.contains("event `0` cannot be delivered to `orders`"),
         "{explanation:?}"
     );
-    assert!(explanation.cause.ends_with("and 3 more"), "{explanation:?}");
     assert_eq!(explanation.fix.as_deref(), Some("pgoutbox parked skip --id 0"));
 }
 
@@ -260,8 +267,11 @@ fn parked_events_are_told_with_what_refuses_them() {
     check(&readings, M::ParkedEvents, 43.0);
     check(&readings, M::ParkedShare, 0.215);
     let (_, explanation) = known(&readings, M::ParkedEvents);
-    assert_eq!(explanation.headline, "43 events with 2 keys are parked (12KiB)");
-    insta::assert_snapshot!(explanation.cause, @"43 events with 2 keys have been parked since 2026-01-02 03:04 UTC, starting with event `7`: writing to topic `refund` is not allowed");
+    assert_eq!(
+        explanation.headline,
+        "writing to topic `refund` is not allowed: 43 events are parked"
+    );
+    insta::assert_snapshot!(explanation.details[0], @"43 events with 2 keys have been parked since 2026-01-02 03:04 UTC, starting with event `7`: writing to topic `refund` is not allowed");
     assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
 
     // The table has not been read, or there is none.
@@ -275,38 +285,56 @@ fn a_limit_that_comes_near_is_told_with_what_follows() {
     let readings = read(RelayStatus { parked: parked(180), ..relay() }, report());
     check(&readings, M::ParkedShare, 0.9);
     let (_, explanation) = known(&readings, M::ParkedShare);
-    insta::assert_snapshot!(explanation.headline, @"180 of at most 200 events are parked, using 12KiB of at most 1GiB");
-    assert!(explanation.cause.ends_with("after that in the database"), "{explanation:?}");
+    assert!(
+        explanation
+            .headline
+            .ends_with("180 of at most 200 events are parked, using 12KiB of at most 1GiB")
+    );
 }
 
 #[test]
-fn a_full_window_names_the_event_that_everything_waits_for() {
-    let event = |event: &str| HoldsBack {
-        event: event.to_owned(),
-        sink: "events".to_owned(),
-        destination: "refund".to_owned(),
-        reason: Some("not allowed".to_owned()),
-        ..HoldsBack::default()
-    };
-    let failure = Some("the server is read-only".to_owned());
-    let full = |blocked_by| RelayStatus {
+fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
+    let blocked =
+        vec![BlockedDestination { fix: None, destination: None, reason: "refused".to_owned() }];
+    let relay = RelayStatus {
+        state: State::Blocked { reason: "refused".to_owned() },
+        sinks: vec![SinkStatus { connected: false, blocked, ..sink(0) }],
         window_full: true,
-        blocked_by: Some(blocked_by),
-        parked: ParkedStatus { failure: failure.clone(), ..parked(0) },
+        blocked_by: Some(HoldsBack::default()),
+        parked: parked(43),
         ..relay()
     };
-    let (_, explanation) = known(&read(full(event("7")), report()), M::WindowFull);
-    insta::assert_snapshot!(explanation.headline, @"the window is full: delivery is blocked by event `7` to `refund` of sink `events`");
-    assert!(
-        explanation.cause.ends_with("cannot park events: the server is read-only"),
-        "{explanation:?}"
-    );
-    assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
+    let status = StatusAnswer { relay: relay.clone(), ..StatusAnswer::default() };
+    let (problem, mut readings) =
+        (ProblemTracker::default().update(&status).remove(0), read(relay, report()));
+    for metric in [
+        M::SinksDisconnected,
+        M::SecondsSinceDelivery,
+        M::WindowFull,
+        M::ParkedEvents,
+        M::SlotLagSeconds,
+        M::SlotSecondsToFullDisk,
+    ] {
+        let Explanation { headline, fix, .. } = readings.explain(metric);
+        assert!(
+            headline.starts_with(&problem.cause) && fix.unwrap().starts_with(&problem.fix),
+            "{headline}"
+        );
+    }
+    readings.slot.disk_filled_by = Some(WalHolder::Archiver);
+    assert!(readings.explain(M::SlotSecondsToFullDisk).headline.starts_with("the WAL archiver"));
+}
 
-    // One that only waits behind another.
-    let (_, explanation) = known(&read(full(event("8")), report()), M::WindowFull);
-    assert!(explanation.cause.starts_with("not allowed; 43 events"), "{explanation:?}");
-    assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
+#[test]
+fn a_standby_that_is_waited_for_is_named() {
+    let walsender = Walsender {
+        wait_event: Some("WaitForStandbyConfirmation".to_owned()),
+        ..Walsender::default()
+    };
+    let readings = read(relay(), SlotReport { walsender: Some(walsender), ..report() });
+    assert!(
+        readings.explain(M::SlotLagSeconds).fix.unwrap().contains("synchronized_standby_slots")
+    );
 }
 
 #[test]
@@ -318,7 +346,7 @@ fn a_slot_that_another_client_reads_has_no_relay() {
     let other = Readings { is_active: false, ..read(held, report()) };
     let (value, explanation) = known(&other, M::RelayActive);
     assert!(value.abs() < f64::EPSILON);
-    assert!(explanation.cause.contains("pid 7 (`psql`)"), "{explanation:?}");
+    assert!(explanation.headline.contains("pid 7 (`psql`)"), "{explanation:?}");
     let standby = State::Standby { holder: "pid 8 (`pgoutbox:orders`)".to_owned() };
     let standby = RelayStatus { state: standby, ..relay() };
     let standby = Readings { is_active: false, ..read(standby, report()) };
@@ -347,8 +375,11 @@ fn an_open_transaction_is_why_wal_is_kept() {
     let readings = read(relay(), open_transaction());
     let (value, explanation) = known(&readings, M::SlotRetainedWalBytes);
     assert!((value - 3.0 * 1_073_741_824.0).abs() < 1.0);
-    assert_eq!(explanation.headline, "the server retains 3GiB of WAL for slot `orders`");
-    assert!(explanation.cause.contains("pid 4711 in database `shop`, 12m old"), "{explanation:?}");
+    assert!(explanation.headline.ends_with(": the server retains 3GiB of WAL for slot `orders`"));
+    assert!(
+        explanation.headline.contains("pid 4711 in database `shop`, 12m old"),
+        "{explanation:?}"
+    );
     assert_eq!(explanation.fix.as_deref(), Some("`SELECT pg_terminate_backend(4711)`"));
     check(&readings, M::SlotCatalogXminAge, 120e6);
 }
@@ -368,12 +399,12 @@ fn an_open_transaction_is_not_to_be_ended_for_what_it_does_not_hold() {
     let readings = Readings { is_active: false, ..read(starting, open_transaction()) };
     for metric in [M::RelayActive, M::SlotActive, M::SlotConfirmedLagBytes] {
         let (_, explanation) = known(&readings, metric);
-        assert!(explanation.cause.contains("no broker of `b:1`"), "{metric:?}: {explanation:?}");
-        assert_eq!(explanation.fix, None, "{metric:?}");
+        assert!(explanation.headline.contains("no broker of `b:1`"), "{metric:?}: {explanation:?}");
+        assert!(!explanation.fix.unwrap().contains("4711"), "{metric:?}");
     }
     // Even where it holds something, what weighs more comes first.
     let (_, explanation) = known(&readings, M::SlotRetainedWalBytes);
-    assert!(explanation.cause.contains("4711") && explanation.fix.is_none(), "{explanation:?}");
+    assert!(explanation.details[0].contains("4711") && !explanation.fix.unwrap().contains("4711"));
 }
 
 #[test]
@@ -384,7 +415,7 @@ fn a_monitor_that_fails_makes_its_figures_unknown() {
     };
     let readings = read(relay(), failing);
     check(&readings, M::MonitorUp, 0.0);
-    assert_eq!(known(&readings, M::MonitorUp).1.cause, "connection refused");
+    assert_eq!(known(&readings, M::MonitorUp).1.details, ["connection refused"]);
     for metric in [M::SlotWalStatus, M::SlotActive, M::SlotSecondsToExhaustion] {
         assert_eq!(readings.value(metric), None);
     }
@@ -433,9 +464,9 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
     slot.gaps.extend(vec![gap("a.b", Some("`pgoutbox recover`")); 1000]);
     let readings = read(relay(), slot.clone());
     check(&readings, M::ManualTableGaps, 1000.0);
-    let Explanation { headline, cause, fix } = readings.explain(M::ManualTableGaps);
-    assert_eq!(headline, "table `a.b` has a gap of 20 unpublished rows (and 999 more gaps)");
-    assert_eq!(cause.matches("no order column").count(), DESCRIBED_GAPS);
+    let Explanation { headline, details, fix } = readings.explain(M::ManualTableGaps);
+    assert_eq!(headline, "table `a.b` has a gap of 20 unpublished rows (and 1000 more gaps)");
+    assert_eq!(details, ["no order column"]);
     assert_eq!(fix.as_deref(), Some("`pgoutbox recover`"));
 
     slot.lag.failure = Some("timed out".to_owned());
@@ -465,11 +496,20 @@ fn whatever_is_wrong_has_words() {
         state: State::Halted { reason: "no grant".to_owned(), fix: None },
         publication_gap: Some(PublicationGap::new("no table".to_owned(), None)),
         window_full: true,
+        sinks: vec![SinkStatus {
+            connected: false,
+            changed_topics: vec!["a".to_owned()],
+            ..sink(0)
+        }],
         ..relay()
     };
+    slot.standbys = serde_json::from_str(
+        r#"[{"server": "a", "copy": "missing"}, {"server": "b", "copy": "primary"}]"#,
+    )
+    .unwrap();
     let readings = Readings { is_active: false, ..read(relay, slot) };
     // A monitor that is up has nothing to explain; one that is down has no slot to show.
-    for metric in M::all().filter(|metric| *metric != M::MonitorUp) {
+    for metric in M::all().filter(|metric| ![M::MonitorUp, M::ScheduleErrors].contains(metric)) {
         let headline = readings.explain(metric).headline;
         assert!(!headline.starts_with(&format!("`{}` is ", metric.name())), "{headline}");
     }

@@ -146,10 +146,13 @@ fn an_alert_names_cause_fix_and_where_it_comes_from() {
     let labels = ["alertname", "severity", "relay", "slot", "team", "env"].map(label);
     assert_eq!(labels, ["Lag", "critical", "orders", "orders_slot", "shop", "test"]);
     let annotation = |name: &str| alert.annotations[name].as_str();
-    assert_eq!(annotation("summary"), "relay `orders`: the slot is 12s behind the server");
+    assert_eq!(
+        annotation("summary"),
+        "No broker: the slot is 12s behind the server (relay `orders`)"
+    );
     assert_eq!(
         annotation("description"),
-        "the slot is 12s behind the server: the relay is halted: no broker (rule: slot_lag_seconds \
+        "no broker: the slot is 12s behind the server (rule: slot_lag_seconds \
          above 10s for 2s, clear at 5s)"
     );
     assert_eq!(annotation("fix"), "start the broker");
@@ -162,10 +165,13 @@ fn an_alert_says_how_things_are_until_it_is_over() {
     let mut story = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
     story.see(0.0, Some(11.0));
     story.see(1.0, Some(20.0));
-    assert_eq!(story.summary(), "relay `orders`: the slot is 20s behind the server");
+    assert_eq!(story.summary(), "No broker: the slot is 20s behind the server (relay `orders`)");
     story.see(2.0, Some(1.0));
     let alert = story.see(4.0, Some(1.0)).unwrap();
-    assert_eq!(alert.annotations["summary"], "relay `orders`: the slot is 20s behind the server");
+    assert_eq!(
+        alert.annotations["summary"],
+        "No broker: the slot is 20s behind the server (relay `orders`)"
+    );
     assert_eq!(alert.ends_at, Some(story.moment(4.0).time));
 }
 

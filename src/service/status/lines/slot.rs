@@ -6,6 +6,7 @@ use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, Wals
 use crate::primitives::advice::RECOVER;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
+use crate::relay::report::state::BudgetState;
 use crate::service::status::{StatusAnswer, StatusLine, Tone};
 
 /// With less time left than this, an operator must act at once, or today.
@@ -48,6 +49,8 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
         return std::iter::once(slot).chain(monitor_itself(monitor)).collect();
     }
     let mut lines = vec![lag(status), time_left(monitor), slot(status), wal(status)];
+    let budget = status.relay.wal_budget.filter(|it| it.state != BudgetState::Idle);
+    lines.extend(budget.map(|it| StatusLine::new("WAL", it.to_string()).tone(Tone::Warning)));
     lines.extend(monitor.walsender.iter().map(|sender| walsender(sender, monitor)));
     lines.extend(decoding(monitor).into_iter().chain(spill(monitor)));
     lines.extend(holding(&monitor.holding));
@@ -89,6 +92,7 @@ fn time_left(monitor: &SlotReport) -> StatusLine {
     let ends = [
         (monitor.seconds_to_exhaustion.filter(|_| !is_lost), "until the slot may be lost"),
         (monitor.seconds_to_full_disk, "until the WAL volume is full"),
+        (monitor.seconds_to_full_parking, "until parking is full"),
     ];
     let known = ends.into_iter().filter_map(|(seconds, what)| Some((seconds?, what)));
     let words = known.clone().map(|(seconds, what)| format!("{} {what}", show_seconds(seconds)));
@@ -106,6 +110,9 @@ fn time_left(monitor: &SlotReport) -> StatusLine {
 fn no_end_in_sight(monitor: &SlotReport) -> (&'static str, Tone) {
     match &monitor.slot {
         Some(slot) if slot.is_lost() => ("none: the slot is lost", Tone::Bad),
+        Some(slot) if slot.safe_wal_size.is_some() && monitor.free_bytes.is_none() => {
+            ("the slot is not at risk; the WAL volume is not monitored", Tone::Plain)
+        }
         Some(slot) if slot.safe_wal_size.is_some() => {
             ("not at risk: WAL headroom is not shrinking", Tone::Plain)
         }

@@ -108,7 +108,7 @@ fn a_relay_in_order() {
     unsettled   none
     held by     nothing
     lag         2KiB, 250ms
-    time left   not at risk: WAL headroom is not shrinking
+    time left   the slot is not at risk; the WAL volume is not monitored
     slot        orders: active (pid 4711), wal_status reserved, failover
     WAL         24MiB retained, 4GiB headroom, growth 1.3MiB/s; confirmed up to 16/B374D848
     walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting on WalSenderWaitForWal

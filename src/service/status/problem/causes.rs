@@ -84,7 +84,9 @@ fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
         State::Starting { .. } | State::Blocked { .. } if is_total_outage(relay) => return None,
         State::Blocked { reason } => {
             let severity = if relay.window_events > 0 { Critical } else { Warning };
-            let fix = relay.parked.obstacles.first().map(ObstacleStatus::way_out);
+            let of_sink =
+                || relay.sinks.iter().flat_map(|it| &it.blocked).find_map(|it| it.fix.clone());
+            let fix = relay.parked.obstacles.first().map(ObstacleStatus::way_out).or_else(of_sink);
             Problem::new(Kind::Blocked, severity, reason, "new events wait in the database")
                 .with_fix(fix)
         }
@@ -164,9 +166,10 @@ fn parked(relay: &RelayStatus) -> Option<Problem> {
         };
     }
     let effect = "later events with the same ordering keys wait behind them";
+    let more = (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
     Some(Problem {
         since: parked.obstacles.first()?.since,
-        fix: format!("`{PARKED_LIST}` shows the fix for each cause"),
+        fix: parked.main_obstacle()?.way_out() + &more.unwrap_or_default(),
         ..Problem::new(Kind::Parked, Warning, parked.summary()?, effect)
     })
 }
@@ -175,6 +178,9 @@ fn gap(monitor: &SlotReport) -> Option<Problem> {
     let gaps = RankedGaps::outside_backfill(monitor);
     let gap = gaps.headline()?;
     let (severity, effect) = match gap.fix {
+        Some(_) if monitor.gaps.iter().all(|it| it.table.is_none() || it.fix.is_none()) => {
+            (Critical, "delivery continues, but rows that were deleted in the gap are lost")
+        }
         Some(_) => (Critical, "these rows are not delivered until an operator acts"),
         None => (Warning, "these rows are delayed; the relay repairs this automatically"),
     };

@@ -1,0 +1,31 @@
+# Optional: append to alertmanager.yml, or merge with its `inhibit_rules` (docs/alerts.md).
+# Only critical alerts inhibit. Nothing inhibits disk or slot exhaustion, WAL status, full parking, gaps or unaccounted rows.
+inhibit_rules:
+  # The consequences of an unreachable broker or a halt.
+  - source_matchers:
+      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted)"
+      - severity = "critical"
+    target_matchers:
+      - alertname =~ "Pgoutbox(NothingDelivered|NoRelayActive|WindowFull|SlotInactive)"
+    equal: [relay, shard, instance]
+  # A relay that starts without its only broker does not open its slot.
+  - source_matchers:
+      - alertname = "PgoutboxBrokerUnreachable"
+      - severity = "critical"
+    target_matchers:
+      - alertname = "PgoutboxShardInactive"
+    equal: [relay, shard, instance]
+  # A reachable broker that accepts nothing.
+  - source_matchers:
+      - alertname = "PgoutboxNothingDelivered"
+      - severity = "critical"
+    target_matchers:
+      - alertname =~ "Pgoutbox(WindowFull|BrokerBlocked)"
+    equal: [relay, shard, instance]
+  # Every measure of the same delay.
+  - source_matchers:
+      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted|NothingDelivered|NoRelayActive|WindowFull)"
+      - severity = "critical"
+    target_matchers:
+      - alertname =~ "Pgoutbox(Backlog|Lag|SlotLagBytes|SlotLagSeconds|PositionStuck|PublishErrors|Parked|ScheduleOverdue)"
+    equal: [relay, shard, instance]

@@ -1,0 +1,79 @@
+//! Conditions that are common on a healthy system. They count as problems only when they explain an alert.
+
+use super::{Problem, ProblemKind as Kind};
+use crate::config::Severity::Warning;
+use crate::postgres::danger::release_standby;
+use crate::postgres::monitor::{HoldingTransaction, SlotReport, WalHolder};
+use crate::postgres::replication::quote::literal;
+use crate::primitives::unit::show_seconds;
+use crate::relay::report::state::SinkStatus;
+
+/// The wait event of a walsender that waits for a standby in `synchronized_standby_slots`.
+const STANDBY_WAIT: &str = "WaitForStandbyConfirmation";
+
+/// The alert determines the severity and the effect.
+fn latent(cause: String, fix: impl Into<Option<String>>) -> Problem {
+    Problem::new(Kind::Alert, Warning, cause, "").with_fix(fix)
+}
+
+pub(super) fn open_transaction(transaction: &HoldingTransaction) -> Problem {
+    let HoldingTransaction { pid, gid, database, application_name, age_seconds } = transaction;
+    let age = show_seconds(*age_seconds);
+    let place = database.as_ref().map_or_else(String::new, |it| format!(" in database `{it}`"));
+    let (name, fix) = match (gid, pid) {
+        (Some(gid), _) => {
+            let quoted = literal(gid);
+            let fix = format!("`ROLLBACK PREPARED {quoted}` (or `COMMIT PREPARED`){place}");
+            (format!("the prepared transaction `{gid}`"), Some(fix))
+        }
+        (None, Some(pid)) => {
+            let client = application_name.as_ref().map(|name| format!(" (`{name}`)"));
+            let name = format!("the transaction of pid {pid}{}", client.unwrap_or_default());
+            (name, Some(format!("`SELECT pg_terminate_backend({pid})`")))
+        }
+        (None, None) => ("a transaction".to_owned(), None),
+    };
+    latent(format!("{name}{place}, {age} old, holds the slot back"), fix)
+}
+
+pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
+    let pid =
+        monitor.walsender.as_ref().filter(|it| it.wait_event.as_deref() == Some(STANDBY_WAIT))?.pid;
+    let cause = format!(
+        "walsender {pid} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`"
+    );
+    Some(latent(cause, release_standby("").render(monitor.managed.as_ref())))
+}
+
+/// What fills the WAL volume, unless it is the relay's slot.
+pub(super) fn other_wal_holder(monitor: &SlotReport) -> Option<Problem> {
+    Some(match monitor.disk_filled_by.as_ref()? {
+        WalHolder::Slot => return None,
+        WalHolder::OtherSlot(name) => latent(
+            format!("slot `{name}`, which this relay does not read, is falling behind"),
+            format!("restore its reader, or if it is unused: `SELECT pg_drop_replication_slot({})`", literal(name)),
+        ),
+        WalHolder::Archiver => latent(
+            "the WAL archiver is failing or falling behind".to_owned(),
+            "repair `archive_command`; `SELECT * FROM pg_stat_archiver` and the server's log show its state".to_owned(),
+        ),
+    })
+}
+
+/// A failure for which no event has left the sink yet.
+pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
+    if sink.outage().is_some() {
+        return None;
+    }
+    if !sink.connected {
+        return Some(latent(format!("sink `{}` is not connected to its broker", sink.name), None));
+    }
+    let blocked = sink.blocked.first()?;
+    let cause = format!(
+        "`{}` of sink `{}` is blocked: {}",
+        blocked.destination.as_ref()?,
+        sink.name,
+        blocked.reason
+    );
+    Some(latent(cause, blocked.fix.clone()))
+}
