@@ -34,6 +34,8 @@ pub struct Scenario {
     pub postgres: Version,
     pub tenants: bool,
     pub messages: bool,
+    /// The initial tables qualify for `on_slot_lost: recover`.
+    pub is_recoverable: bool,
     pub retention: bool,
     pub database: Database,
 }
@@ -95,7 +97,8 @@ impl<'a> Walk<'a> {
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
             postgres: if rng.random() { Version::Oldest } else { Version::Newest },
             tenants: rng.random_bool(0.6),
-            messages: rng.random_bool(0.4),
+            messages: rng.random_bool(0.5) && !seed.is_multiple_of(3),
+            is_recoverable: seed.is_multiple_of(3),
             retention: rng.random_bool(0.3),
             // With a generator of its own, so that `CHAOS_DATABASE` changes nothing else.
             database: (options.database.clone())
@@ -174,7 +177,9 @@ impl<'a> Walk<'a> {
         self.begin_step(if self.runs_old_binary { "set up with the old binary" } else { "set up" });
         let (polls, for_old_binary) = (self.scenario.polls, self.options.old_binary.is_some());
         for index in 0..=usize::from(self.scenario.tenants) {
-            let shape = Shape::random(&mut self.rng, polls, for_old_binary);
+            let mut shape = Shape::random(&mut self.rng, polls, for_old_binary);
+shape.xid |= self.scenario.is_recoverable;
+shape.seq |= self.scenario.is_recoverable;
             let table = self.create_table(index > 0, shape)?;
             self.write_existing_rows(table)?;
         }

@@ -48,25 +48,23 @@ async fn two_replicas_recover_once_and_keep_parked_events_in_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled() {
     let scene = scene(Server::Oldest).await;
-    let (sql, role) = (scene.database.sql(), scene.database.name());
+    let sql = scene.database.sql();
     scene.write(10, 2, 0).await;
-    scene.invalidate_slot().await;
-    sql.run(&format!("REVOKE SELECT ON outbox FROM {role}")).await;
-    expect_exit(&scene, "automatic recovery is not safe").await;
-    sql.run(&format!("GRANT SELECT ON outbox TO {role}")).await;
-
-    let mut relay = Relay::start(&scene.settings);
-    assert_eq!(scene.verify().await, 0);
-    relay.wait_for_log(&["replication started"]).await;
-    relay.terminate().await;
-
     sql.run("ALTER TABLE outbox ALTER seq SET CACHE 10").await;
     let check = Relay::command(&scene.settings, "check", &[]);
     assert!(
         String::from_utf8_lossy(&check.stdout).contains("an invalidated slot would halt"),
         "{check:?}"
     );
+    scene.invalidate_slot().await;
+    expect_exit(&scene, "automatic recovery is not safe").await;
     sql.run("ALTER TABLE outbox ALTER seq SET CACHE 1").await;
+
+    let mut relay = Relay::start(&scene.settings);
+    assert_eq!(scene.verify().await, 0);
+    relay.wait_for_log(&["replication started"]).await;
+    relay.terminate().await;
+
     scene.database.drop_slots().await;
     expect_exit(&scene, "no longer exists").await;
     assert_eq!(scene.number("SELECT count(*) FROM pg_replication_slots").await, 0);
