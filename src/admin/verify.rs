@@ -16,6 +16,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use self::compared::{ComparedEvent, ComparedEvents, MOST, identity};
+pub(super) use self::encoding::bare_id;
 use self::lanes::{ComparedTopic, PartitionTable};
 pub use self::report::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 use self::rows::{ComparedRow, ComparedTable, RelayNotes};

@@ -79,7 +79,9 @@ impl TraceArgs {
         for event in &mut events {
             if self.record {
                 event.record = read_record(config, event).await.unwrap_or_else(|failure| {
-                    note(&format!("cannot read the record of `{}`: {failure}", event.id));
+                    event.record_error = Some(failure.to_string());
+                    event.next_step =
+                        failure.known_fix().map(str::to_owned).or(event.next_step.take());
                     None
                 });
             }
@@ -109,6 +111,9 @@ fn lines(event: &TracedEvent) -> Vec<StatusLine> {
     lines.push(StatusLine::new("state", &event.summary).tone(tone));
     lines.extend(event.at.map(|at| StatusLine::new("since", at.to_string())));
     lines.extend(event.record.iter().flat_map(record_lines));
+    lines.extend(
+        event.record_error.iter().map(|it| StatusLine::new("no record", it).tone(Tone::Warning)),
+    );
     lines.extend(event.next_step.as_ref().map(|step| StatusLine::new("next", step)));
     lines
 }

@@ -60,6 +60,9 @@ pub struct TracedEvent {
     pub deliver_at: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record: Option<StoredRecord>,
+    /// Why `--record` has no record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub record_error: Option<String>,
     /// The ID alone could select rows of other tables in the next step.
     #[serde(skip)]
     pub(super) has_other_tables: bool,

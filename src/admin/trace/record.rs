@@ -7,8 +7,10 @@ use serde_json::value::RawValue;
 use tracing::warn;
 
 use super::TracedEvent;
+use crate::admin::verify::bare_id;
 use crate::config::{AvroConfig, Config, PostgresConfig, RouteConfig, SinkConfig, TargetConfig};
 use crate::net::registry;
+use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::schema::RecordPart;
 use crate::sink::RecordOffset;
@@ -57,6 +59,26 @@ pub async fn read_record(
             "topic `{topic}` no longer has offset {offset} of partition {partition}: retention or compaction has removed it, or the topic was recreated"
         )));
     };
+    let ids = id_headers(&config.routes).filter_map(|name| record.header(name).flatten());
+    match ids.filter_map(|header| is_same_id(&event.id, header)).max() {
+        Some(true) => {}
+        Some(false) => {
+            let failure = Failure::definite(format!(
+                "offset {offset} of partition {partition} holds another event: topic `{topic}` was recreated or truncated after this delivery"
+            ));
+            let table = event
+                .table
+                .iter()
+                .filter(|_| event.has_other_tables)
+                .flat_map(|it| ["--table", it]);
+            let resend = RESEND.with(["--id", &event.id].into_iter().chain(table));
+            return Err(if event.has_row { failure.fix(format!("`{resend}`")) } else { failure });
+        }
+        None => warn!(
+            topic,
+            "the record has no comparable ID header; if the topic was recreated, it is another event's"
+        ),
+    }
     let decoded_key = Box::pin(decode(config, topic, &record, RecordPart::Key)).await;
     let decoded_value = Box::pin(decode(config, topic, &record, RecordPart::Value)).await;
     let WholeRecord { key, value, headers, .. } = record;
@@ -79,6 +101,24 @@ pub async fn read_record(
         decoded_key,
         decoded_value,
     }))
+}
+
+/// The headers that hold the event's ID in every route that sets them.
+fn id_headers(routes: &[RouteConfig]) -> impl Iterator<Item = &str> {
+    routes.iter().filter_map(RouteConfig::id_header).filter(|name| {
+        routes.iter().all(|it| {
+            it.id_header() == Some(*name) || it.headers.iter().all(|(own, _)| own != *name)
+        })
+    })
+}
+
+/// `None` if the header may have the ID in a binary encoding, as for `bytea` and `numeric`.
+fn is_same_id(id: &str, header: &[u8]) -> Option<bool> {
+    let (own, found) = (bare_id(id.as_bytes()), bare_id(header));
+    let is_same = own.trim_ascii_end() == found.trim_ascii_end();
+    let is_number = |text: &[u8]| text.iter().all(|it| it.is_ascii_digit() || b"-.".contains(it));
+    let may_be_encoded = id.starts_with("\\x") || is_number(&own) && !is_number(&found);
+    (is_same || !may_be_encoded).then_some(is_same)
 }
 
 /// Tries each Avro route that can lead to `topic`.
@@ -121,4 +161,23 @@ async fn decode_with(
     registry::load(std::slice::from_mut(&mut route)).await?;
     let codec = route.avro(avro.part).and_then(|it| it.codec(topic).ok()?);
     Ok(codec.filter(|it| id.is_none_or(|id| id == it.id)).and_then(|it| it.schema.decode(data)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_encoded_id_is_not_taken_for_another_one() {
+        for (id, header, expected) in [
+            ("a", "\"a\"", Some(true)),
+            ("a", "a  ", Some(true)),
+            ("a", "b", Some(false)),
+            ("7", "8", Some(false)),
+            ("7", "\"Bw==\"", None),
+            ("\\x07", "Bw==", None),
+        ] {
+            assert_eq!(is_same_id(id, header.as_bytes()), expected, "{id} {header}");
+        }
+    }
 }

@@ -80,7 +80,7 @@ pub(super) fn decoded(bytes: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// An event ID in a form that is the same under every converter, even if the ID itself looks encoded.
-pub(super) fn bare_id(header: &[u8]) -> Cow<'_, [u8]> {
+pub(in crate::admin) fn bare_id(header: &[u8]) -> Cow<'_, [u8]> {
     let mut id = Cow::Borrowed(header);
     loop {
         let inner = decoded(&id);
