@@ -58,6 +58,9 @@ pub struct Deviation {
     pub count: u64,
     /// The oldest few.
     pub examples: Vec<VerifyExample>,
+    /// The earliest creation time of their rows, in microseconds; `i64::MIN` if a row has none.
+    #[serde(skip)]
+    first_written: Option<i64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -89,6 +92,11 @@ impl VerifyReport {
 }
 
 impl Deviation {
+    /// A creation time from which a resend covers all of these events.
+    pub fn since(&self) -> Option<Timestamp> {
+        self.first_written.filter(|it| *it != i64::MIN).map(Timestamp::from_micros)
+    }
+
     /// Counts one; the oldest are kept as examples.
     pub(super) fn add(&mut self, time: Option<Timestamp>, example: impl FnOnce() -> VerifyExample) {
         self.count += 1;
@@ -138,6 +146,8 @@ impl VerifyReport {
         };
         let micros = if event.first < 0 { event.written } else { event.recorded * 1000 };
         let time = (micros != i64::MIN).then(|| Timestamp::from_micros(micros));
+        deviation.first_written =
+            Some(deviation.first_written.unwrap_or(i64::MAX).min(event.written));
         deviation.add(time, || {
             let at = partitions.at(event.lane);
             VerifyExample {

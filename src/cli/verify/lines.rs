@@ -135,10 +135,14 @@ fn example(example: &VerifyExample) -> String {
 /// All that follows in their keys comes with them, so that the newest event is the last.
 fn resend(found: &Deviation) -> Option<StatusLine> {
     let ids = found.examples.iter().filter_map(|it| it.id.as_deref());
-    let ids: Vec<&str> = ids.flat_map(|id| ["--id", id]).collect();
-    let command = RESEND.with(&ids);
-    let rest = if found.count > found.examples.len() as u64 { "; then verify again" } else { "" };
-    (!ids.is_empty()).then(|| StatusLine::new("", format!("fix: `{command}`{rest}")))
+    let command = match found.since() {
+        _ if ids.clone().count() as u64 == found.count => {
+            RESEND.with(ids.flat_map(|id| ["--id", id]))
+        }
+        Some(since) => RESEND.with(["--since", &since.to_string()]),
+        None => RESEND.with(["--all"]),
+    };
+    (found.count > 0).then(|| StatusLine::new("", format!("fix: `{command}`")))
 }
 
 fn absent(absent: &AbsentEvents) -> Option<StatusLine> {
