@@ -162,6 +162,11 @@ pub trait SinkClient: Debug + Send + Sync {
         Vec::new()
     }
 
+    /// Topics that lost their records a short time ago.
+    fn recreated_topics(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Gives events their new lanes. Call it only before everything that is not confirmed is handed over
     /// again from the beginning: otherwise an event could come after later ones of its key.
     fn take_new_lanes(&mut self) {}

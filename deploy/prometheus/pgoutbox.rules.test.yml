@@ -296,6 +296,33 @@ tests:
       - eval_time: 12m
         alertname: PgoutboxPartitionsChanged
         exp_alerts: []
+  - name: PgoutboxTopicRecreated
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_topics_recreated{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "0 1x40 0x20"
+      - series: 'pgoutbox_topics_recreated{job="pgoutbox", instance="b:7432", relay="payments", sink="events"}'
+        values: "0x60"
+    alert_rule_test:
+      - eval_time: 0m
+        alertname: PgoutboxTopicRecreated
+        exp_alerts: []
+      - eval_time: 15s
+        alertname: PgoutboxTopicRecreated
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+              sink: events
+            exp_annotations:
+              summary: "orders: a topic of sink events was recreated or truncated"
+              description: "Delivered events are gone. Run pgoutbox status for the topic and the resend command."
+              runbook_url: docs/runbooks/topic-recreated.md
+      - eval_time: 12m
+        alertname: PgoutboxTopicRecreated
+        exp_alerts: []
   - name: PgoutboxPartitionMissing
     interval: 15s
     input_series:

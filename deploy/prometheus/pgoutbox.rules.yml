@@ -106,6 +106,15 @@ groups:
           summary: "{{ $labels.relay }}: a topic of sink {{ $labels.sink }} changed its partition count"
           description: "Keys now map to different partitions, and Kafka does not order records across partitions."
           runbook_url: docs/runbooks/partitions-changed.md
+      - alert: PgoutboxTopicRecreated
+        expr: pgoutbox_topics_recreated == 1
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: a topic of sink {{ $labels.sink }} was recreated or truncated"
+          description: "Delivered events are gone. Run pgoutbox status for the topic and the resend command."
+          runbook_url: docs/runbooks/topic-recreated.md
       - alert: PgoutboxPartitionMissing
         expr: pgoutbox_missing_partitions > 0
         for: 0s

@@ -71,6 +71,8 @@ use crate::routing::{Destination, RoutedEvent};
 
 /// How long a changed number of partitions is news.
 const CHANGE: Duration = Duration::from_secs(600);
+/// How long a recreated topic is reported.
+const RECREATION: Duration = Duration::from_secs(3600);
 
 pub struct KafkaSink {
     shared: Arc<Shared>,
@@ -176,6 +178,13 @@ impl SinkClient for KafkaSink {
         let topics = self.topics.list.iter();
         let changed = topics.filter(|topic| topic.lock().changed.is_some_and(is_recent));
         changed.map(|topic| topic.name.to_string()).collect()
+    }
+
+    fn recreated_topics(&self) -> Vec<String> {
+        let is_recent = |at: Instant| at.elapsed() < RECREATION;
+        let topics = self.shared.topics();
+        let recreated = topics.list.iter().filter(|it| it.lock().recreated.is_some_and(is_recent));
+        recreated.map(|topic| topic.name.to_string()).collect()
     }
 
     fn take_new_lanes(&mut self) {

@@ -166,6 +166,7 @@ alerts:
     - sinks_blocked: {above: 1}
     - failures_per_minute: {above: 1}
     - partitions_changed: {above: 1}
+    - topics_recreated: {above: 1}
     - missing_partitions: {above: 1}
     - halted: {above: 0}
     - walsender_synchronous: {above: 0}

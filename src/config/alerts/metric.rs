@@ -59,6 +59,8 @@ pub enum AlertMetric {
     FailuresPerMinute,
     /// Kafka topics whose number of partitions changed within the last ten minutes.
     PartitionsChanged,
+    /// Kafka topics that were recreated or truncated within the last hour.
+    TopicsRecreated,
     /// Outbox tables in daily partitions that have none for tomorrow.
     MissingPartitions,
     Halted,
@@ -109,7 +111,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 47] = {
+const METRICS: [(AlertMetric, &str, Unit); 48] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -144,6 +146,7 @@ const METRICS: [(AlertMetric, &str, Unit); 47] = {
         (M::SinksBlocked, "sinks_blocked", Unit::Count),
         (M::FailuresPerMinute, "failures_per_minute", Unit::Count),
         (M::PartitionsChanged, "partitions_changed", Unit::Count),
+        (M::TopicsRecreated, "topics_recreated", Unit::Count),
         (M::MissingPartitions, "missing_partitions", Unit::Count),
         (M::Halted, "halted", Unit::Flag),
         (M::WalsenderSynchronous, "walsender_synchronous", Unit::Flag),

@@ -36,7 +36,7 @@ type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u6
 
 /// `deploy/prometheus` has the same rules.
 #[rustfmt::skip]
-const DEFAULTS: [DefaultRule; 40] = {
+const DEFAULTS: [DefaultRule; 41] = {
     use Bound::{Above, Below};
     use Severity::{Critical, Warning};
     [
@@ -63,6 +63,7 @@ const DEFAULTS: [DefaultRule; 40] = {
         ("PgoutboxParkingFull", "parking-full", Critical, M::ParkedShare, Above, 0.8, 0.7, 0),
         ("PgoutboxWindowFull", "window-full", Critical, M::WindowFull, Above, 0.0, 0.0, 0),
         ("PgoutboxPartitionsChanged", "partitions-changed", Warning, M::PartitionsChanged, Above, 0.0, 0.0, 0),
+        ("PgoutboxTopicRecreated", "topic-recreated", Warning, M::TopicsRecreated, Above, 0.0, 0.0, 0),
         ("PgoutboxPartitionMissing", "partition-missing", Warning, M::MissingPartitions, Above, 0.0, 0.0, 0),
         ("PgoutboxHalted", "halted", Critical, M::Halted, Above, 0.0, 0.0, 0),
         ("PgoutboxSynchronousWalsender", "synchronous-walsender", Critical, M::WalsenderSynchronous, Above, 0.0, 0.0, 0),

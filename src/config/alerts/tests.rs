@@ -22,7 +22,7 @@ fn rule<'a>(alerts: &'a AlertsConfig, name: &str) -> &'a AlertRule {
 #[test]
 fn without_a_section_the_defaults_are_on_and_there_is_no_receiver() {
     let alerts = parse("  {}").unwrap();
-    assert_eq!(alerts.rules.len(), 38);
+    assert_eq!(alerts.rules.len(), 39);
     assert!(alerts.receivers.is_empty());
     let lag = rule(&alerts, "PgoutboxSlotLagSeconds");
     assert_eq!((lag.threshold, lag.clear, lag.wait), (300.0, 60.0, Duration::from_secs(30)));

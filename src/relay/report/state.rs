@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::journal::Tone;
 use crate::outbox::Position;
+use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -210,6 +211,24 @@ impl RelayStatus {
         self.sinks.iter().find(|it| it.name == sink)?.outage()
     }
 
+    pub fn recreated_topics(&self) -> impl Iterator<Item = &String> {
+        self.sinks.iter().flat_map(|sink| &sink.recreated_topics)
+    }
+
+    /// The cause and the fix, if topics have lost their records.
+    pub fn topic_loss(&self) -> Option<(String, String)> {
+        let mut topics = self.recreated_topics();
+        let subject = match (topics.next()?, topics.count()) {
+            (first, 0) => format!("topic `{first}` was"),
+            (first, more) => format!("topic `{first}` and {more} more were"),
+        };
+        let fix = format!(
+            "if consumers need those events, resend them before retention deletes their rows: `{RESEND} --all`; to spare \
+             other topics, replace `--all` with a filter such as `--aggregate-type`"
+        );
+        Some((format!("{subject} recreated or truncated, which removed delivered events"), fix))
+    }
+
     /// Removes what only a running session keeps current.
     pub fn clear_session(&mut self) {
         (self.window_full, self.state_error) = (false, None);
@@ -279,6 +298,9 @@ pub struct SinkStatus {
     /// Topics whose number of partitions changed within the last ten minutes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub changed_topics: Vec<String>,
+    /// Topics that were recreated or truncated within the last hour.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub recreated_topics: Vec<String>,
     /// A bounded number of its open circuit breakers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub open_breakers: Vec<BlockedDestination>,

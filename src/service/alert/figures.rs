@@ -78,6 +78,7 @@ impl Readings {
             M::SinksDisconnected => Some(self.disconnected().count() as f64),
             M::SinksBlocked => Some(self.blocked().count() as f64),
             M::PartitionsChanged => Some(self.changed_topics().count() as f64),
+            M::TopicsRecreated => Some(self.relay.recreated_topics().count() as f64),
             M::MissingPartitions => Some(self.missing_partitions as f64),
             M::RelayActive => flag(self.is_active || matches!(relay.state, State::Standby { .. })),
             M::Halted => flag(matches!(relay.state, State::Halted { .. })),
@@ -281,6 +282,10 @@ impl Readings {
                 let headline =
                     format!("topics whose partition count changed, which remaps keys: {shown}");
                 (headline, each(self.changed_topics(), |topic| format!("`{topic}`")), None)
+            }
+            M::TopicsRecreated => {
+                let (headline, fix) = self.relay.topic_loss()?;
+                (headline, Vec::new(), Some(fix))
             }
             M::MissingPartitions => {
                 let headline = format!("outbox tables without a partition for tomorrow: {shown}");

@@ -111,6 +111,11 @@ fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
             "1 after a topic's partition count changed",
             &|sink: &SinkStatus| !sink.changed_topics.is_empty(),
         ),
+        by_sink(
+            "topics_recreated",
+            "1 after a topic was recreated or truncated",
+            &|sink: &SinkStatus| !sink.recreated_topics.is_empty(),
+        ),
     ]
 }
 

@@ -33,6 +33,7 @@ pub enum ProblemKind {
     UnreadRows,
     Parked,
     IncompleteKeys,
+    TopicRecreated,
     ScheduleFailed,
     ScheduleOverdue,
     Resharding,

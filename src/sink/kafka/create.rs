@@ -22,7 +22,12 @@ impl Shared {
         match (&self.create_topics, found) {
             (Some(how), Lookup::Refused(code)) if error::is_missing(code) => {
                 match admin.create(&self.site, topic, how, false) {
-                    Ok(()) => Lookup::Pending,
+                    Ok(is_new) => {
+                        if let Some(known) = self.topics().find(topic).filter(|_| is_new) {
+                            known.lock().on_created();
+                        }
+                        Lookup::Pending
+                    }
                     Err(failure) => Lookup::Uncreated(failure),
                 }
             }
@@ -57,7 +62,7 @@ impl Admin {
         self.metadata().iter().flat_map(Metadata::topics).map(|it| it.name().to_owned()).collect()
     }
 
-    /// Creates `topic`; a trial only asks the brokers whether they would.
+    /// Creates `topic`; a trial only asks the brokers whether they would. Returns false if it exists.
     ///
     /// # Errors
     ///
@@ -68,16 +73,16 @@ impl Admin {
         topic: &str,
         how: &CreateTopics,
         is_trial: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let settings = settings(how);
         match self.request(topic, how, &settings, is_trial) {
             Ok(()) => {
                 if !is_trial {
                     tracing::info!(topic, "created the topic");
                 }
-                Ok(())
+                Ok(true)
             }
-            Err(Code::TopicAlreadyExists) => Ok(()),
+            Err(Code::TopicAlreadyExists) => Ok(false),
             // The client keeps the brokers' explanation to itself: each setting is tried alone.
             Err(Code::InvalidConfig) => {
                 let is_refused = |setting: &&(&str, &str)| {

@@ -158,9 +158,7 @@ impl ProducerContext for Callbacks {
         match result {
             Ok(message) => {
                 let partition = u32::try_from(message.partition()).unwrap_or(u32::MAX);
-                if let Some(flow) = topic.lock().flows.get_mut(partition as usize) {
-                    flow.acked += 1;
-                }
+                topic.lock().on_acknowledged(partition as usize, message.offset());
                 let lane = partition::lane(topic.index, partition);
                 failures::clear(&mut self.shared.suspects.lock(), id, lane);
                 self.shared.connected();

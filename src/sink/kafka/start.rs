@@ -201,7 +201,7 @@ fn find_or_ask(
     match admin::look(producer.client(), name) {
         Ok(Lookup::Refused(code)) if error::is_missing(code) => {
             let admin = shared.admin().map_err(|error| error::creation(&error))?;
-            admin.create(&shared.site, name, how, true)
+            admin.create(&shared.site, name, how, true).map(drop)
         }
         Ok(Lookup::Refused(code)) => Err(shared.site.topic(name, code)),
         Ok(_) => Ok(()),

@@ -21,6 +21,10 @@ pub(super) struct TopicState {
     pub(super) grown: Option<usize>,
     /// When a changed number was last taken over.
     pub(super) changed: Option<Instant>,
+    /// When the topic was last found to have lost its records.
+    pub(super) recreated: Option<Instant>,
+    /// By partition, the offset of the last acknowledged record; negative if unknown.
+    offsets: Vec<i64>,
     /// Number of the report by which the relay learns of the partitions, as
     /// [`Mailbox::put_all_noting`](crate::sink::Mailbox::put_all_noting) notes it.
     pub(super) told_by: Option<u64>,
@@ -42,6 +46,8 @@ impl TopicState {
             flows: Vec::new(),
             grown: None,
             changed: None,
+            recreated: None,
+            offsets: Vec::new(),
             told_by: None,
             limit: SizeLimit::default(),
             times: None,
@@ -66,6 +72,25 @@ impl TopicState {
         if size::is_large(size) {
             self.large.insert(partition, flow.sent);
         }
+    }
+
+    /// Counts an acknowledged event. An offset that does not ascend shows that earlier records are gone.
+    pub(super) fn on_acknowledged(&mut self, partition: usize, offset: i64) {
+        let Some(flow) = self.flows.get_mut(partition) else { return };
+        flow.acked += 1;
+        if self.offsets.get(partition).is_some_and(|last| (0..=*last).contains(&offset)) {
+            self.on_created();
+        }
+        self.offsets.resize(self.flows.len(), -1);
+        if let Some(last) = self.offsets.get_mut(partition) {
+            *last = offset;
+        }
+    }
+
+    /// The topic is new, which is a loss if it existed before.
+    pub(super) fn on_created(&mut self) {
+        self.recreated = (!self.flows.is_empty()).then(Instant::now);
+        self.offsets.clear();
     }
 
     /// Whether a [large](size::is_large) event of this partition is unacknowledged.
@@ -268,6 +293,20 @@ mod tests {
         topic.told_by = Some(5);
         assert_eq!(topic.told_partitions(4), None);
         assert_eq!(topic.told_partitions(5), Some(3));
+    }
+
+    #[test]
+    fn a_reused_offset_shows_a_recreated_topic_once() {
+        let mut topic = TopicState::new(Instant::now());
+        topic.on_created();
+        topic.learn_partitions(2);
+        // The client numbers a batch without a known offset from -1.
+        let acknowledged = [(0, 7), (1, 3), (0, -1), (0, 0), (0, 10), (0, 0), (1, 0), (0, 1)];
+        let found = acknowledged.map(|(partition, offset)| {
+            topic.on_acknowledged(partition, offset);
+            topic.recreated.take().is_some()
+        });
+        assert_eq!(found, [false, false, false, false, false, true, false, false]);
     }
 
     #[test]

@@ -465,6 +465,7 @@ fn whatever_is_wrong_has_words() {
         state: State::Halted { reason: "no grant".to_owned(), fix: None },
         publication_gap: Some(PublicationGap::new("no table".to_owned(), None)),
         window_full: true,
+        sinks: vec![SinkStatus { recreated_topics: vec!["a".to_owned()], ..sink(0) }],
         ..relay()
     };
     let readings = Readings { is_active: false, ..read(relay, slot) };

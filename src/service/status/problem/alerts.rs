@@ -104,6 +104,7 @@ fn relations(metric: M) -> (Vec<Kind>, &'static str) {
         M::OtherPrimaries => (&[], "rows written to another primary are not delivered"),
         M::WalsenderSynchronous => (&[], "no events are delivered until the setting changes"),
         M::PartitionsChanged => (&[], "consumers may see the events of a key out of order"),
+        M::TopicsRecreated => (&[Kind::TopicRecreated], "consumers may miss events"),
         M::MissingPartitions => (&[], "delivery is unaffected, but retention becomes slower"),
     };
     (causes.to_vec(), effect)

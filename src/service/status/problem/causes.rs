@@ -29,6 +29,7 @@ pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
         backfill(relay, current),
         parked(relay),
         retention(status),
+        recreated_topic(relay),
     ];
     own.into_iter()
         .chain(sinks)
@@ -198,6 +199,12 @@ fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     let problem = Problem::new(Kind::Backfill, Info, cause, "new events may wait until it ends");
     let detail = monitor.gaps.iter().find(|gap| gap.fix.is_none()).map(|gap| gap.reason.clone());
     Some(Problem { detail, fix: fix.to_owned(), ..problem })
+}
+
+fn recreated_topic(relay: &RelayStatus) -> Option<Problem> {
+    let (cause, fix) = relay.topic_loss()?;
+    let effect = "consumers miss the events that they had not read; new events are delivered";
+    Some(Problem::new(Kind::TopicRecreated, Warning, cause, effect).with_fix(fix))
 }
 
 fn retention(status: &StatusAnswer) -> Option<Problem> {

@@ -18,9 +18,9 @@ const FOLDER: &str = "docs/runbooks";
 const SECTIONS: [&str; 4] = ["## Meaning", "## Diagnosis", "## Remediation", "## Resolution"];
 
 /// Commands of this release.
-const COMMANDS: [&str; 12] = [
+const COMMANDS: [&str; 13] = [
     "run", "check", "init", "recover", "drop", "status", "alerts", "parked", "reshard", "audit",
-    "tail", "resend",
+    "tail", "resend", "verify",
 ];
 
 fn pages() -> BTreeSet<String> {

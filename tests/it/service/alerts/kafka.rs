@@ -3,11 +3,12 @@
 use serde_json::{Value, json};
 
 use super::{Watched, annotation, quick};
-use crate::support::{Database, Relay, Server, Settings, Topics, kafka_brokers, wait_until};
+use crate::support::{Database, Relay, Server, Settings, Topics, kafka_brokers, typed, wait_until};
 
 on_postgres!(
     a10_a_halt_names_the_event_and_what_to_type,
     parked_events_are_told_until_they_are_sent,
+    a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify,
 );
 
 async fn a10_a_halt_names_the_event_and_what_to_type(server: Server) {
@@ -70,6 +71,49 @@ async fn parked_events_are_told_until_they_are_sent(server: Server) {
         relay.status().await?["alerts"].as_array()?.is_empty().then_some(())
     })
     .await;
+}
+
+async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(server: Server) {
+    for is_by_relay in [true, false] {
+        let (database, topics) = (database(server).await, Topics::new(&kafka_brokers(), "lost"));
+        let mut settings = Settings::new(&database, &topics).with_short_waits();
+        if is_by_relay {
+            settings = settings.with("sinks.events.kafka.create_topics", json!({"partitions": 1}));
+        } else {
+            topics.create("order", 1, 1, &[]).await;
+        }
+        let output = |command, words: &[&str]| {
+            String::from_utf8(Relay::command(&settings, command, words).stdout).unwrap()
+        };
+        Relay::init(&settings, &database.admin_url());
+        let mut relay = Relay::streaming(&settings).await;
+        for n in 1..=8 {
+            database.insert("order", &n.to_string(), n).await;
+        }
+        relay.wait_status("the events", |it| it["sinks"][0]["delivered"] == 8).await;
+        assert_eq!(relay.metric("pgoutbox_topics_recreated", &[]).await, Some(0.0));
+
+        topics.delete("order").await;
+        wait_until("the deletion", async || (!topics.exists("order")).then_some(())).await;
+        if !is_by_relay {
+            topics.create("order", 1, 1, &[]).await;
+        }
+        database.insert("order", "9", 9).await;
+        let alert = relay.wait_for_log(&["PgoutboxTopicRecreated", "alert firing"]).await;
+        assert!(alert.contains(&topics.name("order")) && alert.contains("resend -c"), "{alert}");
+        relay.wait_status("the new event", |it| it["sinks"][0]["delivered"] == 9).await;
+        assert!(relay.status().await.unwrap()["problems"].to_string().contains("topic_recreated"));
+
+        let traced = output("trace", &[&database.id(1).await, "--record"]);
+        assert!(traced.contains("another event") && !traced.contains("header"), "{traced}");
+        let report = wait_until("the missing events", async || {
+            Some(output("verify", &[])).filter(|it| it.contains("8 missing events"))
+        })
+        .await;
+        Relay::follow(&settings, &typed(report.split_once("fix:").unwrap().1)[0]);
+        let report = output("verify", &[]);
+        assert!(report.contains("none missing"), "{report}");
+    }
 }
 
 /// Waits for an alert with these words.

@@ -59,6 +59,7 @@ impl Outgoing {
             blocked: self.blocked.list(),
             delivered: self.metrics.delivered.get(),
             changed_topics: self.sink.changed_topics(),
+            recreated_topics: self.sink.recreated_topics(),
             ..SinkStatus::default()
         }
     }
