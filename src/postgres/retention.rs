@@ -14,6 +14,7 @@ mod readers;
 mod proof;
 mod sweep;
 mod table;
+mod transaction;
 mod work;
 
 pub use cleaner::Cleaner;

@@ -40,6 +40,8 @@ pub enum HoldReason {
     OtherStatus,
     /// They count as published, but have no receipt.
     Unaccounted,
+    /// They cannot be compared with their receipts while an older transaction is open.
+    Transaction,
     /// The database refuses to delete them.
     Rejected,
 }

@@ -258,6 +258,7 @@ impl CleaningWork {
             let why = match first.reason {
                 HoldReason::Rejected => "they cannot be deleted",
                 HoldReason::Resend => "a resend may need them",
+                HoldReason::Transaction => "an older transaction is open",
                 _ => "they are not known to be published",
             };
             warn!(%table, rows = overdue, by, fix, "keeping expired rows: {why}");

@@ -30,6 +30,10 @@ pub(super) struct ReceiptProof {
     is_incomplete: bool,
     /// SQL conditions for rows that need a receipt, but that the comparisons do not cover.
     uncompared: Vec<Condition>,
+    /// The ID of the oldest transaction that was open when the pass began.
+    pub(super) horizon: u64,
+    /// An SQL condition for the expired rows that were written since that transaction began.
+    recent: Option<Condition>,
 }
 
 /// SQL conditions for the rows that must stay. Never NULL.
@@ -38,6 +42,8 @@ pub(super) struct KeptRows {
     pub(super) unaccounted: Condition,
     /// The next pass compares them.
     pub(super) uncompared: Condition,
+    /// Those of them that wait for an open transaction.
+    pub(super) behind_transaction: Condition,
 }
 
 impl ReceiptProof {
@@ -50,7 +56,12 @@ impl ReceiptProof {
     ) -> Result<Self, Failure> {
         let (access, expectations) =
             (ReceiptAccess::read(session, None).await?, TableReader::expectations(readers));
-        let mut proof = Self { may_list: access == ReceiptAccess::Ready, ..Self::default() };
+        let progress = Progress::now(session).await?;
+        let mut proof = Self {
+            may_list: access == ReceiptAccess::Ready,
+            horizon: progress.horizon,
+            ..Self::default()
+        };
         if access == ReceiptAccess::Denied {
             require_unused(session, expectations.iter().any(|it| it.since.is_some())).await?;
         }
@@ -63,7 +74,9 @@ impl ReceiptProof {
         let is_expired =
             format!("{} < {}::timestamptz", table.time, literal(&expired_at.to_string()));
         // The rows that every later query sees, as they are now.
-        let is_settled = format!("NOT {}", Progress::now(session).await?.is_recent());
+        let is_settled = format!("NOT {}", progress.is_recent());
+        proof.recent =
+            Some(Condition::from_sql(format!("({is_expired} AND NOT {is_settled}) IS TRUE")));
         let members: Vec<_> =
             parts.iter().filter(|oid| table.table.members.contains(oid)).collect();
         let is_member = format!("tableoid = ANY (ARRAY{members:?}::oid[])");
@@ -148,9 +161,11 @@ impl ReceiptProof {
                 text_array(ids)
             ),
         };
+        let uncompared = Condition::any(self.uncompared.clone());
         KeptRows {
             unaccounted: Condition::from_sql(unaccounted),
-            uncompared: Condition::any(self.uncompared.clone()),
+            behind_transaction: Condition::any(self.recent.clone()).and(&uncompared),
+            uncompared,
         }
     }
 }

@@ -70,6 +70,8 @@ pub(super) struct OldRows {
     pub(super) with_other_status: u64,
     pub(super) unaccounted: u64,
     pub(super) uncompared: u64,
+    /// Published and uncompared, because an older transaction is open.
+    pub(super) behind_transaction: u64,
     /// A constraint or a trigger has rejected their deletion, with this error.
     pub(super) rejected: u64,
     pub(super) rejection: Option<String>,
@@ -82,6 +84,7 @@ impl OldRows {
         self.with_other_status += more.with_other_status;
         self.unaccounted += more.unaccounted;
         self.uncompared += more.uncompared;
+        self.behind_transaction += more.behind_transaction;
         self.rejected += more.rejected;
         self.rejection = self.rejection.take().or_else(|| more.rejection.clone());
         self.needed.resize(more.needed.len().max(self.needed.len()), 0);
@@ -256,6 +259,11 @@ impl Sweep {
             &self.has_other_status,
             &self.kept.unaccounted.and(&self.is_published),
             &self.kept.uncompared,
+            &self
+                .kept
+                .behind_transaction
+                .and(&self.is_published)
+                .and(&self.kept.unaccounted.negated()),
         ];
         let columns: Vec<_> = kinds.into_iter().chain(&self.needed).map(Condition::count).collect();
         let mut counts: Vec<u64> = Vec::new();
@@ -268,22 +276,23 @@ impl Sweep {
         };
         self.scan.read(session, &columns, take).await?;
         let number = |column: usize| counts.get(column).copied().unwrap_or(0);
-        let needed = (5..columns.len()).map(number).collect();
-        let [free, unpublished, with_other_status, unaccounted, uncompared] =
-            [0, 1, 2, 3, 4].map(number);
+        let needed = (6..columns.len()).map(number).collect();
+        let [free, unpublished, with_other_status, unaccounted, uncompared, behind_transaction] =
+            [0, 1, 2, 3, 4, 5].map(number);
         Ok(OldRows {
             free,
             unpublished,
             with_other_status,
             unaccounted,
             uncompared,
+            behind_transaction,
             needed,
             ..OldRows::default()
         })
     }
 
     fn is_free(&self) -> Condition {
-        let KeptRows { unaccounted, uncompared } = &self.kept;
+        let KeptRows { unaccounted, uncompared, .. } = &self.kept;
         let reasons = self.needed.iter().rev().take(2).chain([unaccounted, uncompared]);
         self.is_published.and(&Condition::any(reasons.cloned()).negated())
     }

@@ -9,7 +9,8 @@ use super::proof::ReceiptProof;
 use super::readers::TableReader;
 use super::sweep::{OldRows, Sweep};
 use super::table::{CleanedTable, CleaningWay};
-use crate::config::PostgresConfig;
+use super::transaction::OldestTransaction;
+use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::{LOCKED, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::scan::{Condition, TableFile};
@@ -132,6 +133,7 @@ impl Cleaning {
         self.current = self.current.take().or_else(|| self.next_part());
         let Some(part) = &mut self.current else {
             self.hold_back();
+            self.name_transaction(session).await?;
             return Ok(CleaningStep::Done);
         };
         if !part.sweep.is_over() {
@@ -217,6 +219,37 @@ impl Cleaning {
             Some("needed") => {}
             _ => self.report.in_use.push(leaf),
         }
+        Ok(())
+    }
+
+    /// Reports a transaction that was open throughout the pass. One that has ended holds nothing back from the next pass.
+    async fn name_transaction(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        let rows = self.found.behind_transaction;
+        let delays_progress = self.found.unpublished > 0
+            && self.source.mode == SourceMode::Wal
+            && self.table.table.xid.is_none();
+        if rows == 0 && !delays_progress {
+            return Ok(());
+        }
+        let Some(open) = OldestTransaction::find(session, self.proof.horizon).await? else {
+            return Ok(());
+        };
+        let held_back = &mut self.report.held_back;
+        for held in held_back
+            .iter_mut()
+            .filter(|it| delays_progress && it.reason == HoldReason::Unpublished)
+        {
+            held.fix += &format!(
+                "; without an xid column, rows that are newer than {open} count as unpublished until it ends"
+            );
+        }
+        held_back.extend((rows > 0).then(|| HeldBack {
+            by: format!("{open}, which is older than they are"),
+            rows,
+            fix: open.fix(),
+            reason: HoldReason::Transaction,
+        }));
+        self.report.overdue += rows;
         Ok(())
     }
 

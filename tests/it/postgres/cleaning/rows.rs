@@ -15,6 +15,7 @@ on_postgres!(
     a33_a_row_that_a_parked_event_needs_stays,
     check_names_what_keeps_rows_from_being_deleted,
     rows_go_once_what_ran_beside_them_has_ended,
+    rows_behind_an_open_transaction_are_counted_and_it_is_named,
     a_referenced_row_stays_and_is_reported
 );
 
@@ -68,7 +69,7 @@ async fn rows_go_once_what_ran_beside_them_has_ended(server: Server) {
     let other = database.connect().await;
     other.run("BEGIN; SELECT pg_current_xact_id()").await;
     insert_old(&database, 5).await;
-    relay.wait_for_log(&["keeping expired rows"]).await;
+    relay.wait_for_log(&["keeping expired rows", "the open transaction of pid"]).await;
     let noted = "SELECT 1 FROM pgoutbox.relay WHERE published_at < now() - interval '6 seconds'";
     wait_until("nothing more to be noted", async || database.sql().value(noted).await).await;
     other.run("COMMIT").await;
@@ -200,4 +201,24 @@ async fn a_referenced_row_stays_and_is_reported(server: Server) {
     .await;
     relay.terminate().await;
     assert_eq!(clean(&settings, &[])["held_back"][0]["rows"], 2);
+}
+
+async fn rows_behind_an_open_transaction_are_counted_and_it_is_named(server: Server) {
+    let database = outbox(server, "open").await;
+    database.sql().run("ALTER TABLE outbox ADD xid xid8 DEFAULT pg_current_xact_id()").await;
+    let settings = with_retention(Settings::stdout(&database));
+    Relay::init(&settings, &database.admin_url());
+    let (_relay, other) = (Relay::streaming(&settings).await, database.connect().await);
+    other.run("BEGIN; SELECT pg_current_xact_id()").await;
+    let pid = other.value("SELECT pg_backend_pid()").await.unwrap();
+    database.insert("order", "a", 1).await;
+    let pass = || clean(&settings, &["--keep", "1s"]);
+    let report = wait_until("the transaction to be named", async || {
+        Some(pass())
+            .filter(|it| it["held_back"][0]["by"].to_string().contains(&format!("pid {pid}")))
+    })
+    .await;
+    assert_eq!(report["overdue"], 1);
+    database.sql().run(&typed(report["held_back"][0]["fix"].as_str().unwrap())[0]).await;
+    wait_until("the row to be deleted", async || (pass()["rows"] == 1).then_some(())).await;
 }
