@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rdkafka::admin::ResourceSpecifier;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::DeliveryResult;
 use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
 use rdkafka::{ClientContext, Statistics};
@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
-use super::admin::{Admin, Lookup};
+use super::admin::{Admin, Lookup, look};
 use super::settings::TopicSettings;
 use super::token::{self, Token};
 use super::{error, properties};
@@ -54,8 +54,10 @@ pub struct Cluster {
     pub leaders: BTreeSet<i32>,
     /// The topics that exist, in the order asked.
     pub topics: Vec<FoundTopic>,
-    /// Those that do not, or that we may not see.
+    /// Those that do not.
     pub missing: Vec<String>,
+    /// Those that the relay may not describe, whether or not they exist.
+    pub forbidden: Vec<String>,
     /// Whether the brokers say that they would create them.
     pub creates_topics: bool,
     /// How we would create them.
@@ -137,8 +139,10 @@ fn ask(admin: &Admin, site: &Site, topics: Vec<String>) -> Result<Cluster, Kafka
         Cluster { site: site.clone(), size: metadata.brokers().len(), ..Cluster::default() };
     for name in topics {
         let found = metadata.topics().iter().find(|found| found.name() == name);
-        match found.map(Lookup::of) {
-            Some(Lookup::Exists(partitions)) => {
+        // The list of all topics omits the forbidden ones.
+        let by_name = || look(admin.client.inner(), &name).map_err(KafkaError::MetadataFetch);
+        match found.map(Lookup::of).map_or_else(by_name, Ok)? {
+            Lookup::Exists(partitions) => {
                 cluster.leaders.extend(partitions.iter().map(|found| found.leader));
                 let copies = partitions.iter().map(|found| found.count).min();
                 let in_sync = partitions.iter().map(|found| (found.partition, found.in_sync));
@@ -149,6 +153,7 @@ fn ask(admin: &Admin, site: &Site, topics: Vec<String>) -> Result<Cluster, Kafka
                     settings: TopicSettings::new(),
                 });
             }
+            Lookup::Refused(Code::TopicAuthorizationFailed) => cluster.forbidden.push(name),
             _ => cluster.missing.push(name),
         }
     }

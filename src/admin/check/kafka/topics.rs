@@ -21,7 +21,8 @@ pub(super) fn judge(subject: &str, cluster: &Cluster, max_event_size: usize) -> 
     }
     let missing = cluster.missing.iter().map(|name| absent(subject, name, cluster));
     let found = faults.into_iter().map(|(fault, topics)| finding(subject, fault, &topics, cluster));
-    missing.chain(found).chain(summary(subject, cluster)).collect()
+    let denied = cluster.forbidden.iter().map(|name| forbidden(subject, name, cluster));
+    denied.chain(missing).chain(found).chain(summary(subject, cluster)).collect()
 }
 
 fn finding(subject: &str, fault: TopicFault, topics: &[&FoundTopic], cluster: &Cluster) -> Finding {
@@ -38,6 +39,11 @@ fn finding(subject: &str, fault: TopicFault, topics: &[&FoundTopic], cluster: &C
     }
 }
 
+fn forbidden(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
+    let message = format!("not authorized to access topic `{topic}`: its events are undeliverable");
+    Finding::warning(subject, message).fix(cluster.site.allow_on(topic, &["Write", "Describe"]))
+}
+
 /// Not an error: it may be created with its first event.
 fn absent(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
     if let Some(how) = &cluster.create_topics {
@@ -50,7 +56,7 @@ fn absent(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
     } else {
         "its events are parked unless the brokers auto-create topics"
     };
-    let message = format!("topic `{topic}` does not exist (or is hidden by ACLs): {consequence}");
+    let message = format!("topic `{topic}` does not exist: {consequence}");
     Finding::warning(subject, message).fix(format!("`{}`", cluster.site.create(topic)))
 }
 

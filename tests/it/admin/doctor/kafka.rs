@@ -128,3 +128,24 @@ async fn a_missing_topic_is_named_and_not_created_though_the_brokers_would() {
     assert!(fix.contains(&create), "{fix}");
     assert!(!topics.exists("order"), "created by a look");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forbidden_topic_is_not_taken_for_a_missing_one() {
+    let kafka = PrivateKafka::lent_pair().await;
+    let healthy = Healthy::new(Server::Newest).await;
+    let topics = Topics::new(&kafka.brokers(), "forbidden");
+    topics.create("payment", 1, 1, &[]).await;
+    healthy.database.insert("payment", "1", 1).await;
+    let brokers = kafka.sasl_brokers();
+    let mut settings = Settings::new(&healthy.database, &topics)
+        .with("sinks.events.kafka.brokers", Vec::from_iter(brokers.split(',')));
+    for (name, value) in PrivateKafka::sasl_properties() {
+        settings = settings.with_kafka_property(name, value);
+    }
+    for settings in [settings.clone(), settings.with("sinks.events.kafka.create_topics", json!({}))]
+    {
+        let fix =
+            check(&settings).await.fix("warning", &[&topics.name("payment"), "not authorized"]);
+        assert!(fix.contains("kafka-acls.sh"), "{fix}");
+    }
+}

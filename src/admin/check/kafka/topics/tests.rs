@@ -113,7 +113,7 @@ fn what_may_not_be_read_is_said_to_be_unknown() {
     let lines: Vec<String> =
         judge("sink `events`", &cluster, MIB).iter().map(ToString::to_string).collect();
     insta::assert_snapshot!(lines.join("\n"), @"
-    warning  sink `events`: topic `gone` does not exist (or is hidden by ACLs): its events are parked unless the brokers auto-create topics
+    warning  sink `events`: topic `gone` does not exist: its events are parked unless the brokers auto-create topics
              fix: `kafka-topics.sh --bootstrap-server b:9092 --create --topic gone`
     ok       sink `events`: topic `t`: size limits, replication and retention are not checked because the relay is not authorized to read the topic configuration
              fix: `kafka-acls.sh --bootstrap-server b:9092 --add --allow-principal User:relay --operation DescribeConfigs --topic t`
