@@ -50,6 +50,10 @@ use crate::routing::RoutedEvent;
 /// How many events change hands at once.
 const BATCH: usize = 64;
 
+/// RabbitMQ blocks publishers only during a memory or disk alarm.
+pub const ALARM_FIX: &str = "clear the alarm, which `rabbitmq-diagnostics alarms` shows: free disk space or memory on that node, \
+                             for example by consuming its queues; publishing then resumes automatically";
+
 /// A running RabbitMQ sink.
 pub struct RabbitMqSink {
     name: String,

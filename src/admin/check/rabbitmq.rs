@@ -7,10 +7,12 @@ mod topology;
 
 use std::collections::BTreeSet;
 
+use self::management::{Api, ResourceAlarm};
 use super::surveyed::Surveyed;
 use crate::config::{RabbitMqConfig, RouteConfig, TargetConfig};
 use crate::report::finding::Finding;
 use crate::routing::Destination;
+use crate::sink::rabbitmq::ALARM_FIX;
 use crate::sink::start::FixedDestinations;
 
 /// Asks the management API, where the configuration names it.
@@ -24,7 +26,7 @@ pub(super) async fn ask(
         |limit| too_large(&sink.subject, limit, sink.config.source.limits().max_event_size);
     let mut findings: Vec<Finding> = limit.and_then(too_large).into_iter().collect();
     let (Some(api), Some(server)) = (&rabbitmq.management, rabbitmq.servers.first()) else {
-        let message = "bindings and queues are not checked: this requires the RabbitMQ management \
+        let message = "alarms, bindings and queues are not checked: this requires the RabbitMQ management \
                        API (`management: {url: …}`)";
         findings.push(Finding::ok(sink.subject.clone(), message));
         return findings;
@@ -32,8 +34,14 @@ pub(super) async fn ask(
     let literals = sink.config.targets(sink.index).filter_map(literal);
     let destinations: BTreeSet<_> = literals.chain(sink.of_rows.iter().filter_map(names)).collect();
     let targets = destinations.iter().map(|(exchange, _)| exchange.clone()).collect();
-    let mut topology = match management::topology(api, &rabbitmq.tls, &server.vhost, targets).await
-    {
+    let read = async {
+        let api = Api::new(api, &rabbitmq.tls).await?;
+        let (alarms, topology) =
+            tokio::join!(api.alarms(), management::topology(&api, &server.vhost, targets));
+        findings.extend(alarms.iter().map(|it| alarm(&sink.subject, it)));
+        topology
+    };
+    let mut topology = match Box::pin(read).await {
         Ok(topology) => topology,
         Err(failure) => {
             let what = "bindings and queues are";
@@ -46,6 +54,12 @@ pub(super) async fn ask(
     }
     findings.extend(bindings::judge(&sink.subject, &topology, &destinations, &optional(sink)));
     findings
+}
+
+fn alarm(subject: &str, ResourceAlarm { node, resource }: &ResourceAlarm) -> Finding {
+    let message =
+        format!("node `{node}` has a {resource} alarm, so RabbitMQ blocks all publishers");
+    Finding::warning(subject, message).fix(ALARM_FIX)
 }
 
 /// The exchanges and routing keys that need no queue, because all their routes have `unroutable: drop`.

@@ -178,7 +178,8 @@ impl Driver {
         match event {
             Some(Event::ConnectionBlocked(reason)) => {
                 let message = format!("RabbitMQ has blocked publishing: {reason}");
-                let failure = Failure::transient(message).code("connection.blocked");
+                let failure =
+                    Failure::transient(message).code("connection.blocked").fix(super::ALARM_FIX);
                 self.shared.mailbox.put(Report::Blocked { destination: None, failure });
                 None
             }

@@ -36,20 +36,28 @@ struct Overview {
     rabbitmq_version: String,
 }
 
+#[derive(Deserialize)]
+struct AlarmCheck {
+    alarms: Vec<ResourceAlarm>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ResourceAlarm {
+    pub(super) node: String,
+    /// `disk space` or `memory`, if it blocks publishers.
+    pub(super) resource: String,
+}
+
 /// The exchanges and queues of `vhost`, and the bindings that messages to the `targets` exchanges can pass.
 ///
 /// # Errors
 ///
 /// Fixable where the API refuses us or does not understand; transient where nobody answers.
 pub(super) async fn topology(
-    config: &ManagementConfig,
-    files: &TlsFiles,
+    api: &Api<'_>,
     vhost: &str,
     targets: Vec<String>,
 ) -> Result<Topology, Failure> {
-    let username = config.username.clone();
-    let password = password::wait_for(&config.password, "management").await?;
-    let api = Api { config, files, credentials: Credentials::Password { username, password } };
     let vhost = path_segment(vhost);
     let exchanges = api.list(&format!("/api/exchanges/{vhost}"), EXCHANGE_COLUMNS).await?;
     let broker: Overview = api.get("/api/overview?columns=rabbitmq_version").await?;
@@ -76,13 +84,35 @@ pub(super) async fn topology(
     Ok(topology)
 }
 
-struct Api<'a> {
+pub(super) struct Api<'a> {
     config: &'a ManagementConfig,
     files: &'a TlsFiles,
     credentials: Credentials,
 }
 
-impl Api<'_> {
+impl<'a> Api<'a> {
+    pub(super) async fn new(
+        config: &'a ManagementConfig,
+        files: &'a TlsFiles,
+    ) -> Result<Self, Failure> {
+        let username = config.username.clone();
+        let password = password::wait_for(&config.password, "management").await?;
+        Ok(Self { config, files, credentials: Credentials::Password { username, password } })
+    }
+
+    /// The cluster's alarms, if the API reports any. Unlike `/api/nodes`, this needs no `monitoring` tag.
+    pub(super) async fn alarms(&self) -> Vec<ResourceAlarm> {
+        let answer = self.peer().get("/api/health/checks/alarms").await.ok();
+        let check = answer.and_then(|it| serde_json::from_slice::<AlarmCheck>(it.body()).ok());
+        let alarms = check.into_iter().flat_map(|it| it.alarms);
+        alarms.filter(|it| ["disk space", "memory"].contains(&&*it.resource)).collect()
+    }
+
+    fn peer(&self) -> Peer<'_> {
+        let Self { config, files: tls, credentials } = self;
+        Peer { url: &config.url, name: "RabbitMQ", credentials: Some(credentials), tls }
+    }
+
     /// Reads a list page by page, because each response is limited in time and size.
     async fn list<T: DeserializeOwned>(
         &self,
@@ -104,10 +134,7 @@ impl Api<'_> {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        let Self { config, files: tls, credentials } = self;
-        let credentials = Some(credentials);
-        let peer = Peer { url: &config.url, name: "RabbitMQ", credentials, tls };
-        let answer = peer.get(path).await.map_err(|error| self.no_answer(error))?;
+        let answer = self.peer().get(path).await.map_err(|error| self.no_answer(error))?;
         self.judge(answer.status())?;
         serde_json::from_slice(answer.body()).map_err(|error| {
             let said = "did not return a RabbitMQ management API response";

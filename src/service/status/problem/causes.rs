@@ -135,7 +135,11 @@ fn of_sink(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
     Some(Problem {
         subject: Some(name.clone()),
         detail: Some(outage.reason.clone()),
-        fix: format!("restore access to the broker; {then}"),
+        fix: outage
+            .fix
+            .clone()
+            .filter(|_| sink.connected)
+            .unwrap_or_else(|| format!("restore access to the broker; {then}")),
         ..Problem::new(Kind::SinkDown, Critical, cause, effect)
     })
 }

@@ -1,10 +1,12 @@
 //! A broker that takes smaller messages than the relay lets through, or gives up those that come back.
 
 use super::*;
+use crate::support::PrivateRabbit;
 
 on_each_rabbitmq!(
     a_broker_that_takes_less_than_the_largest_event_is_found,
     a_queue_that_gives_messages_up_is_found,
+    a_resource_alarm_is_named,
 );
 
 async fn a_broker_that_takes_less_than_the_largest_event_is_found(version: RabbitVersion) {
@@ -43,4 +45,20 @@ async fn a_queue_that_gives_messages_up_is_found(version: RabbitVersion) {
         let policies = rabbit.node().ctl(&policies);
         assert!(policies.contains(r#"{<<"delivery-limit">>, -1}"#), "{policies}");
     }
+}
+
+async fn a_resource_alarm_is_named(version: RabbitVersion) {
+    let (healthy, broker) =
+        (Healthy::new(version.postgres()).await, PrivateRabbit::lent(version).await);
+    let rabbit = Rabbit::create_on(broker.node(), "alarm");
+    rabbit.create_layout(QueueKind::Classic);
+    let settings = of_rabbit(&healthy.database, &rabbit);
+    tokio::task::block_in_place(|| broker.node().set_memory_alarm(true));
+    let fix = finds(&settings, &["sink `tasks`", "has a memory alarm"]).await;
+    assert_eq!(typed(&fix), ["rabbitmq-diagnostics alarms"]);
+    tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));
+    broker.node().ctl(&["set_disk_free_limit", "900000GB"]);
+    finds(&settings, &["has a disk space alarm"]).await;
+    broker.node().ctl(&["set_disk_free_limit", "50MB"]);
+    is_silent(&settings).await;
 }

@@ -57,7 +57,7 @@ async fn check_says_what_it_cannot_know(version: RabbitVersion) {
     scene.rabbit.create_exchange(EXCHANGE, "topic", json!({}));
     let checked = check(&scene.without_management).await;
     assert_eq!(checked.of("error"), [] as [&str; 0]);
-    let said = "sink `tasks` bindings and queues are not checked: this requires the RabbitMQ \
+    let said = "sink `tasks` alarms, bindings and queues are not checked: this requires the RabbitMQ \
                 management API (`management: {url: …}`)";
     assert!(checked.of("ok").contains(&said.to_owned()), "{checked:?}");
 

@@ -25,6 +25,10 @@ async fn a24_connection_blocked(version: RabbitVersion) {
     relay.wait_state("blocked").await;
     let status = relay.status().await.unwrap();
     assert!(status["reason"].as_str().unwrap().contains("low on memory"), "{status}");
+    assert!(
+        status["problems"][0]["fix"].as_str().unwrap().starts_with("clear the alarm"),
+        "{status}"
+    );
     assert_eq!(relay.get("/readyz").await.unwrap().0, 503);
     let blocked = relay.metric("pgoutbox_sink_blocked", &[r#"sink="tasks""#]).await;
     assert_eq!(blocked, Some(1.0));
