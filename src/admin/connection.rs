@@ -3,6 +3,7 @@
 use crate::config::{Config, PostgresConfig, Secret};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::preflight::suitable_server;
+use crate::postgres::replication::slot;
 use crate::postgres::shards;
 use crate::postgres::store::StateFormat;
 use crate::primitives::failure::{Class, Failure};
@@ -26,6 +27,23 @@ pub(super) fn administrator(
         )));
     }
     Ok(admin)
+}
+
+/// A session of the relay's role, if it may manage slots and the administrator may not.
+pub(super) async fn for_slots(
+    admin: &SqlSession,
+    relay: &Settings,
+    application_name: &str,
+) -> Result<Option<SqlSession>, Failure> {
+    if slot::is_permitted(admin).await? {
+        return Ok(None);
+    }
+    let Ok(session) = connect(relay, application_name).await else { return Ok(None) };
+    // `--url` may name another server, such as a copy with the same slot name.
+    let (doing, sql) = ("identifying the server", "SELECT pg_postmaster_start_time()::text");
+    let started: String = admin.query_one(doing, sql, &[]).await?.get(0);
+    let is_same = session.query_one(doing, sql, &[]).await?.get::<_, &str>(0) == started;
+    Ok((is_same && slot::is_permitted(&session).await?).then_some(session))
 }
 
 /// Connects to the primary, even if it can no longer serve a relay. Fails on a standby.

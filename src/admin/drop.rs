@@ -24,6 +24,8 @@ pub struct DropOptions {
 
 pub struct DropPlan {
     session: SqlSession,
+    /// Set if only the relay's role may manage slots.
+    slots: Option<SqlSession>,
     options: DropOptions,
     refusal: Option<Failure>,
     pub steps: Vec<DropStep>,
@@ -45,7 +47,8 @@ pub async fn plan(
     config: &Config<PostgresConfig>,
     options: DropOptions,
 ) -> Result<DropPlan, Failure> {
-    let admin = administrator(&Settings::of(config)?, options.url.as_ref())?;
+    let settings = Settings::of(config)?;
+    let admin = administrator(&settings, options.url.as_ref())?;
     let session = connection::to_primary(config, &admin, "pgoutbox drop").await?;
     let (source, named) = (&config.source, options.slot.as_deref());
     let set = named.or(source.sharding.set.as_deref());
@@ -54,16 +57,21 @@ pub async fn plan(
         None => shards::verify_count(&session, source).await?,
     };
     let (all, mut refusal) = (leaving(&session, source, named, &members).await?, None);
+    let steps = teardown::steps(&session, set, &all).await?;
+    let slots = match steps.iter().any(|it| matches!(it, DropStep::DropSlot(..))) {
+        true => connection::for_slots(&session, &settings, "pgoutbox drop").await?,
+        false => None,
+    };
     // Pending and replaced shards owe nothing.
     let owes = |it: &&Leaving| {
         all.len() == 1 || it.has_marker && it.membership().is_none_or(|it| !it.is_pending)
     };
     for leaving in all.iter().filter(owes).filter(|_| !options.force) {
-        refusal = refusal.or(leaving.refusal(&session).await?);
+        let found = leaving.refusal(&session, slots.as_ref().unwrap_or(&session)).await;
+        refusal = refusal.or(found.map_err(|failure| options.explained(failure))?);
     }
-    let steps = teardown::steps(&session, set, &all).await?;
     let warnings = stale_keys(&session, set, &all).await;
-    Ok(DropPlan { session, options, refusal, steps, warnings })
+    Ok(DropPlan { session, slots, options, refusal, steps, warnings })
 }
 
 /// The keys that a resend leaves on an old event. State that is unreadable, or predates resends, does not prevent the drop.
@@ -130,7 +138,7 @@ async fn leaving(
 /// Drops the objects if the plan passes [`DropPlan::check`].
 pub async fn apply(plan: &DropPlan) -> Result<(), Failure> {
     plan.check()?;
-    teardown::execute(&plan.session, &plan.steps)
+    teardown::execute(&plan.session, plan.slots.as_ref(), &plan.steps)
         .await
         .map_err(|failure| plan.options.explained(failure))
 }

@@ -200,11 +200,12 @@ impl ReshardPlan<'_> {
             else {
                 continue;
             };
-            teardown::execute(&self.session, std::slice::from_ref(&step)).await?;
+            teardown::execute(&self.session, None, std::slice::from_ref(&step)).await?;
             match step {
                 DropStep::Keep(what, why) => observer.report("kept", &format!("{what}: {why}"))?,
                 DropStep::Drop(what, _)
                 | DropStep::DropTrigger(what, _)
+                | DropStep::DropSlot(what, _)
                 | DropStep::End(what, _) => {
                     observer.report("dropped", &what)?;
                 }

@@ -79,7 +79,9 @@ fn show(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
     let [drop, end, keep] =
         if dry_run { ["drop", "stop", "keep"] } else { ["dropped", "stopped", "kept"] };
     let line = |step: &DropStep| match step {
-        DropStep::Drop(what, _) | DropStep::DropTrigger(what, _) => format!("{drop:8} {what}\n"),
+        DropStep::Drop(what, _) | DropStep::DropSlot(what, _) | DropStep::DropTrigger(what, _) => {
+            format!("{drop:8} {what}\n")
+        }
         DropStep::End(what, _) => format!("{end:8} {what}\n"),
         DropStep::Keep(what, why) => format!("{keep:8} {what}: {why}\n"),
     };

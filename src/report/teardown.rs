@@ -7,6 +7,8 @@ pub enum DropStep {
     Drop(String, String),
     /// The same for an object whose removal locks one of the application's tables.
     DropTrigger(String, String),
+    /// The same for a slot, which needs the REPLICATION privilege.
+    DropSlot(String, String),
     /// A connection that holds the slot.
     End(String, String),
     /// What, and why.

@@ -128,6 +128,18 @@ pub struct Created {
     pub failover: bool,
 }
 
+/// Whether the session's role may create, read and drop slots.
+pub async fn is_permitted(session: &SqlSession) -> Result<bool, Failure> {
+    let doing = "checking privileges";
+    let sql = "SELECT rolreplication OR rolsuper FROM pg_roles WHERE rolname = current_user";
+    if session.query_one(doing, sql, &[]).await?.get(0) {
+        return Ok(true);
+    }
+    // Managed services grant it through roles. The function checks the privilege before its invalid arguments.
+    let tried = session.batch(doing, "SELECT pg_replication_slot_advance('', '0/0')").await;
+    Ok(!tried.is_err_and(|it| it.peer_code() == Some("42501")))
+}
+
 /// The statement that makes the slot on a server of this version (`server_version_num`).
 pub fn create_sql(name: &str, server_version: i32) -> String {
     let failover = if server_version >= FAILOVER_VERSION { ", failover => true" } else { "" };

@@ -48,24 +48,45 @@ impl DropStep {
     /// Its part of the main transaction, with the semicolon.
     fn statement(&self) -> Option<String> {
         match self {
-            Self::Drop(_, sql) | Self::End(_, sql) => Some(format!("{sql}; ")),
+            Self::Drop(_, sql) | Self::DropSlot(_, sql) | Self::End(_, sql) => {
+                Some(format!("{sql}; "))
+            }
             Self::DropTrigger(..) | Self::Keep(..) => None,
         }
     }
 }
 
-/// Drops each trigger in its own transaction, and then everything else in one.
-pub async fn execute(session: &SqlSession, steps: &[DropStep]) -> Result<(), Failure> {
+/// Drops each trigger in its own transaction, and then everything else in one. `slots` drops the slots, if `session` may not.
+pub async fn execute(
+    session: &SqlSession,
+    slots: Option<&SqlSession>,
+    steps: &[DropStep],
+) -> Result<(), Failure> {
     for step in steps {
         if let DropStep::DropTrigger(what, sql) = step {
             session.ddl(&format!("dropping {what}"), sql, LOCK_RETRIES).await?;
         }
     }
-    let sql: String = steps.iter().filter_map(DropStep::statement).collect();
+    let statements = |of_slots: bool| -> String {
+        let steps = steps
+            .iter()
+            .filter(|it| matches!(it, DropStep::DropSlot(..) | DropStep::End(..)) == of_slots);
+        steps.filter_map(DropStep::statement).collect()
+    };
+    let (objects, of_slots) = (statements(false), statements(true));
+    let Some(slots) = slots else { return transaction(session, &(objects + &of_slots)).await };
+    // A trial shows that the rest can follow. The state goes last, because only it says that the slot is the relay's.
+    // BEGIN includes the preceding statements of the query.
+    transaction(session, &format!("{objects}BEGIN; ROLLBACK")).await?;
+    transaction(slots, &of_slots).await?;
+    transaction(session, &objects).await
+}
+
+async fn transaction(session: &SqlSession, sql: &str) -> Result<(), Failure> {
     if sql.is_empty() {
         return Ok(());
     }
-    session.ddl("dropping the relay's database objects", &sql, LOCK_RETRIES).await
+    session.ddl("dropping the relay's database objects", sql, LOCK_RETRIES).await
 }
 
 /// The steps that remove a relay, or all shards of the set `set`, in the order in which they are done.
@@ -239,6 +260,6 @@ impl Leaving {
             let end = format!("SELECT pg_terminate_backend({}, 5000)", holder.pid);
             DropStep::End(format!("pid {}, the reader of slot {name}", holder.pid), end)
         });
-        end.into_iter().chain([DropStep::Drop(what, drop)]).collect()
+        end.into_iter().chain([DropStep::DropSlot(what, drop)]).collect()
     }
 }

@@ -19,8 +19,12 @@ const RUN: &str = "run the relay until all events are delivered, or discard them
 
 impl Leaving {
     /// Why the relay should not go yet, if that is so. The fix ends where the command that does it all the same is
-    /// named.
-    pub async fn refusal(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
+    /// named. `slots` reads the slot.
+    pub async fn refusal(
+        &self,
+        session: &SqlSession,
+        slots: &SqlSession,
+    ) -> Result<Option<Failure>, Failure> {
         let Some(name) = &self.name else { return Ok(None) };
         if let Some(holder) =
             self.slot.as_ref().filter(|slot| slot.is_here).and_then(|slot| slot.holder.as_ref())
@@ -45,7 +49,7 @@ impl Leaving {
                     .fix("stop that process first, or remove its state anyway:"),
             ));
         }
-        let lost = self.undelivered(session, name).await?;
+        let lost = self.undelivered(session, slots, name).await?;
         Ok(lost.map(|(lost, fix)| {
             Failure::fixable(format!("the relay with slot `{name}` {lost}")).fix(fix)
         }))
@@ -54,6 +58,7 @@ impl Leaving {
     async fn undelivered(
         &self,
         session: &SqlSession,
+        slots: &SqlSession,
         name: &str,
     ) -> Result<Option<(String, String)>, Failure> {
         if self.tables.contains(&"parked")
@@ -77,7 +82,7 @@ impl Leaving {
         // A slot that stays delivers its events to another client.
         if has_slot
             && self.drops_slot
-            && let Some(waiting) = waiting(session, source, view.as_ref()).await
+            && let Some(waiting) = waiting(slots, source, view.as_ref()).await?
         {
             return Ok(Some((waiting, RUN.to_owned())));
         }
@@ -109,16 +114,18 @@ async fn waiting(
     session: &SqlSession,
     source: &PostgresConfig,
     view: Option<&View>,
-) -> Option<String> {
+) -> Result<Option<String>, Failure> {
     let stored = view
         .and_then(|view| view.stored.current())
         .into_iter()
         .flat_map(|state| state.registry.prefixes.clone());
     let prefixes: Vec<String> =
         source.messages.iter().map(|it| it.prefix().to_owned()).chain(stored).collect();
-    match slot::count_events(session, source, &prefixes, true).await {
+    Ok(match slot::count_events(session, source, &prefixes, true).await {
         Ok(0) => None,
         Ok(events) => Some(format!("has at least {} to deliver", counted(events, "event"))),
+        // `--force` would lack the same privilege.
+        Err(failure) if !slot::is_permitted(session).await? => return Err(failure),
         Err(failure) => Some(format!("may have undelivered events: {failure}")),
-    }
+    })
 }

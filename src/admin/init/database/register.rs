@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::existing::Existing;
 use super::{APPLICATION_NAME, Init};
+use crate::admin::connection;
 use crate::config::SourceMode;
-use crate::postgres::client::{self, functions};
+use crate::postgres::client::{self, SqlSession, functions};
 use crate::postgres::preflight::{self, Context};
 use crate::postgres::replication::slot;
 use crate::postgres::store::receipts::current_horizon;
@@ -192,8 +193,17 @@ impl Init<'_> {
         edit.commit(&state).await
     }
 
-    pub(super) async fn create_slot(&mut self, name: &str) -> Result<Lsn, Failure> {
-        let creator = client::connect(self.admin, APPLICATION_NAME).await?;
+    async fn create_slot(&mut self, name: &str) -> Result<Lsn, Failure> {
+        let admin = client::connect(self.admin, APPLICATION_NAME).await?;
+        let relay = connection::for_slots(&admin, self.context.settings, APPLICATION_NAME).await?;
+        self.create_slot_on(relay.unwrap_or(admin), name).await
+    }
+
+    pub(super) async fn create_slot_on(
+        &mut self,
+        creator: SqlSession,
+        name: &str,
+    ) -> Result<Lsn, Failure> {
         let created =
             slot::create(creator, self.context.session, name, self.options.timeout).await?;
         let failover = if created.failover { ", failover" } else { "" };

@@ -3,11 +3,11 @@
 
 use std::cell::Cell;
 
-use super::Init;
 use super::register::Start;
+use super::{APPLICATION_NAME, Init};
 use crate::admin::init::{InitObserver, InitPlan};
 use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::{SqlSession, functions};
+use crate::postgres::client::{SqlSession, connect, functions};
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::slot;
 use crate::postgres::shards;
@@ -108,7 +108,9 @@ impl Init<'_> {
         self.publication().await?;
         let catalog = Catalog::read(session, source, Vec::new()).await?;
         shards::drop_pending_slot(session, &view).await?;
-        let position = self.create_slot(name).await?;
+        // The handover drops slots as the administrator, so one without that privilege must fail here.
+        let creator = connect(self.admin, APPLICATION_NAME).await?;
+        let position = self.create_slot_on(creator, name).await?;
         store::set_timeline(session, name, functions::timeline(session).await?).await?;
         shards::restart_pending(session, source, &catalog, Some(position)).await
     }

@@ -7,6 +7,7 @@ on_each_postgres!(drop_removes_what_init_made_and_a_second_one_finds_nothing);
 on_postgres!(
     a_message_that_was_not_delivered_is_found_behind_others,
     drop_keeps_what_others_made_or_need,
+    an_owner_without_replication_creates_and_drops_the_relay,
     a_slot_that_was_left_behind_is_named_and_dropped_as_printed,
     a_lost_slot_is_dropped_once_its_rows_are_given_up,
     a_standby_has_nothing_to_drop
@@ -222,4 +223,37 @@ async fn insert(database: &Database) {
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
                   VALUES ('order', 'a', 'placed', '{}')";
     database.sql().run(insert).await;
+}
+
+async fn an_owner_without_replication_creates_and_drops_the_relay(server: Server) {
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let database = Database::create_on(&postgres.cluster(), "owner").await;
+    let (name, sql, settings) = (database.name(), database.sql(), settings(&database));
+    sql.run(&format!("CREATE ROLE owner LOGIN PASSWORD 'x'; ALTER DATABASE {name} OWNER TO owner"))
+        .await;
+    let url = database.cluster().url_of("owner", "x", name);
+    let created = command(&settings, "init", &["--url", &url, "--create-table"]).await;
+    assert!(created.success, "{created:?}");
+    let drop = async || command(&settings, "drop", &["--url", &url]).await;
+    insert(&database).await;
+    assert!(drop().await.stderr.contains("has at least 1 event to deliver"));
+    let mut relay = Relay::streaming(&settings).await;
+    relay.wait_printed(1).await;
+    assert!(relay.terminate().await.success());
+
+    for (change, undo) in [
+        (format!("ALTER ROLE {name} NOREPLICATION"), format!("ALTER ROLE {name} REPLICATION")),
+        (
+            format!("ALTER PUBLICATION {name} OWNER TO postgres"),
+            format!("ALTER PUBLICATION {name} OWNER TO owner"),
+        ),
+    ] {
+        sql.run(&change).await;
+        let denied = drop().await;
+        assert!(!denied.success && !denied.stderr.contains("--force"), "{denied:?}");
+        assert_eq!(there(&database).await.len(), 3);
+        sql.run(&undo).await;
+    }
+    let ended = drop().await;
+    assert!(ended.success && there(&database).await.is_empty(), "{ended:?}");
 }
