@@ -133,6 +133,11 @@ impl<'a> SkippedRows<'a> {
         }
     }
 
+    #[must_use]
+    pub fn polled_by_mark(self) -> Self {
+        Self { selector: Selector::Resend, ..self }
+    }
+
     /// The rows that are pending in the state `before`, and published in the state `after`.
     pub fn between(table: &'a Table, before: &State, after: &State) -> Self {
         let selector = match before.progress(table.oid).snapshot {

@@ -44,6 +44,11 @@ impl Existing {
         }
     }
 
+    /// Whether the table's status column alone says which existing rows are sent.
+    pub(super) fn follows_mark(&self, oid: u32) -> bool {
+        self.tables.iter().all(|(table, condition)| table.oid != oid || condition.is_none())
+    }
+
     /// Adds the missing entries. A table that `is_added` to an existing relay is pinned in any case.
     pub(super) fn register(&self, state: &mut State, is_added: bool) {
         for (table, condition) in &self.tables {
@@ -103,8 +108,7 @@ impl Init<'_> {
             Vec::new(),
         );
         for table in tables {
-            // One that cannot be polled yet may get a status column.
-            if source.mode == SourceMode::Table && !matches!(table.polling_mark(), Ok(None)) {
+            if source.mode == SourceMode::Table && self.leaves_to_mark(&table, backfill)? {
                 existing.tables.push((table, None));
                 continue;
             }
@@ -140,6 +144,24 @@ impl Init<'_> {
             existing.baselines.extend(baseline.map(|it| (table.oid, it)));
         }
         Ok(existing)
+    }
+
+    /// Whether all unmarked rows of a polled table are sent. Only explicit options exclude some.
+    fn leaves_to_mark(&mut self, table: &Table, backfill: Option<bool>) -> Result<bool, Failure> {
+        let excludes = backfill == Some(false) || self.options.existing_where.is_some();
+        let why = match table.polling_mark() {
+            Ok(None) => return Ok(false),
+            _ if !excludes || backfill != self.options.backfill => return Ok(true),
+            Ok(Some(_)) if backfill.is_some() => return Ok(false),
+            Ok(Some(_)) => "`--existing-where` needs `--existing send`",
+            // It may get a status column.
+            Err(_) => "it cannot be polled yet",
+        };
+        self.say(
+            "warning",
+            &format!("table {}: no existing row is skipped, because {why}", table.name),
+        )?;
+        Ok(true)
     }
 
     /// Offers to send the rows whose status is neither `unsent` nor `sent`, or else reports them.
@@ -204,15 +226,19 @@ impl Init<'_> {
             (true, None) => return Ok(()),
         };
         let mut rows = Vec::new();
+        let mut is_marked =
+            source.mode == SourceMode::Wal && source.kinds().any(|table| table.mark.is_some());
         for (table, _) in existing.tables.iter().filter(|(_, condition)| condition.is_some()) {
             let condition = match has_new_slot && !existing.sends {
                 true => is_skipped.clone(),
                 false => format!("{is_skipped} AND NOT {}", existing.now.unpublished(table)),
             };
-            rows.push(SkippedRows::existing(table, &condition));
+            let is_polled_by_mark =
+                source.mode == SourceMode::Table && matches!(table.polling_mark(), Ok(Some(_)));
+            is_marked |= is_polled_by_mark;
+            let skipped = SkippedRows::existing(table, &condition);
+            rows.push(if is_polled_by_mark { skipped.polled_by_mark() } else { skipped });
         }
-        let is_marked =
-            source.mode == SourceMode::Wal && source.kinds().any(|table| table.mark.is_some());
         let mark = if is_marked { ", and `run` updates their status column" } else { "" };
         let catalog = Catalog::read(session, source, Vec::new()).await?;
         let notice =

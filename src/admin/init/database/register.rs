@@ -280,7 +280,10 @@ impl Init<'_> {
                         &mark,
                     )
                     .map_or(Ok(()), Err)?;
-                    state.edit(table.oid, |entry| (entry.mark, entry.pin) = (Some(mark), None));
+                    // Otherwise the relay adopts the column, once it has marked the skipped rows.
+                    if existing.follows_mark(table.oid) {
+                        state.edit(table.oid, |entry| (entry.mark, entry.pin) = (Some(mark), None));
+                    }
                 }
             }
         }

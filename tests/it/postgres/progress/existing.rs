@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::scene::{Scene, Verdict, delivers, equal, event, message, numbers};
-use crate::support::{Relay, wait_until};
+use crate::support::{Relay, typed, wait_until};
 
 scenarios!(
     rows_without_xid_or_order_come_first,
@@ -11,6 +11,9 @@ scenarios!(
     a_table_without_unsent_rows_sends_no_history,
     messages_written_before_the_first_run_are_kept,
     a_lock_does_not_restart_the_backfill,
+    skip_applies_to_a_polled_status_column,
+    a_condition_applies_to_a_polled_status_column,
+    skip_applies_to_an_added_table_with_a_status_column,
 );
 
 async fn rows_without_xid_or_order_come_first(mut scene: Scene) -> Verdict {
@@ -97,4 +100,52 @@ async fn a_lock_does_not_restart_the_backfill(mut scene: Scene) -> Verdict {
 
 async fn wait_for_event(relay: &Relay, n: u32) {
     wait_until(&format!("event {n}"), async || numbers(relay).contains(&n).then_some(())).await;
+}
+
+async fn skip_applies_to_a_polled_status_column(mut scene: Scene) -> Verdict {
+    scene.use_status_column().await;
+    scene.insert(1).await;
+    scene.insert(2).await;
+    let (_, output) = scene.try_as(&scene.settings, &["init", "--existing", "skip"]);
+    scene.insert(3).await;
+    let locker = scene.begin("SELECT FROM outbox WHERE payload = '2' FOR UPDATE").await;
+    let relay = scene.start().await;
+    delivers(&relay, &[3]).await?;
+    locker.run("COMMIT").await;
+    scene.insert(4).await;
+    scene.wait_for("NOT EXISTS (SELECT FROM outbox WHERE processed_at IS NULL)").await;
+    delivers(&relay, &[3, 4]).await?;
+    let notice =
+        output.lines().find(|it| it.starts_with("skipped  2 rows")).ok_or(output.clone())?;
+    let since = notice.split('\'').nth(1).ok_or(output.clone())?;
+    assert!(typed(notice).last().unwrap().starts_with("pgoutbox resend"), "{notice}");
+    assert!(Relay::command(&scene.settings, "resend", &["--since", since]).status.success());
+    delivers(&relay, &[3, 4, 1, 2]).await
+}
+
+async fn a_condition_applies_to_a_polled_status_column(mut scene: Scene) -> Verdict {
+    scene.use_status_column().await;
+    scene.insert(1).await;
+    scene.insert(2).await;
+    scene.admin(&["init", "--existing", "send", "--existing-where", "seq = 2"]);
+    scene.insert(3).await;
+    let relay = scene.start().await;
+    scene.wait_for("NOT EXISTS (SELECT FROM outbox WHERE processed_at IS NULL)").await;
+    delivers(&relay, &[2, 3]).await
+}
+
+async fn skip_applies_to_an_added_table_with_a_status_column(mut scene: Scene) -> Verdict {
+    scene.use_status_column().await;
+    scene.insert(1).await;
+    scene.admin(&["init"]);
+    scene
+        .run(&format!(
+            "CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL); {}",
+            event("outbox_2", 2)
+        ))
+        .await;
+    scene.set("tables", json!(["public.outbox", "public.outbox_2"]));
+    scene.admin(&["init", "--existing", "skip"]);
+    scene.run(&event("outbox_2", 3)).await;
+    delivers(&scene.start().await, &[1, 3]).await
 }
