@@ -251,7 +251,7 @@ impl Wal {
             stall: permit.stall(Instant::now(), &report).or(silence),
             state_error: permit.state_error.clone(),
             needs_reopen: permit.reopen.is_some(),
-            is_exhausted: false,
+            is_exhausted: permit.is_exhausted(&report),
             turns: self.link.turns.load(Ordering::Relaxed),
         }
     }

@@ -158,6 +158,11 @@ impl Permit {
         self.catalog_check.is_some()
     }
 
+    /// Whether a drain has read its last transaction.
+    pub fn is_exhausted(&self, report: &StreamReport) -> bool {
+        self.drain_end.is_some_and(|end| report.idle >= end)
+    }
+
     /// What has kept the reader blocked for some time.
     pub fn stall(&self, now: Instant, report: &StreamReport) -> Option<Failure> {
         report

@@ -190,3 +190,22 @@ async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
     let numbers = reader.read_to_end().iter().map(|it| number(it.value.as_deref().unwrap()));
     assert_complete_and_ordered(&Vec::from_iter(numbers.filter(|n| *n < 1000)), 1000);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_event_does_not_stop_a_switch_to_polling() {
+    let (server, outbox) = webhook(json!({})).await;
+    server.respond_with(|it| if number(&it.body) == 0 { 500 } else { 204 });
+    let database = &outbox.database;
+    let columns = "ALTER TABLE outbox ADD IF NOT EXISTS seq bigserial, ADD IF NOT EXISTS xid xid8 DEFAULT pg_current_xact_id()";
+    database.sql().run(columns).await;
+    database.insert("order", "bad", 0).await;
+    let settings = outbox.settings.clone().with("source.postgres.mode", "table");
+    Relay::init(&settings, &database.admin_url());
+    let _relay = Relay::start(&settings);
+    wait_until("the first attempt", async || (server.requests() > 0).then_some(())).await;
+    database.insert("order", "bad", 1).await;
+    database.insert("order", "good", 2).await;
+    wait_until("the other key", async || (numbers(&server, 0) == [2]).then_some(())).await;
+    server.respond_with(|_| 204);
+    wait_until("the parked key", async || (numbers(&server, 0) == [2, 0, 1]).then_some(())).await;
+}
