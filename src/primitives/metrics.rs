@@ -51,6 +51,8 @@ pub struct Metrics {
     pub events_dead: IntCounter,
     pub events_skipped: IntCounter,
     pub late_events: IntCounter,
+    pub pgoutput_protocol: IntGauge,
+    pub protocol_fallbacks: IntCounter,
     pub seconds_since_confirm: Gauge,
     pub active: IntGauge,
     pub source_connected: IntGauge,
@@ -188,6 +190,14 @@ impl Metrics {
             late_events: counter(
                 "late_events_total",
                 "Cassandra rows that a sweep found behind the cursor",
+            )?,
+            pgoutput_protocol: flag(
+                "pgoutput_protocol",
+                "The pgoutput protocol version in use; 0 while no slot is read",
+            )?,
+            protocol_fallbacks: counter(
+                "protocol_fallbacks_total",
+                "Fallbacks from pgoutput protocol 2 to 1",
             )?,
             seconds_since_confirm: gauge(
                 "seconds_since_confirm",

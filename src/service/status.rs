@@ -92,6 +92,13 @@ impl Status {
         self.metrics.render(gauges::gauges(&self.relay.borrow(), &self.slots.borrow(), now)?)
     }
 
+    fn pgoutput(&self) -> Option<PgoutputStatus> {
+        let protocol = self.metrics.pgoutput_protocol.get();
+        let is_shown = protocol > 0 && self.config.source.postgres()?.streams_large_transactions;
+        is_shown
+            .then(|| PgoutputStatus { protocol, fallbacks: self.metrics.protocol_fallbacks.get() })
+    }
+
     /// The relay's status as a JSON object.
     pub fn json(&self) -> serde_json::Result<String> {
         let answer = self.answer();
@@ -119,6 +126,7 @@ impl Status {
             uptime_seconds: now.seconds_since(relay.started_at),
             events_received: self.metrics.events_received.get(),
             late_events: relay.group.as_ref().map(|_| self.metrics.late_events.get()),
+            pgoutput: self.pgoutput(),
             overdue_rows: self.metrics.cleaning.overdue_rows.get().unsigned_abs(),
             confirmed_lag_bytes: confirmed_lag(&relay, &monitor),
             oldest_unacknowledged_seconds: oldest_age(&relay, now),
@@ -152,6 +160,9 @@ pub struct StatusAnswer {
     /// Rows that sweeps have found in that time; only with Cassandra.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub late_events: Option<u64>,
+    /// Only while a slot is read with `large_transactions: stream`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pgoutput: Option<PgoutputStatus>,
     /// Expired rows that the last retention pass has kept.
     pub overdue_rows: u64,
     /// `None` if there is no slot, or the server has not reported anything yet.
@@ -165,6 +176,13 @@ pub struct StatusAnswer {
     pub problems: Vec<Problem>,
     /// Those that fire.
     pub alerts: Vec<AlertStatus>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub struct PgoutputStatus {
+    pub protocol: i64,
+    /// From protocol 2 to 1, since the start or reload.
+    pub fallbacks: u64,
 }
 
 /// The object that `/alerts` gives.

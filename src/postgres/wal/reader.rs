@@ -27,7 +27,7 @@ use super::{Ending, Subscription};
 use crate::outbox::{LogicalMessages, Position, Transaction};
 use crate::postgres::client::{INTERNAL, is_lasting};
 use crate::postgres::pgoutput::{Message, Streamed};
-use crate::postgres::progress::{Permit, StreamState};
+use crate::postgres::progress::{Permit, Protocol, StreamState};
 use crate::postgres::replication::{Filled, Frame, Gathering, Identity, Stream, publication};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
@@ -67,6 +67,8 @@ pub(super) struct Reader {
     logical: LogicalMessages,
     window: Window,
     metrics: Arc<Metrics>,
+    /// The protocol that the metrics show.
+    protocol: Protocol,
     channels: Channels,
     feedback: Feedback,
     /// Commit time of the last transaction, if no keepalive has come since.
@@ -109,6 +111,7 @@ impl Reader {
             relations: Relations::new(Arc::clone(&subscription)),
             logical: LogicalMessages::new(&subscription.source.messages),
             commit_rate: CommitRate::new(subscription.source.gather),
+            protocol: progress.protocol(),
             progress,
             subscription,
             stream,
@@ -131,6 +134,7 @@ impl Reader {
     pub(super) fn run(mut self) -> Result<(), Failure> {
         let ended = self.read();
         self.publish_report();
+        self.metrics.pgoutput_protocol.set(0);
         match ended {
             Ok(Ending::Finish) => {
                 let confirmed = self.confirmable();
@@ -225,6 +229,7 @@ impl Reader {
 
     fn publish_report(&mut self) {
         self.channels.link.publish_report(&mut self.progress);
+        self.publish_protocol();
     }
 
     fn take_permit(&mut self) {

@@ -64,6 +64,7 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
         sql.run(&format!("BEGIN; {BULK}")).await;
         database.insert("order", "a", 2).await;
         sql.run("COMMIT").await;
+        wait_for_output(&settings, "status", "protocol 1, which spills").await;
         wait_until("protocol 2", async || {
             // This lets `restart_lsn` advance without waiting for the background writer.
             sql.run("CHECKPOINT").await;
@@ -71,6 +72,13 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
         })
         .await;
     }
+    wait_for_output(
+        &settings,
+        "status",
+        "protocol 2, which streams large transactions; 2 fallbacks",
+    )
+    .await;
+    assert_eq!(relay.metric("pgoutbox_protocol_fallbacks_total", &[]).await, Some(2.0));
     assert_eq!(relay.status().await.unwrap()["reconnects"], 0);
     assert!(relay.terminate().await.success());
     assert_eq!(relay.printed().len(), 5);

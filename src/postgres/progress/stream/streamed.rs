@@ -105,7 +105,7 @@ impl StreamState {
                 return Verdict::Discard;
             }
             Streamed::Content => {
-                return Verdict::Reread("a large transaction has published changes");
+                return Verdict::Reread("a streamed transaction has published changes");
             }
             Streamed::Abort { .. } if self.blocks.rolled_back.len() >= MAX_ROLLED_BACK => {
                 return Verdict::Reread("too many large transactions are open");

@@ -28,6 +28,14 @@ impl Reader {
         Ok(())
     }
 
+    pub(super) fn publish_protocol(&mut self) {
+        let before = std::mem::replace(&mut self.protocol, self.progress.protocol());
+        if (before, self.protocol) == (Protocol::V2, Protocol::V1) {
+            self.metrics.protocol_fallbacks.inc();
+        }
+        self.metrics.pgoutput_protocol.set(if self.protocol == Protocol::V2 { 2 } else { 1 });
+    }
+
     /// Call this between transactions, with all changes handed over.
     pub(super) fn reconnect(&mut self, protocol: Protocol) -> Result<(), Failure> {
         // If the reconnect fails, another process may resume from this position.

@@ -6,7 +6,7 @@ use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, Wals
 use crate::primitives::advice::RECOVER;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
-use crate::service::status::{StatusAnswer, StatusLine, Tone};
+use crate::service::status::{PgoutputStatus, StatusAnswer, StatusLine, Tone};
 
 /// With less time left than this, an operator must act at once, or today.
 const HOUR: f64 = 3600.0;
@@ -49,6 +49,7 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     }
     let mut lines = vec![lag(status), time_left(monitor), slot(status), wal(status)];
     lines.extend(monitor.walsender.iter().map(|sender| walsender(sender, monitor)));
+    lines.extend(status.pgoutput.map(pgoutput));
     lines.extend(decoding(monitor).into_iter().chain(spill(monitor)));
     lines.extend(holding(&monitor.holding));
     lines.extend(monitor_itself(monitor));
@@ -181,6 +182,15 @@ fn walsender(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
     );
     let tone = if monitor.synchronous().is_some() { Tone::Bad } else { Tone::Plain };
     StatusLine::new("walsender", text).tone(tone)
+}
+
+fn pgoutput(PgoutputStatus { protocol, fallbacks }: PgoutputStatus) -> StatusLine {
+    let verb = if protocol == 1 { "spills" } else { "streams" };
+    let fallbacks = counted(fallbacks, "fallback");
+    StatusLine::new(
+        "pgoutput",
+        format!("protocol {protocol}, which {verb} large transactions; {fallbacks}"),
+    )
 }
 
 fn decoding(monitor: &SlotReport) -> Option<StatusLine> {

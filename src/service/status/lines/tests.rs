@@ -28,6 +28,7 @@ fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
         uptime_seconds: 11_520.0,
         events_received: 1_234_600,
         late_events: None,
+        pgoutput: None,
         confirmed_lag_bytes: Some(relay.confirmed_lag_bytes()),
         oldest_unacknowledged_seconds: relay.oldest_unacknowledged.map(|_| 12.5),
         monitor: monitor.clone(),
