@@ -8,7 +8,9 @@ use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::Table;
 use crate::postgres::{preflight, store};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
 
 const ROLE: &str = "\
 SELECT current_user::text, role.rolreplication OR role.rolsuper
@@ -19,11 +21,13 @@ LEFT JOIN pg_roles AS role ON role.rolname = $1::text::name";
 const PARTITIONED: &str = "\
 SELECT root.relkind = 'p',
        coalesce(bool_or(leaf.relname::text = root.relname || '_default')
-                AND bool_or(leaf.relname ~ '_[0-9]{8}$' AND left(leaf.relname::text, -9) = root.relname), false)
+                AND bool_or(leaf.relname ~ '_[0-9]{8}$' AND left(leaf.relname::text, -9) = root.relname), false),
+       coalesce(bool_and(leaf.relname::text = root.relname || '_default')
+                AND pg_get_partkeydef(root.oid) = 'RANGE (created_at)', false)
 FROM pg_class AS root
 LEFT JOIN pg_inherits ON inhparent = root.oid
 LEFT JOIN pg_class AS leaf ON leaf.oid = inhrelid
-WHERE root.oid = to_regclass($1)
+WHERE root.relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1::text::name) AND root.relname = $2::text::name
 GROUP BY root.oid";
 
 const MAY_MARK: &str =
@@ -37,10 +41,24 @@ pub struct RelayRole {
     pub may_replicate: bool,
 }
 
+#[derive(Default)]
 pub struct Partitioning {
     pub is_partitioned: bool,
     /// The partitions are named like those that the relay creates.
     pub is_daily: bool,
+    /// It is as `--migration` creates it. Another tool may be meant to add the partitions.
+    has_only_default: bool,
+}
+
+impl Partitioning {
+    /// For a table whose partitions the relay does not maintain.
+    pub fn warning(&self, table: &TableName) -> Option<Finding> {
+        let message =
+            "has only its default partition, and the relay creates no daily partitions for it";
+        let fix = format!("to create them: `{INIT} --url ADMIN --create-table --partitioned`");
+        self.has_only_default
+            .then(|| Finding::warning(format!("table `{table}`"), message).fix(fix))
+    }
 }
 
 /// `None` if the role does not exist.
@@ -117,8 +135,15 @@ pub async fn partitioning(
     table: &TableName,
 ) -> Result<Partitioning, Failure> {
     let doing = format!("inspecting table `{table}`");
-    let row = session.query_one(&doing, PARTITIONED, &[&table.sql()]).await?;
-    Ok(Partitioning { is_partitioned: row.get(0), is_daily: row.get(1) })
+    let Some(row) = session.query_opt(&doing, PARTITIONED, &[&table.schema, &table.table]).await?
+    else {
+        return Ok(Partitioning::default());
+    };
+    Ok(Partitioning {
+        is_partitioned: row.get(0),
+        is_daily: row.get(1),
+        has_only_default: row.get(2),
+    })
 }
 
 pub async fn create_partition_functions(

@@ -6,6 +6,7 @@ use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::retention::{AHEAD, CleanedTable, CleaningWay, Days};
+use crate::postgres::setup::live;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_duration};
@@ -66,7 +67,9 @@ async fn next_partitions(
     context: &Context<'_>,
     table: &TableName,
 ) -> Result<Option<Finding>, Failure> {
-    let Some(lacking) = Days::lacking(context.session, table).await? else { return Ok(None) };
+    let Some(lacking) = Days::lacking(context.session, table).await? else {
+        return Ok(live::partitioning(context.session, table).await?.warning(table));
+    };
     let subject = format!("partitions of `{table}`");
     if !lacking.tomorrow {
         let ahead = i64::from(AHEAD) + 1 - lacking.days;

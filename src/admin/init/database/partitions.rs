@@ -28,7 +28,7 @@ impl Init<'_> {
         for config in publication::tables(session, &config.source).await? {
             let table = TableName::from(&config);
             if Days::lacking(session, &table).await?.is_none() {
-                let Partitioning { is_partitioned, is_daily } =
+                let found @ Partitioning { is_partitioned, is_daily, .. } =
                     live::partitioning(session, &table).await?;
                 if self.options.partitioned && !is_partitioned {
                     let stays = "already exists and is not partitioned; `--partitioned` applies only to \
@@ -37,6 +37,7 @@ impl Init<'_> {
                 }
                 let wants_days = is_daily || self.options.partitioned && is_partitioned;
                 if !wants_days {
+                    found.warning(&table).iter().try_for_each(|it| self.warn(it))?;
                     continue;
                 }
                 live::create_partition_functions(session, &config).await?;

@@ -1,8 +1,12 @@
 //! `init --print --migration`.
 
+use super::{check, init, typed};
 use crate::support::{Database, Relay, Server, Settings};
 
-on_postgres!(a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup);
+on_postgres!(
+    a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup,
+    a_partitioned_table_without_daily_partitions_is_reported
+);
 
 async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(server: Server) {
     let partitioned = &["--create-table", "--partitioned"][..];
@@ -28,4 +32,18 @@ async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(se
         assert_eq!(sql.value(indexes).await, before);
         assert_eq!(Relay::start(&settings).wait_printed(1).await[0]["event_type"], "early");
     }
+}
+
+async fn a_partitioned_table_without_daily_partitions_is_reported(server: Server) {
+    const WARNING: &str = "has only its default partition";
+    let database = Database::create(server, "migration").await;
+    let (sql, settings) = (database.sql(), Settings::stdout(&database));
+    let printed =
+        Relay::command(&settings, "init --print --migration --create-table --partitioned", &[]);
+    sql.run(&String::from_utf8(printed.stdout).unwrap()).await;
+    assert!(init(&database, &settings, &[]).await.contains(WARNING));
+    sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
+    let fix = check(&settings).await.fix("warning", &[WARNING]);
+    Relay::follow(&settings, &typed(&fix)[0].replace("ADMIN", &database.admin_url()));
+    check(&settings).await.fix("ok", &["partitions of", "exist for"]);
 }
