@@ -355,11 +355,16 @@ async fn preview(
 fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
     let mut screen = Screen::new(false);
     let tables: HashSet<_> = events.iter().map(|it| (&it.schema, &it.table)).collect();
+    let mut fixes = HashSet::new();
     for event in events {
         let shown = if json {
             print(&json_line(event))
         } else {
-            screen.show(&block(event, tables.len() > 1))
+            let mut lines = block(event, tables.len() > 1);
+            let fix =
+                event.fix.as_ref().filter(|it| event.fate != Fate::Skipped && fixes.insert(*it));
+            lines.extend(fix.map(|fix| StatusLine::new("fix", fix)));
+            screen.show(&lines)
         };
         shown.map_err(unwritable)?;
     }
@@ -369,8 +374,10 @@ fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
 /// The last line of a command that was about some events; about none is a failure.
 fn done(ParkedAnswer { events, keys, .. }: ParkedAnswer, what: &str) -> Result<(), Failure> {
     if events == 0 {
-        return Err(Failure::definite("no matching events")
-            .fix(format!("list parked events: `{PARKED_LIST}`")));
+        return Err(Failure::definite(
+            "no matching events are parked; an automatic retry may have delivered them",
+        )
+        .fix(format!("to see what is still parked: `{PARKED_LIST}`")));
     }
     let events = counted(events, "event");
     // The relay does not always know.

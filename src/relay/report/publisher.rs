@@ -41,6 +41,7 @@ impl Publisher {
             let (before, sinks) = (status.state.clone(), status.sinks.clone());
             change(status);
             self.note_sinks(&sinks, &status.sinks);
+            note_rejection(&sinks, status);
             if status.state == before {
                 return;
             }
@@ -76,6 +77,22 @@ impl Publisher {
                 self.journal.note(tone, format!("sink `{}` {verb}", now.name));
             }
         }
+    }
+}
+
+/// Records a new failure of one sink or destination, which leaves the relay streaming.
+fn note_rejection(before: &[SinkStatus], status: &mut RelayStatus) {
+    if status.state != State::Streaming {
+        return;
+    }
+    let mut blocked = status.sinks.iter().flat_map(|sink| &sink.blocked);
+    let blocked = blocked.find(|it| before.iter().all(|sink| !sink.blocked.contains(it)));
+    let blocked = blocked.map(|it| (Timestamp::now(), &it.reason));
+    let rejected = status.parked.obstacles.iter().map(|it| (it.since, &it.reason));
+    if let Some((at, reason)) = rejected.chain(blocked).max()
+        && status.last_error.as_ref().is_none_or(|last| last.at < at)
+    {
+        status.last_error = Some(LastError { at, reason: reason.clone() });
     }
 }
 

@@ -152,7 +152,7 @@ fn answer(query: &str, served: &Served) -> PageAnswer {
         lines: lines(&answer, before.as_ref()),
         unsettled_events: answer.relay.window_events,
         room: WalRoom::of(&answer.monitor),
-        traffic: journal.traffic(),
+        traffic: with_parked(journal.traffic(), &parked.obstacles),
         gaps: gaps.top(GAPS).collect(),
         more_gaps: gaps.omitted(GAPS),
         parked: parked.obstacles.iter().take(PARKED).map(cause).collect(),
@@ -180,6 +180,19 @@ const GAPS: usize = 10;
 
 /// More causes than these are counted.
 const PARKED: usize = 20;
+
+/// Adds the events that a sink has rejected, which it no longer counts.
+fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traffic> {
+    for row in &mut rows {
+        for obstacle in obstacles.iter().filter(|it| it.sink == row.sink) {
+            if row.destination.as_ref().is_none_or(|it| *it == obstacle.destination) {
+                row.waiting += obstacle.events;
+                row.oldest = row.oldest.into_iter().chain([obstacle.since]).min();
+            }
+        }
+    }
+    rows
+}
 
 #[cfg(test)]
 mod tests {

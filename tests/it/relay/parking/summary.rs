@@ -33,6 +33,7 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     let list =
         |options| on_terminal(settings, &format!("pgoutbox parked list -c orders.yaml {options}"));
     assert_line(&list("--cause msg_size_too_large"), &["26 parked events, 1 ordering key"]);
+    assert_line(&list("| cat"), &["fix", "`kafka-configs.sh "]);
     assert_line(&list("-n 1"), &["and 1 more"]);
     for (options, start) in [("--events", "event "), ("| cat", "event "), ("--json", "{\"id\":")] {
         assert_eq!(
@@ -46,6 +47,7 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     let headline = "27 events are parked: 26 due to MSG_SIZE_TOO_LARGE, 1 due to illegal_topic";
     browser.wait_for("#sentence", &[headline]).await;
     browser.wait_for("#now + #parked", &[&big, "touch ran"]).await;
+    browser.wait_for("#sinks .destination [data-label=Waiting]", &["26"]).await;
     let commands = browser.evaluate(COMMANDS).await;
     let [list, Value::String(command)] = &commands.as_array().unwrap()[..] else {
         panic!("{commands}")
@@ -55,6 +57,7 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
 
     let status = on_terminal(settings, "pgoutbox status -c orders.yaml");
     assert_line(&status, &["27 events are parked"]);
+    assert_line(&status, &["last error", "topic"]);
     assert_line(&status, &["26 events", &big, "exceeds"]);
 }
 
