@@ -171,7 +171,8 @@ pub fn main() -> ExitCode {
     }
     let cli = Cli::parse();
     let is_direct = matches!(&cli.command, Command::Run(arguments) if arguments.is_direct());
-    ended(log::init(is_direct).and_then(|()| match cli.command {
+    let is_report = matches!(&cli.command, Command::Check(arguments) if !arguments.json);
+    ended(log::init(is_direct, is_report).and_then(|()| match cli.command {
         Command::Init(arguments) => init::run(arguments),
         Command::Drop(arguments) => drop::run(arguments),
         Command::Reshard(arguments) => reshard::run(arguments),

@@ -71,7 +71,11 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
                 );
             }
 
-            ("delivered", format!("to `{}`", event.destination.name()), fields(config, &event))
+            (
+                "delivered",
+                format!("to `{}`", Destination::label(&event.destination.name())),
+                fields(config, &event),
+            )
         }
         Routed::Dropped(_, route) => {
             ("dropped", format!("by route {}", u32::from(route.0) + 1), BTreeMap::new())

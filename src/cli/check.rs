@@ -32,7 +32,7 @@ pub(super) struct CheckArgs {
     config: ConfigArgs,
     /// Print a JSON array of {severity, subject, message, fix}
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Failure> {

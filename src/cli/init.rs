@@ -36,33 +36,39 @@ Create an inbox in a consumer's database to deduplicate events (docs/inbox.md):
 Generate a starter configuration from a database:
   pgoutbox init --example --url postgres://relay@db/shop > pgoutbox.yaml";
 
+const SETUP: &str = "Database setup";
+const ROWS: &str = "Existing rows";
+const SQL: &str = "Printing SQL";
+const EXAMPLE: &str = "Generating a configuration";
+const INBOX: &str = "Consumer inbox";
+
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct InitArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Print the SQL or CQL instead of running it, without connecting
-    #[arg(long, conflicts_with_all = ["url", "share_publication", "existing", "existing_where"])]
-    print: bool,
-    /// With `--print`: print only the outbox tables, as SQL that a migration tool can run in its transaction
-    #[arg(long, requires = "print", conflicts_with_all = ["url", "inbox", "example", "prune", "share_publication", "existing", "existing_where"])]
-    migration: bool,
-    /// With `--migration`: print only the schedule tables, for outbox tables that exist
-    #[arg(long, requires = "migration")]
-    schedule_only: bool,
-    /// Only print a commented configuration for the database at `--url`
-    #[arg(long, group = "direct", requires = "url", conflicts_with_all = ["config", "print"])]
-    example: bool,
-    /// Only create an inbox table for consumer deduplication; with `--url`, no configuration file is needed
-    #[arg(long, conflicts_with_all = NOT_FOR_INBOX)]
-    inbox: bool,
-    /// Grant this role access to the inbox
-    #[arg(long, value_name = "ROLE", requires = "inbox")]
-    role: Option<String>,
-    #[command(flatten)]
-    direct: DirectArgs,
     #[command(flatten)]
     setup: SetupArgs,
+    /// Print the SQL or CQL instead of running it, without connecting
+    #[arg(long, conflicts_with_all = ["url", "share_publication", "existing", "existing_where"], help_heading = SQL)]
+    print: bool,
+    /// With `--print`: print only the outbox tables, as SQL that a migration tool can run in its transaction
+    #[arg(long, requires = "print", conflicts_with_all = ["url", "inbox", "example", "prune", "share_publication", "existing", "existing_where"], help_heading = SQL)]
+    migration: bool,
+    /// With `--migration`: print only the schedule tables, for outbox tables that exist
+    #[arg(long, requires = "migration", help_heading = SQL)]
+    schedule_only: bool,
+    /// Only print a commented configuration for the database at `--url`
+    #[arg(long, group = "direct", requires = "url", conflicts_with_all = ["config", "print"], help_heading = EXAMPLE)]
+    example: bool,
+    /// Only create an inbox table for consumer deduplication; with `--url`, no configuration file is needed
+    #[arg(long, conflicts_with_all = NOT_FOR_INBOX, help_heading = INBOX)]
+    inbox: bool,
+    /// Grant this role access to the inbox
+    #[arg(long, value_name = "ROLE", requires = "inbox", help_heading = INBOX)]
+    role: Option<String>,
+    #[command(flatten, next_help_heading = EXAMPLE)]
+    direct: DirectArgs,
 }
 
 const NOT_FOR_INBOX: [&str; 6] =
@@ -71,33 +77,33 @@ const NOT_FOR_INBOX: [&str; 6] =
 /// The arguments that become [`InitOptions`].
 #[derive(Debug, Args)]
 struct SetupArgs {
-    /// Connect with this administrator URL and grant the configured role the privileges that `run` needs
-    #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)))]
+    /// Connect with this PostgreSQL URL of an administrator, and grant the configured role the privileges that `run` needs
+    #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)), help_heading = SETUP)]
     url: Option<Secret>,
     /// Create the configured outbox table if it does not exist
-    #[arg(long)]
+    #[arg(long, help_heading = SETUP)]
     create_table: bool,
     /// Create the table with daily partitions, which the relay creates in advance and drops after `retention`
-    #[arg(long, requires = "create_table")]
+    #[arg(long, requires = "create_table", help_heading = SETUP)]
     partitioned: bool,
     /// Add a NOTIFY trigger to each table to wake the relay on commit (`mode: table` only)
-    #[arg(long)]
+    #[arg(long, help_heading = SETUP)]
     notify: bool,
     /// Allow using a publication that another relay also reads
-    #[arg(long)]
+    #[arg(long, help_heading = SETUP)]
     share_publication: bool,
     /// Forget tables and row filters that are no longer configured; unpublished rows of those tables are not sent
-    #[arg(long, conflicts_with_all = ["print", "inbox"])]
+    #[arg(long, conflicts_with_all = ["print", "inbox"], help_heading = SETUP)]
     prune: bool,
     /// Maximum time that slot creation waits for open transactions
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration, help_heading = SETUP)]
     timeout: Duration,
     /// How to handle rows that exist before the relay first reads a table
-    #[arg(long, value_name = "WHAT")]
+    #[arg(long, value_name = "WHAT", help_heading = ROWS)]
     existing: Option<Existing>,
     /// SQL condition that selects the rows to backfill [default: rows that are unsent according to `processed_at` or
     /// the table's `mark` column, otherwise all rows]
-    #[arg(long, value_name = "CONDITION")]
+    #[arg(long, value_name = "CONDITION", help_heading = ROWS)]
     existing_where: Option<String>,
 }
 

@@ -31,9 +31,10 @@ const CRATES: &[&str] = &["pgoutbox", "rdkafka", "tokio_postgres", "rustls", "hy
 /// The same goes for the NATS and Cassandra clients, for AWS's SDK, which logs tokens, and for reqwest, which logs URLs.
 const SILENT: [&str; 5] = ["lapin", "async_nats", "scylla", "aws_", "reqwest"];
 
-/// On a terminal, `is_direct` leaves out what only a service has to say.
-pub(super) fn init(is_direct: bool) -> Result<(), Failure> {
-    let usual = if is_direct && io::stderr().is_terminal() { "warn" } else { "info" };
+/// On a terminal, `is_direct` leaves out what only a service has to say. `is_report` always does, and logs text.
+pub(super) fn init(is_direct: bool, is_report: bool) -> Result<(), Failure> {
+    let is_terminal = io::stderr().is_terminal();
+    let usual = if is_report || is_direct && is_terminal { "warn" } else { "info" };
     let is_set = |text: &String| !text.trim().is_empty();
     let common = || env::var(COMMON_VARIABLE).ok().filter(is_set);
     let filter = match env::var(VARIABLE) {
@@ -54,7 +55,8 @@ pub(super) fn init(is_direct: bool) -> Result<(), Failure> {
         // It would report a line that cannot be written to the same place, and panic.
         .log_internal_errors(false);
     // A second start changes nothing and is not worth an error.
-    drop(if io::stderr().is_terminal() {
+    drop(if is_terminal || is_report {
+        let builder = if is_terminal { builder } else { builder.with_ansi(false) };
         builder.fmt_fields(EscapedFields).finish().with(heard).try_init()
     } else {
         let json = builder.with_ansi(false).json().flatten_event(true);

@@ -193,11 +193,10 @@ fn connection_failed(settings: &Settings, failure: &Failure) -> Finding {
     let finding = Finding::from_failure("connection", failure);
     let fix = match failure.peer_code() {
         _ if finding.fix.is_some() => return finding,
-        // No line of pg_hba.conf lets this role in; a replication connection to a database counts as
-        // one to the database.
+        // One code covers a missing role, NOLOGIN and a rejection by pg_hba.conf.
         Some("28000") => format!(
-            "add a line for database `{dbname}` and role `{user}` to `pg_hba.conf`, then `SELECT \
-             pg_reload_conf()`"
+            "check that role `{user}` exists and has LOGIN; if it does, add a line for it and database `{dbname}` to \
+             `pg_hba.conf`, then `SELECT pg_reload_conf()`"
         ),
         Some("28P01") => format!("check the password of role `{user}`"),
         Some("3D000") => format!("check the database name `{dbname}`"),

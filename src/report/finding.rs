@@ -101,8 +101,19 @@ impl Finding {
         self
     }
 
+    /// A message that begins with a verb continues the name of its subject.
+    fn sentence(&self) -> String {
+        let Self { subject, message, .. } = self;
+        let verbs = [
+            "is ", "was ", "has ", "does ", "will ", "exist ", "holds ", "lacks ", "belongs ",
+            "uses ",
+        ];
+        let continues = subject.ends_with('`') && verbs.iter().any(|it| message.starts_with(it));
+        format!("{subject}{} {message}", if continues { "" } else { ":" })
+    }
+
     pub fn failure(&self) -> Failure {
-        let failure = Failure::new(self.class, format!("{}: {}", self.subject, self.message));
+        let failure = Failure::new(self.class, self.sentence());
         match &self.fix {
             Some(fix) => failure.fix(fix.clone()),
             None => failure,
@@ -177,7 +188,7 @@ impl fmt::Display for Level {
 /// `ok       slot `orders`: …`, and the fix on lines of its own.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:8} {}: {}", self.severity, escape(&self.subject), escape(&self.message))?;
+        write!(f, "{:8} {}", self.severity, escape(&self.sentence()))?;
         match &self.fix {
             Some(fix) => write!(f, "\n{:8} fix: {}", "", command_by_line(fix, 14)),
             None => Ok(()),
@@ -195,7 +206,7 @@ mod tests {
         let failure = Failure::definite("slot `orders` is gone").fix("begin afresh");
         let finding = Finding::from_failure("slot `orders`", &failure);
         assert_eq!(finding.message, "is gone");
-        assert_eq!(finding.failure().to_string(), "slot `orders`: is gone");
+        assert_eq!(finding.failure().to_string(), "slot `orders` is gone");
         assert_eq!(finding.failure().class(), Class::Definite);
     }
 
@@ -221,7 +232,7 @@ mod tests {
         let finding = Finding::error("slot `orders`", "is of plugin `wal2json`").fix("drop it");
         assert_eq!(
             finding.to_string(),
-            "error    slot `orders`: is of plugin `wal2json`\n         fix: drop it"
+            "error    slot `orders` is of plugin `wal2json`\n         fix: drop it"
         );
         assert_eq!(
             Finding::ok("server", "PostgreSQL 18.6").to_string(),

@@ -33,6 +33,11 @@ pub enum Destination {
 }
 
 impl Destination {
+    /// A [name](Self::name) for display, without an empty routing key. The name itself is stored and sent in dead letters.
+    pub fn label(name: &str) -> &str {
+        name.strip_suffix(", routing key ").unwrap_or(name)
+    }
+
     /// What an operator knows it by; to be shown in backticks.
     pub fn name(&self) -> Cow<'_, str> {
         match self {

@@ -45,7 +45,7 @@ use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Report, SinkClient, Trial
 use crate::config::RabbitMqConfig;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::SinkMetrics;
-use crate::routing::RoutedEvent;
+use crate::routing::{Destination, RoutedEvent};
 
 /// How many events change hands at once.
 const BATCH: usize = 64;
@@ -172,6 +172,7 @@ impl SinkClient for RabbitMqSink {
             }
             Err(unfit) => {
                 let destination = event.destination.name();
+                let destination = Destination::label(&destination);
                 let id_text = String::from_utf8_lossy(&event.id);
                 let message =
                     format!("event `{id_text}` cannot be published to `{destination}`: {unfit}");

@@ -140,7 +140,7 @@ impl Init<'_> {
         if self.options.is_brief && ["exists", "deferred"].contains(&verb) {
             return Ok(());
         }
-        self.observer.report(verb, what)
+        self.observer.report(verb, what.strip_prefix("GRANT ").unwrap_or(what))
     }
 
     fn warn(&mut self, Finding { subject, message, fix, .. }: &Finding) -> Result<(), Failure> {

@@ -6,6 +6,7 @@ use crate::primitives::terminal::cut;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::relay::parked::{Fate, qualified_name};
 use crate::report::parked::{ParkedColumn, ParkedLine, ParkedRow};
+use crate::routing::Destination;
 
 /// Characters of a value that are shown.
 const BEGINNING: usize = 300;
@@ -54,7 +55,7 @@ fn name(ParkedLine { event_type, id, .. }: &ParkedLine) -> String {
 }
 
 fn to(ParkedLine { sink, destination, .. }: &ParkedLine) -> String {
-    match (sink, destination.as_str()) {
+    match (sink, Destination::label(destination)) {
         (None, "") => "no destination".to_owned(),
         // A dead event belongs to no sink any more.
         (None, destination) => destination.to_owned(),

@@ -222,7 +222,7 @@ fn destination(event: &RoutedEvent, key: Option<&[u8]>, rules: Option<&NameRules
             format!("topic {topic}, key {}", String::from_utf8_lossy(key))
         }
         (Destination::Topic(topic), None) => format!("topic {topic}, no key"),
-        (exchange, _) => exchange.name().into_owned(),
+        (exchange, _) => Destination::label(&exchange.name()).to_owned(),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::{cut, escape};
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::ResendTarget;
+use crate::routing::{Destination, ResendTarget};
 
 const DOING: &str = "accessing the incomplete keys in `pgoutbox.relay`";
 
@@ -116,8 +116,12 @@ impl IncompleteEntry {
     pub fn describe(&self) -> String {
         let key =
             self.key_name().map_or("any key".to_owned(), |it| format!("key `{}`", cut(&it, 100)));
-        let destination =
-            self.missing.destination.as_ref().map(|it| format!(" at `{it}`")).unwrap_or_default();
+        let destination = self
+            .missing
+            .destination
+            .as_ref()
+            .map(|it| format!(" at `{}`", Destination::label(it)))
+            .unwrap_or_default();
         escape(&format!(
             "{key} of `{}`{destination} ({})",
             self.table,

@@ -12,9 +12,10 @@ use crate::config::{Origin, PostgresConfig};
 use crate::outbox::Position;
 use crate::postgres::progress::Protocol;
 use crate::postgres::replication::quote::{literal, replication_literal};
-use crate::postgres::replication::slot::{PLUGIN, create_on};
+use crate::postgres::replication::slot::{PLUGIN, create_on, untagged};
 use crate::postgres::replication::{Connection, Identity, Stream};
 use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
 use crate::primitives::window::Window;
 
 /// A server may have much WAL to read before it answers START_REPLICATION.
@@ -45,11 +46,22 @@ pub(super) fn start(
         }
     };
     let start = resume_at(resume, &server);
+    let from = start.lsn().max(confirmed(&mut connection, &slot)?);
     let sql = start_replication(&slot, start, source, subscription.protocol);
     let max_message = source.limits.max_event_size;
     let stream = Stream::start(connection, &sql, START_BOUND, window.clone(), max_message)?;
-    info!(%slot, from = %start, timeline = server.timeline, "replication started");
+    info!(%slot, %from, timeline = server.timeline, "replication started");
     Ok((server, start, stream))
+}
+
+/// The slot's own position, before which the server sends nothing.
+fn confirmed(connection: &mut Connection, slot: &str) -> Result<Lsn, Failure> {
+    let sql = format!(
+        "SELECT confirmed_flush_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
+        literal(slot)
+    );
+    let text = connection.query("read the slot", &sql)?.concat().pop().flatten();
+    Ok(text.and_then(|it| it.parse().ok()).map(untagged).unwrap_or_default())
 }
 
 fn connect(subscription: &Subscription) -> Result<(Connection, Identity), Failure> {
@@ -149,7 +161,6 @@ fn create_temporary_slot(
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::primitives::lsn::Lsn;
 
     #[test]
     fn names_are_quoted_for_the_parser_they_meet() {

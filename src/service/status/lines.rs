@@ -10,6 +10,7 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::{HoldsBack, RelayStatus, SinkStatus, State};
+use crate::routing::Destination;
 
 pub use slot::slot_summary;
 
@@ -158,11 +159,11 @@ fn drained(status: &StatusAnswer) -> Option<String> {
     let end = monitor.wal_position;
     let position = match monitor.unsent_events {
         // Only the active relay knows what is parked.
-        Some(0) if matches!(relay.state, State::Streaming) => "the last poll".to_owned(),
-        None if Lsn::ZERO < end && end <= relay.confirmed.lsn() => end.to_string(),
+        Some(0) if matches!(relay.state, State::Streaming) => String::new(),
+        None if Lsn::ZERO < end && end <= relay.confirmed.lsn() => format!(" ({end})"),
         _ => return None,
     };
-    Some(format!("drained at {position}, 0 unsent events committed by {}", monitor.lag.looked_at?))
+    Some(format!("caught up with all commits until {}{position}", monitor.lag.looked_at?.second()))
 }
 
 /// The event that holds the confirmed position.
@@ -171,7 +172,7 @@ fn held_by(relay: &RelayStatus) -> StatusLine {
     let Some(HoldsBack { event, sink, destination, reason, .. }) = &relay.blocked_by else {
         return StatusLine::new(label, "nothing");
     };
-    let place = match (sink.as_str(), destination.as_str()) {
+    let place = match (sink.as_str(), Destination::label(destination)) {
         ("", "") => String::new(),
         (sink, "") => format!(" for sink `{sink}`"),
         (sink, destination) => format!(" for sink `{sink}`, `{destination}`"),
@@ -208,7 +209,12 @@ fn sink(sink: &SinkStatus) -> Vec<StatusLine> {
         Some(
             StatusLine::new(
                 "sinks",
-                format!("  `{place}`: {}{}", blocked.reason, breaker(Some(place))),
+                format!(
+                    "  `{}`: {}{}",
+                    Destination::label(place),
+                    blocked.reason,
+                    breaker(Some(place))
+                ),
             )
             .tone(Tone::Warning),
         )

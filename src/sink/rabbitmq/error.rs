@@ -273,6 +273,7 @@ fn place(envelope: &Envelope) -> String {
     let Envelope { exchange, routing_key, .. } = envelope;
     match &**exchange {
         "" => format!("queue `{routing_key}`"),
+        _ if routing_key.is_empty() => format!("exchange `{exchange}` with an empty routing key"),
         _ => format!("exchange `{exchange}` with routing key `{routing_key}`"),
     }
 }

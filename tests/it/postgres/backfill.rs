@@ -93,7 +93,8 @@ async fn no_wal_is_kept_for_a_backlog(server: Server) {
     relay.wait_state("halted").await;
     assert!(!relay.log().contains("slot creation started"));
     scene.topics.configure("order", &[]).await;
-    relay.wait_for_log(&["replication started"]).await;
+    let line = relay.wait_for_log(&["replication started"]).await;
+    assert!(!line.contains(r#""from":"0/0""#), "{line}");
     scene.database.insert("order", "a", 101).await;
     let mut reader = Reader::new(&scene.topics);
     reader.read_count(101);

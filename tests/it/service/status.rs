@@ -238,11 +238,11 @@ async fn a_polling_relay_is_drained_until_an_event_is_parked(server: Server) {
     database.insert("order", "a", 1).await;
     let mut relay = Relay::start(&settings);
     relay.wait_printed(1).await;
-    wait_until("the relay to be drained", async || shown().contains("; drained at ").then_some(()))
+    wait_until("the relay to be drained", async || shown().contains("; caught up ").then_some(()))
         .await;
 
     database.insert("unmatched", "b", 2).await;
     relay.wait_status("a parked event", |status| status["parked"]["events"] == 1).await;
     let shown = shown();
-    assert!(shown.contains("parked") && !shown.contains("drained"), "{shown}");
+    assert!(shown.contains("parked") && !shown.contains("caught up"), "{shown}");
 }

@@ -11,7 +11,7 @@ use crate::relay::parked::{Fate, may_skip};
 use crate::relay::report::state::{
     BlockedDestination, HaltedEvent, ObstacleStatus, ParkedStatus, State, decide,
 };
-use crate::routing::SinkIndex;
+use crate::routing::{Destination, SinkIndex};
 
 /// Further groups and events are only counted.
 const LISTED: usize = 100;
@@ -145,7 +145,7 @@ impl Queues {
         halting.truncate(NAMED);
         halting.first()?;
         let sentence = |(_, event, destination, failure): &(_, &String, &String, &Failure)| {
-            let to = match destination.as_str() {
+            let to = match Destination::label(destination) {
                 "" => String::new(),
                 name => format!(" to `{name}`"),
             };

@@ -177,6 +177,9 @@ function displayPosition({ lines, room, unsettled_events: unsettled }) {
     lines.flatMap(({ label, text, tone }) => [make("dt", {}, label ?? ""), make("dd", { "data-tone": tone }, ...prose(text))]));
 }
 
+// As `Destination::label`.
+const destinationLabel = (name) => name.replace(/, routing key $/, "");
+
 function displaySinks({ sinks, traffic, now }) {
   const age = (time) => (time ? duration((Date.parse(now) - Date.parse(time)) / 1000) : "–");
   const row = (kind, name, tone, it, error) => {
@@ -192,7 +195,7 @@ function displaySinks({ sinks, traffic, now }) {
       const own = traffic.filter((it) => it.sink === sink.name);
       const whole = sink.blocked.find((it) => it.destination === null);
       const isOpen = (destination) => sink.open_breakers?.some((it) => it.destination === destination);
-      const label = (destination) => (isOpen(destination) ? `${destination} (circuit breaker open)` : destination);
+      const label = (destination) => destinationLabel(destination) + (isOpen(destination) ? " (circuit breaker open)" : "");
       const working = isOpen(null) ? ["warning", "circuit breaker open"] : sink.throttled ? ["warning", "throttled"] : ["good", "connected"];
       const state = !sink.connected ? ["bad", "not connected"] : whole ? ["bad", "blocked"] : working;
       const name = [make("span", { class: "mark", "aria-hidden": "true" }), make("b", {}, sink.name), ` ${state[1]}`];
@@ -224,7 +227,7 @@ function displayEvents(news) {
       make("time", { datetime: it.at }, clock(it.at)),
       make("span", { class: "outcome", title: it.why }, OUTCOMES[it.outcome]),
       make("b", {}, it.event_type), make("span", {}, it.key),
-      make("span", { class: "to" }, it.destination), make("code", {}, it.id),
+      make("span", { class: "to" }, destinationLabel(it.destination)), make("code", {}, it.id),
       it.payload === null ? null : make("code", { class: "payload" }, it.payload)))));
 }
 
@@ -252,7 +255,7 @@ async function parkedFacts({ event, text }) {
   if (!found?.length) return [["Cause", text], ["Event", message ?? "not stored yet"]];
   return found.flatMap((it) => [
     ["Type", it.event_type], ["Ordering key", it.key], ["Table", [it.schema, it.table].filter(Boolean).join(".")],
-    ["Destination", it.destination], ["Committed", new Date(it.committed_at).toLocaleString("en-GB")],
+    ["Destination", destinationLabel(it.destination)], ["Committed", new Date(it.committed_at).toLocaleString("en-GB")],
     ["Size", bytes(it.bytes)], ["Cause", it.reason], ...it.columns.map((column) => [column.name, column.value]),
   ]).filter(([, value]) => value);
 }

@@ -1,4 +1,4 @@
-//! Gaps in the status lines, the headline and the gauges, and their effect on "drained".
+//! Gaps in the status lines, the headline and the gauges, and their effect on "caught up".
 
 use tokio::sync::watch;
 
@@ -81,7 +81,7 @@ fn neither_mode_is_drained_while_events_may_remain() {
     let is_drained = |status: &StatusAnswer, change: fn(&mut StatusAnswer)| {
         let mut status = status.clone();
         change(&mut status);
-        lines(&status, None).iter().any(|line| line.text.contains("drained"))
+        lines(&status, None).iter().any(|line| line.text.contains("caught up"))
     };
     for status in [&wal, &polling] {
         assert!(is_drained(status, |_| ()));

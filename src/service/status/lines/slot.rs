@@ -58,7 +58,7 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
 
 /// A slot in one line, for when no relay reports on it.
 pub fn slot_summary(slot: &SlotFigures) -> String {
-    let (lag, kept) = (size(slot.confirmed_lag_bytes), size(slot.retained_wal_bytes));
+    let (lag, kept) = (lag_size(slot.confirmed_lag_bytes), size(slot.retained_wal_bytes));
     let headroom = slot.safe_wal_size.map(|it| format!(", {} headroom", show_bytes(it as f64)));
     match slot.is_lost() {
         true => format!("lost; fix: `{RECOVER}`"),
@@ -74,10 +74,15 @@ fn size(bytes: Option<u64>) -> String {
     figure(bytes, |bytes| show_bytes(bytes as f64))
 }
 
+/// The relay confirms a tagged position, up to 2 bytes before the real one.
+fn lag_size(bytes: Option<u64>) -> String {
+    size(bytes.map(|it| if it <= 2 { 0 } else { it }))
+}
+
 fn lag(status: &StatusAnswer) -> StatusLine {
     let monitor = &status.monitor;
     let seen = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
-    let bytes = size(seen.or(status.confirmed_lag_bytes));
+    let bytes = lag_size(seen.or(status.confirmed_lag_bytes));
     let seconds = figure(monitor.lag.lag_seconds, show_seconds);
     let is_seen = seen.is_some() || monitor.lag.lag_seconds.is_some();
     let age = status.monitor_age_seconds.filter(|age| is_seen && *age > FRESH);
@@ -150,15 +155,21 @@ fn reader(slot: &SlotFigures) -> String {
 fn wal(status: &StatusAnswer) -> StatusLine {
     let monitor = &status.monitor;
     let slot = monitor.slot.as_ref();
-    let kept = size(slot.and_then(|slot| slot.retained_wal_bytes));
+    let kept = match slot.and_then(|slot| slot.retained_wal_bytes) {
+        None if slot.is_some_and(SlotFigures::is_lost) => "none retained".to_owned(),
+        None => "retained size unknown".to_owned(),
+        bytes => format!("{} retained", size(bytes)),
+    };
     let safe = slot.and_then(|slot| slot.safe_wal_size);
     let safe = match slot {
         Some(_) if monitor.max_slot_wal_keep_size.is_none() => "no limit".to_owned(),
-        _ => format!("{} headroom", figure(safe, |bytes| show_bytes(bytes as f64))),
+        _ => safe.map_or("headroom unknown".to_owned(), |it| {
+            format!("{} headroom", show_bytes(it as f64))
+        }),
     };
     let growth = figure(monitor.wal_bytes_per_second, |it| format!("{}/s", show_bytes(it)));
     let confirmed = figure(confirmed(status), |lsn| lsn.to_string());
-    let text = format!("{kept} retained, {safe}, growth {growth}; confirmed up to {confirmed}");
+    let text = format!("{kept}, {safe}, growth {growth}; confirmed up to {confirmed}");
     StatusLine::new("WAL", text)
 }
 
@@ -173,7 +184,7 @@ fn confirmed(status: &StatusAnswer) -> Option<Lsn> {
 
 fn walsender(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
     let Walsender { pid, sent_lag_bytes, write_lag_bytes, flush_lag_bytes, .. } = walsender;
-    let [sent, write, flush] = [*sent_lag_bytes, *write_lag_bytes, *flush_lag_bytes].map(size);
+    let [sent, write, flush] = [*sent_lag_bytes, *write_lag_bytes, *flush_lag_bytes].map(lag_size);
     let sync_state = walsender.sync_state.as_deref().unwrap_or("sync_state unknown");
     let wait = walsender.wait_event.as_ref().map(|event| format!(", waiting on {event}"));
     let text = format!(

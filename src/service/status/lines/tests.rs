@@ -129,7 +129,7 @@ fn a_relay_is_drained_once_it_has_confirmed_the_end_that_the_monitor_saw() {
     };
     insta::assert_snapshot!(
         unsettled(&relay, &monitor),
-        @"unsettled   none; drained at 16/B374D848, 0 unsent events committed by 2026-01-02T03:04:05.000000Z"
+        @"unsettled   none; caught up with all commits until 03:04:05 UTC (16/B374D848)"
     );
     relay.parked.waiting = 1;
     assert_eq!(unsettled(&relay, &monitor), "unsettled   none");
@@ -457,4 +457,16 @@ fn a_rate_has_a_digit_while_it_says_something() {
     assert_eq!(show_rate(0.0), "0.0/s");
     assert_eq!(show_rate(12.34), "12.3/s");
     assert_eq!(show_rate(1234.5), "1234/s");
+}
+
+#[test]
+fn idle_and_unknown_values_read_plainly() {
+    let mut status = StatusAnswer::default();
+    let destination = "exchange orders, routing key ".to_owned();
+    status.relay.blocked_by = Some(HoldsBack { destination, ..HoldsBack::default() });
+    status.monitor.walsender = Some(Walsender { flush_lag_bytes: Some(1), ..Walsender::default() });
+    let text: String = lines(&status, None).into_iter().map(|it| it.text).collect();
+    for words in ["`exchange orders`", "flush 0B", "retained size unknown, headroom unknown"] {
+        assert!(text.contains(words), "{text}");
+    }
 }

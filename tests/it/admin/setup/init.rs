@@ -54,12 +54,9 @@ async fn init_makes_all_that_check_asks_for(server: Server) {
     assert!(before.fix("error", &["pgoutbox.relay"]).contains("`pgoutbox init -c "));
 
     let said = init(&database, &settings, &["--create-table"]).await;
-    for part in [
-        "created  table public.outbox",
-        "created  publication",
-        "created  slot",
-        "granted  GRANT SELECT",
-    ] {
+    for part in
+        ["created  table public.outbox", "created  publication", "created  slot", "granted  SELECT"]
+    {
         assert!(said.contains(part), "{said}");
     }
     assert_eq!(check(&settings).await.of("error"), [""; 0]);

@@ -169,3 +169,15 @@ async fn a_failover_slot_needs_the_standbys_that_it_waits_for(server: Server) {
     wait_until("the setting", async || (!sql.value(shows).await?.is_empty()).then_some(())).await;
     check(&settings).await.fix("error", &["slot `s1`", "no standby connected"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn piped_check_output_is_text_and_names_a_role_that_cannot_log_in() {
+    let database = Database::create(Server::Newest, "piped").await;
+    database.sql().run(&format!("ALTER ROLE {} NOLOGIN", database.name())).await;
+    // The client logs a warning about this consumer property.
+    let settings = Settings::new(&database, &Topics::new(&kafka_brokers(), "piped"))
+        .with_kafka_property("fetch.min.bytes", "2");
+    let ended = command(&settings, "check", &[]).await;
+    assert!(ended.stderr.contains(" WARN ") && !ended.stderr.contains(['{', '\x1b']), "{ended:?}");
+    assert!(ended.stdout.contains("exists and has LOGIN"), "{ended:?}");
+}

@@ -26,7 +26,7 @@ async fn rows_that_the_publication_leaves_out_are_no_events(server: Server) {
     assert_eq!(sql.value(published).await, before, "`init` leaves it alone");
     let check = Relay::command(&settings, "check", &[]);
     let check = String::from_utf8_lossy(&check.stdout).into_owned();
-    let words = "`public.outbox`: is published only where ((aggregate_id <> 'ping'::text) OR";
+    let words = "`public.outbox` is published only where ((aggregate_id <> 'ping'::text) OR";
     assert!(!check.contains("error ") && check.contains(words), "{check}");
     assert!(check.contains("without `created_at`, `seq`, `xid`, `secret`"), "{check}");
 

@@ -70,7 +70,7 @@ impl Scene {
         self.reads(3);
         wait_until("the relay to be drained", async || {
             let status = Relay::command(&self.settings, "status", &[]);
-            String::from_utf8_lossy(&status.stdout).contains("; drained at ").then_some(())
+            String::from_utf8_lossy(&status.stdout).contains("; caught up ").then_some(())
         })
         .await;
         assert!(relay.terminate().await.success());
