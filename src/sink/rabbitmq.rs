@@ -45,10 +45,14 @@ use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Report, SinkClient, Trial
 use crate::config::RabbitMqConfig;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::SinkMetrics;
-use crate::routing::RoutedEvent;
+use crate::routing::{Destination, RoutedEvent};
 
 /// How many events change hands at once.
 const BATCH: usize = 64;
+
+/// RabbitMQ blocks publishers only during a memory or disk alarm.
+pub const ALARM_FIX: &str = "clear the alarm, which `rabbitmq-diagnostics alarms` shows: free disk space or memory on that node, \
+                             for example by consuming its queues; publishing then resumes automatically";
 
 /// A running RabbitMQ sink.
 pub struct RabbitMqSink {
@@ -168,6 +172,7 @@ impl SinkClient for RabbitMqSink {
             }
             Err(unfit) => {
                 let destination = event.destination.name();
+                let destination = Destination::label(&destination);
                 let id_text = String::from_utf8_lossy(&event.id);
                 let message =
                     format!("event `{id_text}` cannot be published to `{destination}`: {unfit}");

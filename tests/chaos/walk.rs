@@ -178,8 +178,8 @@ impl<'a> Walk<'a> {
         let (polls, for_old_binary) = (self.scenario.polls, self.options.old_binary.is_some());
         for index in 0..=usize::from(self.scenario.tenants) {
             let mut shape = Shape::random(&mut self.rng, polls, for_old_binary);
-shape.xid |= self.scenario.is_recoverable;
-shape.seq |= self.scenario.is_recoverable;
+            shape.xid |= self.scenario.is_recoverable;
+            shape.seq |= self.scenario.is_recoverable;
             let table = self.create_table(index > 0, shape)?;
             self.write_existing_rows(table)?;
         }

@@ -9,6 +9,7 @@ use crate::primitives::metrics::FailureCount;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::relay::report::state::{BudgetState, HoldsBack, ParkedStatus};
 use crate::report::finding::Remedy;
+use crate::routing::Destination;
 use crate::service::status::{ProblemKind, StatusAnswer, causes_of};
 
 /// The most items of one list in a description.
@@ -265,6 +266,7 @@ fn failed(FailureCount { sink, reason, total }: &FailureCount) -> String {
 }
 
 fn oldest_event(HoldsBack { event, sink, destination, .. }: &HoldsBack) -> String {
+    let destination = Destination::label(destination);
     match sink.as_str() {
         "" => format!("event `{event}` holds back the confirmed position"),
         sink => format!(

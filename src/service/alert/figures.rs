@@ -50,6 +50,7 @@ impl Readings {
             M::SinksDisconnected => Some(self.disconnected().count() as f64),
             M::SinksBlocked => Some(self.blocked().count() as f64),
             M::PartitionsChanged => Some(self.changed_topics().count() as f64),
+            M::TopicsRecreated => Some(self.relay.recreated_topics().count() as f64),
             M::MissingPartitions => Some(self.missing_partitions as f64),
             M::RelayActive => flag(self.is_active || matches!(relay.state, State::Standby { .. })),
             M::Halted => flag(matches!(relay.state, State::Halted { .. })),

@@ -86,6 +86,11 @@ fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
             "Used fraction of the closer parking limit (events or bytes)",
             relay.parked.share(),
         ),
+        one(
+            "wal_pressure",
+            "1 while an outage has exceeded the WAL budget",
+            relay.wal_budget.and_then(|it| flag(it.state.is_pressure())),
+        ),
         one("window_bytes", "Memory held by unsettled events", number(Some(relay.window_bytes))),
         one("oldest_unacknowledged_seconds", "Age of the oldest unsettled commit", Some(age)),
         by_sink("sink_connected", "1 while the broker is connected", &|sink: &SinkStatus| {
@@ -110,6 +115,11 @@ fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
             "partitions_changed",
             "1 after a topic's partition count changed",
             &|sink: &SinkStatus| !sink.changed_topics.is_empty(),
+        ),
+        by_sink(
+            "topics_recreated",
+            "1 after a topic was recreated or truncated",
+            &|sink: &SinkStatus| !sink.recreated_topics.is_empty(),
         ),
     ]
 }

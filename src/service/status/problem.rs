@@ -35,6 +35,7 @@ pub enum ProblemKind {
     UnreadRows,
     Parked,
     IncompleteKeys,
+    TopicRecreated,
     ScheduleFailed,
     ScheduleOverdue,
     Resharding,

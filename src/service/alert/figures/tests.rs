@@ -499,6 +499,7 @@ fn whatever_is_wrong_has_words() {
         sinks: vec![SinkStatus {
             connected: false,
             changed_topics: vec!["a".to_owned()],
+            recreated_topics: vec!["a".to_owned()],
             ..sink(0)
         }],
         ..relay()

@@ -7,6 +7,7 @@ use crate::postgres::monitor::{HoldingTransaction, SlotReport, WalHolder};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::unit::show_seconds;
 use crate::relay::report::state::SinkStatus;
+use crate::routing::Destination;
 
 /// The wait event of a walsender that waits for a standby in `synchronized_standby_slots`.
 const STANDBY_WAIT: &str = "WaitForStandbyConfirmation";
@@ -71,7 +72,7 @@ pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
     let blocked = sink.blocked.first()?;
     let cause = format!(
         "`{}` of sink `{}` is blocked: {}",
-        blocked.destination.as_ref()?,
+        Destination::label(blocked.destination.as_ref()?),
         sink.name,
         blocked.reason
     );
