@@ -10,6 +10,7 @@ pub use self::diagnosis::diagnose;
 use super::connection;
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode, WalBudget};
 use crate::postgres::client::{Settings, SqlSession, functions, renew_after};
+use crate::postgres::recovery;
 use crate::postgres::replication::slot;
 use crate::postgres::schedule::ScheduleTable;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
@@ -171,7 +172,16 @@ impl Committed {
             }
             // A renamed table may have unsent rows.
             let missing = view.catalog.require_named(source).err().map(|it| it.to_string());
-            let found = unsettled(session, &view, rows, self.wal_end).await?.or(missing);
+            let will_recover = source.recovers_lost_slot
+                && recovery::is_invalidated(&view)
+                && recovery::obstacle_of_tables(&view, "").is_none();
+            let found = match will_recover {
+                true => Some(format!(
+                    "slot `{}` is invalid and not recovered yet",
+                    view.stored.row.slot
+                )),
+                false => unsettled(session, &view, rows, self.wal_end).await?.or(missing),
+            };
             if obstacle.is_none() {
                 (obstacle, self.lagging_shard) = (found, index);
             }

@@ -29,7 +29,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 use tracing::{debug, error, warn};
 
 pub use backfill::BackfillProgress;
-pub use report::{HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender};
+pub use report::{
+    FORECAST_OMITS, HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender,
+};
 
 use super::client::{Settings, SqlSession, connect, renew_after};
 use super::danger::Danger;
@@ -273,6 +275,7 @@ impl Monitor {
         look.report.backfill = self.tables.backfill;
         let name = format!("pgoutbox:{}", job.config.name);
         look.report.is_synchronous = matching_standby_name(&look.standby_names, &name).is_some();
+        look.report.recovers_lost_slot = job.config.source.recovers_lost_slot;
         look.report.streams_large_transactions = job.config.source.streams_large_transactions;
         if let Some(slot) = look.report.slot.as_ref().filter(|_| look.lists_spill) {
             look.report.spill_file_bytes = self.spill.bytes(&looker.session, slot).await;

@@ -25,7 +25,7 @@ pub fn table_obstacle(table: &Table, role: &str) -> Option<(String, String)> {
     let (problem, fix) = if !table.may_select() {
         (format!("is not fully readable by role `{role}`"), table.select_fix(role))
     } else if table.transaction_columns().is_none() {
-        let fix = "add the columns that polling by transaction needs (docs/polling.md), or set `on_slot_lost: halt`";
+        let fix = "while the relay is delivering, add the columns that polling by transaction needs (docs/polling.md), or set `on_slot_lost: halt`";
         ("lacks an identity column or a transaction ID column".to_owned(), fix.to_owned())
     } else {
         table.unordered_sequence.as_ref()?;
@@ -35,20 +35,41 @@ pub fn table_obstacle(table: &Table, role: &str) -> Option<(String, String)> {
     Some((format!("table `{}` {problem}", table.name), fix))
 }
 
+/// The first table that keeps the invalidated slot from being recovered automatically.
+pub fn obstacle_of_tables(view: &View, role: &str) -> Option<String> {
+    view.catalog.tables.values().find_map(|table| {
+        // Adding such a column rewrites the table, after which every old row can count as unpublished.
+        let has_new_columns =
+            view.stored.current().and_then(|it| it.entry(table.oid)).is_some_and(|it| {
+                it.order != table.order_number()
+                    || it.xid_column.is_some_and(|xid| xid != table.xid_number())
+            });
+        let changed = has_new_columns.then(|| {
+            format!(
+                "table `{}` got its identity or transaction ID column after the slot was last read",
+                table.name
+            )
+        });
+        table_obstacle(table, role).map(|(problem, _)| problem).or(changed)
+    })
+}
+
 /// Why an operator must recover the invalidated slot.
 pub async fn obstacle(
     session: &SqlSession,
     settings: &Settings,
     view: &View,
 ) -> Result<Option<String>, Failure> {
-    let of_table = view.catalog.tables.values().find_map(|it| table_obstacle(it, &settings.user));
     let reshard = Members::read(session, view.stored.set())
         .await?
         .status()
         .and_then(|it| it.unfinished_reshard());
     let primary =
         other_primaries(session, settings).await?.iter().find_map(StandbySlot::split_brain);
-    Ok(primary.or(reshard).or(of_table).map(|(problem, _)| problem))
+    Ok(primary
+        .or(reshard)
+        .map(|(problem, _)| problem)
+        .or_else(|| obstacle_of_tables(view, &settings.user)))
 }
 
 /// Returns `false` if another replica was first, or the slot was dropped meanwhile.

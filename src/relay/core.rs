@@ -239,6 +239,7 @@ impl<'a> Core<'a> {
     }
 
     fn on_tick(&mut self, health: Health, effects: &mut Effects) {
+        self.parker.set_source_exhausted(health.is_exhausted);
         self.health = health;
         self.parker.update_pressure(&mut self.cx, self.health.log);
         let Pipeline { pressure, startup_failure, dispatch, .. } = &mut *self.cx.pipeline;
@@ -331,6 +332,9 @@ impl<'a> Core<'a> {
             .shutdown
             .end(now, || self.is_drained())
             .or_else(|| self.exit_reason().map(End::Exit));
+        if matches!(effects.end, Some(End::Stopped)) {
+            effects.status = Some(self.status().snapshot());
+        }
         if effects.end.is_some() {
             self.cx.pipeline.set_active(false);
         }

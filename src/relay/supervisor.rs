@@ -70,6 +70,8 @@ pub struct Relay<B> {
     started_sinks: Vec<(Sink, Mailbox, SinkMetrics)>,
     /// Why the last attempt to start them failed.
     sink_failure: Option<Failure>,
+    /// The previous relay was parking under WAL pressure, so this one does not wait for the budget again.
+    resumes_pressure: bool,
     has_streamed: bool,
     readiness: Readiness,
     desk: Desk,
@@ -101,6 +103,7 @@ impl<B: Backend> Relay<B> {
             sink_reports: Arc::default(),
             started_sinks: Vec::new(),
             sink_failure: None,
+            resumes_pressure: false,
             has_streamed: options.is_reload,
             schemas: Arc::default(),
             readiness: Readiness::default(),
@@ -143,7 +146,8 @@ impl<B: Backend> Relay<B> {
     }
 
     /// Keeps reporting an outage of the previous relay until this one has its own figures.
-    pub fn inherit_outage(&self, mut previous: RelayStatus) {
+    pub fn inherit_outage(&mut self, mut previous: RelayStatus) {
+        self.resumes_pressure = previous.wal_budget.is_some_and(|it| it.state.is_pressure());
         previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
         previous.sinks.iter_mut().for_each(|sink| sink.delivered = 0);
         if previous.sinks.iter().any(|sink| sink.outage().is_some()) {
@@ -207,8 +211,12 @@ impl<B: Backend> Relay<B> {
         self.load_schemas().await?;
         // Without its only broker, a relay leaves the stream to a healthy replica for as long as the budget allows.
         let startup_failure = match self.sink_failure.take() {
-            Some(failure) => self.backend.is_over_budget(&self.config).await?.then_some(failure),
-            None => None,
+            Some(failure)
+                if self.resumes_pressure || self.backend.is_over_budget(&self.config).await? =>
+            {
+                Some(failure)
+            }
+            _ => None,
         };
         let needs_broker = self.config.sinks.len() == 1 && startup_failure.is_none();
         self.start_sinks(if needs_broker { StartMode::WithBroker } else { StartMode::Regardless })

@@ -107,6 +107,12 @@ impl Exhaustion {
             .and_then(|it| it.parking_headroom);
         match headroom {
             Some(headroom) => self.seconds_to_write(headroom as f64 + room as f64),
+            // The trend still shows the slot's last advance, but parking has reached its limit.
+            None if budget
+                .is_some_and(|it| it.state.is_pressure() && it.parking_headroom.is_none()) =>
+            {
+                self.seconds_to_write(room.max(0) as f64)
+            }
             None => self.slot.seconds_until_full(room),
         }
     }

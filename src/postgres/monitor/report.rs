@@ -17,7 +17,11 @@ use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
+use crate::report::finding::Remedy;
 use crate::report::lag::LagReport;
+
+/// Begins the lines of [`SlotReport::missing`] that qualify a forecast.
+pub const FORECAST_OMITS: &str = "the forecast omits";
 
 /// The relay's slot, and the server it is on.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -48,6 +52,9 @@ pub struct SlotReport {
     pub spill_file_bytes: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub streams_large_transactions: bool,
+    /// `on_slot_lost: recover`.
+    #[serde(skip)]
+    pub recovers_lost_slot: bool,
     /// Transactions that hold the slot back, the oldest first; a bounded number of them.
     pub holding: Vec<HoldingTransaction>,
     /// The relay's role may see what others do (`pg_read_all_stats`, part of `pg_monitor`); if not, nothing
@@ -127,7 +134,14 @@ impl SlotReport {
     /// The slot may lose WAL that it needs, or has lost it.
     pub fn of_wal_status(&self) -> Option<Danger> {
         let SlotFigures { name, wal_status, invalidation_reason, .. } = self.slot.as_ref()?;
-        Danger::of_wal_status(name, wal_status.as_deref()?, invalidation_reason.as_deref())
+        let mut danger =
+            Danger::of_wal_status(name, wal_status.as_deref()?, invalidation_reason.as_deref())?;
+        if self.recovers_lost_slot && danger.remedy == Remedy::Recover {
+            danger.remedy = Remedy::Text(
+                "none, unless the relay halts: `on_slot_lost: recover` replaces the slot",
+            );
+        }
+        Some(danger)
     }
 
     /// A relay that stays away fills the disk.

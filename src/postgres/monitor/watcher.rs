@@ -7,7 +7,7 @@ use postgres_protocol::escape::escape_identifier;
 use super::age::{Age, Ages};
 use super::exhaustion::{Exhaustion, VolumeUsage};
 use super::look::{Look, WalFiles};
-use super::report::{SlotFigures, SlotReport, Walsender};
+use super::report::{FORECAST_OMITS, SlotFigures, SlotReport, Walsender};
 use crate::config::{MonitorConfig, WalVolume};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -203,17 +203,16 @@ impl Watcher {
                 "{until_full}: set `monitor.wal_volume_size` or `monitor.wal_volume_path`"
             ));
         } else if look.archiver.as_ref().is_some_and(|it| it.position().is_none()) {
-            lines.push(
-                "the forecast omits the archiver until `pg_stat_archiver` names a WAL segment"
-                    .to_owned(),
-            );
+            lines.push(format!(
+                "{FORECAST_OMITS} the archiver until `pg_stat_archiver` names a WAL segment"
+            ));
         }
         if matches!(relay.state, State::Standby { .. } | State::Starting { .. })
             && relay.sinks.iter().any(|it| !it.connected)
         {
-            lines.push(
-                "the forecast omits parking, because this relay does not read the slot".to_owned(),
-            );
+            lines.push(format!(
+                "{FORECAST_OMITS} parking, because this relay does not read the slot"
+            ));
         }
         lines
     }

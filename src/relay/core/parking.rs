@@ -21,7 +21,7 @@ pub(super) use self::convert::{prefix_key, unroutable_key};
 use self::outage::OutageState;
 use self::requests::PendingRequest;
 use super::context::Context;
-use super::dispatch::Outcomes;
+use super::dispatch::{Outcomes, Outgoing};
 use super::doubts::Doubts;
 use super::interface::Effects;
 use super::queues::{Flush, GroupId, QueueId, Queues};
@@ -293,7 +293,10 @@ impl Parker {
             Flush::All
         } else if self.has_request() {
             Flush::ForRequest
-        } else if self.is_half_full(cx) {
+        } else if self.is_half_full(cx)
+            || self.outage.is_source_exhausted
+                && cx.pipeline.dispatch.sinks().any(Outgoing::is_emptied)
+        {
             Flush::All
         } else {
             Flush::Overdue

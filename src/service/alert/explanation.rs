@@ -3,7 +3,7 @@
 use super::readings::Readings;
 use crate::config::AlertMetric as M;
 use crate::postgres::danger::{limit_wal, retain_more_wal};
-use crate::postgres::monitor::SlotFigures;
+use crate::postgres::monitor::{FORECAST_OMITS, SlotFigures};
 use crate::primitives::advice::{AUDIT, CHECK};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::unit::{counted, show_bytes};
@@ -14,6 +14,9 @@ use crate::service::status::{ProblemKind, StatusAnswer, causes_of};
 
 /// The most items of one list in a description.
 const LISTED: usize = 5;
+
+const MORE_PARKING: &str =
+    "to gain time, raise `parking.max_events` or `parking.max_bytes`, and reload";
 
 /// Never has a payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,7 +64,10 @@ impl Readings {
         };
         let Explanation { headline, details, fix } = symptom.unwrap_or_default();
         let is_redundant = problem.cause.contains(&headline)
-            || (problem.kind, metric) == (ProblemKind::Parked, M::ParkedEvents);
+            || matches!(
+                (problem.kind, metric),
+                (ProblemKind::Parked, M::ParkedEvents) | (ProblemKind::SlotLost, M::SlotWalStatus)
+            );
         let others = problems.take(LISTED).map(|it| it.cause);
         Explanation {
             headline: if is_redundant {
@@ -165,6 +171,9 @@ impl Readings {
         Some(
             Explanation::new(headline)
                 .with_details(budget)
+                .with_details(
+                    self.slot.missing.iter().filter(|it| it.starts_with(FORECAST_OMITS)).cloned(),
+                )
                 .with_fix(remedy.map(|it| it.render(self.slot.managed.as_ref()))),
         )
     }
@@ -193,7 +202,8 @@ impl Readings {
         Some(
             Explanation::new(headline)
                 .with_details(obstacles.iter().map(|it| it.sentence(self.time)))
-                .with_details(unwritable),
+                .with_details(unwritable)
+                .with_fix((metric == M::ParkedShare).then(|| MORE_PARKING.to_owned())),
         )
     }
 

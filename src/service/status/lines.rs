@@ -140,10 +140,13 @@ fn unsettled(status: &StatusAnswer) -> StatusLine {
         return StatusLine::new("unsettled", format!("none{drained}"));
     }
     let (events, bytes) = (counted(window_events, "event"), show_bytes(window_bytes as f64));
-    let age = figure(status.oldest_unacknowledged_seconds, show_seconds);
+    // The retry of a parked event has no age.
+    let age = status
+        .oldest_unacknowledged_seconds
+        .map(|it| format!(", the oldest committed {} ago", show_seconds(it)));
     StatusLine::new(
         "unsettled",
-        format!("{events} (in {bytes} of read buffers), the oldest committed {age} ago"),
+        format!("{events} (in {bytes} of read buffers){}", age.unwrap_or_default()),
     )
 }
 

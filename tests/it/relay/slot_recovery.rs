@@ -60,11 +60,16 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
     expect_exit(&scene, "automatic recovery is not safe").await;
     sql.run("ALTER TABLE outbox ALTER seq SET CACHE 1").await;
 
+    let wait = Relay::command(&scene.settings, "wait", &["--timeout", "1s"]);
+    assert!(String::from_utf8_lossy(&wait.stderr).contains("not recovered yet"), "{wait:?}");
     let mut relay = Relay::start(&scene.settings);
     assert_eq!(scene.verify().await, 0);
     relay.wait_for_log(&["replication started"]).await;
     relay.terminate().await;
 
+    scene.invalidate_slot().await;
+    sql.run("ALTER TABLE outbox DROP seq, ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
+    expect_exit(&scene, "after the slot was last read").await;
     scene.database.drop_slots().await;
     expect_exit(&scene, "no longer exists").await;
     assert_eq!(scene.number("SELECT count(*) FROM pg_replication_slots").await, 0);
@@ -72,4 +77,17 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
     let invalid =
         Relay::command(&scene.settings.clone().with("source.postgres.origin", "none"), "run", &[]);
     assert!(String::from_utf8_lossy(&invalid.stderr).contains("must be `halt`"), "{invalid:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
+    let (sink, source) = (OutageSink::proxied_kafka().await, json!({"on_slot_lost": "recover"}));
+    let mut scene = OutageScene::new(Server::Newest, sink, source).await;
+    scene.sink.stop().await;
+    scene.write(10, 2, 0).await;
+    scene.invalidate_slot().await;
+    let mut relay = Relay::start(&scene.settings.clone().with("sinks.out", json!({"stdout": {}})));
+    relay.wait_for_log(&["replication started"]).await;
+    scene.sink.start().await;
+    scene.verify().await;
 }

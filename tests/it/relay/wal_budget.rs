@@ -157,6 +157,7 @@ async fn an_outage_is_one_notification_and_a_reload_resolves_nothing() {
 
     relay.reload(&settings);
     relay.wait_for_log(&["cannot stream; retrying"]).await;
+    relay.wait_state("blocked").await;
     assert!(!relay.log().contains("alert resolved"), "{}", relay.log());
     scene.sink.start().await;
     scene.verify().await;

@@ -28,7 +28,11 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         }
         _ => None,
     };
-    let mut tables = view.catalog.tables.values().filter(|_| config.source.recovers_lost_slot);
+    let mut tables = view
+        .catalog
+        .tables
+        .values()
+        .filter(|_| config.source.recovers_lost_slot && view.has_usable_slot());
     let recovery =
         tables.find_map(|it| table_obstacle(it, &settings.user)).map(|(problem, fix)| {
             Finding::warning(

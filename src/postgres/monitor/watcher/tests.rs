@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::postgres::monitor::{HoldingTransaction, WalHolder};
-use crate::relay::report::state::BudgetStatus;
+use crate::relay::report::state::{BudgetState, BudgetStatus};
 
 const MIB: u64 = 1 << 20;
 /// Where the made-up slots begin.
@@ -230,4 +230,15 @@ fn parking_postpones_only_what_it_can_prevent() {
     assert_eq!(held.seconds_to_full_disk, Some(1950.0));
     let other = unlimited(|it| it.oldest_other_slot = Some(("other".to_owned(), Lsn::new(START))));
     assert_eq!(other.disk_filled_by, Some(WalHolder::OtherSlot("other".to_owned())));
+}
+
+#[test]
+fn full_parking_has_a_forecast_although_the_slot_has_just_advanced() {
+    let budget = BudgetStatus { state: BudgetState::StoreUnavailable, ..BudgetStatus::default() };
+    let advancing =
+        |it: &mut Look| it.report.slot.as_mut().unwrap().restart_lsn = Some(it.report.wal_position);
+    assert_eq!(
+        [None, Some(budget)].map(|it| forecast(it, advancing).seconds_to_exhaustion),
+        [None, Some(50.0)]
+    );
 }

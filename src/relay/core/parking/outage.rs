@@ -24,6 +24,8 @@ pub(super) struct OutageState {
     is_active: bool,
     recovers_until: Option<Instant>,
     is_starved: bool,
+    /// The source reads nothing more until all its events are settled.
+    pub(super) is_source_exhausted: bool,
     /// Probes that failed because of their destination, until the lookahead takes them.
     pub(super) rejected_probes: Vec<Unsettled>,
 }
@@ -36,11 +38,11 @@ impl Parker {
     /// Why a sink accepts nothing. One that is reachable and has no failing destination is presumed to work.
     pub(in crate::relay::core) fn why_unavailable<'a>(
         &'a self,
-        cx: &Context<'_>,
+        cx: &'a Context<'_>,
         sink: &'a Outgoing,
     ) -> Option<&'a Failure> {
         if !sink.is_away() && !sink.breakers.is_stalled(cx.now.instant) {
-            return None;
+            return cx.pipeline.startup_failure.as_ref();
         }
         let mut failures = self.queues.groups.failing(sink.index).map(|cause| &cause.failure);
         sink.unavailability().or_else(|| failures.find(|it| it.is_unavailability()))
@@ -54,6 +56,10 @@ impl Parker {
     /// Whether no later event can be read until the waiting ones are stored.
     pub(in crate::relay::core) fn set_starved(&mut self, is_starved: bool) {
         self.outage.is_starved = is_starved;
+    }
+
+    pub(in crate::relay::core) fn set_source_exhausted(&mut self, is_exhausted: bool) {
+        self.outage.is_source_exhausted = is_exhausted;
     }
 
     pub(in crate::relay::core) fn take_rejected_probes(&mut self) -> Vec<Unsettled> {

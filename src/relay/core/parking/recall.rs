@@ -45,7 +45,7 @@ impl Parker {
         }
     }
 
-    /// While another sink accepts events, those of an unreachable one must not fill the window or delay a stop.
+    /// While another sink accepts events, those of an unreachable one must not fill the window or delay the session's end.
     /// Under WAL pressure, they must not hold back the position.
     pub(super) fn evict_from_unreachable_sinks(&mut self, cx: &mut Context<'_>) {
         let releases_wal = cx.pipeline.pressure.evicts();
@@ -53,7 +53,8 @@ impl Parker {
             return;
         }
         let is_urgent = cx.shutdown.is_stopping()
-            || cx.shutdown.is_running() && (releases_wal || self.is_half_full(cx));
+            || cx.shutdown.is_running()
+                && (releases_wal || self.outage.is_source_exhausted || self.is_half_full(cx));
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
             if (is_urgent || sink.is_emptied())

@@ -184,7 +184,7 @@ fn gap(monitor: &SlotReport) -> Option<Problem> {
     let gap = gaps.headline()?;
     let (severity, effect) = match gap.fix {
         Some(_) if monitor.gaps.iter().all(|it| it.table.is_none() || it.fix.is_none()) => {
-            (Critical, "delivery continues, but rows that were deleted in the gap are lost")
+            (Critical, "its rows are backfilled, but those that were deleted are lost")
         }
         Some(_) => (Critical, "these rows are not delivered until an operator acts"),
         None => (Warning, "these rows are delayed; the relay repairs this automatically"),
@@ -198,6 +198,9 @@ fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     let (activity, fix) = match (&relay.state, progress.rows_done) {
         (State::Halted { .. }, _) => {
             ("unfinished", "resolve the halt; the backfill then continues")
+        }
+        _ if is_total_outage(relay) => {
+            ("paused", "restore the broker; the backfill then continues")
         }
         (_, 0) => (
             "running",

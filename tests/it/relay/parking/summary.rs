@@ -44,16 +44,17 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     }
 
     let mut browser = open(settings).await;
-    let headline = "27 events are parked: 26 due to MSG_SIZE_TOO_LARGE, 1 due to illegal_topic";
+    let headline = "27 events are parked, 1 of them for other causes";
     browser.wait_for("#sentence", &[headline]).await;
     browser.wait_for("#now + #parked", &[&big, "touch ran"]).await;
     browser.wait_for("#sinks .destination [data-label=Waiting]", &["26"]).await;
     let commands = browser.evaluate(COMMANDS).await;
-    let [list, Value::String(command)] = &commands.as_array().unwrap()[..] else {
+    let [first @ Value::String(command), ..] = &commands.as_array().unwrap()[..] else {
         panic!("{commands}")
     };
     assert!(command.starts_with("kafka-configs.sh "), "{command}");
-    assert_eq!(copy_without_clipboard_api(&mut browser).await, *list);
+    assert_eq!(copy_without_clipboard_api(&mut browser).await, *first);
+    assert!(!commands.to_string().contains("touch"), "{commands}");
 
     let status = on_terminal(settings, "pgoutbox status -c orders.yaml");
     assert_line(&status, &["27 events are parked"]);

@@ -80,6 +80,7 @@ async fn observe_kafka_relay(fields: &mut Fields) {
 
     let walsender = database.walsender().await.unwrap().pid;
     sql.run(&format!("SELECT pg_terminate_backend({walsender})")).await;
+    relay.wait_status("the reconnect", |it| it["reconnects"] == 1).await;
     fields.status(&mut relay, "/last_error").await;
     relay.wait_state("streaming").await;
     fields.status(&mut Relay::start(&settings.clone().with_free_http_port()), "/holder").await;

@@ -64,7 +64,7 @@ async fn parked_events_are_told_until_they_are_sent(server: Server) {
     }
     fires(&relay, "PgoutboxParkingFull", "of at most 10 events are parked").await;
     let alert = fires(&relay, "PgoutboxWindowFull", "delivery is blocked by event `").await;
-    assert!(alert["description"].as_str().unwrap().contains("cannot park events"), "{alert}");
+    assert!(alert["description"].as_str().unwrap().contains("cannot park more events"), "{alert}");
 
     topics.configure("order", &[("max.message.bytes", "1000000")]).await;
     wait_until("the end of all alerts", async || {

@@ -87,7 +87,7 @@ async fn a24_a_broker_that_blocks_or_is_gone_is_named() {
     relay.kill();
     watched.is_over("PgoutboxBrokerUnreachable").await;
     let _relay = Relay::start(&scene.settings);
-    watched.fires("PgoutboxBrokerUnreachable", &["sink `tasks`: ", "refused"]).await;
+    watched.fires("PgoutboxBrokerUnreachable", &["sink `tasks` cannot connect", "refused"]).await;
     broker.start_again().await;
     watched.is_over("PgoutboxBrokerUnreachable").await;
 }

@@ -83,7 +83,7 @@ async fn a_server_that_cannot_be_reached_raises_an_alert(server: Server) {
 
     proxy.cut();
     watched.fires("PgoutboxMonitorDown", &["cannot be monitored"]).await;
-    watched.fires("PgoutboxNoRelayActive", &["the relay is starting: "]).await;
+    watched.fires("PgoutboxNoRelayActive", &["the database is unavailable: "]).await;
     assert_eq!(relay.get("/livez").await.unwrap().0, 200);
     proxy.resume();
     watched.is_over("PgoutboxMonitorDown").await;
