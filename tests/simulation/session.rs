@@ -187,7 +187,7 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Isolate(topic, how) => self.isolate(topic, how)?,
             Action::Outage(broker, events) => _ = self.outage(broker, events, false)?,
             Action::LongOutage(broker, events, is_down) => {
-                self.long_outage(broker, events, is_down)?
+                self.long_outage(broker, events, is_down)?;
             }
             Action::OtherWal(bytes) => self.world.wal.write_other(bytes),
             Action::ExpectConfirmed => self.expect_confirmed()?,

@@ -161,7 +161,7 @@ impl OutageScene {
                     Reader::new(topics).read_until("all events", |all| {
                         arrivals.add(all, |it| it.text().as_bytes()) == written
                     });
-                })
+                });
             }
             OutageSink::Rabbit(it) => {
                 let mut reader = RabbitReader::new(&it.0, &["order"]).await;

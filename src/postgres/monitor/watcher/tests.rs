@@ -225,7 +225,7 @@ fn parking_postpones_only_what_it_can_prevent() {
         "the limit is reached first"
     );
     let held = unlimited(|it| {
-        it.report.holding.push(HoldingTransaction { age_seconds: 90.0, ..Default::default() })
+        it.report.holding.push(HoldingTransaction { age_seconds: 90.0, ..Default::default() });
     });
     assert_eq!(held.seconds_to_full_disk, Some(1950.0));
     let other = unlimited(|it| it.oldest_other_slot = Some(("other".to_owned(), Lsn::new(START))));

@@ -34,7 +34,7 @@ pub fn causes_of(metric: M, status: &StatusAnswer) -> Vec<Problem> {
     let mut found = of_kinds(&kinds);
     match metric {
         M::HoldingTransactionSeconds => {
-            found.extend(monitor.holding.iter().map(latent::open_transaction))
+            found.extend(monitor.holding.iter().map(latent::open_transaction));
         }
         M::SlotSecondsToFullDisk => found.extend(latent::other_wal_holder(monitor)),
         _ if kinds.contains(&Kind::SinkDown) && found.is_empty() => {
