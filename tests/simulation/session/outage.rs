@@ -44,7 +44,9 @@ impl Session<'_, '_> {
         if !self.outage(broker, events, is_down)? {
             return Ok(());
         }
-        for (wal, most) in [(WAL_BUDGET, 1), (100 * WAL_BUDGET, usize::MAX)] {
+        // The cap pays for one event. Earlier ones of its key must follow when their sink returns them.
+        let of_one_key = usize::from(events.div_ceil(3));
+        for (wal, most) in [(WAL_BUDGET, of_one_key), (100 * WAL_BUDGET, usize::MAX)] {
             self.world.wal.write_other(wal);
             for _ in 0..20 {
                 self.wait(Duration::from_secs(11))?;
