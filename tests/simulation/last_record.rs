@@ -47,6 +47,7 @@ impl World<'_> {
             !self.facts[id].is_abandoned
                 && !self.facts[id].is_discarded
                 && !self.resend.unlisted.contains(&id)
+                && !self.resend.deleted.intersection(&self.resend.continued).any(|it| *it == id)
         };
         let mut keys = BTreeMap::<_, Vec<&Message>>::new();
         for message in self.messages.iter().filter(|it| it.topic.is_some()) {

@@ -35,6 +35,9 @@ pub struct StoredResend {
     pub deleted: BTreeSet<usize>,
     /// Those that were already gone when a job listed their key, which is an exception to the guarantee.
     pub unlisted: BTreeSet<usize>,
+    /// Rows in the middle of a key that continues in a new batch, which has forgotten the earlier destinations. Deleting one
+    /// is an exception too.
+    pub continued: BTreeSet<usize>,
 }
 
 pub struct Resender {
@@ -44,6 +47,7 @@ pub struct Resender {
     /// A page that has not reached the core yet.
     order: Option<ResendOrder>,
     pub fails_next_query: bool,
+    cursor_key: Option<i64>,
 }
 
 impl Resender {
@@ -73,6 +77,7 @@ impl Resender {
             reports,
             order: Some(ResendOrder::Watch(watch)),
             fails_next_query: false,
+            cursor_key: None,
         }
     }
 }
@@ -118,7 +123,8 @@ impl Session<'_, '_> {
     /// Returns whether it has more to do now.
     fn step_resender(&mut self) -> Checked<bool> {
         let (is_owner, now, world) = (self.is_owner(), self.world.now.instant, &mut *self.world);
-        let Resender { machine, sender, reports, order, fails_next_query } = &mut self.resender;
+        let Resender { machine, sender, reports, order, fails_next_query, cursor_key } =
+            &mut self.resender;
         while let Ok(report) = reports.try_recv() {
             world.coverage.mark_if(
                 Reached::ResendCaughtUp,
@@ -167,6 +173,7 @@ impl Session<'_, '_> {
                 );
             }
             ResendStep::FindKeys { cursor, .. } => {
+                *cursor_key = Some(cursor.key);
                 let mut keys = BTreeMap::new();
                 for row in world.select_rows(|it| (it.key, it.place) > (cursor.key, cursor.place)) {
                     keys.entry(row.key).or_insert_with(|| world.resend_key(&row));
@@ -179,6 +186,12 @@ impl Session<'_, '_> {
                 });
                 let last = rows.get(BATCH_ROWS - 1).map(|it| (it.key, it.place));
                 rows.retain(|it| last.is_none_or(|last| (it.key, it.place) <= last));
+                for pair in rows
+                    .windows(2)
+                    .filter(|it| it[0].key == it[1].key && Some(it[0].key) == *cursor_key)
+                {
+                    world.resend.continued.insert(pair[0].id.parse().unwrap());
+                }
                 machine.on_rows(rows, last.is_none());
             }
             ResendStep::Read { rows, .. } => {
