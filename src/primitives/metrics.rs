@@ -193,7 +193,7 @@ impl Metrics {
             )?,
             pgoutput_protocol: flag(
                 "pgoutput_protocol",
-                "The pgoutput protocol version in use; 0 while no slot is read",
+                "The pgoutput protocol version in use, or 0",
             )?,
             protocol_fallbacks: counter(
                 "protocol_fallbacks_total",

@@ -95,7 +95,11 @@ fn beyond_the_disk(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
 /// A slot that is far behind already.
 fn behind(name: &str, slot: &SlotInfo) -> Option<Finding> {
     let status = slot.wal_status.as_deref().filter(|_| !slot.is_lost())?;
-    Danger::of_wal_status(name, status, None).map(Finding::from)
+    let mut danger = Danger::of_wal_status(name, status, None)?;
+    if let (Remedy::Reload { intro, .. }, None) = (&mut danger.remedy, &slot.holder) {
+        *intro = "start the relay; to retain more WAL: ";
+    }
+    Some(danger.into())
 }
 
 /// Whether the monitor can ask for the room that is left on the volume, where it is to.
