@@ -66,6 +66,13 @@ impl Sharding {
         self.own.of > 1
     }
 
+    /// Whether a shard of this set has that slot.
+    pub fn has_slot(&self, name: &str) -> bool {
+        self.set
+            .as_ref()
+            .is_some_and(|set| Shard::all(self.own.of).any(|it| it.name_in(set) == name))
+    }
+
     /// The column or role whose hash assigns the rows of `table`.
     pub fn column_of<'a>(&'a self, table: &'a TableConfig) -> &'a str {
         self.column.as_ref().or(table.order_by.first()).map_or("aggregate_id", String::as_str)

@@ -1,7 +1,7 @@
 //! The `wal_budget` that applies to a slot.
 
 use super::client::SqlSession;
-use super::store::View;
+use super::store::{Stored, View};
 use super::walsender::WalsenderProbe;
 use crate::config::{Config, PostgresConfig, WalBudget, WalVolume};
 use crate::primitives::failure::Failure;
@@ -19,8 +19,8 @@ pub struct SlotBudget {
 
 impl SlotBudget {
     /// An adopted slot has no default, because its previous reader would miss parked events after a rollback.
-    pub fn new(config: &Config<PostgresConfig>, view: Option<&View>) -> Self {
-        let is_adopted = view.is_none_or(|it| it.stored.row.created_at.is_none());
+    pub fn new(config: &Config<PostgresConfig>, stored: Option<&Stored>) -> Self {
+        let is_adopted = stored.is_none_or(|it| it.row.created_at.is_none());
         let setting = match config.source.wal_budget {
             WalBudget::Auto if is_adopted => WalBudget::Off,
             setting => setting,
@@ -56,8 +56,8 @@ pub async fn is_exceeded(
     let view = View::read(session, &config.source).await?;
     let slot = view.as_ref().and_then(|it| it.slot.as_ref()).filter(|it| it.holder.is_none());
     let Some(confirmed) = slot.and_then(|it| it.confirmed_flush_lsn) else { return Ok(false) };
-    let log =
-        SlotBudget::new(config, view.as_ref()).log(WalsenderProbe::read(session, "", None).await?);
+    let log = SlotBudget::new(config, view.as_ref().map(|it| &it.stored))
+        .log(WalsenderProbe::read(session, "", None).await?);
     Ok(log.is_some_and(|it| it.end.distance_from(confirmed.into()) > it.budget))
 }
 

@@ -273,6 +273,12 @@ impl Monitor {
         let tables = self.tables.look(&looker.session, &job.config, &job.settings.user).await;
         let mut look = looker.look(relay.slot.as_deref(), job.config.monitor.all_slots).await?;
         look.report.backfill = self.tables.backfill;
+        look.wal_budget =
+            self.tables.budget.and_then(|it| it.bytes(look.report.max_slot_wal_keep_size));
+        look.is_other_slot_a_shard = look
+            .oldest_other_slot
+            .as_ref()
+            .is_some_and(|it| job.config.source.sharding.has_slot(&it.0));
         let name = format!("pgoutbox:{}", job.config.name);
         look.report.is_synchronous = matching_standby_name(&look.standby_names, &name).is_some();
         look.report.recovers_lost_slot = job.config.source.recovers_lost_slot;

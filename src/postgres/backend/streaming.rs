@@ -91,7 +91,7 @@ impl Postgres {
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),
             interval: config.monitor.interval,
             format,
-            budget: SlotBudget::new(config, report.view.as_ref()),
+            budget: SlotBudget::new(config, report.view.as_ref().map(|it| &it.stored)),
             drain,
         };
         let (window, metrics) = (context.window.clone(), Arc::clone(context.metrics));

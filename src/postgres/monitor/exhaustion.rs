@@ -63,13 +63,21 @@ impl Exhaustion {
         self.archiver.look(now, end, archiver, None);
     }
 
-    /// Sets the forecasts in the report of the latest sample.
+    /// Sets the forecasts in the report of the latest sample. If the slot `has_other_reader`, now or once the budget is exceeded,
+    /// parking is assumed to release it until it retains more than that allows. The same holds for another shard's slot.
     pub(super) fn forecast(
         &self,
         look: &mut Look,
         volume: Option<VolumeUsage>,
         budget: Option<BudgetStatus>,
+        has_other_reader: bool,
     ) {
+        let assumed = look.wal_budget.filter(|_| has_other_reader).map(|bytes| BudgetStatus {
+            bytes,
+            parking_headroom: Some(u64::MAX),
+            ..BudgetStatus::default()
+        });
+        let budget = assumed.or(budget);
         let report = &mut look.report;
         report.wal_bytes_per_second = self.slot.bytes_per_second();
         report.seconds_to_full_parking =
@@ -85,7 +93,14 @@ impl Exhaustion {
             .max_slot_wal_keep_size
             .is_none_or(|limit| limit + look.max_wal_size >= wal.saturating_add(free));
         let archiver = look.archiver.as_ref().filter(|it| it.is_behind(report.wal_position));
-        let other_slot = look.oldest_other_slot.as_ref().filter(|_| slots_can_fill);
+        let other_slot = look.oldest_other_slot.as_ref().filter(|(_, position)| {
+            let (retained, budget) = (
+                report.wal_position.bytes_since(*position),
+                look.wal_budget.filter(|_| look.is_other_slot_a_shard),
+            );
+            slots_can_fill
+                && !budget.is_some_and(|it| parking_releases_slot(report, Some(retained), room, it))
+        });
         let forecasts = [
             archiver.and(self.archiver.seconds_until_full(room)).zip(Some(WalHolder::Archiver)),
             self.of_slot(report, room, budget)
@@ -102,8 +117,9 @@ impl Exhaustion {
 
     /// The time until the relay's slot retains `room` more bytes.
     fn of_slot(&self, report: &SlotReport, room: i64, budget: Option<BudgetStatus>) -> Option<f64> {
+        let retained = report.slot.as_ref().and_then(|it| it.retained_wal_bytes);
         let headroom = budget
-            .filter(|it| parking_releases_slot(report, room, it.bytes))
+            .filter(|it| parking_releases_slot(report, retained, room, it.bytes))
             .and_then(|it| it.parking_headroom);
         match headroom {
             Some(headroom) => self.seconds_to_write(headroom as f64 + room as f64),
@@ -123,9 +139,13 @@ impl Exhaustion {
 }
 
 /// Whether parking advances the slot before `room` is used up. Above the expected peak, something else holds it.
-fn parking_releases_slot(report: &SlotReport, room: i64, budget: u64) -> bool {
+fn parking_releases_slot(
+    report: &SlotReport,
+    retained: Option<u64>,
+    room: i64,
+    budget: u64,
+) -> bool {
     let peak = budget as f64 + report.wal_bytes_per_second.unwrap_or_default() * RELEASE_SECONDS;
-    let retained = report.slot.as_ref().and_then(|it| it.retained_wal_bytes);
     retained.is_some_and(|it| (0.0..room as f64).contains(&(peak - it as f64)))
         && report.holding.first().is_none_or(|it| it.age_seconds < RELEASE_SECONDS / 2.0)
 }

@@ -165,6 +165,12 @@ pub(super) struct Look {
     pub(super) oldest_other_slot: Option<(String, Lsn)>,
     /// `None` with `archive_mode = off`.
     pub(super) archiver: Option<Archiver>,
+    /// `wal_budget` in bytes, which the other replicas and shards are assumed to share.
+    #[serde(skip)]
+    pub(super) wal_budget: Option<u64>,
+    /// The oldest other slot belongs to a shard of the same set.
+    #[serde(skip)]
+    pub(super) is_other_slot_a_shard: bool,
 }
 
 /// What the files of `pg_wal` show.

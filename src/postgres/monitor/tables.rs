@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::backfill::{BackfillMeter, BackfillProgress, TableProgress};
 use crate::config::{Config, PostgresConfig, SourceMode};
+use crate::postgres::budget::SlotBudget;
 use crate::postgres::client::SqlSession;
 use crate::postgres::gap::TableGap;
 use crate::postgres::poll::{Backlog, BacklogCounter};
@@ -32,6 +33,7 @@ pub(super) struct TableMonitor {
     pub(super) receipts: Option<ReceiptStatus>,
     pub(super) incomplete_keys: IncompleteStatus,
     pub(super) schedules: Vec<ScheduleStatus>,
+    pub(super) budget: Option<SlotBudget>,
     meter: BackfillMeter,
     pub(super) backfill: Option<BackfillProgress>,
 }
@@ -51,6 +53,7 @@ impl TableMonitor {
             self.backfill = None;
             return Ok((Vec::new(), None));
         };
+        self.budget = Some(SlotBudget::new(config, Some(&stored)));
         self.read_receipts(session, &stored).await;
         self.incomplete_keys =
             IncompleteStatus::of(&incomplete::read(session, stored.set()).await?);

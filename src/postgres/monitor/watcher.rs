@@ -87,7 +87,7 @@ impl Watcher {
     ) -> SlotReport {
         let missing = self.missing(&look, disk, relay);
         let volume = self.volume(&look, disk);
-        self.exhaustion.forecast(&mut look, volume, relay.wal_budget);
+        self.exhaustion.forecast(&mut look, volume, relay.wal_budget, leaves_slot_to_others(relay));
         let mut report = look.report;
         report.lag.looked_at = Some(Timestamp::now());
         if let Some(slot) = &mut report.slot {
@@ -207,15 +207,25 @@ impl Watcher {
                 "{FORECAST_OMITS} the archiver until `pg_stat_archiver` names a WAL segment"
             ));
         }
-        if matches!(relay.state, State::Standby { .. } | State::Starting { .. })
-            && relay.sinks.iter().any(|it| !it.connected)
-        {
+        if leaves_slot_to_others(relay) && look.wal_budget.is_some() && lacks_broker(relay) {
             lines.push(format!(
-                "{FORECAST_OMITS} parking, because this relay does not read the slot"
+                "{FORECAST_OMITS} the limits of parking, because this relay does not read the slot"
             ));
         }
         lines
     }
+}
+
+fn leaves_slot_to_others(relay: &RelayStatus) -> bool {
+    match relay.state {
+        State::Standby { .. } => true,
+        State::Starting { .. } => lacks_broker(relay),
+        _ => false,
+    }
+}
+
+fn lacks_broker(relay: &RelayStatus) -> bool {
+    relay.sinks.iter().any(|it| !it.connected)
 }
 
 #[cfg(test)]

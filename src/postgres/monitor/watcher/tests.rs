@@ -242,3 +242,25 @@ fn full_parking_has_a_forecast_although_the_slot_has_just_advanced() {
         [None, Some(50.0)]
     );
 }
+
+#[test]
+fn a_standby_expects_its_own_and_other_shards_to_park_until_the_peak_is_exceeded() {
+    let filled_by = |samples: u64, budget: Option<u64>, is_shard: bool| {
+        let mut scene = Scene::new(Some(WalVolume::Size(2000 * MIB)));
+        scene.relay.state = State::Standby { holder: String::new() };
+        (1..=samples).fold(None, |_, n| {
+            let mut look = look(5 * n * MIB);
+            look.report.max_slot_wal_keep_size = None;
+            look.oldest_other_slot = Some(("other".to_owned(), Lsn::new(START)));
+            (look.wal_budget, look.is_other_slot_a_shard) = (budget, is_shard);
+            scene.report(5 * n, look).disk_filled_by
+        })
+    };
+    assert_eq!(filled_by(10, Some(60 * MIB), true), None);
+    assert_eq!(
+        filled_by(10, Some(60 * MIB), false),
+        Some(WalHolder::OtherSlot("other".to_owned()))
+    );
+    assert_eq!(filled_by(10, None, true), Some(WalHolder::Slot));
+    assert_eq!(filled_by(40, Some(60 * MIB), true), Some(WalHolder::Slot));
+}
