@@ -68,6 +68,8 @@ pub struct Polling {
     pub overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
     /// The tables that this session must not read, each with the reason.
     pub uncompared: HashMap<TableName, Failure>,
+    /// By OID, the digests of the rows that were parked when the session started, if they were read then.
+    pub kept_copies: HashMap<u32, Vec<u64>>,
 }
 
 /// Tables that are being read. Their changes come through a channel of their own.

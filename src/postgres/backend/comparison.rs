@@ -31,6 +31,8 @@ const RETRY: Pauses = Pauses { first: Duration::from_millis(500), longest: Durat
 #[derive(Debug, Default)]
 pub struct UncomparedTables {
     pub(super) failures: HashMap<TableName, Failure>,
+    /// By OID, the digests of the copies that stay. They are read now, because the core may deliver some before the backfill starts.
+    pub(super) kept_copies: HashMap<u32, Vec<u64>>,
     has_recovered: Arc<AtomicBool>,
     probe: JoinSet<()>,
 }
@@ -52,7 +54,7 @@ impl UncomparedTables {
                     warn!(table = %table.name, %failure, "cannot compare parked events with their table; both wait until it is readable");
                     this.failures.insert(table.name.clone(), failure);
                 }
-                compared => compared?,
+                compared => this.kept_copies.extend(compared?.map(|it| (table.oid, it))),
             }
         }
         if !this.failures.is_empty() {
@@ -107,6 +109,7 @@ async fn can_compare_any(
     Ok(false)
 }
 
+/// Returns the copies that stay, if the tables replace a slot.
 async fn compare(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -114,7 +117,7 @@ async fn compare(
     state: &State,
     table: &Table,
     is_dry: bool,
-) -> Result<(), Failure> {
+) -> Result<Option<Vec<u64>>, Failure> {
     let will_be_read = match (state.checkpoint.source, table.transaction_columns()) {
         // The slot may have passed parked rows that came after the backfill was measured.
         (Source::Slot, _) if state.backfills(source, table) => {
@@ -125,7 +128,7 @@ async fn compare(
         (Source::Tables, Some((xid, _))) => {
             format!("pg_visible_in_snapshot({xid}, pg_current_snapshot())")
         }
-        _ => return Ok(()),
+        _ => return Ok(None),
     };
     table.check_shape().map_err(|failure| failure.code(CHANGED))?;
     let repeated_from = match state.checkpoint.source {
@@ -136,5 +139,10 @@ async fn compare(
     let adopted = table.polling_mark().ok().flatten().filter(|_| source.mode == SourceMode::Table);
     let is_unsent = adopted.map_or("true".to_owned(), |mark| mark.is_unsent());
     let condition = format!("{} AND {will_be_read} AND {is_unsent}", state.pending(table));
-    holder.release_copies(session, table, &condition, repeated_from, is_dry).await
+    let kept_before = state.keeps_parked_before(source, table);
+    holder.release_copies(session, table, &condition, repeated_from, kept_before, is_dry).await?;
+    match kept_before {
+        Some(_) => holder.copies(session, source, table, &state.pending(table)).await.map(Some),
+        None => Ok(None),
+    }
 }

@@ -34,7 +34,7 @@ impl Postgres {
             // Before the tables are polled on the way to a slot that this role may not make.
             may_replicate(self.settings.clone()).await?;
         }
-        let Takeover { mut owner, catalog, uncompared, start: facts } =
+        let Takeover { mut owner, catalog, mut uncompared, start: facts } =
             self.take(context, &session, action, None).await?;
         if action == Action::Poll {
             dispose_of_slot(&session, &mut owner, mode).await?;
@@ -50,6 +50,7 @@ impl Postgres {
             source: config.source.clone(),
             overlap,
             uncompared: uncompared.failures.clone(),
+            kept_copies: std::mem::take(&mut uncompared.kept_copies),
         };
         let (table, batches) = TableSource::start(
             polling,

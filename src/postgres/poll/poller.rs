@@ -207,7 +207,10 @@ impl Poller {
         let may_have = state.pin_of(table.oid).is_some()
             || self.with_stored.as_ref().is_some_and(|it| it.contains(&table.name));
         if may_have && !self.stored.contains_key(&table.oid) {
-            let mut copies = holder.copies(session, source, table, &state.pending(table)).await?;
+            let mut copies = match self.polling.kept_copies.remove(&table.oid) {
+                Some(copies) => copies,
+                None => holder.copies(session, source, table, &state.pending(table)).await?,
+            };
             if state.target(source, table).is_some_and(|it| it.repeats_keys) {
                 let pending: HashSet<_> = copies.iter().copied().collect();
                 let discarded = holder.discarded(session, source, &table.name).await?;

@@ -23,7 +23,8 @@ pub use self::registry::{
     Entry, Inherited, Membership, Partitions, Pin, Registry, Repair, ReplacedSet, Selection, Target,
 };
 pub use self::repeat::{ClosedGap, GapStage};
-use crate::postgres::table::Progress;
+use crate::config::{PostgresConfig, SourceMode};
+use crate::postgres::table::{Progress, Table};
 use crate::primitives::advice::CHECK;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -192,5 +193,14 @@ impl State {
         let checkpoint = &mut self.checkpoint;
         (checkpoint.position, checkpoint.replaced_at, checkpoint.was_invalidated) =
             (wal_end, Some(now), true);
+    }
+
+    /// While the table's backfill replaces a slot: the position before which parked events are in commit order, and final.
+    pub fn keeps_parked_before(&self, source: &PostgresConfig, table: &Table) -> Option<Lsn> {
+        let replaces_slot =
+            source.mode == SourceMode::Wal && self.checkpoint.source == Source::Tables;
+        let repeats_keys = self.target(source, table).is_some_and(|it| it.repeats_keys);
+        (replaces_slot && self.backfills(source, table) && !repeats_keys)
+            .then_some(self.checkpoint.position)
     }
 }

@@ -91,3 +91,45 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
     scene.sink.start().await;
     scene.verify().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpublished() {
+    let mut scene = scene(Server::Newest).await;
+    let sql = scene.database.connect().await;
+    let mut relay = Relay::streaming(&scene.settings).await;
+    let state = "slot LIKE '%/state'";
+    sql.run(&format!("CREATE TABLE earlier AS SELECT polled::jsonb -> 'progress' AS progress FROM pgoutbox.relay WHERE {state}")).await;
+    // The backfill repeats this event of key 1, so it must replace the parked ones of that key.
+    scene.write(1, 2, 0).await;
+    scene.verify().await;
+    scene.sink.stop().await;
+    scene.write(2, 2, 0).await;
+    for _ in 0..6 {
+        sql.run(
+            "INSERT INTO outbox (seq, aggregate_type, aggregate_id, event_type, payload) OVERRIDING SYSTEM VALUE
+             SELECT -n, 'order', 0, 'happened', jsonb_build_object('key', 0, 'n', n) FROM nextval('number') AS n",
+        )
+        .await;
+    }
+    scene.write(0, 1, 2 << 20).await;
+    wait_until("parked events", async || (scene.parked().await == 8).then_some(())).await;
+    relay.terminate().await;
+    // As if the slot were lost before the next checkpoint.
+    sql.run(&format!(
+        "UPDATE pgoutbox.relay SET epoch = txid_current(), polled = jsonb_set(polled::jsonb, '{{progress}}', (TABLE earlier)) WHERE {state}"
+    ))
+    .await;
+    scene.write(10, 1, 0).await;
+    scene.invalidate_slot().await;
+    let lost_at = sql.value("SELECT now()").await.unwrap();
+    let mut relay = Relay::start(&scene.settings);
+    relay.wait_for_log(&["backfill started"]).await;
+    assert_eq!(
+        scene
+            .number(&format!("SELECT count(*) FROM pgoutbox.parked WHERE parked_at < '{lost_at}'"))
+            .await,
+        7
+    );
+    scene.sink.start().await;
+    scene.verify().await;
+}

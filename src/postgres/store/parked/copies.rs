@@ -64,6 +64,7 @@ impl ParkingHolder {
     /// Removes the parked copies of the rows that meet `condition`, which must be certain to be read: an earlier event
     /// of their key may be among those rows, and would otherwise queue behind them. Only the tail of a queue is removed,
     /// so that no event that exists only here overtakes. Events from `repeated_from` on cannot: they follow the read.
+    /// Events before `kept_before` stay unless the read has such an earlier row, and so keep their commit order.
     /// A dry run fails for the same reasons, but removes nothing.
     pub async fn release_copies(
         &self,
@@ -71,11 +72,21 @@ impl ParkingHolder {
         table: &Table,
         condition: &str,
         repeated_from: Lsn,
+        kept_before: Option<Lsn>,
         is_dry: bool,
     ) -> Result<(), Failure> {
         if sabotage::active(Fault::IgnoreCopies) {
             return Ok(());
         }
+        let only = kept_before.zip(preceded_copies(table, condition)).map_or(
+            String::new(),
+            |(position, ids)| {
+                format!(
+                    " INTERSECT (SELECT location FROM matched WHERE commit_lsn >= '{position}'
+                             UNION ALL SELECT location FROM matched WHERE id IN ({ids}))"
+                )
+            },
+        );
         let sql = format!(
             "{LONG_READ}SET LOCAL synchronous_commit = local; {}
              DELETE FROM pgoutbox.parked WHERE {} AND {} AND ctid = ANY (ARRAY(
@@ -83,7 +94,7 @@ impl ParkingHolder {
                      SELECT location, is_copy AND bool_and(is_copy OR commit_lsn >= '{repeated_from}')
                                 OVER (PARTITION BY key ORDER BY commit_lsn DESC, ordinal DESC) AS is_tail
                      FROM matched WHERE fate = 'parked' AND NOT {IS_LETTER}) AS queued
-                 WHERE is_tail{}))",
+                 WHERE is_tail{}{only}))",
             self.matched(table, &table.name, condition),
             table.is_same(),
             self.locks_epoch(),
@@ -225,18 +236,12 @@ impl ParkingHolder {
 
     /// A `WITH` clause for the events stored under `name`. `is_copy` compares what [`digest`] hashes with the table's rows.
     fn matched(&self, table: &Table, name: &TableName, condition: &str) -> String {
-        let short = |text: &str| {
-            format!(
-                "CASE WHEN octet_length({text}) > {KEPT_VALUE} THEN octet_length({text}) ELSE hashtextextended({text} COLLATE \"C\", 0) END"
-            )
-        };
-        let in_row = |name: &str| short(&format!("concat({})", escape_identifier(name)));
         let in_store = |name: &str| {
             format!(
             "(SELECT coalesce(length, {}) FROM unnest(column_names, column_values, column_lengths) AS stored (name, raw, length),
                   concat(CASE WHEN is_escaped THEN convert_from(decode(raw, 'escape'), {ENCODING}) ELSE raw END) AS value
               WHERE name IN ({}))",
-            short("value"), stored_forms(name)
+            hashed("value"), stored_forms(name)
         )
         };
         let each = |value: &dyn Fn(&str) -> String| {
@@ -257,6 +262,34 @@ impl ParkingHolder {
             each(&in_row), table.name.sql(), in_row(&table.id)
         )
     }
+}
+
+/// A query on [`ParkingHolder::matched`]: the IDs of each key in which a row that is not stored precedes one that is.
+fn preceded_copies(table: &Table, condition: &str) -> Option<String> {
+    // Without its transaction ID, a row can make the backfill repeat published ones.
+    let (xid, order) = table.transaction_columns()?;
+    Some(format!(
+        "SELECT id FROM (
+             SELECT id, bool_or(place IS NULL) OVER same_key
+                        OR min(place) FILTER (WHERE NOT is_stored) OVER same_key <= max(place) FILTER (WHERE copies > 0) OVER same_key AS is_preceded
+             FROM (SELECT *, coalesce(copies, 0) >= count(*) OVER (PARTITION BY id) AS is_stored
+                   FROM (SELECT {} AS id, {} AS key, {} AS place FROM {} WHERE {condition}) AS pending
+                   LEFT JOIN (SELECT id, count(*) AS copies FROM matched WHERE is_copy GROUP BY id) AS counted USING (id)
+                   WHERE place IS NULL OR place <= (SELECT max({2}) FROM {3} WHERE {condition} AND {0} IN (SELECT id FROM stored))) AS early
+             WINDOW same_key AS (PARTITION BY key)) AS judged
+         WHERE is_preceded OR EXISTS (SELECT FROM {3} WHERE {condition} AND {xid} IS NULL)",
+        in_row(&table.id), table.infallible_key_hash()?, order, table.name.sql()
+    ))
+}
+
+fn hashed(text: &str) -> String {
+    format!(
+        "CASE WHEN octet_length({text}) > {KEPT_VALUE} THEN octet_length({text}) ELSE hashtextextended({text} COLLATE \"C\", 0) END"
+    )
+}
+
+fn in_row(column: &str) -> String {
+    hashed(&format!("concat({})", escape_identifier(column)))
 }
 
 async fn digests(
