@@ -9,6 +9,8 @@ mod contender;
 mod debezium;
 #[path = "compare/producer.rs"]
 pub(crate) mod producer;
+#[path = "compare/link.rs"]
+mod link;
 #[path = "compare/stage.rs"]
 mod stage;
 #[path = "compare/backlog.rs"]

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::seen::Seen;
 
-/// `consume BROKERS TOPIC PARTITIONS FROM`, from the topic's `end` or its `beginning`.
+/// `consume BROKERS TOPIC,... PARTITIONS FROM`, from the topic's `end` or its `beginning`.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [brokers, topic, partitions, from] = arguments else {
         panic!("consume BROKERS TOPIC PARTITIONS FROM")
@@ -22,9 +22,9 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         .create()
         .unwrap();
     let mut assignment = TopicPartitionList::new();
-    for partition in 0..partitions.parse().unwrap() {
-        assignment.add_partition_offset(topic, partition, from).unwrap();
-    }
+    let last = partitions.parse::<i32>().unwrap() - 1;
+    topic.split(',').for_each(|it| assignment.add_partition_range(it, 0, last));
+    assignment.set_all_offsets(from).unwrap();
     consumer.assign(&assignment).unwrap();
     let mut seen = Seen::listen();
     loop {

@@ -19,13 +19,8 @@ pub(crate) struct Delay {
 impl Delay {
     /// Forwards to `127.0.0.1:target`, with half of `round_trip` in each direction.
     pub(crate) async fn start(target: u16, round_trip: Duration) -> Self {
-        Self::start_at(0, target, round_trip).await
-    }
-
-    /// The same on a given port.
-    pub(crate) async fn start_at(port: u16, target: u16, round_trip: Duration) -> Self {
         let on_loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        Self::between(on_loopback(port), on_loopback(target), round_trip).await
+        Self::between(on_loopback(0), on_loopback(target), round_trip).await
     }
 
     pub(crate) async fn between(own: SocketAddr, target: SocketAddr, round_trip: Duration) -> Self {
@@ -54,7 +49,7 @@ impl Drop for Delay {
 }
 
 /// Keeps reading while earlier bytes wait, so that delays overlap.
-async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
+pub(crate) async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
     let (sender, mut waiting) = mpsc::unbounded_channel();
     let read = async move {
         let mut buffer = vec![0; 64 * 1024];

@@ -144,9 +144,22 @@ pub(crate) fn number(found: &Value, name: &str) -> f64 {
 
 /// Writes transactions of `size` rows into `table` for so many seconds. Gives the number of rows.
 pub(crate) async fn write(bench: &Bench, table: &str, rate: u64, size: u64, seconds: u64) -> u64 {
+    write_to_topics(bench, table, 1, rate, size, seconds).await
+}
+
+/// The same with random aggregate types: `bench`, `bench1` and so on.
+pub(crate) async fn write_to_topics(
+    bench: &Bench,
+    table: &str,
+    topics: usize,
+    rate: u64,
+    size: u64,
+    seconds: u64,
+) -> u64 {
     let insert = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
-         SELECT gen_random_uuid(), 'bench', (random() * 10000)::int::text, 'Happened', {PAYLOAD}
+         SELECT gen_random_uuid(), concat('bench', nullif(floor(random() * {topics}), 0)),
+           (random() * 10000)::int::text, 'Happened', {PAYLOAD}
            || jsonb_build_object('at', (extract(epoch FROM clock_timestamp()) * 1000000)::bigint)
          FROM generate_series(1, {size}) AS n"
     );

@@ -7,7 +7,7 @@ use futures_util::future::OptionFuture;
 use super::contender::{Contender, Running};
 use super::producer;
 use super::results::{Figures, Results};
-use super::stage::{Broker, LOCAL, REMOTE, Stage};
+use super::stage::{Broker, LOCAL, REMOTE, Stage, WIDE_REMOTE};
 use crate::drain::{self, Socket};
 use crate::load::{PAYLOAD, Workload, create_slot, create_table, insert_with};
 use crate::report::Report;
@@ -33,12 +33,16 @@ const fn scenario(name: &'static str, title: &'static str, size: u32) -> Scenari
     Scenario { name, title, size, is_large: false, broker: LOCAL, latency: None }
 }
 
-const SCENARIOS: [Scenario; 7] = [
+const SCENARIOS: [Scenario; 8] = [
     scenario("backlog/1row", "Backlog, 1 row per transaction", 1),
     scenario("backlog/10rows", "Backlog, 10 rows per transaction", 10),
     scenario("backlog/1000rows", "Backlog, 1,000 rows per transaction", 1000),
     Scenario { is_large: true, ..scenario("backlog/4kB", "Backlog, 4 KB events", 10) },
     Scenario { broker: REMOTE, ..scenario("backlog/remote", "Backlog, broker 20 ms away", 10) },
+    Scenario {
+        broker: WIDE_REMOTE,
+        ..scenario("backlog/wide", "Backlog, 60 partitions, 20 ms", 10)
+    },
     Scenario {
         latency: Some(Duration::from_millis(1)),
         ..scenario("backlog/database/1ms", "Backlog, database 1 ms away", 10)
@@ -79,7 +83,7 @@ impl Scenario {
             _ => {
                 contender != Contender::Streaming
                     && self.latency.is_none()
-                    && (contender.publishes() || !self.broker.is_remote)
+                    && (contender.publishes() || self.broker.link.is_none())
             }
         }
     }
@@ -96,7 +100,9 @@ impl Scenario {
     }
 
     fn rows(&self, stage: &Stage) -> u64 {
-        stage.bench.rows / if self.is_large { 5 } else { 1 }
+        // The producer pool grows for about as long as the usual backlog lasts.
+        let factor = if self.broker.partitions > LOCAL.partitions { 2 } else { 1 };
+        stage.bench.rows * factor / if self.is_large { 5 } else { 1 }
     }
 
     async fn fill(&self, stage: &Stage, table: &str, rows: u64) {
@@ -140,7 +146,7 @@ impl Scenario {
             _ => 0.0,
         };
         let mut running = contender.start(stage, &job).await;
-        if let (Contender::Producer, Running::Client(client)) = (contender, &mut running) {
+        if let (Contender::Producers(_), Running::Client(client)) = (contender, &mut running) {
             producer::request(client, rows, if self.is_large { 4000 } else { 400 }, 1, u64::MAX);
         }
         let progress = async |count: u64| match &running {

@@ -25,11 +25,11 @@ pub(super) enum Contender {
     NoBroker,
     Recvlogical,
     /// librdkafka with generated events: the limit that the client sets.
-    Producer,
+    Producers(usize),
 }
 
 /// Each with its name for `BENCH_CONTENDERS` and its title.
-const ALL: [(Contender, &str, &str); 10] = [
+const ALL: [(Contender, &str, &str); 11] = [
     (Contender::Pgoutbox, "pgoutbox", "pgoutbox"),
     (Contender::SmallWindow, "small", "pgoutbox, small window"),
     (Contender::Streaming, "stream", "pgoutbox, `large_transactions: stream`"),
@@ -37,7 +37,8 @@ const ALL: [(Contender, &str, &str); 10] = [
     (Contender::Debezium(Tuning::Tuned), "tuned", "Debezium, tuned"),
     (Contender::Debezium(Tuning::Default), "default", "Debezium, default"),
     (Contender::Loop, "loop", "Polling loop"),
-    (Contender::Producer, "producer", "librdkafka, no database"),
+    (Contender::Producers(1), "producer", "librdkafka, no database"),
+    (Contender::Producers(8), "producers", "librdkafka, 8 producers, no database"),
     (Contender::NoBroker, "null", "pgoutbox, no broker"),
     (Contender::Recvlogical, "pg_recvlogical", "`pg_recvlogical`"),
 ];
@@ -77,7 +78,7 @@ impl Contender {
     }
 
     pub(super) fn reads(self) -> bool {
-        self != Self::Producer
+        !matches!(self, Self::Producers(_))
     }
 
     /// Its name and its title.
@@ -120,7 +121,7 @@ impl Contender {
                     &[&url, &job.brokers, &job.topic(), &job.table],
                 ))
             }
-            Self::Producer => Running::Client(producer::start(job)),
+            Self::Producers(count) => Running::Client(producer::start(job, count)),
             Self::Recvlogical => unreachable!("it runs to its end by itself"),
             _ => Running::Relay(Relay::start(&self.settings(stage, job))),
         }
@@ -161,7 +162,14 @@ impl Running<'_> {
 
     pub(super) async fn stop(self) {
         match self {
-            Self::Relay(mut relay) => drop(relay.terminate().await),
+            Self::Relay(mut relay) => {
+                relay.terminate().await;
+                relay
+                    .whole_log()
+                    .lines()
+                    .filter(|it| it.contains("producer pool"))
+                    .for_each(|it| println!("#   {it}"));
+            }
             Self::Connector(worker, name) => worker.delete(&name).await,
             Self::Client(client) => drop(client.finish().await),
         }

@@ -16,10 +16,13 @@ use crate::seen::{WRITTEN, now};
 const WINDOW: (&str, &str) = ("15000", "16384");
 
 /// Starts a producer that waits for [`request`]s.
-pub(super) fn start(job: &Job) -> Client {
+pub(super) fn start(job: &Job, producers: usize) -> Client {
     // At a constant rate, its latency is then about that of tuned Debezium.
     let linger = if job.is_backlog { "50" } else { "15" };
-    Client::start("feed", &[&job.brokers, &job.topic(), linger])
+    Client::start(
+        "feed",
+        &[&job.brokers, &job.topic(), linger, &job.partitions.to_string(), &producers.to_string()],
+    )
 }
 
 /// Asks for `count` events of `bytes` each, in groups of `size`, at `rate` events per second.
@@ -27,17 +30,21 @@ pub(super) fn request(producer: &mut Client, count: u64, bytes: u64, size: u64, 
     producer.say(&format!("{count} {bytes} {size} {rate}"));
 }
 
-/// `feed BROKERS TOPIC LINGER_MS`: serves the requests on standard input.
+/// `feed BROKERS TOPIC LINGER_MS PARTITIONS PRODUCERS`: serves the requests on standard input.
 pub(crate) fn run(arguments: &[String]) -> Value {
-    let [brokers, topic, linger] = arguments else { panic!("feed BROKERS TOPIC LINGER_MS") };
-    let producer: ThreadedProducer<DefaultProducerContext> = ClientConfig::new()
+    let [brokers, topic, linger, partitions, producers] = arguments else {
+        panic!("feed BROKERS TOPIC LINGER_MS PARTITIONS PRODUCERS")
+    };
+    let [partitions, producers] = [partitions, producers].map(|it| it.parse::<u16>().unwrap());
+    let mut config = ClientConfig::new();
+    config
         .set("bootstrap.servers", brokers)
         .set("enable.idempotence", "true")
         .set("linger.ms", linger)
         .set("queue.buffering.max.messages", WINDOW.0)
-        .set("queue.buffering.max.kbytes", WINDOW.1)
-        .create()
-        .unwrap();
+        .set("queue.buffering.max.kbytes", WINDOW.1);
+    let producers: Vec<ThreadedProducer<DefaultProducerContext>> =
+        (0..producers).map(|_| config.create().unwrap()).collect();
     for line in io::stdin().lines() {
         let numbers: Vec<u64> = line.unwrap().split(' ').map(|it| it.parse().unwrap()).collect();
         let [count, bytes, size, rate] = numbers[..] else { panic!("COUNT BYTES SIZE RATE") };
@@ -48,7 +55,13 @@ pub(crate) fn run(arguments: &[String]) -> Value {
             let payload = format!("{{\"n\": {number}, {WRITTEN}{}, \"text\": \"{text}\"}}", now());
             let (key, id) = ((number * 7919 % 10_000).to_string(), format!("{number:036}"));
             let headers = OwnedHeaders::new().insert(Header { key: "id", value: Some(&id) });
-            let mut record = BaseRecord::to(topic).key(&key).payload(&payload).headers(headers);
+            let partition = rand::random_range(0..partitions);
+            let producer = &producers[usize::from(partition) % producers.len()];
+            let mut record = BaseRecord::to(topic)
+                .partition(partition.into())
+                .key(&key)
+                .payload(&payload)
+                .headers(headers);
             // The queue is full.
             while let Err((_, returned)) = producer.send(record) {
                 record = returned;
@@ -56,6 +69,6 @@ pub(crate) fn run(arguments: &[String]) -> Value {
             }
         }
     }
-    producer.flush(Duration::from_secs(60)).unwrap();
+    producers.iter().for_each(|it| it.flush(Duration::from_secs(60)).unwrap());
     Value::Null
 }

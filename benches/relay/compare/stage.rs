@@ -4,13 +4,15 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::{Offset, TopicPartitionList};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 
 use super::contender::Contender;
 use super::debezium::{Debezium, Tuning};
+use super::link::{self, Link};
 use crate::child::Client;
 use crate::common::namespace::Namespace;
 use crate::delay::Delay;
@@ -21,7 +23,6 @@ use crate::support::{
 };
 use crate::usage::congestion_control;
 
-const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// Each look at a topic is a request to the broker that is being measured.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LIMIT: Duration = Duration::from_secs(300);
@@ -32,7 +33,7 @@ pub(super) struct Stage {
     own_host: IpAddr,
     database: SocketAddr,
     workers: Vec<(Tuning, Debezium)>,
-    delay: Delay,
+    link: watch::Sender<Link>,
     /// Started by the first scenario that needs it.
     cluster: OnceCell<PrivateKafka>,
 }
@@ -40,15 +41,19 @@ pub(super) struct Stage {
 /// Where the events go.
 #[derive(Clone, Copy)]
 pub(super) struct Broker {
+    pub(super) topics: u32,
+    /// Of each topic.
     pub(super) partitions: i32,
-    /// Behind [`ROUND_TRIP`] of latency.
-    pub(super) is_remote: bool,
+    /// `None` for a direct connection.
+    pub(super) link: Option<Link>,
     /// Three brokers, and three replicas of each partition.
     pub(super) is_replicated: bool,
 }
 
-pub(super) const LOCAL: Broker = Broker { partitions: 6, is_remote: false, is_replicated: false };
-pub(super) const REMOTE: Broker = Broker { is_remote: true, ..LOCAL };
+pub(super) const LOCAL: Broker =
+    Broker { topics: 1, partitions: 6, link: None, is_replicated: false };
+pub(super) const REMOTE: Broker = Broker { link: Some(Link::from_millis(20, 0)), ..LOCAL };
+pub(super) const WIDE_REMOTE: Broker = Broker { partitions: 60, ..REMOTE };
 
 /// One run's input and output.
 pub(super) struct Job {
@@ -56,6 +61,8 @@ pub(super) struct Job {
     pub(super) table: String,
     pub(super) slot: String,
     pub(super) topics: Topics,
+    /// One for each aggregate type: `bench`, `bench1` and so on.
+    pub(super) topic_names: Vec<String>,
     pub(super) partitions: i32,
     pub(super) brokers: String,
     pub(super) database: SocketAddr,
@@ -94,7 +101,7 @@ impl Stage {
         let database = SocketAddr::new(database_host, bench.database.cluster().port());
         let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
         let target = port(bench.kafka.brokers_of(KafkaListener::Elsewhere));
-        let delay = Delay::start_at(port(bench.kafka.elsewhere()), target, ROUND_TRIP).await;
+        let link = link::start(port(bench.kafka.elsewhere()), target).await;
         let mut workers = Vec::new();
         for contender in Contender::chosen() {
             if let Contender::Debezium(tuning) = contender {
@@ -102,7 +109,7 @@ impl Stage {
             }
         }
         warm_up(&bench.kafka, 1).await;
-        Self { bench, network, own_host, database, workers, delay, cluster: OnceCell::new() }
+        Self { bench, network, own_host, database, workers, link, cluster: OnceCell::new() }
     }
 
     pub(super) fn worker(&self, tuning: Tuning) -> &Debezium {
@@ -125,14 +132,27 @@ impl Stage {
         broker: Broker,
         is_backlog: bool,
     ) -> Job {
-        let Broker { partitions, is_remote, is_replicated } = broker;
+        let Broker { topics: count, partitions, link, is_replicated } = broker;
         let (kafka, replicas) = match is_replicated {
             true => (self.cluster.get_or_init(start_cluster).await, 3),
             false => (&self.bench.kafka, 1),
         };
         let topics = Topics::new(&kafka.brokers(), "compare");
+        let mut topic_names =
+            Vec::from_iter((1..count).map(|it| topics.name(&format!("bench{it}"))));
+        for names in topic_names.chunks(100) {
+            let new = Vec::from_iter(
+                names
+                    .iter()
+                    .map(|it| NewTopic::new(it, partitions, TopicReplication::Fixed(replicas))),
+            );
+            let created = topics.admin().create_topics(&new, &AdminOptions::new()).await.unwrap();
+            assert!(created.iter().all(Result::is_ok), "{created:?}");
+        }
         topics.create("bench", partitions, replicas, &[]).await;
-        let brokers = if is_remote { kafka.elsewhere() } else { kafka.brokers() };
+        topic_names.push(topics.name("bench"));
+        self.link.send_replace(link.unwrap_or_default());
+        let brokers = if link.is_some() { kafka.elsewhere() } else { kafka.brokers() };
         let slot = copy_slot(&self.bench, base).await;
         let watcher =
             ClientConfig::new().set("bootstrap.servers", kafka.brokers()).create().unwrap();
@@ -142,6 +162,7 @@ impl Stage {
             table: table.to_owned(),
             slot,
             topics,
+            topic_names,
             partitions,
             brokers,
             is_backlog,
@@ -164,15 +185,15 @@ impl Stage {
 
     pub(super) async fn finish(&self, job: Job) {
         drop_slot(&self.bench, &job.slot).await;
-        job.topics.delete("bench").await;
+        let names = Vec::from_iter(job.topic_names.iter().map(String::as_str));
+        job.topics.admin().delete_topics(&names, &AdminOptions::new()).await.unwrap();
     }
 
     /// The number of records in the job's topic, from one request.
     pub(super) fn records(&self, job: &Job) -> u64 {
         let mut ends = TopicPartitionList::new();
-        for partition in 0..job.partitions {
-            ends.add_partition_offset(&job.topic(), partition, Offset::End).unwrap();
-        }
+        job.topic_names.iter().for_each(|it| ends.add_partition_range(it, 0, job.partitions - 1));
+        ends.set_all_offsets(Offset::End).unwrap();
         let ends = tokio::task::block_in_place(|| job.watcher.offsets_for_times(ends, LIMIT));
         let end = |offset: Offset| offset.to_raw().and_then(|it| u64::try_from(it).ok());
         ends.map_or(0, |it| it.elements().iter().filter_map(|it| end(it.offset())).sum())
@@ -236,7 +257,7 @@ async fn warm_up(kafka: &PrivateKafka, replicas: u8) {
     let (topic, seconds) =
         (topics.name("bench"), variable("BENCH_WARM_UP_SECONDS", 40) * u64::from(replicas));
     let consumer = Client::start("consume", &[topics.brokers(), &topic, "6", "beginning"]);
-    let mut feed = Client::start("feed", &[topics.brokers(), &topic, "0"]);
+    let mut feed = Client::start("feed", &[topics.brokers(), &topic, "0", "6", "1"]);
     super::producer::request(&mut feed, 2000 * seconds, 400, 1, 2000);
     feed.finish().await;
     consumer.finish().await;

@@ -3,26 +3,72 @@
 use std::time::{Duration, Instant};
 
 use super::contender::{Contender, Running};
+use super::link::Link;
 use super::producer;
 use super::results::{Figures, Results};
-use super::stage::{Broker, Job, LOCAL, REMOTE, Stage};
+use super::stage::{Broker, Job, LOCAL, REMOTE, Stage, WIDE_REMOTE};
 use crate::child::Client;
 use crate::load::{create_slot, create_table, variable};
 use crate::report::Report;
 use crate::run::{drop_slot, new_slot};
-use crate::steady::{last_phase, number, write};
+use crate::steady::{last_phase, number, write_to_topics};
 use crate::usage::{self, Meter};
 
 const WARM_UP_SECONDS: u64 = 2;
+/// Behind the proxy, where the producer pool must reach its size first.
+const POOL_WARM_UP_SECONDS: u64 = 7;
 
 /// Name, title, events per second, events per transaction, and the broker.
-const SCENARIOS: [(&str, &str, u64, u64, Broker); 5] = [
+const SCENARIOS: [(&str, &str, u64, u64, Broker); 12] = [
     ("steady/1000/local", "1,000 events/s", 1000, 1, LOCAL),
     ("steady/100/local", "100 events/s", 100, 1, LOCAL),
     ("steady/1000/remote", "1,000 events/s, broker 20 ms away", 1000, 1, REMOTE),
-    ("steady/wide", "5,000 events/s, 60 partitions", 5000, 10, Broker { partitions: 60, ..LOCAL }),
     (
-        "steady/replicated",
+        "steady/wide/local",
+        "5,000 events/s, 60 partitions",
+        5000,
+        10,
+        Broker { partitions: 60, ..LOCAL },
+    ),
+    (
+        "steady/wide/2ms",
+        "1,000/s, 60 partitions, 2 ms",
+        1000,
+        1,
+        Broker { link: Some(Link::from_millis(2, 0)), ..WIDE_REMOTE },
+    ),
+    ("steady/wide/20ms/1000", "1,000/s, 60 partitions, 20 ms", 1000, 1, WIDE_REMOTE),
+    ("steady/wide/20ms/5000", "5,000/s, 60 partitions, 20 ms", 5000, 10, WIDE_REMOTE),
+    (
+        "steady/wide/20ms/topics",
+        "1,000/s, 10 topics of 6, 20 ms",
+        1000,
+        1,
+        Broker { topics: 10, ..REMOTE },
+    ),
+    (
+        "steady/wide/wait",
+        "1,000/s, 20 partitions, replication wait",
+        1000,
+        1,
+        Broker { partitions: 20, link: Some(Link::from_millis(1, 3)), ..LOCAL },
+    ),
+    (
+        "steady/topics",
+        "1,000/s, 1,000 topics of 3, 20 ms",
+        1000,
+        10,
+        Broker { topics: 1000, partitions: 3, ..REMOTE },
+    ),
+    (
+        "steady/replicated/wide",
+        "1,000/s, 60 partitions, 3 replicas",
+        1000,
+        10,
+        Broker { partitions: 60, is_replicated: true, ..LOCAL },
+    ),
+    (
+        "steady/replicated/100",
         "100 events/s, 3 replicas",
         100,
         1,
@@ -44,9 +90,14 @@ pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
     }
     for (name, title, rate, size, broker) in SCENARIOS {
         for round in (0..stage.bench.runs).filter(|_| report.wants(&format!("compare/{name}"))) {
-            // The loop cannot sustain a higher rate, or this one with a remote broker.
-            let keeps_up =
-                |it: &Contender| *it != Contender::Loop || rate <= 1000 && !broker.is_remote;
+            let keeps_up = |it: &Contender| match it {
+                // The loop cannot sustain a higher rate, or this one with a remote broker.
+                Contender::Loop => {
+                    rate <= 1000 && broker.link.is_none() && broker.partitions == LOCAL.partitions
+                }
+                Contender::Producers(_) => broker.topics == 1,
+                _ => true,
+            };
             for contender in Contender::in_round(round).filter(|it| it.runs_live()).filter(keeps_up)
             {
                 let job = job(stage, contender, broker).await;
@@ -77,19 +128,28 @@ pub(super) async fn job(stage: &Stage, contender: Contender, broker: Broker) -> 
 
 async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u64) -> Figures {
     let (bench, partitions) = (&stage.bench, job.partitions.to_string());
-    let mut consumer =
-        Client::start("consume", &[job.topics.brokers(), &job.topic(), &partitions, "beginning"]);
+    let mut consumer = Client::start(
+        "consume",
+        &[job.topics.brokers(), &job.topic_names.join(","), &partitions, "beginning"],
+    );
     let mut running = contender.start(stage, job).await;
     let pid = running.pid();
     let mut load = async |seconds: u64| match (contender, &mut running) {
-        (Contender::Producer, Running::Client(client)) => {
+        (Contender::Producers(_), Running::Client(client)) => {
             producer::request(client, rate * seconds, 400, size, rate);
             tokio::time::sleep(Duration::from_secs(seconds)).await;
             rate * seconds
         }
-        _ => write(bench, &job.table, rate, size, seconds).await,
+        _ => write_to_topics(bench, &job.table, job.topic_names.len(), rate, size, seconds).await,
     };
-    let warm = load(WARM_UP_SECONDS).await;
+    let is_direct = job.brokers == job.topics.brokers();
+    // Each topic is looked up first, and more partitions take longer to drain.
+    let seconds = if is_direct {
+        WARM_UP_SECONDS
+    } else {
+        POOL_WARM_UP_SECONDS + job.topic_names.len() as u64 / 10
+    };
+    let warm = load(seconds).await;
     stage.reached(job, warm).await;
     // The consumer needs a moment for the last records of the warm-up.
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -105,6 +165,7 @@ async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u6
     let relay = (usage::cpu_seconds(pid).unwrap() - before) * percent;
     let [server, broker] = meters.map(|meter| meter.finish() * percent);
     let seen = last_phase(&consumer.finish().await);
+    let memory = usage::peak_memory(pid) / f64::from(1 << 20);
     running.stop().await;
     assert_eq!(seen["count"], written, "the consumer of {contender:?} has other events");
     vec![
@@ -114,5 +175,6 @@ async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u6
         ("idle", "Idle, %", Some(idle)),
         ("p50", "p50, ms", Some(number(&seen, "p50"))),
         ("p99", "p99, ms", Some(number(&seen, "p99"))),
+        ("memory", "Peak memory, MiB", Some(memory)),
     ]
 }

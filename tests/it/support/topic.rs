@@ -51,7 +51,7 @@ impl Topics {
     }
 
     /// A fresh client: an old one may still ask a broker that was killed.
-    fn admin(&self) -> AdminClient<DefaultClientContext> {
+    pub(crate) fn admin(&self) -> AdminClient<DefaultClientContext> {
         ClientConfig::new().set("bootstrap.servers", &self.brokers).create().unwrap()
     }
 
