@@ -119,7 +119,7 @@ impl Rabbit {
         self.create_layout_of([QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream]);
     }
 
-    fn create_layout_of(&self, kinds: [QueueKind; 3]) {
+    pub(crate) fn create_layout_of(&self, kinds: [QueueKind; 3]) {
         self.create_exchange(EXCHANGE, "direct", json!({}));
         for (queue, kind) in QUEUES.into_iter().zip(kinds) {
             self.create_queue(queue, kind, json!({}));

@@ -35,6 +35,8 @@ pub(super) struct Queue {
     /// Of the broker: not a queue's to say.
     #[serde(skip)]
     default_delivery_limit: Option<i64>,
+    #[serde(skip)]
+    is_before_version_4: bool,
 }
 
 /// A way in which a queue loses messages that it has confirmed, and what to do about it.
@@ -72,6 +74,11 @@ const MESSAGES_END: Loss = loss(
     "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
     "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
 );
+/// The channel resends with its own publish numbers, so the stream takes later messages for duplicates (rabbitmq-server pull request 12236).
+const STREAM_RESEND: Loss = loss(
+    "is a stream: before version 4.0, RabbitMQ can drop confirmed messages after its leader changes, if the sink also publishes to other queues",
+    "upgrade to RabbitMQ 4.0, use a quorum queue, or give the stream a sink of its own",
+);
 
 const DEAD_LETTERS: &str = "declare the queue with an `x-dead-letter-exchange`, or set `dead-letter-exchange` in a \
      policy";
@@ -87,6 +94,7 @@ impl Queue {
     pub(super) fn set_defaults(&mut self, version: &str) {
         let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
         self.default_delivery_limit = major.filter(|major| *major >= 4).map(|_| DELIVERY_LIMIT);
+        self.is_before_version_4 = major.is_some_and(|major| major < 4);
     }
 
     /// How it may lose what it has confirmed. A stream's retention is what it is for, and left out.
@@ -98,6 +106,7 @@ impl Queue {
             (self.auto_delete || self.exclusive, LEAVES),
             (self.has("expires"), EXPIRES),
             (!is_stream && self.has("message-ttl") && !has_dead_letters, MESSAGES_END),
+            (is_stream && self.is_before_version_4, STREAM_RESEND),
         ];
         let limit = self.delivery_limit().filter(|_| self.kind == "quorum" && !has_dead_letters);
         let found = losses.into_iter().filter(|(is_so, _)| *is_so).map(|(_, loss)| loss);
@@ -260,6 +269,18 @@ mod tests {
             "name": "q", "durable": false, "exclusive": true, "arguments": {"x-expires": 1},
         });
         assert_eq!(losses(queue), [NOT_DURABLE, LEAVES, EXPIRES]);
+    }
+
+    #[test]
+    fn a_stream_can_drop_confirmed_messages_before_version_4() {
+        let drops = [("stream", "3.13.7"), ("stream", "4.0.5"), ("quorum", "3.13.7")].map(
+            |(kind, version)| {
+                let mut queue = Queue::durable("q", kind);
+                queue.set_defaults(version);
+                queue.losses().contains(&STREAM_RESEND)
+            },
+        );
+        assert_eq!(drops, [true, false, false]);
     }
 
     #[test]

@@ -45,7 +45,7 @@ async fn a_good_relay_passes_under_load(version: RabbitVersion) {
 
 async fn a04_killed_brokers_lose_and_reorder_nothing(version: RabbitVersion) {
     let mut broker = PrivateRabbit::lent(version).await;
-    let scene = Scene::on(version.postgres(), Rabbit::create_on(broker.node(), "killed")).await;
+    let scene = Scene::for_restarts(version, Rabbit::create_on(broker.node(), "killed")).await;
     let relay = Relay::streaming(&scene.settings).await;
     let report = scene
         .judge_through(sized(2, 20), async |_, reader| {
@@ -62,7 +62,7 @@ async fn a04_killed_brokers_lose_and_reorder_nothing(version: RabbitVersion) {
 /// closes it in so many words.
 async fn a_broker_that_hangs_and_restarts_loses_and_reorders_nothing(version: RabbitVersion) {
     let mut broker = PrivateRabbit::lent(version).await;
-    let scene = Scene::on(version.postgres(), Rabbit::create_on(broker.node(), "hung")).await;
+    let scene = Scene::for_restarts(version, Rabbit::create_on(broker.node(), "hung")).await;
     let settings = scene.settings.clone().with("sinks.tasks.rabbitmq.heartbeat", "1s");
     let mut relay = Relay::streaming(&settings).await;
     let report = scene
@@ -202,10 +202,26 @@ impl Scene {
         Self::on(version.postgres(), Rabbit::create(version, hint)).await
     }
 
+    /// Without a stream on RabbitMQ 3, which drops confirmed messages when its leader restarts (docs/rabbitmq.md).
+    async fn for_restarts(version: RabbitVersion, rabbit: Rabbit) -> Self {
+        let has_fix = matches!(version, RabbitVersion::Newest)
+            && std::env::var("AMQP_VERSION").unwrap() != "3";
+        rabbit.create_layout_of([
+            QueueKind::Classic,
+            QueueKind::Quorum,
+            if has_fix { QueueKind::Stream } else { QueueKind::Quorum },
+        ]);
+        Self::with_layout(version.postgres(), rabbit).await
+    }
+
     async fn on(server: Server, rabbit: Rabbit) -> Self {
+        rabbit.create_mixed_layout();
+        Self::with_layout(server, rabbit).await
+    }
+
+    async fn with_layout(server: Server, rabbit: Rabbit) -> Self {
         let database = Database::create(server, "rabbit").await;
         database.create_outbox().await;
-        rabbit.create_mixed_layout();
         let settings = Settings::rabbit(&database, &rabbit);
         Relay::init(&settings, &database.admin_url());
         Self { settings, database, rabbit }
