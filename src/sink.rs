@@ -34,6 +34,7 @@ use futures_util::future::BoxFuture;
 
 use crate::primitives::failure::Failure;
 use crate::routing::RoutedEvent;
+pub use kafka::MAX_IN_FLIGHT;
 pub use mailbox::Mailbox;
 
 /// The code of a message that RabbitMQ returned because no queue is bound for it. The class is `Transient` if the sink is
@@ -177,6 +178,11 @@ pub trait SinkClient: Debug + Send + Sync {
     /// The most requests in flight, which the relay shares among destinations. Requires `Lanes::Fixed(1)`.
     fn concurrency(&self) -> Option<usize> {
         None
+    }
+
+    /// The connections to each broker, which adaptive batching fills. It changes only with a [`Report::Reset`].
+    fn connections(&self) -> usize {
+        1
     }
 
     /// Called at the start of each session.

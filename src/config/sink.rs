@@ -48,6 +48,8 @@ pub struct KafkaConfig {
     pub tokens: Option<KafkaTokens>,
     /// How missing topics are created; `None`: not by us.
     pub create_topics: Option<CreateTopics>,
+    /// The upper limit of the producer pool.
+    pub max_producers: usize,
 }
 
 impl SinkConfig {
@@ -208,8 +210,14 @@ fn sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
 }
 
 fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
-    let fields =
-        field.fields(&["brokers", "properties", "token_command", "aws_iam", "create_topics"])?;
+    let fields = field.fields(&[
+        "brokers",
+        "properties",
+        "token_command",
+        "aws_iam",
+        "create_topics",
+        "max_producers",
+    ])?;
     let brokers = fields.require("brokers", "unset:9092", brokers)?;
     let (mut properties, password_file) =
         fields.read("properties", properties)?.unwrap_or_default();
@@ -217,7 +225,13 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
     let iam = fields.read("aws_iam", super::aws::aws_iam)?;
     let tokens = kafka_token::tokens(field, command, iam, &mut properties)?;
     let create_topics = fields.read("create_topics", create_topics)?;
-    Ok(KafkaConfig { brokers, properties, password_file, tokens, create_topics })
+    let max_producers = fields.read_or("max_producers", "8", |it| {
+        it.count()
+            .ok()
+            .filter(|count| *count <= 64)
+            .ok_or_else(|| it.invalid("must be an integer from 1 to 64"))
+    })?;
+    Ok(KafkaConfig { brokers, properties, password_file, tokens, create_topics, max_producers })
 }
 
 /// A list, or one text with commas, as environment variables have it.

@@ -95,6 +95,7 @@ pub struct SinkMetrics {
     pub delivery_seconds: Histogram,
     pub created_delivery_seconds: Histogram,
     pub reconnects: IntCounter,
+    producers: GaugeVec,
     failed: IntCounterVec,
     name: String,
 }
@@ -103,6 +104,11 @@ impl SinkMetrics {
     /// Counts a failed delivery; `reason` comes from a bounded set of codes, never from a payload.
     pub fn failed(&self, reason: &str) {
         self.failed.with_label_values(&[self.name.as_str(), reason]).inc();
+    }
+
+    /// Only a Kafka sink has this series.
+    pub fn set_producers(&self, count: usize) {
+        self.producers.with_label_values(&[&self.name]).set(count as f64);
     }
 
     /// How long its deliveries took since the relay began.
@@ -160,12 +166,17 @@ impl Metrics {
             "Latency from the row's created_at to broker acknowledgement",
         )?;
         let reconnects = counters("reconnects_total", "Reconnects", &["peer"])?;
+        let producers = register(
+            r,
+            GaugeVec::new(Opts::new("kafka_producers", "Producers in the pool"), &["sink"])?,
+        )?;
         let of_sink = |name: &str| SinkMetrics {
             delivered: delivered.with_label_values(&[name]),
             resent: resent.with_label_values(&[name]),
             delivery_seconds: delivery.with_label_values(&[name]),
             created_delivery_seconds: created.with_label_values(&[name]),
             reconnects: reconnects.with_label_values(&[name]),
+            producers: producers.clone(),
             failed: failed.clone(),
             name: name.to_owned(),
         };

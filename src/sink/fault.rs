@@ -55,6 +55,7 @@ mod tests {
                 password_file: None,
                 tokens: None,
                 create_topics: None,
+                max_producers: 8,
             })
         });
         let fault = |sink, topic: &str, code: &str, message: &str| {

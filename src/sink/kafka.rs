@@ -1,8 +1,8 @@
 //! Apache Kafka, through librdkafka.
 //!
 //! ```text
-//!  relay ── lane, enqueue ─▶ KafkaSink ── send ──▶ producer ◀── poll ── driver ── asks ─▶ inspector
-//!    ▲                                               │ callbacks       │ replaces it
+//!  relay ── lane, enqueue ─▶ KafkaSink ── send ──▶ producers ◀─ poll ── driver ── asks ─▶ inspector
+//!    ▲                                               │ callbacks       │ replaces them
 //!    │                                               ▼                 ▼
 //!    └────────── Mailbox ◀────────────────────  Acknowledged     Rejected, Reset
 //! ```
@@ -10,12 +10,12 @@
 //! An event's lane is its topic's partition, computed here as Java does, from a partition count that holds for
 //! a whole session of the relay. The relay keeps order within lanes by what it hands over. The sink promises
 //! that after something has failed, nothing later of the same lane is written, by never using a producer again
-//! that has failed once (see [`driver`]). What a failure means is read from all failures together
+//! that has failed once (see [`replacement`]). What a failure means is read from all failures together
 //! ([`failures`]).
 //!
-//! The driver's thread polls the producer, replaces it ([`health`]), and decides which topics take events ([`monitor`]). The
-//! inspector, a thread that lives for some questions, asks the brokers what the driver has to know for that
-//! ([`inspector`]), since answers may take long.
+//! [`pool`] assigns partitions to producers, and decides when to resize or replace them, with the verdicts of [`health`]. The
+//! [`driver`] thread carries that out, and runs [`monitor`], which decides which topics accept events. Lookups can be slow, so
+//! [`inspector`] runs them on another thread.
 
 mod admin;
 mod block;
@@ -29,8 +29,11 @@ mod inspector;
 pub mod log;
 mod monitor;
 mod partition;
+mod pool;
 mod producer;
+mod producers;
 mod properties;
+mod replacement;
 mod settings;
 mod shared;
 mod size;
@@ -52,14 +55,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{BaseRecord, Producer as _};
+use rdkafka::producer::BaseRecord;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use self::driver::ActivePool;
 use self::failures::Failed;
-use self::producer::{CurrentProducer, InForce, Producer};
+use self::pool::Command;
+use self::producer::Producer;
 use self::shared::Shared;
 use self::size::Fit;
 pub use self::start::Start;
@@ -69,6 +75,9 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, RoutedEvent};
 
+/// The most requests that an idempotent producer has in flight on a connection.
+pub const MAX_IN_FLIGHT: usize = 5;
+
 /// How long a changed number of partitions is news.
 const CHANGE: Duration = Duration::from_secs(600);
 /// How long a recreated topic is reported.
@@ -76,14 +85,12 @@ const RECREATION: Duration = Duration::from_secs(3600);
 
 pub struct KafkaSink {
     shared: Arc<Shared>,
-    in_force: CurrentProducer,
+    active: Arc<Mutex<ActivePool>>,
     /// The table as it was when the relay last had an event for a new topic.
     topics: Arc<Topics>,
     driver: Thread,
     /// Number of the report by which the relay learns of the last event that was rejected at once.
     rejected_by: u64,
-    /// Nothing was handed over since everything was given back.
-    is_given_back: bool,
     /// Ends with the driver; without a value if it panicked.
     is_done: oneshot::Receiver<()>,
 }
@@ -128,7 +135,7 @@ impl KafkaSink {
 
     /// Ends the driver; what is out may take until `deadline`. Only the first call counts.
     fn end(&self, deadline: Instant) {
-        self.shared.stop_at.get_or_init(|| deadline);
+        self.active.lock().pool.submit(Command::Stop(deadline));
         self.driver.unpark();
     }
 
@@ -205,35 +212,33 @@ impl SinkClient for KafkaSink {
             self.reject(id, failure);
             return true;
         }
-        // Held until the event is in the client: the driver takes a producer out under this lock.
-        let in_force = self.in_force.lock();
-        let Some(InForce { producer, reset_by }) = in_force.as_ref() else { return false };
-        let knows_reset = self.shared.mailbox.taken() >= *reset_by;
-        // What was closed since the relay asked is followed by a reset.
-        if producer.context().is_failing() || !knows_reset || !topic.lock().takes(partition) {
-            return false;
-        }
+        let mut active = self.active.lock();
+        let ActivePool { pool, producers: Some(producers) } = &mut *active else { return false };
+        // A reset follows a failure, and a partition that was closed since the relay asked.
+        let leader =
+            topic.lock().leader_if_open(partition).filter(|_| !producers.deliveries.has_failed());
+        let index = leader.and_then(|it| pool.admit(lane, it, self.shared.mailbox.taken()));
+        let Some(producer) = index.and_then(|it| producers.iter().nth(it)) else { return false };
         match send(producer, id, event, &topic.name, partition) {
             Ok(()) => {
-                self.is_given_back = false;
                 topic.lock().on_sent(partition as usize, size);
-                if self.shared.rests.swap(false, Ordering::SeqCst) {
+                if pool.on_sent(lane, Instant::now) {
                     self.driver.unpark();
                 }
                 true
             }
             Err(Code::QueueFull) => {
-                self.shared.wants_room.store(true, Ordering::Release);
+                pool.on_queue_full();
                 false
             }
             // The client's own limit: it has not taken the event.
             Err(Code::MessageSizeTooLarge) => {
-                drop(in_force);
+                drop(active);
                 self.reject(id, error::too_large_for_client(size));
                 true
             }
             Err(code) => {
-                producer.context().fail(Failed {
+                producers.deliveries.fail(Failed {
                     id,
                     lane,
                     code,
@@ -241,6 +246,7 @@ impl SinkClient for KafkaSink {
                     has_key: event.key.is_some(),
                     may_be_written: false,
                 });
+                self.driver.unpark();
                 false
             }
         }
@@ -253,19 +259,22 @@ impl SinkClient for KafkaSink {
         self.driver.unpark();
     }
 
+    fn connections(&self) -> usize {
+        self.active.lock().pool.size()
+    }
+
     fn throttling(&self) -> Option<String> {
         let is_throttled = self.shared.is_throttled.load(Ordering::Relaxed);
         is_throttled.then(|| "a Kafka quota (`producer_byte_rate` or `request_percentage`) is delaying its requests".to_owned())
     }
 
     fn withdraw_stalled(&mut self) {
-        self.shared.is_window_full.store(true, Ordering::Relaxed);
+        self.active.lock().pool.submit(Command::WithdrawStalled);
     }
 
-    /// Purges the producer. Nothing is accepted until a broker answers.
+    /// Purges the producers. Nothing is accepted until a broker answers.
     fn give_back(&mut self) {
-        if !std::mem::replace(&mut self.is_given_back, true) {
-            self.shared.gives_back.store(true, Ordering::Release);
+        if self.active.lock().pool.submit(Command::Withdraw) {
             self.driver.unpark();
         }
     }

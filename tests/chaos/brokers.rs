@@ -9,6 +9,7 @@ use lapin::{Channel, Connection, ConnectionProperties};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::error::KafkaResult;
 use rdkafka::message::Headers;
 use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
 use serde_json::{Value, json};
@@ -22,6 +23,7 @@ use crate::common::received::Received;
 use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
 use crate::options::variable;
 
+const PARTITIONS: i32 = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
@@ -44,10 +46,24 @@ impl From<Received> for Record {
 }
 
 enum Reader {
-    Kafka { consumer: BaseConsumer, next: i64 },
-    RabbitMq { connection: Box<Connection>, channel: Box<Channel> },
-    Http { server: WebhookServer, next: usize },
-    Nats { streams: Streams, next: usize, _server: NatsServer },
+    /// `next` is the sum of the next offsets of all partitions.
+    Kafka {
+        consumer: BaseConsumer,
+        next: i64,
+    },
+    RabbitMq {
+        connection: Box<Connection>,
+        channel: Box<Channel>,
+    },
+    Http {
+        server: WebhookServer,
+        next: usize,
+    },
+    Nats {
+        streams: Streams,
+        next: usize,
+        _server: NatsServer,
+    },
 }
 
 pub struct Destination {
@@ -73,13 +89,14 @@ impl Destination {
 
     fn topic(name: String) -> Result<Self> {
         let (proxy, address) = proxied(&variable("KAFKA_BROKERS")?)?;
-        let topic = NewTopic::new(&name, 1, TopicReplication::Fixed(1));
+        let topic = NewTopic::new(&name, PARTITIONS, TopicReplication::Fixed(1));
         let created = wait(admin()?.create_topics([&topic], &AdminOptions::new()))?.remove(0);
         created.map_err(|error| format!("creating a topic: {error:?}"))?;
         let consumer: BaseConsumer = kafka()?.set("group.id", &name).create()?;
         end_offset(&consumer, &name)?;
         let mut partitions = TopicPartitionList::new();
-        partitions.add_partition_offset(&name, 0, Offset::Offset(0))?;
+        partitions.add_partition_range(&name, 0, PARTITIONS - 1);
+        partitions.set_all_offsets(Offset::Offset(0))?;
         consumer.assign(&partitions)?;
         let (sink, route) = (json!({"kafka": {"brokers": address}}), json!({"topic": name}));
         Ok(Self { proxy, sink, route, name, reader: Reader::Kafka { consumer, next: 0 } })
@@ -142,7 +159,7 @@ impl Destination {
                     consumer.poll(if *next < end { TIMEOUT } else { Duration::ZERO })
                 {
                     let message = message?;
-                    *next = message.offset() + 1;
+                    *next += 1;
                     let headers = message.headers().into_iter().flat_map(Headers::iter);
                     records.push(Record {
                         headers: headers
@@ -222,9 +239,12 @@ fn admin() -> Result<AdminClient<DefaultClientContext>> {
 fn end_offset(consumer: &BaseConsumer, topic: &str) -> Result<i64> {
     let started = Instant::now();
     loop {
-        match consumer.fetch_watermarks(topic, 0, TIMEOUT) {
+        match (0..PARTITIONS)
+            .map(|it| consumer.fetch_watermarks(topic, it, TIMEOUT).map(|(_, end)| end))
+            .sum::<KafkaResult<i64>>()
+        {
             Err(_) if started.elapsed() < TIMEOUT => pause(100),
-            result => return Ok(result?.1),
+            result => return Ok(result?),
         }
     }
 }

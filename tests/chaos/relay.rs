@@ -151,6 +151,9 @@ impl Walk<'_> {
         if self.relays[relay].has_short_waits && args[0] == "run" {
             command.env("PGOUTBOX_MAX_WAIT_MS", SHORT_WAIT_MILLISECONDS.to_string());
         }
+        if !self.processes.is_multiple_of(3) {
+            command.env("PGOUTBOX_RESIZE_MS", "700");
+        }
         if ["init", "drop", "reshard"].contains(&args[0]) {
             command.args(["--url", &self.server.url()]);
         }

@@ -1,6 +1,7 @@
 //! Delivery to Kafka and RabbitMQ.
 
 pub(crate) mod kafka_sink;
+mod kafka_pool;
 pub(crate) mod rabbitmq_sink;
 pub(crate) mod mixed;
 pub(crate) mod created;

@@ -1,135 +1,124 @@
-//! Owns the life of producers: polls the one in force, and replaces it when something has failed.
-//!
-//! A failed delivery may still have been written, and whatever the same producer sends after it may fill the
-//! gap that it left. So after the first failure nothing more is handed over, what is out gets a short time,
-//! the rest is purged, and the producer is dropped and never used again. Only then is the relay asked to send
-//! everything unsettled again, in order, to a fresh one.
+//! The thread around the [pool](super::pool): polls the producers, and carries out the pool's actions.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::producer::Producer as _;
+use parking_lot::Mutex;
 use tokio::time::Instant;
+use tracing::info;
 
 use super::block::Until;
-use super::error;
-use super::failures::{Diagnosis, Failed, is_size};
 use super::health::Replacement;
 use super::monitor::TopicMonitor;
-use super::producer::{CurrentProducer, InForce, NEVER, Producer, drain, make, purge, serve};
+use super::pool::{Action, Command, Observation, Pool};
+use super::producers::Producers;
+use super::replacement::{BACKOFF, Replacer};
 use super::shared::Shared;
-use super::size_settings::{MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeSettings};
-use super::time::TimeLimit;
-use super::topic::Topic;
-use super::watch::Gate;
-use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::Class;
-use crate::sink::{Outcome, Pace, Report};
+use crate::sink::Report;
 
-/// How long brokers' answers gather, so that the driver and the relay wake once for many; and where an event
-/// waits for each of them.
-const ANSWERS: Duration = Duration::from_millis(5);
-const NEXT_ANSWER: Duration = Duration::from_micros(500);
+/// The relay holds its lock while it sends, so that no event reaches a producer after the pool has closed.
+pub(super) struct ActivePool {
+    pub(super) pool: Pool,
+    /// `None` while they are being replaced.
+    pub(super) producers: Option<Arc<Producers>>,
+}
 
-/// The same once no answer has come for [`SILENCE`].
-const LATE_ANSWERS: Duration = Duration::from_millis(50);
-const SILENCE: Duration = Duration::from_secs(1);
-
-/// How long the thread rests while nothing is out, unless it is woken.
-const REST: Duration = Duration::from_millis(500);
-
-/// After so many refusals in a row, for another reason than the size, the topic is to blame and not its events.
-const ALL: u32 = 3;
-
-/// Before a producer that failed through no event's and no topic's fault is replaced.
-const BACKOFF: Pauses =
-    Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
+/// The producers that a resize will switch to.
+enum NextProducers {
+    Connecting(Receiver<Producers>),
+    Connected(Producers),
+}
 
 pub(super) struct Driver {
     shared: Arc<Shared>,
-    in_force: CurrentProducer,
+    active: Arc<Mutex<ActivePool>>,
     monitor: TopicMonitor,
-    /// Deliveries that are out, and since when that many.
-    out: (i32, Instant),
+    next: Option<NextProducers>,
+    /// About the closed producers. They are sent with the next reset.
+    reports: Vec<Report>,
 }
 
 impl Driver {
-    pub(super) fn new(shared: Arc<Shared>, in_force: CurrentProducer) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, active: Arc<Mutex<ActivePool>>) -> Self {
         Self {
             monitor: TopicMonitor::new(Arc::clone(&shared)),
             shared,
-            in_force,
-            out: (0, Instant::now()),
+            active,
+            next: None,
+            reports: Vec::new(),
         }
     }
 
     /// Runs until the sink is stopped.
-    pub(super) fn run(mut self, mut producer: Arc<Producer>) {
-        let in_force = InForce { producer: Arc::clone(&producer), reset_by: 0 };
-        *self.in_force.lock() = Some(in_force);
+    pub(super) fn run(mut self) {
+        self.shared.metrics.set_producers(1);
         loop {
-            let wait = self.monitor.look(&producer);
-            // Set before the look at what is out: who hands something over after that wakes us.
-            self.shared.rests.store(true, Ordering::SeqCst);
-            let out = serve(&producer);
-            if let Some(deadline) = self.shared.stop_at.get().copied() {
-                return self.finish(&producer, deadline);
+            let next_lookup = self.poll();
+            let observed = self.observe();
+            let action = self.active.lock().pool.step(observed, Instant::now());
+            match action {
+                Action::Wait(interval) => thread::park_timeout(interval.min(next_lookup)),
+                Action::Run(Command::Withdraw) => self.monitor.health.on_withdrawal(),
+                Action::Run(Command::WithdrawStalled) => self.monitor.is_window_full = true,
+                Action::Run(Command::Stop(deadline)) => return self.stop(deadline),
+                Action::Replace(why) => self.replace(why),
+                Action::Create(size) => self.create(size),
+                Action::Connect(size) => self.connect(size),
+                Action::Switch(pause) => self.switch(pause),
+                Action::Abandon(reason) => {
+                    info!(sink = %self.shared.name, reason, "abandoned resizing the producer pool");
+                    close_in_background(self.next.take());
+                }
+                Action::Resume => self.resume(),
             }
-            if self.shared.wants_room.swap(false, Ordering::AcqRel) {
-                self.shared.mailbox.put(Report::Room);
-            }
-            if self.shared.gives_back.swap(false, Ordering::AcqRel) {
-                self.monitor.health.on_withdrawal();
-            } else if out == 0 && self.monitor.health.resume() {
-                self.take_again();
-            }
-            self.monitor.observe();
-            let Some(why) = self.needs_replacement(&producer) else {
-                self.rest(out, wait);
-                continue;
-            };
-            let Some(fresh) = self.replace(producer, why) else { return };
-            producer = fresh;
         }
     }
 
-    /// Lets answers gather for a while; with nothing `out`, rests until something is handed over, or for `wait`.
-    fn rest(&mut self, out: i32, wait: Duration) {
-        if out == 0 {
-            return thread::park_timeout(wait.min(REST));
-        }
-        self.shared.rests.store(false, Ordering::SeqCst);
-        let now = Instant::now();
-        if out != self.out.0 {
-            self.out = (out, now);
-        }
-        thread::park_timeout(match self.monitor.health.pace() {
-            _ if now.duration_since(self.out.1) > SILENCE => LATE_ANSWERS,
-            Pace::SlowStart => ANSWERS,
-            Pace::OneByOne => NEXT_ANSWER,
-        });
+    fn producers(&self) -> Option<Arc<Producers>> {
+        self.active.lock().producers.clone()
     }
 
-    /// A broker answers again, after everything was given back.
-    fn take_again(&mut self) {
-        // Only an acknowledgement may show that it is free, and nothing would be sent while it is blocked.
-        self.monitor.blocks.clear_if(|name, _| name.is_none());
-        let mut in_force = self.in_force.lock();
-        self.shared.mailbox.put_all_noting([Report::Room], |number| {
-            in_force.iter_mut().for_each(|it| it.reset_by = number);
-        });
+    /// Returns the time until the next topic lookup.
+    fn poll(&mut self) -> Duration {
+        let Some(producers) = self.producers() else { return Duration::MAX };
+        self.monitor.has_several_producers = self.active.lock().pool.has_several_producers();
+        let next_lookup = self.monitor.look(&producers);
+        let acknowledged = producers.poll();
+        self.active.lock().pool.on_polled(&acknowledged, Instant::now());
+        if self.monitor.health.replacement().is_none() && self.monitor.health.resume() {
+            // Only an acknowledgement could clear this block, and nothing is sent while it stands.
+            self.monitor.blocks.clear_if(|name, _| name.is_none());
+        }
+        self.monitor.observe();
+        next_lookup
     }
 
-    fn needs_replacement(&mut self, producer: &Producer) -> Option<Replacement> {
-        if producer.context().is_failing() {
-            return Some(Replacement::Failed);
+    fn observe(&mut self) -> Observation {
+        let has_failed = self.producers().is_some_and(|it| it.deliveries.has_failed());
+        let accepts_events = self.monitor.health.accepts_events();
+        let planned = (accepts_events && self.isolation_is_over()).then_some(Replacement::Planned);
+        Observation {
+            replacement: has_failed
+                .then_some(Replacement::Failed)
+                .or(self.monitor.health.replacement())
+                .or(planned),
+            accepts_events,
+            cluster: self.monitor.cluster_state(),
+            pace: self.monitor.health.pace(),
+            has_connected: self.has_connected(),
         }
-        let is_over = self.monitor.health.accepts_events() && self.isolation_is_over();
-        self.monitor.health.replacement().or(is_over.then_some(Replacement::Planned))
+    }
+
+    fn has_connected(&mut self) -> Option<bool> {
+        if let NextProducers::Connecting(result) = self.next.as_ref()? {
+            match result.try_recv() {
+                Ok(producers) => self.next = Some(NextProducers::Connected(producers)),
+                Err(error) => return (error == TryRecvError::Disconnected).then_some(false),
+            }
+        }
+        Some(true)
     }
 
     fn isolation_is_over(&mut self) -> bool {
@@ -138,166 +127,94 @@ impl Driver {
         self.monitor.health.on_suspects(suspects.len(), is_in_flight, Instant::now())
     }
 
-    /// Empties and drops the producer, and puts a fresh one in force. `None`: the sink was stopped.
-    fn replace(&mut self, producer: Arc<Producer>, why: Replacement) -> Option<Arc<Producer>> {
-        drop(self.in_force.lock().take());
+    fn replace(&mut self, why: Replacement) {
+        close_in_background(self.next.take());
+        let Some(producers) = self.active.lock().producers.take() else { return };
         if self.isolation_is_over() {
             self.shared.suspects.lock().clear();
         }
-        drain(&producer);
-        let failures = producer.context().take_failures();
-        let fatal = producer.client().fatal_error();
-        let batch_size = producer.context().batch_size;
-        drop(producer);
-        self.monitor.nothing_is_out();
-        let diagnosis = Diagnosis::of(&failures);
-        tracing::info!(
-            sink = %self.shared.name, why = %why.log_name(), failures = failures.len(),
-            culprits = diagnosis.culprits.len(), suspects = diagnosis.suspects.len(),
-            unexplained = ?diagnosis.unexplained,
-            // Deprecated names of `why` and `unexplained`.
-            cause = %why.log_name(), doubt = ?diagnosis.unexplained,
-            fatal = fatal.as_ref().map(|(_, reason)| reason.as_str()),
-            "replacing the producer"
-        );
-        diagnosis.codes.iter().for_each(|code| self.shared.metrics.failed(&error::name(*code)));
-        self.learn_limits(&diagnosis, batch_size);
-        let mut reports = self.act_on(&diagnosis);
-        let unwritten = failures.iter().filter(|failed| !failed.may_be_written);
-        reports.push(Report::Withdrawn(unwritten.map(|failed| failed.id).collect()));
-        let is_explained = !diagnosis.culprits.is_empty()
-            || !diagnosis.suspects.is_empty()
-            || !diagnosis.closed.is_empty()
-            || matches!(why, Replacement::Planned | Replacement::Withdrawn);
-        if diagnosis.unexplained.is_some() || !is_explained {
-            let code = diagnosis.unexplained.or(fatal.map(|(code, _)| code));
-            if self.back_off(code.filter(|_| why == Replacement::Failed)) {
-                return None;
-            }
-        }
-        let suspects = self.shared.suspects.lock().len();
-        self.monitor.health.on_replaced(suspects, Instant::now());
-        let fresh = self.make()?;
-        self.put_in_force(Arc::clone(&fresh), reports);
-        Some(fresh)
+        let (reports, backoff) =
+            Replacer { shared: &self.shared, monitor: &mut self.monitor }.close(producers, why);
+        self.reports = reports;
+        self.active.lock().pool.back_off(Instant::now() + backoff);
     }
 
-    /// A refusal for size or time means that what is known of the topic's limits may be out of date. Batches were of
-    /// at most `batch_size` bytes.
-    fn learn_limits(&self, diagnosis: &Diagnosis, batch_size: u32) {
-        let topics = self.shared.topics();
-        let settings = |topic: &Topic| {
-            let settings = self.shared.admin().map(|admin| admin.topic_settings(&topic.name));
-            settings.unwrap_or_default()
+    fn create(&mut self, size: usize) {
+        self.monitor.health.on_replaced(self.shared.suspects.lock().len(), Instant::now());
+        match Producers::new(&self.shared, size, self.monitor.health.pace()) {
+            Ok(producers) => self.activate(producers),
+            Err(failure) => {
+                self.monitor.blocks.set(None, failure, Until::Acked(self.shared.topics().acked()));
+                self.active.lock().pool.on_creation_failed(Instant::now() + BACKOFF.longest);
+            }
+        }
+    }
+
+    fn connect(&mut self, size: usize) {
+        let (sender, result) = sync_channel(1);
+        self.next = Some(NextProducers::Connecting(result));
+        // New topics are checked against the current batch size.
+        let Some(batch_size) = self.producers().map(|it| it.batch_size) else { return };
+        let (shared, driver) = (Arc::clone(&self.shared), thread::current());
+        // Any failure drops the sender.
+        spawn(move || {
+            if Producers::connect(&shared, size, batch_size)
+                .is_some_and(|it| sender.send(it).is_ok())
+            {
+                driver.unpark();
+            }
+        });
+    }
+
+    fn switch(&mut self, pause: Duration) {
+        let Some(NextProducers::Connected(producers)) = self.next.take() else {
+            return self.monitor.health.request(Replacement::Planned);
         };
-        for (index, refused) in &diagnosis.too_large {
-            let Some(topic) = topics.at(*index) else { continue };
-            let told = SizeSettings::of(&settings(topic));
-            let mut state = topic.lock();
-            state.limit.learn(told);
-            if told.lowest().is_none() && *refused > 0 {
-                // It may not be read: halve until nothing is refused as a batch any more.
-                let half = u32::try_from(refused / 2).unwrap_or(u32::MAX);
-                state.limit.guess(half.max(1024).min(batch_size));
-            }
-        }
-        for culprit in diagnosis.culprits.iter().filter(|culprit| is_size(culprit.code)) {
-            if let Some(topic) = topics.at(culprit.topic()) {
-                let is_segment = culprit.code == Code::MessageBatchTooLarge;
-                let setting = if is_segment { SEGMENT_BYTES } else { MAX_MESSAGE_BYTES };
-                topic.lock().limit.refuse(culprit.size, setting, Instant::now());
-            }
-        }
-        let untimely = diagnosis.culprits.iter().filter(|it| it.code == Code::InvalidTimestamp);
-        for index in untimely.map(Failed::topic).collect::<BTreeSet<_>>() {
-            let Some(topic) = topics.at(index) else { continue };
-            let settings = settings(topic);
-            topic.lock().times = Some(TimeLimit::new(&settings, Instant::now()));
-        }
+        let (from, to) = (self.active.lock().pool.size(), producers.size());
+        self.activate(producers);
+        info!(sink = %self.shared.name, from, to, pause_ms = pause.as_millis(), "resized the producer pool");
     }
 
-    /// Closes topics and looks for culprits; gives the reports of those that were found.
-    fn act_on(&mut self, diagnosis: &Diagnosis) -> Vec<Report> {
-        let topics = self.shared.topics();
-        for (index, code) in &diagnosis.closed {
-            if let Some(topic) = topics.at(*index) {
-                self.monitor.close(topic, *code);
+    /// Events are accepted only once the relay has taken the reset. Until then, it would send them out of order.
+    fn activate(&mut self, producers: Producers) {
+        self.reports.push(Report::Reset(self.monitor.health.pace()));
+        // After the reset, which returns every event to the lane that the relay knows.
+        self.reports.extend(self.shared.topics().list.iter().flat_map(|topic| topic.closed()));
+        self.shared.metrics.set_producers(producers.size());
+        let mut active = self.active.lock();
+        active.pool.on_created(producers.size(), Instant::now());
+        close_in_background(active.producers.replace(Arc::new(producers)));
+        self.shared.mailbox.put_all_noting(self.reports.drain(..), |number| {
+            if self.monitor.health.accepts_events() {
+                active.pool.open(number);
             }
-        }
-        let is_closed = |index| topics.at(index).is_some_and(|topic| topic.gate() == Gate::Closed);
-        diagnosis.update(&mut self.shared.suspects.lock(), is_closed);
-        let rejected = diagnosis.culprits.iter().filter_map(|culprit| {
-            let (topic, site) = (topics.at(culprit.topic())?, &self.shared.site);
-            let mut state = topic.lock();
-            let (name, size) = (&topic.name, culprit.size);
-            let failure = match culprit.code {
-                Code::InvalidTimestamp => site.topic(name, culprit.code),
-                code if is_size(code) => site.too_large(name, size, &state.limit),
-                _ if state.refused_in_a_row() >= ALL => site.refuses_all(name, culprit),
-                _ => site.invalid(name, culprit),
-            };
-            Some(Report::Outcome(culprit.id, Outcome::Rejected(failure)))
-        });
-        rejected.collect()
-    }
-
-    /// Waits before the next attempt, longer each time that nothing was acknowledged in between; `code` says
-    /// what failed. `true`: the sink was stopped.
-    fn back_off(&mut self, code: Option<Code>) -> bool {
-        let acked = self.shared.topics().acked();
-        let times = self.monitor.health.on_unexplained_failure(acked);
-        if let Some(code) = code {
-            let failure = self.shared.client_failure();
-            let failure =
-                failure.unwrap_or_else(|| self.shared.site.client(code, &code.to_string()));
-            if times > 0 || failure.class() == Class::Fixable {
-                self.monitor.blocks.set(None, failure, Until::Acked(acked));
-            }
-        }
-        self.shared.pause(BACKOFF.after(times))
-    }
-
-    /// Makes a producer, again and again if need be. `None`: the sink was stopped.
-    fn make(&mut self) -> Option<Arc<Producer>> {
-        loop {
-            match make(&self.shared, self.monitor.health.pace()) {
-                Ok(producer) => return Some(producer),
-                Err(failure) => {
-                    let acked = self.shared.topics().acked();
-                    self.monitor.blocks.set(None, failure, Until::Acked(acked));
-                }
-            }
-            if self.shared.pause(BACKOFF.longest) {
-                return None;
-            }
-        }
-    }
-
-    /// Puts a fresh producer in force, and reports in one go what goes with it: until the relay has taken
-    /// that, it would hand over what must come later.
-    fn put_in_force(&self, producer: Arc<Producer>, mut reports: Vec<Report>) {
-        let mut in_force = self.in_force.lock();
-        reports.push(Report::Reset(self.monitor.health.pace()));
-        // After the reset, by which the relay has everything back in the lanes that it knew.
-        let topics = self.shared.topics();
-        reports.extend(topics.list.iter().flat_map(|topic| topic.closed()));
-        self.shared.mailbox.put_all_noting(reports, |number| {
-            let reset_by = if self.monitor.health.accepts_events() { number } else { NEVER };
-            *in_force = Some(InForce { producer, reset_by });
         });
     }
 
-    /// Gives what is out until `deadline`.
-    fn finish(self, producer: &Producer, deadline: Instant) {
-        drop(self.in_force.lock().take());
-        while producer.in_flight_count() > 0 && Instant::now() < deadline {
-            thread::park_timeout(Duration::from_millis(5));
-            serve(producer);
-            if producer.context().is_failing() {
-                break;
-            }
-        }
-        purge(producer);
+    fn resume(&self) {
+        let mut active = self.active.lock();
+        self.shared.mailbox.put_all_noting([Report::Room], |number| active.pool.open(number));
+        let interval = active.pool.poll_interval(self.monitor.health.pace(), Instant::now());
+        drop(active);
+        // The queue may still be full.
+        thread::park_timeout(interval);
+    }
+
+    fn stop(self, deadline: Instant) {
+        let producers = self.active.lock().producers.take();
+        producers.iter().for_each(|it| it.close(deadline));
         self.shared.mailbox.set_connected(false);
     }
+}
+
+/// For producers without events in flight. Closing one waits for its threads.
+fn close_in_background(producers: Option<impl Send + 'static>) {
+    if producers.is_some() {
+        spawn(move || drop(producers));
+    }
+}
+
+/// Drops the task if there is no thread for it.
+fn spawn(task: impl FnOnce() + Send + 'static) {
+    thread::Builder::new().name("kafka-resize".to_owned()).spawn(task).ok();
 }

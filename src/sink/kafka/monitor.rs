@@ -15,7 +15,8 @@ use super::admin::{Lookup, PATIENCE, Replicas};
 use super::block::{Blocks, Until};
 use super::health::{PROGRESS_TIMEOUT, ProducerHealth, Replacement, StallVerdict};
 use super::inspector::{Inspected, inspect};
-use super::producer::Producer;
+use super::pool::ClusterState;
+use super::producers::Producers;
 use super::settings::{TopicSettings, number};
 use super::shared::Shared;
 use super::size_settings::SizeSettings;
@@ -53,6 +54,11 @@ pub(super) struct TopicMonitor {
     /// Those about topics that do not move: taken in together.
     stuck: Vec<Inspected>,
     pub(super) health: ProducerHealth,
+    /// The relay has said so since the partitions were last observed.
+    pub(super) is_window_full: bool,
+    /// Lookups neither test the other producers nor refresh their metadata.
+    pub(super) has_several_producers: bool,
+    has_stall: bool,
 }
 
 impl TopicMonitor {
@@ -68,22 +74,26 @@ impl TopicMonitor {
             observed: Instant::now(),
             answers: None,
             stuck: Vec::new(),
+            is_window_full: false,
+            has_several_producers: false,
+            has_stall: false,
         }
     }
 
     /// Takes in what was answered, and asks about every topic that is due; gives the time until the next
     /// one is.
-    pub(super) fn look(&mut self, producer: &Arc<Producer>) -> Duration {
+    pub(super) fn look(&mut self, producers: &Producers) -> Duration {
+        let producer = &producers.first;
         while let Some(answers) = &self.answers {
             match answers.try_recv() {
                 // Each may cost the producer, and with it what is known of the others.
                 Ok(answer) if answer.is_stuck && answer.found.is_ok() => self.stuck.push(answer),
-                Ok(answer) => self.learn(answer, producer.context().batch_size),
+                Ok(answer) => self.learn(answer, producers.batch_size),
                 Err(TryRecvError::Empty) => return LOOK,
                 Err(TryRecvError::Disconnected) => {
                     self.answers = None;
                     for answer in std::mem::take(&mut self.stuck) {
-                        self.learn(answer, producer.context().batch_size);
+                        self.learn(answer, producers.batch_size);
                     }
                 }
             }
@@ -214,7 +224,7 @@ impl TopicMonitor {
     }
 
     /// `false`: their number has changed, and the relay takes up the new one with a new session.
-    fn has_known_partitions(&self, topic: &Topic, count: usize) -> bool {
+    fn has_known_partitions(&mut self, topic: &Topic, count: usize) -> bool {
         let (from, was_reported, is_known) = {
             let mut state = topic.lock();
             (state.flows.len(), state.grown.is_some(), state.learn_partitions(count))
@@ -224,6 +234,9 @@ impl TopicMonitor {
                 sink = %self.shared.name, topic = %topic.name, from, to = count,
                 "partition count changed: keys move to other partitions"
             );
+            if self.has_several_producers {
+                self.health.request(Replacement::Planned);
+            }
         }
         is_known
     }
@@ -248,6 +261,9 @@ impl TopicMonitor {
     /// Notes now and then which partitions do not move, and which topics move again.
     pub(super) fn observe(&mut self) {
         let now = Instant::now();
+        for (broker, delay) in self.shared.throttle_times.lock().drain(..) {
+            self.health.on_throttled(broker, now + delay);
+        }
         if now.saturating_duration_since(self.observed) < OBSERVE {
             return;
         }
@@ -257,11 +273,9 @@ impl TopicMonitor {
             let TopicState { watch, flows, .. } = &mut *topic.lock();
             watch.observe(flows, now, |leader| self.health.on_acknowledged(leader, now));
         }
-        for (broker, delay) in self.shared.throttle_times.lock().drain(..) {
-            self.health.on_throttled(broker, now + delay);
-        }
+        self.has_stall = topics.list.iter().any(|it| it.lock().watch.stall.is_some());
         self.shared.is_throttled.store(self.health.is_throttled(now), Ordering::Relaxed);
-        if self.shared.is_window_full.swap(false, Ordering::Relaxed) {
+        if std::mem::take(&mut self.is_window_full) {
             self.health.on_window_full(now);
         }
         self.blocks.clear_if(|name, until| match name.and_then(|name| topics.find(name)) {
@@ -271,6 +285,16 @@ impl TopicMonitor {
                 until.has_come(state.acked(), state.is_out(), state.watch.stall.is_some())
             }
         });
+    }
+
+    pub(super) fn cluster_state(&self) -> ClusterState {
+        if self.has_stall || !self.health.is_available() || !self.shared.mailbox.is_connected() {
+            ClusterState::Degraded
+        } else if self.health.is_throttled(Instant::now()) {
+            ClusterState::Throttled
+        } else {
+            ClusterState::Healthy
+        }
     }
 
     /// Reports why an open topic does not move, if it does not. Partitions that can take nothing are shut: what
@@ -300,6 +324,11 @@ impl TopicMonitor {
             topic.lock().limit.stall(Instant::now());
             self.health.request(Replacement::Planned);
             return;
+        }
+        // The leader may serve the other producers, but refuse this one's connection.
+        if self.has_several_producers && verdicts.iter().any(|(_, it)| *it == StallVerdict::Starved)
+        {
+            self.health.request(Replacement::TimedOut);
         }
         let until = if lacks.is_empty() && topic.lock().shut.is_empty() {
             // Not as of now: it may have moved while the brokers were asked, and never move again.

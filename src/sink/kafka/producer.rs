@@ -1,19 +1,17 @@
-//! One producer: how it is made, what its callbacks do, and how it is emptied. Callbacks run in the driver's
-//! thread while it polls, except for log lines.
+//! One producer and its callbacks, which run in the driver's thread while it polls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rdkafka::ClientContext;
 use rdkafka::bindings::{rd_kafka_message_status, rd_kafka_msg_status_t};
-use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
+use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{BorrowedMessage, DeliveryResult, Headers as _, Message};
-use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext, PurgeConfig};
+use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -21,11 +19,11 @@ use super::failures::Failed;
 use super::login::Newest;
 use super::shared::Shared;
 use super::throttle::throttle_times;
-use super::{error, failures, partition, properties, size};
+use super::{error, failures, partition, size};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::sabotage::{self, Fault};
-use crate::sink::{DeliveryId, Outcome, Pace, RecordOffset, Report};
+use crate::sink::{DeliveryId, Lane, Outcome, RecordOffset, Report};
 
 /// librdkafka repeats itself without end: one line of a kind in this time is enough.
 const LOG_EVERY: Duration = Duration::from_secs(10);
@@ -35,38 +33,40 @@ pub(super) type Producer = BaseProducer<Callbacks>;
 /// What belongs to one producer.
 pub(super) struct Callbacks {
     shared: Arc<Shared>,
-    /// The most that a batch holds, in bytes.
-    pub(super) batch_size: u32,
-    /// Something failed: nothing may be handed to this producer any more.
-    failing: AtomicBool,
-    failures: Mutex<Vec<Failed>>,
-    /// Deliveries that the present [`serve`] has found acknowledged.
-    acknowledged: Mutex<Vec<Report>>,
+    deliveries: Arc<Deliveries>,
     /// What to log in with, if that changes.
     login: Option<Mutex<watch::Receiver<Newest>>>,
+}
+
+/// What the callbacks of all producers of a pool have collected.
+#[derive(Default)]
+pub(super) struct Deliveries {
+    /// No producer may be given another event.
+    has_failed: AtomicBool,
+    failures: Mutex<Vec<Failed>>,
+    acknowledged: Mutex<Vec<(Lane, Report)>>,
+    /// The clients' errors. They count only once the producers are in use.
+    errors: Mutex<Vec<(Code, String)>>,
     /// By librdkafka's facility.
     logs: Mutex<HashMap<String, LogLimit>>,
 }
 
-/// A producer with this sink's properties, whose batches suit the topics known by now.
-pub(super) fn make(shared: &Arc<Shared>, pace: Pace) -> Result<Arc<Producer>, Failure> {
-    let batch_size = shared.topics().batch_size(properties::batch_size(&shared.client));
-    let mut properties = properties::paced(&shared.producer, pace, batch_size);
+pub(super) fn create(
+    shared: &Arc<Shared>,
+    mut properties: ClientConfig,
+    deliveries: &Arc<Deliveries>,
+) -> Result<Producer, Failure> {
     static IS_MADE: AtomicBool = AtomicBool::new(false);
     if sabotage::active(Fault::ForgetBrokers) && !IS_MADE.swap(true, Ordering::Relaxed) {
         properties.set("bootstrap.servers", "127.0.0.1:1");
     }
     let callbacks = Callbacks {
         shared: Arc::clone(shared),
-        batch_size,
-        failing: AtomicBool::new(false),
-        failures: Mutex::default(),
-        acknowledged: Mutex::default(),
+        deliveries: Arc::clone(deliveries),
         login: shared.login.as_ref().map(|login| Mutex::new(login.follow())),
-        logs: Mutex::default(),
     };
     let producer = Producer::from_config_and_context(&properties, callbacks);
-    producer.map(Arc::new).map_err(|error| error::creation(&error))
+    producer.map_err(|error| error::creation(&error))
 }
 
 /// Has the producer log in with the newest token or password from now on, if that changes.
@@ -78,67 +78,40 @@ pub(super) fn log_in(producer: &Producer) {
     }
 }
 
-/// Runs the callbacks of what has happened, and reports what was acknowledged in one go. Gives the number of
-/// deliveries that are still out.
-pub(super) fn serve(producer: &Producer) -> i32 {
+/// Runs the pending callbacks.
+pub(super) fn poll(producer: &Producer) {
     log_in(producer);
-    let mut out = producer.in_flight_count();
-    // Each poll takes one answer of a broker.
-    let left = loop {
+    let mut pending = producer.in_flight_count();
+    // Each poll takes one response.
+    loop {
         producer.poll(Duration::ZERO);
-        let left = producer.in_flight_count();
-        if left >= out {
-            break left;
-        }
-        out = left;
-    };
-    let callbacks = producer.context();
-    let mut acknowledged = callbacks.acknowledged.lock();
-    if !acknowledged.is_empty() {
-        callbacks.shared.mailbox.put_all(acknowledged.drain(..));
-    }
-    left
-}
-
-/// Gives what is out a short time, then takes it back.
-pub(super) fn drain(producer: &Producer) {
-    // A fatal error stops the client: only answers that are on their way still come.
-    let is_fatal = producer.client().fatal_error().is_some();
-    let (quiet, most) = if is_fatal { (100, 1000) } else { (500, 5000) };
-    poll_out(producer, Duration::from_millis(quiet), Duration::from_millis(most));
-    purge(producer);
-}
-
-/// Takes back what is out, and waits until all of it is reported.
-pub(super) fn purge(producer: &Producer) {
-    producer.purge(PurgeConfig::default().queue().inflight());
-    let most = Duration::from_secs(2);
-    poll_out(producer, most, most);
-}
-
-/// Polls until nothing is out, nothing has moved for `quiet`, or `most` is over.
-fn poll_out(producer: &Producer, quiet: Duration, most: Duration) {
-    let start = Instant::now();
-    let (mut out, mut moved) = (producer.in_flight_count(), start);
-    while out > 0 && start.elapsed() < most && moved.elapsed() < quiet {
-        thread::park_timeout(Duration::from_millis(5));
-        let left = serve(producer);
-        if left != out {
-            (out, moved) = (left, Instant::now());
+        if std::mem::replace(&mut pending, producer.in_flight_count()) <= pending {
+            break;
         }
     }
 }
 
-impl Callbacks {
-    pub(super) fn is_failing(&self) -> bool {
-        self.failing.load(Ordering::Acquire)
+impl Deliveries {
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Acquire)
     }
 
-    /// Notes a delivery that failed, or could not even be handed to the client.
+    /// Records a delivery that failed, or that the client did not accept.
     pub(super) fn fail(&self, failed: Failed) {
-        // Before anything else: from here on nothing more is handed over.
-        self.failing.store(true, Ordering::Release);
+        self.has_failed.store(true, Ordering::Release);
         self.failures.lock().push(failed);
+    }
+
+    /// Reports the errors and the acknowledged events. Returns the partition of each event.
+    pub(super) fn report(&self, shared: &Shared) -> Vec<Lane> {
+        self.errors.lock().drain(..).for_each(|(code, reason)| shared.client_error(code, &reason));
+        let mut acknowledged = self.acknowledged.lock();
+        let lanes = Vec::from_iter(acknowledged.iter().map(|(lane, _)| *lane));
+        if !lanes.is_empty() {
+            shared.connected();
+            shared.mailbox.put_all(acknowledged.drain(..).map(|(_, report)| report));
+        }
+        lanes
     }
 
     pub(super) fn take_failures(&self) -> Vec<Failed> {
@@ -161,15 +134,14 @@ impl ProducerContext for Callbacks {
                 topic.lock().on_acknowledged(partition as usize, message.offset());
                 let lane = partition::lane(topic.index, partition);
                 failures::clear(&mut self.shared.suspects.lock(), id, lane);
-                self.shared.connected();
                 // The offset is negative if the broker has recognized a duplicate without knowing its offset.
                 let record = |offset| Outcome::Appended(RecordOffset { partition, offset });
                 let outcome = u64::try_from(message.offset()).map_or(Outcome::Acknowledged, record);
-                self.acknowledged.lock().push(Report::Outcome(id, outcome));
+                self.deliveries.acknowledged.lock().push((lane, Report::Outcome(id, outcome)));
             }
             Err((error, message)) => {
                 let partition = u32::try_from(message.partition()).unwrap_or(u32::MAX);
-                self.fail(Failed {
+                self.deliveries.fail(Failed {
                     id,
                     lane: partition::lane(topic.index, partition),
                     code: error::code(error),
@@ -190,9 +162,10 @@ impl ClientContext for Callbacks {
             return;
         }
         if let Some(reason) = ended_unheard(facility, text) {
-            self.shared.client_error(Code::BrokerTransportFailure, reason);
+            self.deliveries.errors.lock().push((Code::BrokerTransportFailure, reason.to_owned()));
         }
         let admitted = self
+            .deliveries
             .logs
             .lock()
             .entry(facility.to_owned())
@@ -213,8 +186,8 @@ impl ClientContext for Callbacks {
 
     fn error(&self, error: KafkaError, reason: &str) {
         match error::code(&error) {
-            Code::Fatal => self.failing.store(true, Ordering::Release),
-            code => self.shared.client_error(code, reason),
+            Code::Fatal => self.deliveries.has_failed.store(true, Ordering::Release),
+            code => self.deliveries.errors.lock().push((code, reason.to_owned())),
         }
     }
 }
@@ -251,17 +224,3 @@ fn ended_unheard<'a>(facility: &str, text: &'a str) -> Option<&'a str> {
     let is_it = facility == "FAIL" && text.contains("in state APIVERSION_QUERY");
     is_it.then(|| text.split_once("]: ").map_or(text, |(_thread, text)| text))
 }
-
-/// The producer that events are handed to; none while it is being replaced. Locked while the relay hands
-/// an event over, so that nothing more comes once the producer has been taken out.
-pub(super) type CurrentProducer = Arc<Mutex<Option<InForce>>>;
-
-pub(super) struct InForce {
-    pub(super) producer: Arc<Producer>,
-    /// Number of the report by which the relay learns that the producer is a fresh one: until that is taken,
-    /// the relay would hand over what must come later. [`NEVER`] while no broker answers.
-    pub(super) reset_by: u64,
-}
-
-/// No report has this number.
-pub(super) const NEVER: u64 = u64::MAX;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 
+use super::pool::STATISTICS_INTERVAL;
 use crate::config::KafkaConfig;
 use crate::sink::Pace;
 
@@ -87,7 +88,7 @@ pub(super) fn producer(
     producer
         .set("request.timeout.ms", request_timeout.max(least).to_string())
         // For the throttle times.
-        .set("statistics.interval.ms", "2000")
+        .set("statistics.interval.ms", STATISTICS_INTERVAL.as_millis().to_string())
         .set("acks", "all")
         .set("enable.idempotence", "true")
         .set("enable.gapless.guarantee", "true")
@@ -161,6 +162,7 @@ mod tests {
             password_file: None,
             tokens: None,
             create_topics: None,
+            max_producers: 8,
         }
     }
 

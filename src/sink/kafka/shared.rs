@@ -1,8 +1,7 @@
 //! What the relay's side of a sink, the client's callbacks and the driver share.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -44,20 +43,10 @@ pub(super) struct Shared {
     /// Replaced as a whole, so that the lock is held for no longer than a clone takes.
     pub(super) topics: Mutex<Arc<Topics>>,
     pub(super) suspects: Mutex<Suspects>,
-    /// The driver rests until something is handed over.
-    pub(super) rests: AtomicBool,
-    /// The client had no room for an event of the relay.
-    pub(super) wants_room: AtomicBool,
-    /// The relay wants back what is out.
-    pub(super) gives_back: AtomicBool,
-    /// Set by the relay for as long as this sink's events fill the window.
-    pub(super) is_window_full: AtomicBool,
     /// By broker, until the monitor takes them.
     pub(super) throttle_times: Mutex<Vec<(i32, Duration)>>,
     pub(super) is_throttled: AtomicBool,
     pub(super) client_failure: Mutex<Option<(Instant, Failure)>>,
-    /// Until when what is out may take, once the sink is being stopped.
-    pub(super) stop_at: OnceLock<Instant>,
 }
 
 impl Shared {
@@ -112,20 +101,5 @@ impl Shared {
         let (at, failure) = self.client_failure.lock().clone()?;
         let age = Instant::now().saturating_duration_since(at);
         (age < NEWS).then_some(failure)
-    }
-
-    /// Waits, in the driver's thread; `true` if the sink is being stopped.
-    pub(super) fn pause(&self, duration: Duration) -> bool {
-        let until = Instant::now() + duration;
-        loop {
-            if self.stop_at.get().is_some() {
-                return true;
-            }
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return false;
-            }
-            thread::park_timeout(left);
-        }
     }
 }

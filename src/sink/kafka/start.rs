@@ -1,8 +1,8 @@
 //! Starting: a connection that answers, the topics that routes name, then the driver's thread.
 
 use std::cell::LazyCell;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -13,10 +13,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::admin::{self, Admin, Lookup};
-use super::driver::Driver;
+use super::driver::{ActivePool, Driver};
 use super::error::{self, Site};
 use super::login::Renewal;
-use super::producer::{self, Producer};
+use super::pool::Pool;
+use super::producer::Producer;
+use super::producers::Producers;
 use super::shared::Shared;
 use super::{KafkaSink, properties};
 use crate::config::{CreateTopics, KafkaConfig};
@@ -77,34 +79,30 @@ impl KafkaSink {
             runtime: Handle::current(),
             topics: Mutex::default(),
             suspects: Mutex::default(),
-            rests: AtomicBool::new(false),
-            wants_room: AtomicBool::new(false),
-            gives_back: AtomicBool::new(false),
-            is_window_full: AtomicBool::new(false),
             throttle_times: Mutex::default(),
             is_throttled: AtomicBool::new(false),
             client_failure: Mutex::default(),
-            stop_at: OnceLock::new(),
         });
         let (connecting, topics) = (Arc::clone(&shared), start.topics.to_vec());
         let (is_trial, needs_broker) = (start.is_trial, start.needs_broker);
         let connect = move || connect(&connecting, &topics, is_trial, needs_broker);
         let connected = tokio::task::spawn_blocking(connect).await;
-        let producer = connected
+        let producers = connected
             .map_err(|_| Failure::transient("the connection attempt was interrupted"))??;
         let (alive, is_done) = oneshot::channel();
-        let in_force = Arc::default();
-        let driver = Driver::new(Arc::clone(&shared), Arc::clone(&in_force));
+        let pool = Pool::new(start.config.max_producers, Instant::now());
+        let active =
+            Arc::new(Mutex::new(ActivePool { pool, producers: Some(Arc::new(producers)) }));
+        let driver = Driver::new(Arc::clone(&shared), Arc::clone(&active));
         let run = move || {
-            driver.run(producer);
+            driver.run();
             // The sink may have given up waiting for it.
             alive.send(()).ok();
         };
         let thread = thread::Builder::new().name("kafka-driver".to_owned()).spawn(run);
         let failed = |error| Failure::transient("cannot start a thread").cause(error);
         let driver = thread.map_err(failed)?.thread().clone();
-        let (topics, rejected_by, is_given_back) = (Arc::default(), 0, false);
-        Ok(Self { shared, in_force, topics, driver, rejected_by, is_given_back, is_done })
+        Ok(Self { shared, active, topics: Arc::default(), driver, rejected_by: 0, is_done })
     }
 }
 
@@ -114,9 +112,9 @@ fn connect(
     topics: &[String],
     is_trial: bool,
     needs_broker: bool,
-) -> Result<Arc<Producer>, Failure> {
-    let producer = producer::make(shared, Pace::SlowStart)?;
-    let answered = wait_for_brokers(shared, &producer);
+) -> Result<Producers, Failure> {
+    let producers = Producers::new(shared, 1, Pace::SlowStart)?;
+    let answered = wait_for_brokers(shared, &producers);
     if needs_broker {
         answered?;
     }
@@ -125,7 +123,7 @@ fn connect(
             // So that the driver opens it before its first event comes.
             shared.add_topic(&Arc::from(name.as_str()));
         }
-        return Ok(producer);
+        return Ok(producers);
     }
     let would_create = LazyCell::new(|| {
         let creates = |admin: Admin| admin.metadata().is_ok_and(|all| admin.creates_topics(&all));
@@ -133,23 +131,22 @@ fn connect(
     });
     for name in topics {
         let found = match &shared.create_topics {
-            Some(how) => find_or_ask(shared, &producer, name, how),
-            None => find_topic(shared, &producer, name, &would_create),
+            Some(how) => find_or_ask(shared, &producers.first, name, how),
+            None => find_topic(shared, &producers.first, name, &would_create),
         };
         found.inspect_err(|failure| {
             let (destination, failure) = (Some(name.clone()), failure.clone());
             shared.mailbox.put(Report::Blocked { destination, failure });
         })?;
     }
-    Ok(producer)
+    Ok(producers)
 }
 
-fn wait_for_brokers(shared: &Shared, producer: &Producer) -> Result<(), Failure> {
+fn wait_for_brokers(shared: &Shared, producers: &Producers) -> Result<(), Failure> {
     let deadline = Instant::now() + CONNECT;
     loop {
-        producer::log_in(producer);
-        producer.poll(Duration::ZERO);
-        if producer.client().fetch_cluster_id(Duration::from_millis(50)).is_some() {
+        producers.poll();
+        if producers.first.client().fetch_cluster_id(Duration::from_millis(50)).is_some() {
             shared.connected();
             return Ok(());
         }

@@ -104,6 +104,12 @@ impl TopicState {
         self.watch.gate == Gate::Open && !self.shut.contains_key(&partition)
     }
 
+    /// The partition's leader, or -1 if that is unknown. `None` unless it accepts events.
+    pub(super) fn leader_if_open(&self, partition: u32) -> Option<i32> {
+        self.takes(partition)
+            .then(|| self.watch.leaders.get(&(partition as usize)).copied().unwrap_or(-1))
+    }
+
     /// Whether to look at it often: something does not move, or was refused for its size.
     pub(super) fn is_in_trouble(&self, now: Instant) -> bool {
         self.watch.stall.is_some() || !self.shut.is_empty() || self.limit.is_disputed(now)

@@ -128,7 +128,7 @@ async fn a_canceled_resend_says_so_if_it_cannot_complete_its_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     let topics = Topics::new(&kafka_brokers(), "quota");
-    topics.create("order", 6, 1, &[]).await;
+    topics.create("order", 24, 1, &[]).await;
     let name = topics.name("order");
     let mut quota = Command::new("java");
     quota.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(kafka_libraries() + "/*");
@@ -149,7 +149,11 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     outbox.insert_keys("order", 0..1200, 1000).await;
     relay.wait_status("the quota", |it| it["problems"].to_string().contains("Kafka quota")).await;
     outbox.settle([]).await;
-    assert!(!["blocked", "replacing"].iter().any(|it| relay.log().contains(it)), "{}", relay.log());
+    assert!(
+        !["blocked", "replacing", "resized"].iter().any(|it| relay.log().contains(it)),
+        "{}",
+        relay.log()
+    );
     assert_eq!(Reader::new(&topics).read_to_end().len(), 1200);
 }
 

@@ -112,6 +112,12 @@ impl Settings {
         Self { has_short_waits: true, ..self }
     }
 
+    /// Each Kafka sink resizes its producer pool every second, to 2, 4, 8 and 1 in turn.
+    pub(crate) fn with_forced_resizes(mut self) -> Self {
+        self.environment.push(("PGOUTBOX_RESIZE_MS", "1000".to_owned()));
+        self
+    }
+
     /// One of librdkafka's properties of the sink `events`; their names have dots themselves.
     #[must_use]
     pub(crate) fn with_kafka_property(mut self, name: &str, value: &str) -> Self {

@@ -13,16 +13,14 @@ use std::time::Duration;
 use foldhash::HashSet;
 use tokio::time::Instant;
 
-use crate::sink::{DeliveryId, Lane};
+use crate::sink::{DeliveryId, Lane, MAX_IN_FLIGHT};
 
-/// The budget is one request in this time.
+/// The budget is one request per producer in this time.
 const PER_REQUEST: Duration = Duration::from_micros(1250);
 /// Unused budget is kept for this long.
 const BURST: Duration = Duration::from_millis(20);
 /// Waiting partitions are released with the source's next events, or after this time.
 const TICK: Duration = Duration::from_millis(10);
-/// The most requests that an idempotent producer has in flight on a connection.
-const PIPELINE: usize = 5;
 /// An older request is stuck, and does not count as in flight.
 const STUCK: Duration = Duration::from_millis(250);
 
@@ -47,6 +45,9 @@ struct PartitionBatch {
 #[derive(Debug)]
 pub struct Batching {
     max_delay: Duration,
+    /// The most requests in flight, and the budget, for all producers.
+    pipeline: usize,
+    per_request: Duration,
     /// The waiting partitions by deadline.
     queue: VecDeque<PartitionBatch>,
     held: HashSet<Lane>,
@@ -61,7 +62,22 @@ pub struct Batching {
 impl Batching {
     pub fn new(max_delay: Duration) -> Self {
         let (queue, held, in_flight) = Default::default();
-        Self { max_delay, queue, held, in_flight, spent_until: None, has_changed: false, due: None }
+        Self {
+            max_delay,
+            pipeline: MAX_IN_FLIGHT,
+            per_request: PER_REQUEST,
+            queue,
+            held,
+            in_flight,
+            spent_until: None,
+            has_changed: false,
+            due: None,
+        }
+    }
+
+    pub fn scale(&mut self, producers: usize) {
+        self.pipeline = MAX_IN_FLIGHT * producers;
+        self.per_request = PER_REQUEST.div_f64(producers as f64);
     }
 
     /// Records an event for `lane`.
@@ -80,7 +96,7 @@ impl Batching {
     pub fn settle(&mut self, is_unsettled: impl Fn(DeliveryId) -> bool, now: Instant) {
         let before = self.in_flight.len();
         self.in_flight.retain(|it| now < it.deadline + STUCK && is_unsettled(it.first));
-        self.has_changed |= before >= PIPELINE && self.in_flight.len() < before;
+        self.has_changed |= before >= self.pipeline && self.in_flight.len() < before;
     }
 
     pub fn holds(&self, lane: Lane) -> bool {
@@ -122,14 +138,14 @@ impl Batching {
     fn release_within_budget(&mut self, now: Instant) {
         let mut credit =
             self.spent_until.map_or(BURST, |at| now.saturating_duration_since(at).min(BURST));
-        let Self { queue, held, in_flight, .. } = self;
+        let Self { queue, held, in_flight, pipeline, per_request, .. } = self;
         queue.retain(|batch| {
             let is_busy =
-                || in_flight.len() >= PIPELINE && in_flight.iter().any(|it| it.lane == batch.lane);
+                || in_flight.len() >= *pipeline && in_flight.iter().any(|it| it.lane == batch.lane);
             // A deadline that is this close would need a wakeup of its own.
-            let waits = batch.deadline > now + TICK / 2 && (credit < PER_REQUEST || is_busy());
+            let waits = batch.deadline > now + TICK / 2 && (credit < *per_request || is_busy());
             if !waits {
-                credit = credit.saturating_sub(PER_REQUEST);
+                credit = credit.saturating_sub(*per_request);
                 held.remove(&batch.lane);
                 in_flight.push(*batch);
             }
@@ -200,6 +216,23 @@ mod tests {
         assert!(batching.holds(Lane(0)) && !batching.holds(Lane(1)));
         batching.release(Load::Live, now + batching.max_delay);
         assert!(!batching.holds(Lane(0)));
+    }
+
+    #[test]
+    fn each_producer_adds_to_the_budget_and_the_pipeline() {
+        let released = |producers, partitions: u64| {
+            let (mut batching, now) = (Batching::new(Duration::from_millis(40)), Instant::now());
+            batching.scale(producers);
+            for id in 0..100 {
+                batching.push(Lane(id % partitions), DeliveryId(id), now);
+                batching.release(Load::Live, now);
+            }
+            batching.in_flight.len()
+        };
+        assert_eq!(
+            [released(1, 100), released(4, 100), released(1, 2), released(4, 2)],
+            [16, 64, 5, 20]
+        );
     }
 
     #[test]

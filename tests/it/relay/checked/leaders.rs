@@ -17,11 +17,12 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     for word in workload.types {
         topics.create(word, 4, 2, &[]).await;
     }
-    let settings = Settings::new(&database, &topics);
+    let settings = Settings::new(&database, &topics).with_forced_resizes();
     Relay::init(&settings, &database.admin_url());
-    let relay = Relay::streaming(&settings).await;
+    let mut relay = Relay::streaming(&settings).await;
 
     let load = workload.start(&database).await;
+    relay.wait_for_log(&["resized the producer pool"]).await;
     let mut seen = 0;
     for round in 0..sized(2, 8) {
         more(&topics, &mut seen);

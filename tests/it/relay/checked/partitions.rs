@@ -18,6 +18,7 @@ async fn order_within_each_partition_outlasts_a_changed_count(server: Server) {
     // So often the relay looks how many there are.
     let settings = Settings::new(&database, &topics)
         .halting()
+        .with_forced_resizes()
         .with_kafka_property("topic.metadata.refresh.interval.ms", "200");
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
@@ -26,6 +27,7 @@ async fn order_within_each_partition_outlasts_a_changed_count(server: Server) {
     let load = workload.start(&database).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(200);
+    relay.wait_for_log(&["resized the producer pool"]).await;
     topics.grow("order", 4).await;
     reader.read_until("events in the new partition", |records| {
         records.iter().any(|record| record.partition == 3)

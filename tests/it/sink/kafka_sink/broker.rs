@@ -96,6 +96,7 @@ impl Broker {
             password_file: None,
             tokens: None,
             create_topics: None,
+            max_producers: 8,
         }
     }
 
@@ -107,6 +108,7 @@ impl Broker {
             password_file: None,
             tokens: None,
             create_topics: None,
+            max_producers: 8,
         }
     }
 

@@ -310,8 +310,11 @@ impl Outgoing {
         self.slots.iter_mut().for_each(|it| it.clear(now.instant));
         let again = self.order.reset(pace, now.instant);
         self.is_full = false;
+        self.batching.iter_mut().for_each(|it| it.scale(self.sink.connections()));
         self.metrics.resent.inc_by(again);
-        info!(sink = self.name, again, ?pace, "retrying unacknowledged events");
+        if again > 0 {
+            info!(sink = self.name, again, ?pace, "retrying unacknowledged events");
+        }
     }
 
     /// The deliveries in flight will get no outcome.

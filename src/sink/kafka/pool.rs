@@ -1,0 +1,263 @@
+//! The life cycle of a sink's producers: when they accept events, and when they are replaced or resized.
+//!
+//! ```text
+//!  Stopped ── Create ──▶ Running ── Connect ──▶ Connecting ──▶ Draining
+//!     ▲                   │   ▲                     │             │
+//!     └───── Replace ─────┘   └─────── Abandon ─────┴── Switch ───┘
+//! ```
+//!
+//! A broker accepts any first sequence number from a new producer, so a second batch could pass a rejected first one. A partition
+//! therefore changes its producer only together with all others, with nothing in flight, and with a reset that restarts the
+//! relay's slow start. A replacement interrupts any phase.
+//!
+//! Pure: the time is an argument. The [driver](super::driver) supplies the observations and carries out the actions.
+
+mod assignment;
+mod scaling;
+#[cfg(test)]
+mod tests;
+
+use std::mem;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::assignment::Assignment;
+use self::scaling::Scaling;
+pub(super) use self::scaling::{ClusterState, STATISTICS_INTERVAL};
+use super::health::Replacement;
+use crate::sink::{Lane, Pace};
+
+/// Acknowledgements are collected for this long, so that the driver and the relay wake once for many.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The same while each event waits for the previous one.
+const ONE_BY_ONE_POLL_INTERVAL: Duration = Duration::from_micros(500);
+const SILENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The brokers are silent after this long without an acknowledgement.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// From the relay to the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Command {
+    /// Purge the events in flight, and accept none until a broker answers.
+    Withdraw,
+    /// The window is full, so a hanging broker gets a shorter timeout.
+    WithdrawStalled,
+    /// The events in flight have until then.
+    Stop(Instant),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Observation {
+    pub(super) replacement: Option<Replacement>,
+    /// False from a withdrawal until a broker answers.
+    pub(super) accepts_events: bool,
+    pub(super) cluster: ClusterState,
+    pub(super) pace: Pace,
+    /// The result of [`Action::Connect`], once there is one.
+    pub(super) has_connected: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Wait(Duration),
+    Run(Command),
+    /// Purge and close all producers, including those that are connecting.
+    Replace(Replacement),
+    /// Create this many producers, and call [`Pool::on_created`] or [`Pool::on_creation_failed`].
+    Create(usize),
+    /// Connect this many producers in the background.
+    Connect(usize),
+    /// Use the connected producers, and call [`Pool::on_created`]. No event was accepted for this long.
+    Switch(Duration),
+    /// Close the new producers, for this reason.
+    Abandon(&'static str),
+    /// Report that there is room, and call [`Pool::open`].
+    Resume,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Stopped { size: usize, until: Instant },
+    Running,
+    Connecting,
+    Draining { since: Instant },
+}
+
+#[derive(Debug)]
+pub(super) struct Pool {
+    phase: Phase,
+    /// The number of the report that the relay must take before it may send. `None` while no event is accepted.
+    opened_by: Option<u64>,
+    /// At most one of each kind.
+    commands: Vec<Command>,
+    /// Nothing was sent since the last withdrawal.
+    is_withdrawn: bool,
+    /// The last acknowledgement, or the first send after an idle time.
+    progress_at: Instant,
+    assignment: Assignment,
+    scaling: Scaling,
+}
+
+impl Pool {
+    /// With one producer.
+    pub(super) fn new(max_size: usize, now: Instant) -> Self {
+        Self {
+            phase: Phase::Running,
+            opened_by: Some(0),
+            commands: Vec::new(),
+            is_withdrawn: false,
+            progress_at: now,
+            assignment: Assignment::new(1),
+            scaling: Scaling::new(max_size, now),
+        }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.assignment.size()
+    }
+
+    /// Whether there is, or is about to be, a producer that the topic lookups do not use.
+    pub(super) fn has_several_producers(&self) -> bool {
+        self.size() > 1 || self.phase != Phase::Running
+    }
+
+    /// Returns whether the command is new.
+    pub(super) fn submit(&mut self, command: Command) -> bool {
+        let is_repeat = command == Command::Withdraw && mem::replace(&mut self.is_withdrawn, true);
+        let is_new = !is_repeat
+            && self.commands.iter().all(|it| mem::discriminant(it) != mem::discriminant(&command));
+        self.commands.extend(is_new.then_some(command));
+        is_new
+    }
+
+    /// The producer for the next event of a partition, unless a relay that has taken `reports_taken` must wait.
+    pub(super) fn admit(&mut self, lane: Lane, leader: i32, reports_taken: u64) -> Option<usize> {
+        (reports_taken >= self.opened_by?).then(|| self.assignment.producer(lane, leader))
+    }
+
+    /// Returns whether the driver was idle, and must be woken.
+    pub(super) fn on_sent(&mut self, lane: Lane, now: impl FnOnce() -> Instant) -> bool {
+        let was_idle = self.assignment.in_flight() == 0;
+        if was_idle {
+            self.progress_at = now();
+        }
+        self.is_withdrawn = false;
+        self.assignment.on_sent(lane);
+        was_idle
+    }
+
+    pub(super) fn on_queue_full(&mut self) {
+        self.opened_by = None;
+    }
+
+    /// Takes the partition of each event that one poll found acknowledged.
+    pub(super) fn on_polled(&mut self, acknowledged: &[Lane], now: Instant) {
+        acknowledged.iter().for_each(|lane| self.assignment.on_acknowledged(*lane));
+        if !acknowledged.is_empty() {
+            self.progress_at = now;
+        }
+        self.scaling.record(&self.assignment, acknowledged.len(), now);
+    }
+
+    pub(super) fn back_off(&mut self, end: Instant) {
+        if let Phase::Stopped { until, .. } = &mut self.phase {
+            *until = end;
+        }
+    }
+
+    /// The next attempt is for one producer, in case the process lacks threads or file descriptors.
+    pub(super) fn on_creation_failed(&mut self, until: Instant) {
+        self.phase = Phase::Stopped { size: 1, until };
+        self.scaling.on_replaced(1);
+    }
+
+    /// New producers have replaced all others.
+    pub(super) fn on_created(&mut self, size: usize, now: Instant) {
+        (self.phase, self.assignment) = (Phase::Running, Assignment::new(size));
+        self.scaling.on_created(now);
+    }
+
+    /// Accepts events once the relay has taken this report.
+    pub(super) fn open(&mut self, report: u64) {
+        self.opened_by = Some(report);
+    }
+
+    pub(super) fn step(&mut self, observed: Observation, now: Instant) -> Action {
+        if let Some(stop) = self.commands.iter().find(|it| matches!(it, Command::Stop(_))) {
+            self.opened_by = None;
+            return Action::Run(*stop);
+        }
+        if let Phase::Stopped { size, until } = self.phase {
+            return if now < until { Action::Wait(until - now) } else { Action::Create(size) };
+        }
+        if let Some(command) = self.commands.pop() {
+            return Action::Run(command);
+        }
+        if let Some(why) = observed.replacement {
+            // A broker's limit on connections can cause a timeout, and only a resize tests the new connections.
+            let size = if matches!(why, Replacement::Failed | Replacement::Planned) {
+                self.size()
+            } else {
+                1
+            };
+            (self.phase, self.opened_by) = (Phase::Stopped { size, until: now }, None);
+            self.scaling.on_replaced(size);
+            return Action::Replace(why);
+        }
+        if let Some(action) = self.resize(observed, now) {
+            return action;
+        }
+        match self.phase {
+            Phase::Draining { .. } => Action::Wait(POLL_INTERVAL),
+            _ if self.opened_by.is_none() && observed.accepts_events => Action::Resume,
+            _ => Action::Wait(self.poll_interval(observed.pace, now)),
+        }
+    }
+
+    fn resize(&mut self, observed: Observation, now: Instant) -> Option<Action> {
+        let is_disturbed =
+            self.is_silent(now) || !observed.accepts_events || observed.pace == Pace::OneByOne;
+        let cluster = if is_disturbed { ClusterState::Degraded } else { observed.cluster };
+        let reason = match (self.phase, observed.has_connected) {
+            (Phase::Running | Phase::Stopped { .. }, _) => {
+                let size = self.scaling.decide(self.size(), cluster, now)?;
+                self.phase = Phase::Connecting;
+                return Some(Action::Connect(size));
+            }
+            (Phase::Connecting, None) => return None,
+            (Phase::Connecting, Some(false)) => "the new producers cannot connect",
+            _ if !self.scaling.may_continue(cluster) => {
+                "a broker is slow, unavailable or throttling"
+            }
+            (Phase::Connecting, Some(true)) => {
+                (self.phase, self.opened_by) = (Phase::Draining { since: now }, None);
+                return None;
+            }
+            (Phase::Draining { since }, _) if self.assignment.in_flight() == 0 => {
+                return Some(Action::Switch(now - since));
+            }
+            (Phase::Draining { since }, _) if now < since + self.scaling.drain_timeout() => {
+                return None;
+            }
+            (Phase::Draining { .. }, _) => "the events in flight were not acknowledged in time",
+        };
+        self.phase = Phase::Running;
+        self.scaling.on_abandoned(now);
+        Some(Action::Abandon(reason))
+    }
+
+    fn is_silent(&self, now: Instant) -> bool {
+        self.assignment.in_flight() > 0 && now > self.progress_at + SILENCE
+    }
+
+    pub(super) fn poll_interval(&self, pace: Pace, now: Instant) -> Duration {
+        match pace {
+            _ if self.assignment.in_flight() == 0 => IDLE_POLL_INTERVAL,
+            _ if self.is_silent(now) => SILENT_POLL_INTERVAL,
+            Pace::SlowStart => POLL_INTERVAL,
+            Pace::OneByOne => ONE_BY_ONE_POLL_INTERVAL,
+        }
+    }
+}

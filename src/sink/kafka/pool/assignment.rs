@@ -1,0 +1,108 @@
+//! The fixed producer of each partition, and the load on each connection. Pure.
+
+use foldhash::HashMap;
+
+use crate::sink::Lane;
+use crate::sink::kafka::partition;
+
+/// A producer keeps statistics and the state of every partition for each topic that it has written. Topics get at most this many
+/// additional producers in total. The busiest ones send first, and so get them.
+pub(super) const MAX_TOPIC_COPIES: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Assignment {
+    size: usize,
+    partitions: HashMap<Lane, AssignedPartition>,
+    /// By leader and producer.
+    connections: HashMap<(i32, usize), ConnectionLoad>,
+    /// The producers of each topic.
+    topics: HashMap<u32, Vec<usize>>,
+    topic_copies: usize,
+    in_flight: usize,
+}
+
+#[derive(Debug)]
+struct AssignedPartition {
+    producer: usize,
+    leader: i32,
+    in_flight: usize,
+}
+
+/// In partitions.
+#[derive(Debug, Default)]
+struct ConnectionLoad {
+    assigned: usize,
+    /// With events in flight. Each needs at least one request.
+    busy: usize,
+}
+
+impl Assignment {
+    pub(super) fn new(size: usize) -> Self {
+        let (partitions, connections, topics) = Default::default();
+        Self { size, partitions, connections, topics, topic_copies: 0, in_flight: 0 }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+
+    /// Unacknowledged events.
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    /// The most partitions with events in flight on one connection.
+    pub(super) fn depth(&self) -> usize {
+        self.connections.values().map(|it| it.busy).max().unwrap_or_default()
+    }
+
+    /// Assigns a partition at its first event. A new leader does not change its producer.
+    pub(super) fn producer(&mut self, lane: Lane, leader: i32) -> usize {
+        let Some(known) = self.partitions.get_mut(&lane) else { return self.assign(lane, leader) };
+        if known.leader != leader {
+            let busy = usize::from(known.in_flight > 0);
+            let old = self.connections.entry((known.leader, known.producer)).or_default();
+            (old.assigned, old.busy) = (old.assigned - 1, old.busy - busy);
+            let new = self.connections.entry((leader, known.producer)).or_default();
+            (new.assigned, new.busy, known.leader) = (new.assigned + 1, new.busy + busy, leader);
+        }
+        known.producer
+    }
+
+    fn assign(&mut self, lane: Lane, leader: i32) -> usize {
+        let of_topic = self.topics.entry(partition::parts(lane).0).or_default();
+        let may_add = of_topic.is_empty() || self.topic_copies < MAX_TOPIC_COPIES;
+        let assigned =
+            |producer: usize| self.connections.get(&(leader, producer)).map_or(0, |it| it.assigned);
+        let candidates = (0..self.size).filter(|it| may_add || of_topic.contains(it));
+        let producer =
+            candidates.min_by_key(|it| (assigned(*it), !of_topic.contains(it))).unwrap_or_default();
+        if !of_topic.contains(&producer) {
+            self.topic_copies += usize::from(!of_topic.is_empty());
+            of_topic.push(producer);
+        }
+        self.connections.entry((leader, producer)).or_default().assigned += 1;
+        self.partitions.insert(lane, AssignedPartition { producer, leader, in_flight: 0 });
+        producer
+    }
+
+    pub(super) fn on_sent(&mut self, lane: Lane) {
+        let Some(partition) = self.partitions.get_mut(&lane) else { return };
+        if partition.in_flight == 0 {
+            self.connections.entry((partition.leader, partition.producer)).or_default().busy += 1;
+        }
+        partition.in_flight += 1;
+        self.in_flight += 1;
+    }
+
+    pub(super) fn on_acknowledged(&mut self, lane: Lane) {
+        let Some(partition) = self.partitions.get_mut(&lane).filter(|it| it.in_flight > 0) else {
+            return;
+        };
+        partition.in_flight -= 1;
+        self.in_flight -= 1;
+        if partition.in_flight == 0 {
+            self.connections.entry((partition.leader, partition.producer)).or_default().busy -= 1;
+        }
+    }
+}

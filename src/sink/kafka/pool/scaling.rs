@@ -1,0 +1,213 @@
+//! Chooses the size of the pool: doubles it while requests queue, undoes growth that did not help, and halves it when idle. Pure.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::assignment::Assignment;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::sabotage;
+use crate::sink::kafka::MAX_IN_FLIGHT;
+
+/// How often a producer reports throttling.
+pub(in crate::sink::kafka) const STATISTICS_INTERVAL: Duration = Duration::from_secs(2);
+/// The shortest measurement. It also lasts at least twice the latency.
+const WINDOW: Duration = Duration::from_millis(500);
+/// Requests queue if a pipeline is overfull for this share of a window.
+const SATURATED: f64 = 0.75;
+/// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
+const MIN_GAIN: f64 = 1.15;
+/// The pool is idle below this mean number of busy partitions on its busiest connection.
+const IDLE_DEPTH: f64 = 1.0;
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// After a resize that failed or did not help.
+const RETRY: Pauses = Pauses { first: Duration::from_secs(15), longest: Duration::from_secs(1800) };
+const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Limits the times that are derived from a measured latency.
+const MAX_LATENCY: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sink::kafka) enum ClusterState {
+    Healthy,
+    /// By a quota, which all producers share.
+    Throttled,
+    /// A broker is unreachable, or a partition is stalled.
+    Degraded,
+}
+
+/// Integrals over time.
+#[derive(Clone, Copy, Debug, Default)]
+struct Measurement {
+    seconds: f64,
+    saturated: f64,
+    depth: f64,
+    in_flight: f64,
+    acknowledged: f64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Steady,
+    /// The pool grows from this size, and is then compared with this measurement.
+    Trial {
+        from: usize,
+        baseline: Measurement,
+    },
+    /// It shrinks to this size.
+    Shrinking(usize),
+}
+
+#[derive(Debug)]
+pub(super) struct Scaling {
+    max_size: usize,
+    stage: Stage,
+    window: Measurement,
+    /// Of the previous window.
+    latency: Duration,
+    /// The last sample's depth and events in flight, which count from `sampled_at` on.
+    sample: (usize, usize),
+    sampled_at: Instant,
+    unsaturated_at: Instant,
+    busy_at: Instant,
+    failures: u32,
+    retry_at: Instant,
+}
+
+impl Measurement {
+    /// The mean seconds from send to acknowledgement, by Little's law.
+    fn latency(self) -> f64 {
+        self.in_flight / self.acknowledged.max(1.0)
+    }
+
+    fn is_better_than(self, other: Self) -> bool {
+        let rate = |it: Self| it.acknowledged / it.seconds;
+        self.latency() * MIN_GAIN < other.latency()
+            || rate(self) > rate(other) * MIN_GAIN && self.latency() < other.latency()
+    }
+}
+
+impl Scaling {
+    pub(super) fn new(max_size: usize, now: Instant) -> Self {
+        Self {
+            max_size,
+            stage: Stage::Steady,
+            window: Measurement::default(),
+            latency: Duration::ZERO,
+            sample: (0, 0),
+            sampled_at: now,
+            unsaturated_at: now,
+            busy_at: now,
+            failures: 0,
+            retry_at: now,
+        }
+    }
+
+    pub(super) fn record(&mut self, assignment: &Assignment, acknowledged: usize, now: Instant) {
+        let (depth, in_flight) =
+            std::mem::replace(&mut self.sample, (assignment.depth(), assignment.in_flight()));
+        let Some(elapsed) = now.checked_duration_since(self.sampled_at) else { return };
+        let (window, seconds) = (&mut self.window, elapsed.as_secs_f64());
+        self.sampled_at = now;
+        window.seconds += seconds;
+        window.saturated += if depth > MAX_IN_FLIGHT { seconds } else { 0.0 };
+        window.depth += seconds * depth as f64;
+        window.in_flight += seconds * in_flight as f64;
+        window.acknowledged += acknowledged as f64;
+    }
+
+    /// The new size, if it should change.
+    pub(super) fn decide(
+        &mut self,
+        size: usize,
+        cluster: ClusterState,
+        now: Instant,
+    ) -> Option<usize> {
+        if cluster != ClusterState::Healthy {
+            self.unsaturated_at = now;
+        }
+        if cluster == ClusterState::Degraded {
+            self.window = Measurement::default();
+            return None;
+        }
+        let doubled = (size * 2).min(self.max_size);
+        if let Some(interval) = sabotage::resize_interval() {
+            self.busy_at = Some(now).filter(|now| *now >= self.busy_at + interval)?;
+            return Some(if doubled > size { doubled } else { 1 }).filter(|it| *it != size);
+        }
+        let window = self.end_window(now)?;
+        self.stage = match self.stage {
+            Stage::Trial { from, baseline }
+                if cluster == ClusterState::Throttled || !window.is_better_than(baseline) =>
+            {
+                self.postpone(now);
+                self.stage = Stage::Shrinking(from);
+                return Some(from);
+            }
+            Stage::Shrinking(to) if to < size => return Some(to).filter(|_| now >= self.retry_at),
+            _ => Stage::Steady,
+        };
+        if now < self.retry_at {
+            None
+        } else if doubled > size && now > self.unsaturated_at + STATISTICS_INTERVAL {
+            // Requests have queued for long enough to know that no quota is the cause.
+            self.stage = Stage::Trial { from: size, baseline: window };
+            Some(doubled)
+        } else {
+            (size > 1 && now >= self.busy_at + IDLE_TIMEOUT.min(sabotage::max_wait()))
+                .then(|| size.div_ceil(2))
+        }
+    }
+
+    fn end_window(&mut self, now: Instant) -> Option<Measurement> {
+        if self.window.seconds < WINDOW.max(self.latency * 2).as_secs_f64() {
+            return None;
+        }
+        let window = std::mem::take(&mut self.window);
+        self.latency = Duration::from_secs_f64(window.latency().min(MAX_LATENCY.as_secs_f64()));
+        if window.saturated < window.seconds * SATURATED {
+            self.unsaturated_at = now;
+        }
+        if window.depth >= window.seconds * IDLE_DEPTH {
+            self.busy_at = now;
+        }
+        Some(window)
+    }
+
+    /// Whether the resize under way is still wanted.
+    pub(super) fn may_continue(&self, cluster: ClusterState) -> bool {
+        match cluster {
+            ClusterState::Healthy => true,
+            ClusterState::Throttled => !matches!(self.stage, Stage::Trial { .. }),
+            ClusterState::Degraded => false,
+        }
+    }
+
+    pub(super) fn drain_timeout(&self) -> Duration {
+        MIN_DRAIN_TIMEOUT.max(self.latency * 4)
+    }
+
+    /// Measuring resumes after the slow start.
+    pub(super) fn on_created(&mut self, now: Instant) {
+        (self.window, self.busy_at) = (Measurement::default(), now);
+        self.sampled_at = now + (WINDOW / 2).max(self.latency * 2);
+    }
+
+    /// The next producers have this size. A trial goes on only if its growth is in effect.
+    pub(super) fn on_replaced(&mut self, size: usize) {
+        if matches!(self.stage, Stage::Trial { from, .. } if from >= size) {
+            self.stage = Stage::Steady;
+        }
+    }
+
+    pub(super) fn on_abandoned(&mut self, now: Instant) {
+        if matches!(self.stage, Stage::Trial { .. }) {
+            self.stage = Stage::Steady;
+        }
+        self.postpone(now);
+    }
+
+    fn postpone(&mut self, now: Instant) {
+        let earlier = if now > self.retry_at + RETRY.longest { 0 } else { self.failures };
+        (self.retry_at, self.failures) = (now + RETRY.whole(earlier), earlier.saturating_add(1));
+    }
+}

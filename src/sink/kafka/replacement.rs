@@ -1,0 +1,151 @@
+//! Closes the producers after a failure, and works out what it means for events and topics.
+//!
+//! A failed delivery may have been written, and a later event of the same producer could fill the gap that it left. So the
+//! producers are purged and never used again, and only then does the relay resend its unsettled events, in order.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use tokio::time::Instant;
+
+use super::block::Until;
+use super::error;
+use super::failures::{Diagnosis, Failed, is_size};
+use super::health::Replacement;
+use super::monitor::TopicMonitor;
+use super::producers::Producers;
+use super::shared::Shared;
+use super::size_settings::{MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeSettings};
+use super::time::TimeLimit;
+use super::topic::Topic;
+use super::watch::Gate;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Class;
+use crate::sink::{Outcome, Report};
+
+/// After this many rejections in a row, other than for size, the topic is at fault and not its events.
+const MAX_REJECTIONS: u32 = 3;
+
+/// After a failure that no event and no topic explains.
+pub(super) const BACKOFF: Pauses =
+    Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
+
+pub(super) struct Replacer<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) monitor: &'a mut TopicMonitor,
+}
+
+impl Replacer<'_> {
+    /// Returns the reports that must precede the reset, and the backoff before the next producers.
+    pub(super) fn close(
+        &mut self,
+        producers: Arc<Producers>,
+        why: Replacement,
+    ) -> (Vec<Report>, Duration) {
+        producers.drain();
+        let (failures, fatal, batch_size) =
+            (producers.deliveries.take_failures(), producers.fatal_error(), producers.batch_size);
+        drop(producers);
+        self.monitor.nothing_is_out();
+        let diagnosis = Diagnosis::of(&failures);
+        tracing::info!(
+            sink = %self.shared.name, why = %why.log_name(), failures = failures.len(),
+            culprits = diagnosis.culprits.len(), suspects = diagnosis.suspects.len(),
+            unexplained = ?diagnosis.unexplained,
+            // Deprecated names of `why` and `unexplained`.
+            cause = %why.log_name(), doubt = ?diagnosis.unexplained,
+            fatal = fatal.as_ref().map(|(_, reason)| reason.as_str()),
+            "replacing the producer"
+        );
+        diagnosis.codes.iter().for_each(|code| self.shared.metrics.failed(&error::name(*code)));
+        self.learn_limits(&diagnosis, batch_size);
+        let mut reports = self.act_on(&diagnosis);
+        let unwritten = failures.iter().filter(|failed| !failed.may_be_written);
+        reports.push(Report::Withdrawn(unwritten.map(|failed| failed.id).collect()));
+        let is_explained = !diagnosis.culprits.is_empty()
+            || !diagnosis.suspects.is_empty()
+            || !diagnosis.closed.is_empty()
+            || matches!(why, Replacement::Planned | Replacement::Withdrawn);
+        if is_explained && diagnosis.unexplained.is_none() {
+            return (reports, Duration::ZERO);
+        }
+        let code = diagnosis.unexplained.or(fatal.map(|(code, _)| code));
+        (reports, self.backoff(code.filter(|_| why == Replacement::Failed)))
+    }
+
+    /// A refusal for size or time means that what is known of the topic's limits may be out of date. Batches were of
+    /// at most `batch_size` bytes.
+    fn learn_limits(&self, diagnosis: &Diagnosis, batch_size: u32) {
+        let topics = self.shared.topics();
+        let settings = |topic: &Topic| {
+            let settings = self.shared.admin().map(|admin| admin.topic_settings(&topic.name));
+            settings.unwrap_or_default()
+        };
+        for (index, refused) in &diagnosis.too_large {
+            let Some(topic) = topics.at(*index) else { continue };
+            let told = SizeSettings::of(&settings(topic));
+            let mut state = topic.lock();
+            state.limit.learn(told);
+            if told.lowest().is_none() && *refused > 0 {
+                // It may not be read: halve until nothing is refused as a batch any more.
+                let half = u32::try_from(refused / 2).unwrap_or(u32::MAX);
+                state.limit.guess(half.max(1024).min(batch_size));
+            }
+        }
+        for culprit in diagnosis.culprits.iter().filter(|culprit| is_size(culprit.code)) {
+            if let Some(topic) = topics.at(culprit.topic()) {
+                let is_segment = culprit.code == Code::MessageBatchTooLarge;
+                let setting = if is_segment { SEGMENT_BYTES } else { MAX_MESSAGE_BYTES };
+                topic.lock().limit.refuse(culprit.size, setting, Instant::now());
+            }
+        }
+        let untimely = diagnosis.culprits.iter().filter(|it| it.code == Code::InvalidTimestamp);
+        for index in untimely.map(Failed::topic).collect::<BTreeSet<_>>() {
+            let Some(topic) = topics.at(index) else { continue };
+            let settings = settings(topic);
+            topic.lock().times = Some(TimeLimit::new(&settings, Instant::now()));
+        }
+    }
+
+    /// Closes topics and looks for culprits; gives the reports of those that were found.
+    fn act_on(&mut self, diagnosis: &Diagnosis) -> Vec<Report> {
+        let topics = self.shared.topics();
+        for (index, code) in &diagnosis.closed {
+            if let Some(topic) = topics.at(*index) {
+                self.monitor.close(topic, *code);
+            }
+        }
+        let is_closed = |index| topics.at(index).is_some_and(|topic| topic.gate() == Gate::Closed);
+        diagnosis.update(&mut self.shared.suspects.lock(), is_closed);
+        let rejected = diagnosis.culprits.iter().filter_map(|culprit| {
+            let (topic, site) = (topics.at(culprit.topic())?, &self.shared.site);
+            let mut state = topic.lock();
+            let (name, size) = (&topic.name, culprit.size);
+            let failure = match culprit.code {
+                Code::InvalidTimestamp => site.topic(name, culprit.code),
+                code if is_size(code) => site.too_large(name, size, &state.limit),
+                _ if state.refused_in_a_row() >= MAX_REJECTIONS => site.refuses_all(name, culprit),
+                _ => site.invalid(name, culprit),
+            };
+            Some(Report::Outcome(culprit.id, Outcome::Rejected(failure)))
+        });
+        rejected.collect()
+    }
+
+    /// It grows while nothing is acknowledged between the failures.
+    fn backoff(&mut self, code: Option<Code>) -> Duration {
+        let acked = self.shared.topics().acked();
+        let times = self.monitor.health.on_unexplained_failure(acked);
+        if let Some(code) = code {
+            let failure = self.shared.client_failure();
+            let failure =
+                failure.unwrap_or_else(|| self.shared.site.client(code, &code.to_string()));
+            if times > 0 || failure.class() == Class::Fixable {
+                self.monitor.blocks.set(None, failure, Until::Acked(acked));
+            }
+        }
+        BACKOFF.after(times)
+    }
+}

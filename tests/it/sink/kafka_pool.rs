@@ -1,0 +1,127 @@
+//! The pool of Kafka producers. `relay::checked` also resizes it through leader changes and added partitions.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::outbox::{SinkOutbox, assert_complete_and_ordered, number};
+use crate::common::proxy::Proxy;
+use crate::support::{
+    KafkaListener, KafkaOptions, PrivateKafka, Reader, Relay, TokenCheck, TokenServer, Topics,
+    kafka_brokers, wait_until,
+};
+
+async fn distant_broker() -> (Proxy, String) {
+    let proxy =
+        Proxy::start_for_broker(kafka_brokers().rsplit(':').next().unwrap().parse().unwrap()).await;
+    proxy.slow_down(Duration::from_millis(30));
+    let address = format!("127.0.0.1:{}", proxy.port());
+    (proxy, address)
+}
+
+fn resizes(relay: &Relay) -> usize {
+    relay.log().matches("resized the producer pool").count()
+}
+
+fn delivered(topics: &Topics) -> Vec<u32> {
+    Reader::new(topics).read_to_end().iter().map(|it| number(it.text().as_bytes())).collect()
+}
+
+async fn write_until(
+    outbox: &SinkOutbox,
+    written: &mut u32,
+    what: &str,
+    is_done: impl Fn() -> bool,
+) {
+    wait_until(what, async || {
+        outbox.insert_many(*written..*written + 40).await;
+        *written += 40;
+        is_done().then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn it_grows_for_a_distant_broker_and_shrinks_when_idle_without_duplicates() {
+    let (topics, (_proxy, brokers)) =
+        (Topics::new(&kafka_brokers(), "pool"), distant_broker().await);
+    topics.create("order", 40, 1, &[]).await;
+    let sink = json!({"kafka": {"brokers": brokers, "max_producers": 3}});
+    let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
+    let (relay, mut written) = (Relay::streaming(&outbox.settings).await, 0);
+    let has_size = async |size| {
+        (relay.metric("pgoutbox_kafka_producers", &[]).await == Some(size)).then_some(())
+    };
+    wait_until("three producers", async || {
+        outbox.insert_keys("order", written..written + 100, 0).await;
+        written += 100;
+        has_size(3.0).await
+    })
+    .await;
+    outbox.settle([]).await;
+    wait_until("one producer", async || has_size(1.0).await).await;
+    let mut numbers = delivered(&topics);
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(0..written));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_passes_the_rejected_first_batch_of_a_new_producer() {
+    let (topics, (_proxy, brokers)) =
+        (Topics::new(&kafka_brokers(), "first"), distant_broker().await);
+    // Only the broker knows that it rejects a null key.
+    topics.create("order", 1, 1, &[("cleanup.policy", "compact")]).await;
+    let sink = json!({"kafka": {"brokers": brokers, "properties": {"batch.num.messages": 1}}});
+    let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
+    outbox.database.sql().run("ALTER TABLE outbox ADD record_key text DEFAULT 'k'").await;
+    let route = json!([{"topic": topics.name("order"), "key": "${record_key}"}]);
+    let relay =
+        Relay::streaming(&outbox.settings.clone().with("routes", route).with_forced_resizes())
+            .await;
+    // This ends the partition's slow start.
+    outbox.insert_many(0..1).await;
+    outbox.settle([]).await;
+    let before = resizes(&relay);
+    wait_until("a resize", async || (resizes(&relay) > before).then_some(())).await;
+    let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, record_key)
+                  SELECT 'order', 0, 'happened', jsonb_build_object('n', n), nullif(n, 1) FROM generate_series(1, 4) n";
+    outbox.database.sql().run(insert).await;
+    outbox.database.wait_confirmed(outbox.database.wal_end().await).await;
+    assert_eq!(delivered(&topics), [0]);
+    outbox.settle(1..=4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
+    let server = TokenServer::start(Duration::from_secs(8)).await;
+    let tokens = Some(TokenCheck::Keys(server.keys()));
+    let kafka = PrivateKafka::start(&KafkaOptions { tokens, ..KafkaOptions::default() }).await;
+    let topics = Topics::new(&kafka.brokers(), "pool");
+    topics.create("order", 12, 1, &[]).await;
+    let properties = json!({
+        "security.protocol": "sasl_plaintext",
+        "sasl.mechanism": "OAUTHBEARER",
+        "sasl.oauthbearer.method": "oidc",
+        "sasl.oauthbearer.token.endpoint.url": server.url().to_string(),
+        "sasl.oauthbearer.client.id": "relay",
+        "sasl.oauthbearer.client.secret": "hush hush",
+        "sasl.oauthbearer.scope": "write:all",
+    });
+    let sink = json!({"kafka": {"brokers": kafka.brokers_of(KafkaListener::Token), "properties": properties}});
+    let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
+    let settings = outbox.settings.clone().with_forced_resizes();
+    let (mut relay, mut written, first) = (Relay::streaming(&settings).await, 0, server.given());
+    write_until(&outbox, &mut written, "an expired token", || server.given() >= first + 2).await;
+    let before = resizes(&relay);
+    write_until(&outbox, &mut written, "each size", || resizes(&relay) > before.max(3)).await;
+    outbox.settle([]).await;
+    assert_eq!(delivered(&topics).len(), written as usize, "a resize repeats nothing");
+    for _ in 0..2 {
+        let before = resizes(&relay);
+        write_until(&outbox, &mut written, "a resize", || resizes(&relay) > before).await;
+        relay.kill();
+        relay = Relay::streaming(&settings).await;
+    }
+    outbox.settle([]).await;
+    assert_complete_and_ordered(&delivered(&topics), written);
+}
