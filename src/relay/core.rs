@@ -366,7 +366,11 @@ impl<'a> Core<'a> {
 
     fn is_drained(&self) -> bool {
         let is_reading = self.intake.wants_changes(&self.cx);
-        let is_writing = self.cx.shutdown.is_stopping() && self.parker.has_pending_writes(&self.cx);
+        let is_writing = match self.cx.shutdown.is_stopping() {
+            true => self.parker.has_pending_writes(&self.cx),
+            // The next session would repeat the delivered events that are still stored.
+            false => self.is_connected() && self.parker.queues().has_pending_removal(),
+        };
         let is_recording = self.is_connected() && !self.cx.receipts.is_idle();
         // A stop also waits for probes, so that they can be parked.
         let is_sending = |sink: &dispatch::Outgoing| {

@@ -133,3 +133,19 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpu
     scene.sink.start().await;
     scene.verify().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_switch_to_the_new_slot_repeats_no_parked_event() {
+    let mut scene = scene(Server::Oldest).await;
+    let mut relay = Relay::streaming(&scene.settings).await;
+    scene.sink.stop().await;
+    scene.write(6, 1, 2 << 20).await;
+    wait_until("parked events", async || (scene.parked().await == 6).then_some(())).await;
+    relay.terminate().await;
+    scene.invalidate_slot().await;
+    scene.sink.start().await;
+    let mut relay = Relay::start(&scene.settings.clone().with("max_rate", 2));
+    relay.wait_for_log(&["replication started"]).await;
+    wait_until("an empty store", async || (scene.parked().await == 0).then_some(())).await;
+    assert_eq!(relay.counter("pgoutbox_events_delivered_total", &[]).await, 6.0);
+}

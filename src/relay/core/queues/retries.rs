@@ -160,6 +160,10 @@ impl Queues {
         self.on_recalled(Origin::Stored { retry }, place);
     }
 
+    pub fn has_pending_removal(&self) -> bool {
+        !(self.retries.removing.is_empty() && self.retries.delivered.is_empty())
+    }
+
     /// The rows to remove, unless a removal is pending.
     pub fn begin_removal(&mut self) -> Option<Vec<Place>> {
         if !self.retries.removing.is_empty() || self.retries.delivered.is_empty() {
