@@ -172,7 +172,7 @@ pub fn max_wait() -> std::time::Duration {
     LIMIT.map_or(std::time::Duration::MAX, std::time::Duration::from_millis)
 }
 
-/// `PGOUTBOX_RESIZE_MS`: how often a Kafka sink resizes its producer pool regardless of the load. Never in a release.
+/// `PGOUTBOX_RESIZE_MS`: how often a Kafka sink resizes its producer pool regardless of load and limit. Never in a release.
 pub fn resize_interval() -> Option<std::time::Duration> {
     static INTERVAL: std::sync::LazyLock<Option<u64>> =
         std::sync::LazyLock::new(|| std::env::var("PGOUTBOX_RESIZE_MS").ok()?.parse().ok());

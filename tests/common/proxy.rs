@@ -22,6 +22,17 @@ enum Mode {
     Slow(Duration),
     /// New connections are closed at once.
     Cut,
+    /// The same beyond this many.
+    Limit(usize),
+}
+
+impl Mode {
+    fn accepts(self, open: usize) -> bool {
+        match self {
+            Self::Limit(limit) => open < limit,
+            mode => mode != Self::Cut,
+        }
+    }
 }
 
 /// Runs on the runtime that started it.
@@ -82,6 +93,10 @@ impl Proxy {
         self.mode.send_replace(Mode::Slow(delay));
     }
 
+    pub(crate) fn limit_connections(&self, count: usize) {
+        self.mode.send_replace(Mode::Limit(count));
+    }
+
     /// Closes the existing connections.
     pub(crate) fn reset(&self) {
         self.resets.send_replace(());
@@ -116,7 +131,8 @@ impl Proxy {
                 tokio::select! {
                     biased;
                     Ok(()) = resets.changed() => connections.shutdown().await,
-                    Ok((client, _)) = listener.accept() => if *mode.borrow() != Mode::Cut {
+                    Some(_) = connections.join_next() => {}
+                    Ok((client, _)) = listener.accept() => if mode.borrow().accepts(connections.len()) {
                         let link = Link { ports, mode: mode.clone(), made: Instant::now() };
                         connections.spawn(link.serve(client));
                     },
@@ -184,7 +200,7 @@ impl Link {
         let is_silent = |mode: &Mode| match mode {
             Mode::Freeze => true,
             Mode::Forget(since) => made <= *since,
-            Mode::Pass | Mode::Slow(_) | Mode::Cut => false,
+            Mode::Pass | Mode::Slow(_) | Mode::Cut | Mode::Limit(_) => false,
         };
         let mode = *self.mode.wait_for(|mode| !is_silent(mode)).await.ok()?;
         if let Mode::Slow(delay) = mode {

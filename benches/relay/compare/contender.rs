@@ -12,6 +12,8 @@ use crate::support::{Relay, Settings};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contender {
     Pgoutbox,
+    /// pgoutbox with `max_producers: 8`.
+    Pool,
     /// pgoutbox with a third of the default window.
     SmallWindow,
     /// pgoutbox with `large_transactions: stream`.
@@ -29,8 +31,9 @@ pub(super) enum Contender {
 }
 
 /// Each with its name for `BENCH_CONTENDERS` and its title.
-const ALL: [(Contender, &str, &str); 11] = [
+const ALL: [(Contender, &str, &str); 12] = [
     (Contender::Pgoutbox, "pgoutbox", "pgoutbox"),
+    (Contender::Pool, "pool", "pgoutbox, `max_producers: 8`"),
     (Contender::SmallWindow, "small", "pgoutbox, small window"),
     (Contender::Streaming, "stream", "pgoutbox, `large_transactions: stream`"),
     (Contender::Old, "old", "pgoutbox, `BENCH_OLD`"),
@@ -99,7 +102,12 @@ impl Contender {
     pub(super) fn prepare(self, stage: &Stage, job: &Job) {
         if matches!(
             self,
-            Self::Pgoutbox | Self::SmallWindow | Self::Streaming | Self::Old | Self::NoBroker
+            Self::Pgoutbox
+                | Self::Pool
+                | Self::SmallWindow
+                | Self::Streaming
+                | Self::Old
+                | Self::NoBroker
         ) {
             let arguments = ["--url", &stage.bench.database.admin_url(), "--existing", "skip"];
             let output = Relay::command(&self.settings(stage, job), "init", &arguments);
@@ -131,6 +139,7 @@ impl Contender {
     fn settings(self, stage: &Stage, job: &Job) -> Settings {
         let sink = match self {
             Self::NoBroker => json!({"null": {}}),
+            Self::Pool => json!({"kafka": {"brokers": job.brokers, "max_producers": 8}}),
             _ => json!({"kafka": {"brokers": job.brokers}}),
         };
         let mut settings = Settings::new(&stage.bench.database, &job.topics)

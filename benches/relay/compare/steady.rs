@@ -16,10 +16,10 @@ use crate::usage::{self, Meter};
 
 const WARM_UP_SECONDS: u64 = 2;
 /// Behind the proxy, where the producer pool must reach its size first.
-const POOL_WARM_UP_SECONDS: u64 = 7;
+const POOL_WARM_UP_SECONDS: u64 = 9;
 
 /// Name, title, events per second, events per transaction, and the broker.
-const SCENARIOS: [(&str, &str, u64, u64, Broker); 12] = [
+const SCENARIOS: [(&str, &str, u64, u64, Broker); 14] = [
     ("steady/1000/local", "1,000 events/s", 1000, 1, LOCAL),
     ("steady/100/local", "100 events/s", 100, 1, LOCAL),
     ("steady/1000/remote", "1,000 events/s, broker 20 ms away", 1000, 1, REMOTE),
@@ -52,6 +52,21 @@ const SCENARIOS: [(&str, &str, u64, u64, Broker); 12] = [
         1000,
         1,
         Broker { partitions: 20, link: Some(Link::from_millis(1, 3)), ..LOCAL },
+    ),
+    // The same queues at a fifth of the speed, for a host that the rates above saturate.
+    (
+        "steady/slow/100ms",
+        "200/s, 60 partitions, 100 ms",
+        200,
+        1,
+        Broker { link: Some(Link::from_millis(100, 0)), ..WIDE_REMOTE },
+    ),
+    (
+        "steady/slow/wait",
+        "200/s, 20 partitions, 15 ms wait",
+        200,
+        1,
+        Broker { partitions: 20, link: Some(Link::from_millis(5, 15)), ..LOCAL },
     ),
     (
         "steady/topics",
@@ -147,7 +162,7 @@ async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u6
     let seconds = if is_direct {
         WARM_UP_SECONDS
     } else {
-        POOL_WARM_UP_SECONDS + job.topic_names.len() as u64 / 10
+        POOL_WARM_UP_SECONDS * (1000 / rate).clamp(1, 3) + job.topic_names.len() as u64 / 10
     };
     let warm = load(seconds).await;
     stage.reached(job, warm).await;

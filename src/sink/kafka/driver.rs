@@ -18,6 +18,9 @@ use super::replacement::{BACKOFF, Replacer};
 use super::shared::Shared;
 use crate::sink::Report;
 
+/// How long a resize waits for the old producers to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The relay holds its lock while it sends, so that no event reaches a producer after the pool has closed.
 pub(super) struct ActivePool {
     pub(super) pool: Pool,
@@ -171,8 +174,12 @@ impl Driver {
             return self.monitor.health.request(Replacement::Planned);
         };
         let (from, to) = (self.active.lock().pool.size(), producers.size());
+        // With many topics, the old and the new producers together would double the memory.
+        let (old, began) = (self.active.lock().producers.take(), Instant::now());
+        close_in_background(old).recv_timeout(CLOSE_TIMEOUT).ok();
         self.activate(producers);
-        info!(sink = %self.shared.name, from, to, pause_ms = pause.as_millis(), "resized the producer pool");
+        let pause = pause + began.elapsed();
+        info!(sink = %self.shared.name, from, to, pause_ms = u64::try_from(pause.as_millis()).ok(), "resized the producer pool");
     }
 
     /// Events are accepted only once the relay has taken the reset. Until then, it would send them out of order.
@@ -183,7 +190,7 @@ impl Driver {
         self.shared.metrics.set_producers(producers.size());
         let mut active = self.active.lock();
         active.pool.on_created(producers.size(), Instant::now());
-        close_in_background(active.producers.replace(Arc::new(producers)));
+        active.producers = Some(Arc::new(producers));
         self.shared.mailbox.put_all_noting(self.reports.drain(..), |number| {
             if self.monitor.health.accepts_events() {
                 active.pool.open(number);
@@ -207,11 +214,13 @@ impl Driver {
     }
 }
 
-/// For producers without events in flight. Closing one waits for its threads.
-fn close_in_background(producers: Option<impl Send + 'static>) {
+/// For producers without events in flight. Closing one waits for its threads. The result disconnects when all are closed.
+fn close_in_background(producers: Option<impl Send + 'static>) -> Receiver<()> {
+    let (sender, closed) = sync_channel(0);
     if producers.is_some() {
-        spawn(move || drop(producers));
+        spawn(move || drop((producers, sender)));
     }
+    closed
 }
 
 /// Drops the task if there is no thread for it.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::primitives::sabotage;
 use crate::sink::Pace;
 
 /// A partition is stalled once its oldest delivery has been in flight for this long.
@@ -142,6 +143,16 @@ impl ProducerHealth {
             self.request(Replacement::TimedOut);
         }
         StallVerdict::Hanging
+    }
+
+    /// A leader at its connection limit serves some producers but refuses others, and also the lookup that would explain the
+    /// stall. With several producers, the timeout therefore depends on neither.
+    pub(super) fn on_stall_in_pool(&mut self, age: Duration, now: Instant) {
+        if age >= PROGRESS_TIMEOUT.min(sabotage::max_wait()).max(self.socket_timeout)
+            && !self.is_throttled(now)
+        {
+            self.request(Replacement::TimedOut);
+        }
     }
 
     /// Other events wait for those of a hanging leader, which therefore gets only the client's own timeout.

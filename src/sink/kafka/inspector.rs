@@ -45,10 +45,13 @@ pub(super) fn inspect(
     doubts: bool,
 ) -> io::Result<Receiver<Inspected>> {
     let (answers, receiver) = sync_channel(topics.len());
-    let (shared, producer, driver) = (Arc::clone(shared), Arc::clone(producer), thread::current());
+    let (shared, producer, driver) =
+        (Arc::clone(shared), Arc::downgrade(producer), thread::current());
     let inspect = move || {
         let admin = LazyCell::new(|| shared.admin().ok());
         for topic in topics {
+            // A replaced producer must not outlive a long list. The remaining topics stay due.
+            let Some(producer) = producer.upgrade() else { break };
             let mut answer = Inspected::new(&shared, topic, &producer, &admin);
             let is_last = answer.found.is_err();
             answer.is_deaf = doubts && is_last && shared.admin().is_ok_and(|it| it.knows_brokers());

@@ -273,7 +273,15 @@ impl TopicMonitor {
             let TopicState { watch, flows, .. } = &mut *topic.lock();
             watch.observe(flows, now, |leader| self.health.on_acknowledged(leader, now));
         }
-        self.has_stall = topics.list.iter().any(|it| it.lock().watch.stall.is_some());
+        let longest_stall = topics
+            .list
+            .iter()
+            .filter_map(|it| it.lock().watch.stall.as_ref().map(|stall| stall.age))
+            .max();
+        self.has_stall = longest_stall.is_some();
+        if let Some(age) = longest_stall.filter(|_| self.has_several_producers) {
+            self.health.on_stall_in_pool(age, now);
+        }
         self.shared.is_throttled.store(self.health.is_throttled(now), Ordering::Relaxed);
         if std::mem::take(&mut self.is_window_full) {
             self.health.on_window_full(now);
@@ -324,11 +332,6 @@ impl TopicMonitor {
             topic.lock().limit.stall(Instant::now());
             self.health.request(Replacement::Planned);
             return;
-        }
-        // The leader may serve the other producers, but refuse this one's connection.
-        if self.has_several_producers && verdicts.iter().any(|(_, it)| *it == StallVerdict::Starved)
-        {
-            self.health.request(Replacement::TimedOut);
         }
         let until = if lacks.is_empty() && topic.lock().shut.is_empty() {
             // Not as of now: it may have moved while the brokers were asked, and never move again.

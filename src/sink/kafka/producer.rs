@@ -209,11 +209,14 @@ fn size_of(message: &BorrowedMessage<'_>) -> usize {
 }
 
 /// Warnings that no operator can do anything about: that the guarantee on which order stands is called
-/// experimental, and that a broker which has just started is still loading its state.
+/// experimental, that a broker which has just started is still loading its state, and that the client has closed its
+/// bootstrap connection.
 fn is_expected(facility: &str, text: &str) -> bool {
     match facility {
         "CONFWARN" => text.contains("enable.gapless.guarantee"),
-        "GETPID" => text.contains("Coordinator load in progress"),
+        "GETPID" => ["Coordinator load in progress", "Broker handle destroyed"]
+            .iter()
+            .any(|it| text.contains(it)),
         _ => false,
     }
 }

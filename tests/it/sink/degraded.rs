@@ -143,7 +143,7 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
-    let sink = json!({"brokers": kafka_brokers(), "properties": {"client.id": name, "compression.type": "none"}});
+    let sink = json!({"brokers": kafka_brokers(), "max_producers": 8, "properties": {"client.id": name, "compression.type": "none"}});
     let outbox = SinkOutbox::create(json!({"kafka": sink}), json!({"topic": name})).await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_keys("order", 0..1200, 1000).await;

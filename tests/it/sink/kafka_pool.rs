@@ -125,3 +125,27 @@ async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
     outbox.settle([]).await;
     assert_complete_and_ordered(&delivered(&topics), written);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn it_falls_back_to_one_producer_at_a_connection_limit() {
+    let (topics, (proxy, brokers)) =
+        (Topics::new(&kafka_brokers(), "limit"), distant_broker().await);
+    topics.create("order", 16, 1, &[]).await;
+    let outbox = SinkOutbox::create(
+        json!({"kafka": {"brokers": brokers}}),
+        json!({"topic": topics.name("order")}),
+    )
+    .await;
+    let mut relay = Relay::streaming(&outbox.settings.clone().with_forced_resizes()).await;
+    relay.wait_for_log(&["resized the producer pool", "\"to\":4"]).await;
+    proxy.limit_connections(3);
+    proxy.reset();
+    let mut written = 0;
+    // The other producers keep the leader active.
+    write_until(&outbox, &mut written, "one producer", || {
+        ["replacing", "\"to\":1"].iter().any(|it| relay.log().contains(it))
+    })
+    .await;
+    outbox.settle([]).await;
+    assert_complete_and_ordered(&delivered(&topics), written);
+}

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::sink::{DeliveryId, Lane, MAX_IN_FLIGHT};
 
-/// The budget is one request per producer in this time.
+/// The budget is one request in this time, with one producer.
 const PER_REQUEST: Duration = Duration::from_micros(1250);
 /// Unused budget is kept for this long.
 const BURST: Duration = Duration::from_millis(20);
@@ -75,9 +75,10 @@ impl Batching {
         }
     }
 
+    /// Each further producer adds only a quarter of the budget, because it does not make requests cheaper for the broker.
     pub fn scale(&mut self, producers: usize) {
         self.pipeline = MAX_IN_FLIGHT * producers;
-        self.per_request = PER_REQUEST.div_f64(producers as f64);
+        self.per_request = PER_REQUEST.div_f64(0.75 + 0.25 * producers as f64);
     }
 
     /// Records an event for `lane`.
@@ -230,8 +231,8 @@ mod tests {
             batching.in_flight.len()
         };
         assert_eq!(
-            [released(1, 100), released(4, 100), released(1, 2), released(4, 2)],
-            [16, 64, 5, 20]
+            [released(1, 100), released(5, 100), released(1, 2), released(4, 2)],
+            [16, 32, 5, 20]
         );
     }
 

@@ -12,13 +12,13 @@ use crate::sink::kafka::MAX_IN_FLIGHT;
 /// How often a producer reports throttling.
 pub(in crate::sink::kafka) const STATISTICS_INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest measurement. It also lasts at least twice the latency.
-const WINDOW: Duration = Duration::from_millis(500);
+const WINDOW: Duration = Duration::from_millis(700);
 /// Requests queue if a pipeline is overfull for this share of a window.
 const SATURATED: f64 = 0.75;
 /// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
-const MIN_GAIN: f64 = 1.15;
-/// The pool is idle below this mean number of busy partitions on its busiest connection.
-const IDLE_DEPTH: f64 = 1.0;
+const MIN_GAIN: f64 = 1.2;
+/// The pool is idle below this mean number of busy partitions on its busiest connection, which half of it could serve.
+const IDLE_DEPTH: f64 = 2.0;
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// After a resize that failed or did not help.
 const RETRY: Pauses = Pauses { first: Duration::from_secs(15), longest: Duration::from_secs(1800) };
@@ -62,6 +62,8 @@ pub(super) struct Scaling {
     max_size: usize,
     stage: Stage,
     window: Measurement,
+    /// The previous window at this size.
+    previous: Option<Measurement>,
     /// Of the previous window.
     latency: Duration,
     /// The last sample's depth and events in flight, which count from `sampled_at` on.
@@ -92,6 +94,7 @@ impl Scaling {
             max_size,
             stage: Stage::Steady,
             window: Measurement::default(),
+            previous: None,
             latency: Duration::ZERO,
             sample: (0, 0),
             sampled_at: now,
@@ -132,9 +135,15 @@ impl Scaling {
         let doubled = (size * 2).min(self.max_size);
         if let Some(interval) = sabotage::resize_interval() {
             self.busy_at = Some(now).filter(|now| *now >= self.busy_at + interval)?;
-            return Some(if doubled > size { doubled } else { 1 }).filter(|it| *it != size);
+            return Some(if size < 8 { size * 2 } else { 1 });
         }
         let window = self.end_window(now)?;
+        // Growth must beat the better of two windows, so that the end of a spike does not count as a gain.
+        let baseline = self
+            .previous
+            .replace(window)
+            .filter(|it| it.latency() < window.latency())
+            .unwrap_or(window);
         self.stage = match self.stage {
             Stage::Trial { from, baseline }
                 if cluster == ClusterState::Throttled || !window.is_better_than(baseline) =>
@@ -150,7 +159,7 @@ impl Scaling {
             None
         } else if doubled > size && now > self.unsaturated_at + STATISTICS_INTERVAL {
             // Requests have queued for long enough to know that no quota is the cause.
-            self.stage = Stage::Trial { from: size, baseline: window };
+            self.stage = Stage::Trial { from: size, baseline };
             Some(doubled)
         } else {
             (size > 1 && now >= self.busy_at + IDLE_TIMEOUT.min(sabotage::max_wait()))
@@ -188,7 +197,7 @@ impl Scaling {
 
     /// Measuring resumes after the slow start.
     pub(super) fn on_created(&mut self, now: Instant) {
-        (self.window, self.busy_at) = (Measurement::default(), now);
+        (self.window, self.previous, self.busy_at) = (Measurement::default(), None, now);
         self.sampled_at = now + (WINDOW / 2).max(self.latency * 2);
     }
 
