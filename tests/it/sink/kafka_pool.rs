@@ -102,7 +102,7 @@ async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
         "security.protocol": "sasl_plaintext",
         "sasl.mechanism": "OAUTHBEARER",
         "sasl.oauthbearer.method": "oidc",
-        "sasl.oauthbearer.token.endpoint.url": server.url().to_string(),
+        "sasl.oauthbearer.token.endpoint.url": server.url(),
         "sasl.oauthbearer.client.id": "relay",
         "sasl.oauthbearer.client.secret": "hush hush",
         "sasl.oauthbearer.scope": "write:all",
