@@ -201,7 +201,7 @@ impl Scaling {
         self.sampled_at = now + (WINDOW / 2).max(self.latency * 2);
     }
 
-    /// The next producers have this size. A trial goes on only if its growth is in effect.
+    /// The next producers have this size. A trial continues only if its growth is in effect.
     pub(super) fn on_replaced(&mut self, size: usize) {
         if matches!(self.stage, Stage::Trial { from, .. } if from >= size) {
             self.stage = Stage::Steady;
