@@ -266,7 +266,7 @@ impl ParkingHolder {
 
 /// A query on [`ParkingHolder::matched`]: the IDs of each key in which a row that is not stored precedes one that is.
 fn preceded_copies(table: &Table, condition: &str) -> Option<String> {
-    // Without its transaction ID, a row can make the backfill repeat published ones.
+    // Without its transaction ID or order value, a row can make the backfill repeat delivered ones.
     let (xid, order) = table.transaction_columns()?;
     Some(format!(
         "SELECT id FROM (
@@ -277,7 +277,7 @@ fn preceded_copies(table: &Table, condition: &str) -> Option<String> {
                    LEFT JOIN (SELECT id, count(*) AS copies FROM matched WHERE is_copy GROUP BY id) AS counted USING (id)
                    WHERE place IS NULL OR place <= (SELECT max({2}) FROM {3} WHERE {condition} AND {0} IN (SELECT id FROM stored))) AS early
              WINDOW same_key AS (PARTITION BY key)) AS judged
-         WHERE is_preceded OR EXISTS (SELECT FROM {3} WHERE {condition} AND {xid} IS NULL)",
+         WHERE is_preceded OR EXISTS (SELECT FROM {3} WHERE {condition} AND ({xid} IS NULL OR {2} IS NULL))",
         in_row(&table.id), table.infallible_key_hash()?, order, table.name.sql()
     ))
 }
