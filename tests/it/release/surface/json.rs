@@ -26,9 +26,12 @@ async fn json_fields_match_the_list() {
 #[test]
 fn conditional_fields_are_still_declared() {
     let structs = captured(r"(?s)Serialize[^\n]*\)\]\n(.*?)\n\}", &source(&["src"]));
-    let declared = captured(r"(\w+): ", &String::from_iter(structs));
+    // A variant with a value is also a field.
+    let declared = captured(r"(\w+)(?:: |\(String\))", &String::from_iter(structs));
+    let letters = |name: &str| name.replace('_', "").to_lowercase();
+    let declared = Entries::from_iter(declared.iter().map(|it| letters(it)));
     let mut observed = listed(CONDITIONAL);
-    observed.retain(|path| declared.contains(path.rsplit('.').next().unwrap()));
+    observed.retain(|path| declared.contains(&letters(path.rsplit('.').next().unwrap())));
     assert_listed(CONDITIONAL, &observed);
 }
 
