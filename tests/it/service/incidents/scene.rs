@@ -60,6 +60,8 @@ impl Scene {
             .with("source.postgres.slot", "orders")
             .with("source.postgres.publication", "orders")
             .with("source.postgres.window.events", 50)
+            // The limit that invalidates the slot would also shrink the budget, and could park the event of the outage.
+            .with("source.postgres.wal_budget", "off")
             .with("sinks.events.kafka.brokers", format!("127.0.0.1:{}", kafka.port()))
             .with("sinks.tasks.rabbitmq.url", broker.relay_url_through(rabbit.port()))
             .with("routes", json!([
