@@ -200,9 +200,7 @@ impl State {
         let replaces_slot =
             source.mode == SourceMode::Wal && self.checkpoint.source == Source::Tables;
         let repeats_keys = self.target(source, table).is_some_and(|it| it.repeats_keys);
-        // Another table may have an earlier row of the same key.
-        let is_only_table = self.registry.tables.len() == 1;
-        (replaces_slot && is_only_table && self.backfills(source, table) && !repeats_keys)
+        (replaces_slot && self.backfills(source, table) && !repeats_keys)
             .then_some(self.checkpoint.position)
     }
 }

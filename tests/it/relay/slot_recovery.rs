@@ -96,6 +96,9 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
 async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpublished() {
     let mut scene = scene(Server::Newest).await;
     let sql = scene.database.connect().await;
+    sql.run("CREATE TABLE second (LIKE outbox INCLUDING ALL)").await;
+    scene.settings = scene.settings.with("source.postgres.tables", json!(["public.outbox", "public.second"]));
+    Relay::init(&scene.settings, &scene.database.admin_url());
     let mut relay = Relay::streaming(&scene.settings).await;
     let state = "slot LIKE '%/state'";
     sql.run(&format!("CREATE TABLE earlier AS SELECT polled::jsonb -> 'progress' AS progress FROM pgoutbox.relay WHERE {state}")).await;
@@ -104,11 +107,12 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpu
     scene.verify().await;
     scene.sink.stop().await;
     scene.write(2, 2, 0).await;
-    for _ in 0..6 {
-        sql.run(
-            "INSERT INTO outbox (seq, aggregate_type, aggregate_id, event_type, payload) OVERRIDING SYSTEM VALUE
-             SELECT -n, 'order', 0, 'happened', jsonb_build_object('key', 0, 'n', n) FROM nextval('number') AS n",
-        )
+    // An ordering key includes the table, so that row does not affect aggregate 1 of the second table.
+    for (table, id, key) in [("outbox", 0, 0), ("second", 1, 2)].repeat(3) {
+        sql.run(&format!(
+            "INSERT INTO {table} (seq, aggregate_type, aggregate_id, event_type, payload) OVERRIDING SYSTEM VALUE
+             SELECT -n, 'order', {id}, 'happened', jsonb_build_object('key', {key}, 'n', n) FROM nextval('number') AS n"
+        ))
         .await;
     }
     scene.write(0, 1, 2 << 20).await;
