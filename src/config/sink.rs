@@ -225,7 +225,7 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
     let iam = fields.read("aws_iam", super::aws::aws_iam)?;
     let tokens = kafka_token::tokens(field, command, iam, &mut properties)?;
     let create_topics = fields.read("create_topics", create_topics)?;
-    let max_producers = fields.read_or("max_producers", "1", |it| {
+    let max_producers = fields.read_or("max_producers", "8", |it| {
         it.count()
             .ok()
             .filter(|count| *count <= 64)

@@ -12,8 +12,8 @@ use crate::support::{Relay, Settings};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contender {
     Pgoutbox,
-    /// pgoutbox with `max_producers: 8`.
-    Pool,
+    /// pgoutbox with `max_producers: 1`.
+    OneProducer,
     /// pgoutbox with a third of the default window.
     SmallWindow,
     /// pgoutbox with `large_transactions: stream`.
@@ -33,7 +33,7 @@ pub(super) enum Contender {
 /// Each with its name for `BENCH_CONTENDERS` and its title.
 const ALL: [(Contender, &str, &str); 12] = [
     (Contender::Pgoutbox, "pgoutbox", "pgoutbox"),
-    (Contender::Pool, "pool", "pgoutbox, `max_producers: 8`"),
+    (Contender::OneProducer, "single", "pgoutbox, `max_producers: 1`"),
     (Contender::SmallWindow, "small", "pgoutbox, small window"),
     (Contender::Streaming, "stream", "pgoutbox, `large_transactions: stream`"),
     (Contender::Old, "old", "pgoutbox, `BENCH_OLD`"),
@@ -103,7 +103,7 @@ impl Contender {
         if matches!(
             self,
             Self::Pgoutbox
-                | Self::Pool
+                | Self::OneProducer
                 | Self::SmallWindow
                 | Self::Streaming
                 | Self::Old
@@ -139,7 +139,7 @@ impl Contender {
     fn settings(self, stage: &Stage, job: &Job) -> Settings {
         let sink = match self {
             Self::NoBroker => json!({"null": {}}),
-            Self::Pool => json!({"kafka": {"brokers": job.brokers, "max_producers": 8}}),
+            Self::OneProducer => json!({"kafka": {"brokers": job.brokers, "max_producers": 1}}),
             _ => json!({"kafka": {"brokers": job.brokers}}),
         };
         let mut settings = Settings::new(&stage.bench.database, &job.topics)

@@ -15,6 +15,8 @@ pub(in crate::sink::kafka) const STATISTICS_INTERVAL: Duration = Duration::from_
 const WINDOW: Duration = Duration::from_millis(700);
 /// Requests queue if a pipeline is overfull for this share of a window.
 const SATURATED: f64 = 0.75;
+/// One producer is enough below this latency. More would save little time, and cost the broker more requests.
+const MIN_LATENCY_TO_GROW: Duration = Duration::from_millis(40);
 /// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
 const MIN_GAIN: f64 = 1.2;
 /// The pool is idle below this mean number of busy partitions on its busiest connection, which half of it could serve.
@@ -137,7 +139,7 @@ impl Scaling {
             self.busy_at = Some(now).filter(|now| *now >= self.busy_at + interval)?;
             return Some(if size < 8 { size * 2 } else { 1 });
         }
-        let window = self.end_window(now)?;
+        let window = self.end_window(size, now)?;
         // Growth must beat the better of two windows, so that the end of a spike does not count as a gain.
         let baseline = self
             .previous
@@ -167,13 +169,15 @@ impl Scaling {
         }
     }
 
-    fn end_window(&mut self, now: Instant) -> Option<Measurement> {
+    fn end_window(&mut self, size: usize, now: Instant) -> Option<Measurement> {
         if self.window.seconds < WINDOW.max(self.latency * 2).as_secs_f64() {
             return None;
         }
         let window = std::mem::take(&mut self.window);
         self.latency = Duration::from_secs_f64(window.latency().min(MAX_LATENCY.as_secs_f64()));
-        if window.saturated < window.seconds * SATURATED {
+        if window.saturated < window.seconds * SATURATED
+            || size == 1 && self.latency < MIN_LATENCY_TO_GROW
+        {
             self.unsaturated_at = now;
         }
         if window.depth >= window.seconds * IDLE_DEPTH {

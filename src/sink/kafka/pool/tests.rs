@@ -210,6 +210,12 @@ fn it_doubles_while_requests_queue_and_halves_when_idle() {
 }
 
 #[test]
+fn one_producer_stays_while_its_latency_is_low() {
+    let grows = |capacity| !Model::new(8).load(2000, 60, capacity).sizes.is_empty();
+    assert_eq!([grows(|size| size * 15), grows(|size| size * 10)], [false, true]);
+}
+
+#[test]
 fn growth_that_does_not_help_is_undone_and_retried_with_backoff() {
     assert_eq!(Model::new(8).load(10_000, 60, |size| size.min(2) * 3).sizes, [2, 4, 2, 4, 2, 4, 2]);
 }
