@@ -111,7 +111,7 @@ pub use parking::{ParkingConfig, Refused};
 pub use password::PasswordSource;
 pub use pattern::Rename;
 pub(crate) use pattern::compile as compile_regex;
-pub use payload_schema::{AvroCodec, AvroCodecs, AvroConfig, JsonSchemaConfig, RegistryConfig};
+pub use payload_schema::{AvroConfig, JsonSchemaConfig, RegistryConfig};
 pub(crate) use percent::{PercentError, percent_decode, percent_encode};
 pub use postgres::{Origin, PostgresConfig, ReceiptMode, SourceMode, WalBudget};
 pub use rabbitmq::{ManagementConfig, RabbitMqConfig, Sasl};

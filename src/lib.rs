@@ -131,6 +131,11 @@ pub mod internals {
             JobState, ResendJob, ResendLayout, TableLayout,
         };
     }
+    pub mod schema {
+        pub use crate::schema::{
+            Framing, JsonSchema, Schema, SchemaTexts, SchemaVersion, Subjects,
+        };
+    }
     pub mod routing {
         pub use crate::routing::{
             Content, DeadLetterCause, Destination, Headers, RouteIndex, Routed, RoutedEvent,

@@ -1,4 +1,4 @@
-//! Avro encoding and JSON Schema validation. Nothing here reads a file or opens a connection.
+//! Avro encoding, JSON Schema validation, and the loaded versions of schemas. Nothing here reads a file or opens a connection.
 
 mod violation;
 mod framing;
@@ -8,16 +8,22 @@ mod avro;
 mod json;
 #[cfg(not(feature = "schemas"))]
 mod absent;
+mod version;
+mod subject;
+mod subjects;
 #[cfg(all(feature = "schemas", feature = "internals"))]
 pub mod fuzz;
 
 #[cfg(not(feature = "schemas"))]
-pub use absent::{Absent as AvroSchema, Absent as JsonSchema};
+pub use absent::{AbsentAvro as AvroSchema, AbsentJson as JsonSchema};
 #[cfg(feature = "schemas")]
 pub use avro::AvroSchema;
 pub use framing::{Framing, IdType, RecordPart};
 #[cfg(feature = "schemas")]
 pub use json::JsonSchema;
+pub use subject::{ProvisionalVerdict, Rejection, RejectionCause, Subject};
+pub use subjects::Subjects;
+pub use version::{MAX_OTHER_VERSIONS, Schema, SchemaVersion, SchemaVersions};
 pub use violation::Violation;
 
 /// The most nested arrays and objects in a payload. It bounds the stack.
@@ -25,6 +31,14 @@ pub use violation::Violation;
 const MAX_DEPTH: usize = 64;
 const MAX_REFERENCES: usize = 100;
 const MAX_BYTES: usize = 1 << 20;
+
+/// The members that Avro encoding omits unless the schema has a place for them.
+#[derive(Clone, Copy, Debug, Default)]
+#[cfg_attr(not(feature = "schemas"), expect(dead_code, reason = "only the encoder reads them"))]
+pub struct OptionalMembers {
+    pub nulls: bool,
+    pub empty_arrays: bool,
+}
 
 /// The text of a schema, and of all that it may refer to.
 #[derive(Clone, Debug, Default)]
@@ -51,9 +65,13 @@ impl SchemaTexts {
     }
 
     #[cfg(feature = "schemas")]
-    fn parsed(&self) -> Result<Vec<(&str, serde_json::Value)>, String> {
+    fn parsed(
+        &self,
+        to_json: fn(&str) -> String,
+    ) -> Result<Vec<(&str, serde_json::Value)>, String> {
         let parse = |name, text| {
-            serde_json::from_str(text).map_err(|error| format!("`{name}` is not JSON: {error}"))
+            serde_json::from_str(&to_json(text))
+                .map_err(|error| format!("`{name}` is not JSON: {error}"))
         };
         self.documents.iter().map(|(name, text)| Ok((name.as_str(), parse(name, text)?))).collect()
     }

@@ -7,6 +7,7 @@
 //! reason why nothing of it is needed; whatever is left then is unknown, and said to be.
 
 pub mod yaml;
+mod difference;
 mod summary;
 mod reference;
 mod options;
@@ -40,6 +41,7 @@ mod tests;
 use crate::config::ConfigError;
 pub(crate) use class::ConverterChoice;
 use connector::DebeziumConnector;
+pub(crate) use difference::DifferenceKind;
 use event_router::EventRouter;
 pub(crate) use request::{ImportRequest, Input};
 use source::Slot;
@@ -74,8 +76,11 @@ fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
         Some(kind) if kind.value == "kafka" => (true, kafka::sink(connector)?),
         Some(kind) if kind.value == "rabbitmq" => (false, rabbitmq::sink(connector)?),
         Some(kind) => {
-            let must =
-                format!("is `{}`: pgoutbox supports only `kafka` and `rabbitmq`", kind.value);
+            let must = format!(
+                "is `{}`, but the import converts only `kafka` and `rabbitmq`: import with `--set sink.type=`, and replace the sink; \
+                 pgoutbox also has `nats` and `http`",
+                kind.value
+            );
             return Err(kind.invalid(&must));
         }
     };

@@ -119,8 +119,8 @@ fn require_local_schemas(
 ) -> Result<(), ConfigError> {
     let route = config.routes.get(usize::from(event.route.0));
     if route.is_some_and(|it| {
-        it.avro.iter().any(|it| it.codecs.is_none())
-            || it.json_schema.iter().any(|it| it.schema.is_none())
+        it.avro.iter().any(|it| it.subjects.is_none())
+            || it.json_schema.iter().any(|it| it.subjects.is_none())
     }) {
         let message = format!(
             "`routes[{}]` has a schema that is only in a registry, and `config test` works offline: give it a `file`",

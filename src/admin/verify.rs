@@ -24,6 +24,7 @@ use self::sinks::{CLIENT, kafka_sinks, literal_topic, topic_logs};
 use super::check::compacted;
 use super::connection;
 use crate::config::{Config, PostgresConfig, RouteConfig, TemplatePart, TimestampConfig};
+use crate::net::registry;
 use crate::outbox::Transaction;
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::{Settings, SqlSession};
@@ -96,7 +97,7 @@ pub async fn verify(
     let logs = topic_logs(config).await?;
     // Records are matched by their encoded keys.
     let mut encoding = config.clone();
-    Box::pin(crate::net::registry::load(&mut encoding.routes)).await?;
+    Box::pin(registry::load(&mut encoding.routes, registry::LoadPurpose::Command)).await?;
     let (began, router) = (Timestamp::now(), Router::new(&encoding));
     let notes = RelayNotes::read(session, config).await?;
     let span = (wish.since, wish.until);

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::unwritable;
-use crate::admin::import::{self, ConverterChoice, ImportRequest, Input};
+use crate::admin::import::{self, ConverterChoice, DifferenceKind, ImportRequest, Input};
 use crate::config::text::{self, TextError};
 use crate::primitives::failure::Failure;
 
@@ -61,6 +61,9 @@ struct DebeziumArgs {
     /// Exit with code 1 and print no configuration if consumers would see a difference, or if a converter is unknown
     #[arg(long)]
     strict: bool,
+    /// Let `--strict` pass despite the differences with this name; repeatable
+    #[arg(long, value_name = "NAME", requires = "strict", value_delimiter = ',', value_parser = DifferenceKind::ALL.map(|it| it.1))]
+    accept: Vec<String>,
 }
 
 pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
@@ -81,14 +84,25 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
         ],
         overrides: &arguments.set,
     })?;
-    let is_refused = arguments.strict && !imported.summary.is_exact();
+    let accepted = DifferenceKind::ALL
+        .into_iter()
+        .filter(|(_, name)| arguments.accept.iter().any(|it| it == name));
+    let unaccepted = imported.summary.unaccepted(&Vec::from_iter(accepted.map(|it| it.0)));
+    let is_refused = arguments.strict && !unaccepted.is_empty();
     if !is_refused {
         io::stdout().write_all(imported.yaml.as_bytes()).map_err(unwritable)?;
     }
-    io::stderr().write_all(imported.summary.to_string().as_bytes()).map_err(unwritable)?;
+    let summary = if arguments.strict {
+        format!("{:#}", imported.summary)
+    } else {
+        imported.summary.to_string()
+    };
+    io::stderr().write_all(summary.as_bytes()).map_err(unwritable)?;
     if is_refused {
-        return Err(Failure::fixable("consumers may see different records")
-            .fix("resolve the items above, or accept them by omitting `--strict`"));
+        return Err(Failure::fixable("consumers may see different records").fix(format!(
+            "resolve the items above, or add `--accept {}`",
+            Vec::from_iter(unaccepted).join(",")
+        )));
     }
     Ok(ExitCode::SUCCESS)
 }

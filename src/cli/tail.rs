@@ -78,7 +78,7 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
 /// Prints events until there are as many as were asked for.
 async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result<(), Failure> {
     let TailArgs { unconfirmed, count, filter, json, .. } = arguments;
-    Box::pin(registry::load(&mut config.routes)).await?;
+    Box::pin(registry::load(&mut config.routes, registry::LoadPurpose::Command)).await?;
     let (mut source, mut changes) = start(&config, unconfirmed).await?;
     let (mut router, mut screen) = (Router::new(&config), Screen::new(false));
     let (mut transaction, mut left) = (Transaction::default(), count.unwrap_or(u64::MAX));

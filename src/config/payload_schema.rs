@@ -1,16 +1,15 @@
 //! A route's `avro` and `json_schema`. Local files are compiled here, and registered schemas by `net::registry::load`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-
-use bytes::Bytes;
 
 use super::alerts::{EndpointConfig, endpoint};
 use super::field::{Field, Fields};
 use super::schema::version;
 use super::{ConfigError, Converter, Decimals, MessageConfig, TargetConfig};
-use crate::primitives::failure::Failure;
-use crate::schema::{AvroSchema, Framing, IdType, JsonSchema, RecordPart, SchemaTexts};
+use crate::schema::{
+    AvroSchema, Framing, IdType, JsonSchema, RecordPart, Schema, SchemaTexts, SchemaVersion,
+    Subjects,
+};
 
 #[derive(Clone, Debug)]
 pub struct RegistryConfig {
@@ -23,8 +22,9 @@ pub struct RegistryConfig {
 pub struct JsonSchemaConfig {
     /// The registry, the subject and its version. `None` for a file.
     pub registered: Option<(RegistryConfig, String, Option<u32>)>,
+    pub checks_formats: bool,
     /// `None` until a registered schema is loaded.
-    pub schema: Option<Arc<JsonSchema>>,
+    pub subjects: Option<Arc<Subjects>>,
 }
 
 /// The encoding of a key or a value.
@@ -42,29 +42,7 @@ pub struct AvroConfig {
     /// A topic without a subject uses the schema that the other topics have in common.
     pub is_shared: bool,
     /// `None` until a registered schema is loaded.
-    pub codecs: Option<Arc<AvroCodecs>>,
-}
-
-#[derive(Debug)]
-pub enum AvroCodecs {
-    Fixed(AvroCodec),
-    /// A subject that cannot be used has the reason. The second field serves the other topics.
-    ByTopic(HashMap<String, Result<AvroCodec, Failure>>, Option<AvroCodec>),
-}
-
-/// A schema with its ID in the route's framing.
-#[derive(Clone, Debug)]
-pub struct AvroCodec {
-    pub schema: Arc<AvroSchema>,
-    pub id: u32,
-    pub prefix: Bytes,
-    pub headers: Option<[Bytes; 2]>,
-}
-
-impl AvroCodec {
-    pub fn new(schema: Arc<AvroSchema>, id: u32, framing: Framing) -> Self {
-        Self { schema, id, prefix: framing.prefix(id), headers: framing.header_values(id) }
-    }
+    pub subjects: Option<Arc<Subjects>>,
 }
 
 impl AvroConfig {
@@ -84,28 +62,35 @@ impl AvroConfig {
             && self.registry.as_ref().is_some_and(|it| it.group.is_some())
     }
 
-    /// The codec for `topic`, or why there is none. `Ok(None)` if the schemas are not loaded.
-    pub fn codec(&self, topic: &str) -> Result<Option<&AvroCodec>, Failure> {
-        match self.codecs.as_deref() {
-            None => Ok(None),
-            Some(AvroCodecs::Fixed(codec)) => Ok(Some(codec)),
-            Some(AvroCodecs::ByTopic(codecs, shared)) => match codecs.get(topic) {
-                Some(found) => found.as_ref().map(Some).map_err(Failure::clone),
-                None if shared.is_some() => Ok(shared.as_ref()),
-                None => Err(Failure::fixable(format!(
-                    "subject `{topic}-{}` was not registered when the schemas were loaded",
-                    self.part.name()
-                ))
-                .fix("register a usable schema")),
-            },
-        }
+    /// A new version would move keys to other partitions, and without a framing, consumers could not tell versions apart.
+    pub fn gains_versions(&self) -> bool {
+        self.registry.is_some()
+            && self.part == RecordPart::Value
+            && self.framing != Framing::None
+            && self.version.is_none()
+            && self.file.is_none()
+    }
+
+    /// Avro data as JSON, by the topic's loaded version with this ID.
+    pub fn decode(&self, topic: &str, id: Option<u32>, data: &[u8]) -> Option<String> {
+        let versions = self.subjects.as_ref()?.of_topic(topic).versions();
+        versions.iter().find(|it| id.is_none_or(|id| id == it.id))?.avro()?.decode(data)
     }
 }
 
 pub(super) fn json_schema(field: &Field<'_>) -> Result<JsonSchemaConfig, ConfigError> {
-    let fields =
-        field.fields(&["file", "references", "registry", "group", "subject", "version"])?;
-    let schema = local(&fields, JsonSchema::compile)?;
+    let fields = field.fields(&[
+        "file",
+        "references",
+        "registry",
+        "group",
+        "subject",
+        "version",
+        "check_formats",
+    ])?;
+    let checks_formats = fields
+        .read_or("check_formats", "true", |it| it.choice(&[("true", true), ("false", false)]))?;
+    let schema = local(&fields, |texts| JsonSchema::compile(texts, checks_formats))?;
     let registered = match (registry(&fields)?, &schema) {
         (Some(registry), None) => Some((
             registry,
@@ -117,7 +102,8 @@ pub(super) fn json_schema(field: &Field<'_>) -> Result<JsonSchemaConfig, ConfigE
         }
         _ => return Err(field.invalid("needs either `file` or `registry`")),
     };
-    Ok(JsonSchemaConfig { registered, schema })
+    let subjects = schema.map(|it| of_file(Schema::Json(it), 0, Framing::None));
+    Ok(JsonSchemaConfig { registered, checks_formats, subjects })
 }
 
 /// The key's encoding comes first.
@@ -163,7 +149,7 @@ pub(super) fn avro(
         }
         let file = local(&own, AvroSchema::compile)?;
         let id = own.read("id", |it| it.parsed("must be a schema ID", |text| text.parse().ok()))?;
-        let of_topic = || Some(format!("{}-{}", topic?.literal()?, part.name()));
+        let of_topic = || Some(part.subject(&topic?.literal()?));
         parts.push(AvroConfig {
             part,
             framing,
@@ -173,9 +159,7 @@ pub(super) fn avro(
                 == Some(true),
             subject: own.read("subject", Field::filled_text)?.or_else(of_topic),
             version: own.read("version", version)?.flatten(),
-            codecs: file
-                .clone()
-                .map(|it| AvroCodecs::Fixed(AvroCodec::new(it, id.unwrap_or(0), framing)).into()),
+            subjects: file.clone().map(|it| of_file(Schema::Avro(it), id.unwrap_or(0), framing)),
             file,
         });
     }
@@ -263,7 +247,7 @@ fn registry(fields: &Fields<'_>) -> Result<Option<RegistryConfig>, ConfigError> 
 /// Compiles `file` with its `references`.
 fn local<S>(
     fields: &Fields<'_>,
-    compile: fn(&SchemaTexts) -> Result<S, String>,
+    compile: impl FnOnce(&SchemaTexts) -> Result<S, String>,
 ) -> Result<Option<Arc<S>>, ConfigError> {
     let Some(file) = fields.get("file") else {
         return refuse(fields, &["references"], "requires `file`").map(|()| None);
@@ -281,6 +265,10 @@ fn local<S>(
         texts.add(&path, &text).map_err(unusable)?;
     }
     Ok(Some(compile(&texts).map_err(unusable)?.into()))
+}
+
+fn of_file(schema: Schema, id: u32, framing: Framing) -> Arc<Subjects> {
+    Subjects::single("", [SchemaVersion::new(schema, id, framing)].into(), false).into()
 }
 
 fn refuse(fields: &Fields<'_>, keys: &[&str], must: &str) -> Result<(), ConfigError> {

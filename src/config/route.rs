@@ -12,7 +12,7 @@ use super::{
     CloudEventsBinding, CloudEventsMode, Condition, ConfigError, Location, Refused, SchemaConfig,
     SinkConfig, TargetConfig, TemplatePart, TemplateText,
 };
-use crate::schema::RecordPart;
+use crate::schema::{RecordPart, Subjects};
 
 /// Headers are numbered by a byte; two are there by default, and a CloudEvent may bring some thirty.
 const MAX_HEADERS: usize = 200;
@@ -119,6 +119,12 @@ impl RouteConfig {
                 .json_schema
                 .as_ref()
                 .is_some_and(|it| matches!(it.registered, Some((_, _, None))))
+    }
+
+    /// Its loaded schemas.
+    pub fn subjects(&self) -> impl Iterator<Item = &Subjects> {
+        let json = self.json_schema.iter().filter_map(|it| it.subjects.as_deref());
+        json.chain(self.avro.iter().filter_map(|it| it.subjects.as_deref()))
     }
 
     /// Where events go that were refused for good, if not only to the table.

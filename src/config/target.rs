@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::TemplatePart;
 use super::field::{Field, Fields};
 use super::sink::DESTINATION_KEYS;
 use super::{ConfigError, NameRules, Rename, SinkConfig, TemplateText};
@@ -26,6 +27,34 @@ impl TargetConfig {
             }
             Self::Nowhere => false,
         }
+    }
+
+    /// The template of the topic, path or exchange without its query, if it has a placeholder for a key or an ID.
+    pub fn template_with_id(&self) -> Option<String> {
+        let (template, key) = match self {
+            Self::Topic { topic, key, .. } => (topic, key.as_ref()),
+            Self::Exchange { exchange, .. } => (exchange, None),
+            Self::Nowhere => return None,
+        };
+        let is_id = |name: &str| {
+            let last_word = name.rsplit(['_', '.']).next().unwrap_or_default().to_lowercase();
+            ["id", "uuid", "key", "aggregateid", "@lsn", "@xid"].contains(&&*last_word)
+                || name.ends_with("Id")
+                || key.is_some_and(|it| it.names().eq([name]))
+        };
+        let (mut text, mut has_id) = (String::new(), false);
+        for part in &template.parts {
+            match part {
+                TemplatePart::Literal(literal) => text += literal,
+                TemplatePart::Placeholder(name, _) if !text.contains('?') => {
+                    has_id |= is_id(name);
+                    text.extend(["${", name, "}"]);
+                }
+                TemplatePart::Placeholder(..) => {}
+            }
+        }
+        text.truncate(text.find('?').unwrap_or(text.len()));
+        has_id.then_some(text)
     }
 
     /// Every template in it, and whether that decides where an event goes.

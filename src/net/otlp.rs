@@ -5,11 +5,14 @@ mod client;
 #[cfg(feature = "otel")]
 mod convert;
 #[cfg(feature = "otel")]
+mod sampler;
+#[cfg(feature = "otel")]
 mod exporter;
 
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tracing::warn;
 
 use crate::config::Config;
 use crate::primitives::failure::Failure;
@@ -30,7 +33,17 @@ impl SpanExport {
         metrics: &SpanMetrics,
     ) -> Result<Option<(SpanQueue, Self)>, Failure> {
         let is_enabled = match variable("OTEL_TRACES_EXPORTER") {
-            Some(names) => names.split(',').any(|it| it.trim().eq_ignore_ascii_case("otlp")),
+            Some(names) => {
+                let names = Vec::from_iter(names.split(',').map(|it| it.trim().to_lowercase()));
+                for name in names.iter().filter(|it| !["otlp", "none"].contains(&it.as_str())) {
+                    warn!(
+                        name,
+                        fix = "set it to `otlp` or `none`",
+                        "ignoring an unsupported `OTEL_TRACES_EXPORTER`"
+                    );
+                }
+                names.iter().any(|it| it == "otlp")
+            }
             None => exporter_variable("ENDPOINT").is_some(),
         };
         let is_disabled =

@@ -5,13 +5,16 @@
 //! the same, as long as the relay runs, and beyond if the version is given.
 
 mod client;
+mod versions;
 mod load;
+mod refresh;
 
 use bytes::Bytes;
 use serde::Deserialize;
 
 use self::client::RegistryClient;
-pub use self::load::{LoadedSchemas, avro_by_id, load};
+pub use self::load::{LoadPurpose, LoadedSchemas, avro_by_id, load};
+pub use self::refresh::{RefreshReport, refresh};
 use crate::config::{RouteConfig, SchemaConfig};
 use crate::primitives::failure::Failure;
 
@@ -30,7 +33,10 @@ pub struct Schema {
 /// # Errors
 ///
 /// As [`find`].
-pub async fn ask(routes: &mut [RouteConfig]) -> Result<LoadedSchemas, Failure> {
+pub async fn ask(
+    routes: &mut [RouteConfig],
+    purpose: LoadPurpose,
+) -> Result<LoadedSchemas, Failure> {
     for config in routes.iter_mut().filter_map(|route| route.schema.as_mut()) {
         let schema = find(config).await?;
         let Schema { id, version, .. } = schema;
@@ -42,7 +48,7 @@ pub async fn ask(routes: &mut [RouteConfig]) -> Result<LoadedSchemas, Failure> {
         );
         config.prefix = schema.prefix(config.message_index.as_deref());
     }
-    let loaded = load(routes).await?;
+    let loaded = load(routes, purpose).await?;
     for version in &loaded.versions {
         tracing::info!("{version}");
     }

@@ -51,6 +51,7 @@ pub struct Metrics {
     pub events_dead: IntCounter,
     pub events_skipped: IntCounter,
     pub late_events: IntCounter,
+    pub schema_fallbacks: IntCounter,
     pub pgoutput_protocol: IntGauge,
     pub protocol_fallbacks: IntCounter,
     pub seconds_since_confirm: Gauge,
@@ -201,6 +202,10 @@ impl Metrics {
             late_events: counter(
                 "late_events_total",
                 "Cassandra rows that a sweep found behind the cursor",
+            )?,
+            schema_fallbacks: counter(
+                "schema_fallbacks_total",
+                "Avro encodings with a version that was superseded before the relay loaded it",
             )?,
             pgoutput_protocol: flag(
                 "pgoutput_protocol",

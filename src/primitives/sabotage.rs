@@ -132,6 +132,8 @@ pub enum Fault {
     NeverRepeatBackfill,
     /// An outage never parks events, whatever the lag.
     IgnoreWalBudget,
+    /// Judges an event by the loaded schema versions, without waiting for a refresh.
+    SkipSchemaRefresh,
     /// The first Kafka producer has no address of a broker, as librdkafka after one said that the cluster has none.
     ForgetBrokers,
     /// Leaves parked events under the sink and ordering key of an earlier configuration.

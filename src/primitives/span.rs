@@ -57,6 +57,8 @@ pub struct SendSpan {
     /// `messaging.system`.
     pub system: &'static str,
     pub destination: Arc<str>,
+    /// Names the span instead of a destination that contains a key or an ID.
+    pub template: Option<Arc<str>>,
     pub routing_key: Option<Arc<str>>,
     pub event_id: String,
     /// The Kafka partition and offset.

@@ -376,7 +376,9 @@ impl<'a> Core<'a> {
         let is_sending = |sink: &dispatch::Outgoing| {
             sink.unsettled() > 0 && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
         };
+        let awaits_schemas = self.is_connected() && self.parker.queues().has_schema_wait();
         !is_reading
+            && !awaits_schemas
             && !is_writing
             && !is_recording
             && !self.cx.pipeline.dispatch.sinks().any(is_sending)

@@ -4,6 +4,7 @@
 //! resumes automatically once it is fixed.
 
 mod startup;
+mod schemas;
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -141,6 +142,7 @@ impl<B: Backend> Relay<B> {
                 }
             }
         };
+        let _refresh = self.refresh_schemas();
         let result = Box::pin(self.run_sessions(&mut pipeline, stop)).await;
         for sink in pipeline.dispatch.into_sinks() {
             // The session has waited for acknowledgements; this only closes the connections.

@@ -4,7 +4,7 @@ use super::row::{subject, table_name};
 use crate::config::NameRules;
 use crate::outbox::Shape;
 use crate::primitives::failure::{Class, Failure};
-use crate::schema::Violation;
+use crate::schema::{ProvisionalVerdict, Rejection, RejectionCause};
 
 /// The error code of an event that no route matches.
 pub const UNMATCHED: &str = "unmatched";
@@ -53,16 +53,18 @@ pub(super) enum Obstacle {
     NotSent(String),
     /// A column that rows of this shape lack.
     Missing(String),
-    /// A part of the event, and the kind of schema that it violates.
-    Violates(&'static str, &'static str, Box<Violation>),
-    /// Why the event's topic has no Avro schema.
-    NoSchema(Box<Failure>),
+    /// A part of the event, and the kind of schema that does not accept it.
+    Schema(&'static str, &'static str, Box<Rejection>),
 }
 
 impl Obstacle {
     /// Keeps only the beginning of a long name.
     pub(super) fn illegal_name(rules: &'static NameRules, name: &str) -> Self {
         Self::IllegalName(rules, name.chars().take(300).collect())
+    }
+
+    pub(super) fn provisional(&self) -> Option<ProvisionalVerdict> {
+        if let Self::Schema(.., rejection) = self { rejection.provisional.clone() } else { None }
     }
 
     /// A word for metrics, and the reason why an event of this `shape` is not delivered.
@@ -136,32 +138,46 @@ impl Obstacle {
             Self::NotSent(column) => {
                 ("not_sent", format!("`{column}` was not sent by the server"), None)
             }
-            // Not poison: the event may be valid.
-            Self::Violates(part, schema, violation) if violation.is_inconclusive => {
-                let message = format!(
-                    "{}: the {part} cannot be checked against its {schema}: {violation}",
-                    subject(shape)
-                );
-                let fix = "replace the schema's recursive `oneOf` or `anyOf` with `if` and `then`, and reload the relay";
-                return ("validation_limit", Failure::fixable(message).fix(fix));
-            }
-            Self::Violates(part, schema, violation) => (
-                "schema_violation",
-                format!("the {part} violates its {schema}: {violation}"),
-                Some("correct the schema and reload the relay, or skip the event".to_owned()),
-            ),
-            // Not poison: no policy may discard the event.
-            Self::NoSchema(reason) => {
-                let fix = format!(
-                    "{}, and reload the relay",
-                    reason.known_fix().unwrap_or("correct the subject")
-                );
-                return ("no_schema", Failure::fixable(reason.to_string()).fix(fix));
+            Self::Schema(part, schema, rejection) => {
+                return rejected(shape, part, schema, rejection);
             }
             Self::Missing(column) => return ("missing_column", missing(shape, column)),
         };
         let reason = Failure::new(Class::Poison, format!("{}: {wrong}", subject(shape)));
         (word, if let Some(fix) = fix { reason.fix(fix) } else { reason })
+    }
+}
+
+fn rejected(
+    shape: &Shape,
+    part: &str,
+    schema: &str,
+    rejection: &Rejection,
+) -> (&'static str, Failure) {
+    match &rejection.cause {
+        // Not poison: the event may be valid.
+        RejectionCause::Violation(violation) if violation.is_inconclusive => {
+            let message = format!(
+                "{}: the {part} cannot be checked against its {schema}: {violation}",
+                subject(shape)
+            );
+            let fix = "simplify the schema's patterns with lookaround or backreferences, or its large `oneOf` and `anyOf`";
+            ("validation_limit", Failure::fixable(message).fix(fix))
+        }
+        RejectionCause::Violation(violation) => {
+            let message =
+                format!("{}: the {part} violates its {schema}: {violation}", subject(shape));
+            let fix = match rejection.provisional {
+                Some(_) => "register a version that accepts the event, or skip it",
+                None => "correct the schema and reload the relay, or skip the event",
+            };
+            ("schema_violation", Failure::new(Class::Poison, message).fix(fix))
+        }
+        // Not poison: no policy may discard the event.
+        RejectionCause::NoVersion(reason) => {
+            let fix = reason.known_fix().unwrap_or("restore access to the schema registry");
+            ("no_schema", Failure::fixable(reason.to_string()).fix(fix))
+        }
     }
 }
 

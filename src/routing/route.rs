@@ -18,6 +18,7 @@ use super::trace_context::TraceContext;
 use super::{Content, Headers, RouteIndex, SinkIndex, headers_from};
 use crate::config::{Filter, Location, MatchConfig, RouteConfig, TemplateText};
 use crate::outbox::{Role, Shape, types};
+use crate::schema::RecordPart;
 
 #[derive(Debug)]
 pub(super) struct Route {
@@ -78,7 +79,17 @@ impl Route {
         let id = TemplateText::placeholder(Role::Id.name());
         let id_converter = converters.headers.filter(|_| config.id_header() != Some("ce_id"));
         let own_headers = u8::try_from(config.headers.len()).unwrap_or(u8::MAX);
-        let mut message = MessageParts::bind(&config.message, shape, own_headers);
+        let mut message = config.message.clone();
+        // The Avro encoder removes these members, unless the schema has a place for them.
+        if let Some(it) = message
+            .converters
+            .expand_payload
+            .as_mut()
+            .filter(|_| config.avro(RecordPart::Value).is_some())
+        {
+            (it.keeps_nulls, it.keeps_empty_arrays) = (true, true);
+        }
+        let mut message = MessageParts::bind(&message, shape, own_headers);
         let names = config.headers.iter().map(|(name, _)| name.as_str().into());
         let more_names = message.cloudevents.iter().flat_map(CloudEvents::header_names);
         let mut header_names = names.chain(more_names).collect();
@@ -138,11 +149,12 @@ impl Route {
         [key, value]: [&mut Option<Bytes>; 2],
         headers: &mut Headers,
     ) -> Result<(), Obstacle> {
-        if let Some(schema) = self.schemas.json.as_ref().filter(|_| value.is_some()) {
+        if let Some(subjects) = self.schemas.json.as_ref().filter(|_| value.is_some()) {
             let payload = row.content(&self.message.payload)?;
-            schema
-                .validate(payload.as_deref().unwrap_or(b"null"))
-                .map_err(|it| Obstacle::Violates("payload", "JSON Schema", it.into()))?;
+            let payload = payload.as_deref().unwrap_or(b"null");
+            subjects
+                .select("", |version| version.json().map_or(Ok(()), |it| it.validate(payload)))
+                .map_err(|it| Obstacle::Schema("payload", "JSON Schema", it.into()))?;
         }
         for (avro, bytes) in [(&self.schemas.key, key), (&self.schemas.value, value)] {
             avro.iter().try_for_each(|it| it.encode(bytes, destination, Some(headers)))?;

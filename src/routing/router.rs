@@ -2,6 +2,7 @@
 
 mod plans;
 mod placed;
+mod schema_updates;
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
@@ -27,9 +28,9 @@ use crate::config::{
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::sabotage::{self, Fault};
+use crate::schema::ProvisionalVerdict;
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly every one is the large one")]
 pub enum Routed {
     Deliver(RoutedEvent),
     /// Its route drops it.
@@ -62,12 +63,14 @@ pub struct Undeliverable {
     pub ordering_key: Option<u64>,
     /// It is a logical message that cannot be read: its ordering key may be that of any other of its prefix.
     pub is_unread: bool,
+    /// Set if a refresh of its schemas may make it deliverable.
+    pub provisional: Option<ProvisionalVerdict>,
 }
 
 /// Routes events; one for each relay.
 ///
 /// It remembers the shapes and destinations that it has met, and so must be `mut`; what it answers is a
-/// function of the event and its transaction alone.
+/// function of the event, its transaction and the loaded schemas alone.
 #[derive(Debug)]
 pub struct Router {
     routes: Vec<RouteConfig>,
@@ -180,6 +183,7 @@ impl Router {
             destination,
             ordering_key: None,
             is_unread: false,
+            provisional: None,
         })
     }
 
@@ -357,6 +361,7 @@ fn refuse(
         destination: destination.as_ref().map(Destination::name).unwrap_or_default().into(),
         ordering_key,
         is_unread: ordering_key.is_none() && is_unread(shape),
+        provisional: obstacle.provisional(),
         event,
     })
 }

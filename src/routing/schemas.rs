@@ -10,11 +10,11 @@ use bytes::Bytes;
 use super::event::{Destination, Headers, RoutedEvent};
 use super::obstacle::Obstacle;
 use crate::config::{AvroConfig, Converter, RouteConfig};
-use crate::schema::{Framing, JsonSchema, RecordPart};
+use crate::schema::{Framing, OptionalMembers, RecordPart, Subjects};
 
 #[derive(Debug)]
 pub(super) struct RouteSchemas {
-    pub(super) json: Option<Arc<JsonSchema>>,
+    pub(super) json: Option<Arc<Subjects>>,
     pub(super) key: Option<AvroPart>,
     pub(super) value: Option<AvroPart>,
 }
@@ -24,6 +24,8 @@ pub(super) struct AvroPart {
     config: AvroConfig,
     /// A converter has turned the column into JSON.
     is_json: bool,
+    /// What `expand_payload` would have removed.
+    optional: OptionalMembers,
     first_header: u8,
 }
 
@@ -36,13 +38,19 @@ impl RouteSchemas {
             if config.framing == Framing::ApicurioHeaders {
                 header_names.extend(part.header_names(config.id_type).map(Box::from));
             }
+            let expansion =
+                route.message.converters.expand_payload.filter(|_| part == RecordPart::Value);
             Some(AvroPart {
+                optional: expansion.map_or_else(OptionalMembers::default, |it| OptionalMembers {
+                    nulls: !it.keeps_nulls,
+                    empty_arrays: !it.keeps_empty_arrays,
+                }),
                 config,
                 is_json: route.message.converters.of(part).is_some_and(Converter::is_json),
                 first_header,
             })
         });
-        Self { json: route.json_schema.as_ref().and_then(|it| it.schema.clone()), key, value }
+        Self { json: route.json_schema.as_ref().and_then(|it| it.subjects.clone()), key, value }
     }
 }
 
@@ -55,19 +63,20 @@ impl AvroPart {
         headers: Option<&mut Headers>,
     ) -> Result<(), Obstacle> {
         bytes.take_if(|it| self.is_json && **it == *b"null");
-        let Some(bytes) = bytes else { return Ok(()) };
-        let codec = self.config.codec(topic(destination));
-        let Some(codec) = codec.map_err(|it| Obstacle::NoSchema(it.into()))? else {
+        let Some((bytes, subjects)) = bytes.as_mut().zip(self.config.subjects.as_ref()) else {
             return Ok(());
         };
-        let encoded = match self.is_json {
-            true => codec.schema.encode_json(&codec.prefix, bytes),
-            false => codec.schema.encode_text(&codec.prefix, bytes),
-        };
-        *bytes = encoded
-            .map_err(|it| Obstacle::Violates(self.config.part.name(), "Avro schema", it.into()))?
-            .into();
-        if let Some((headers, values)) = headers.zip(codec.headers.clone()) {
+        let selected = subjects.select(topic(destination), |version| {
+            let encoded = version.avro().map(|schema| match self.is_json {
+                true => schema.encode_json(&version.prefix, bytes, self.optional),
+                false => schema.encode_text(&version.prefix, bytes),
+            });
+            Ok((encoded.transpose()?, version.headers.clone()))
+        });
+        let (encoded, id_headers) = selected
+            .map_err(|it| Obstacle::Schema(self.config.part.name(), "Avro schema", it.into()))?;
+        *bytes = encoded.unwrap_or_default().into();
+        if let Some((headers, values)) = headers.zip(id_headers) {
             headers.values.extend((self.first_header..=u8::MAX).zip(values.map(Some)));
         }
         Ok(())
@@ -77,13 +86,13 @@ impl AvroPart {
 impl RoutedEvent {
     /// The key or value as JSON, if its route among `routes` encodes it in Avro.
     pub fn decoded(&self, routes: &[RouteConfig], part: RecordPart) -> Option<String> {
-        let codec = routes
-            .get(usize::from(self.route.0))?
-            .avro(part)?
-            .codec(topic(&self.destination))
-            .ok()??;
+        let config = routes.get(usize::from(self.route.0))?.avro(part)?;
         let bytes = if part == RecordPart::Key { &self.key } else { &self.value };
-        codec.schema.decode(bytes.as_ref()?.get(codec.prefix.len()..)?)
+        let [id_header, _] = part.header_names(config.id_type);
+        let id_header = self.headers.iter().filter(|(name, _)| *name == id_header).last();
+        let (id, data) =
+            config.framing.split(bytes.as_ref()?, id_header.and_then(|it| Some(&**it.1?)))?;
+        config.decode(topic(&self.destination), id, data)
     }
 }
 

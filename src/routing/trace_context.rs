@@ -3,14 +3,19 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use serde::Deserialize;
+use indexmap::IndexMap;
+use serde_json::value::RawValue;
 
 use super::event::Headers;
 use super::row::{Row, ValueSource};
 use crate::primitives::span::TraceParent;
 
 /// With the length that the W3C specifications require a system to propagate.
-const HEADERS: [(&str, usize); 3] = [("traceparent", 512), ("tracestate", 512), ("baggage", 8192)];
+const HEADERS: [(&str, usize); 3] =
+    [("traceparent", 512), ("tracestate", MAX_STATE), ("baggage", 8192)];
+const MAX_STATE: usize = 512;
+const MAX_STATE_ENTRIES: usize = 32;
+const LONG_ENTRY: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct TraceContext {
@@ -19,12 +24,8 @@ pub(super) struct TraceContext {
     indexes: [Option<u8>; 3],
 }
 
-#[derive(Default, Deserialize)]
-struct Carrier<'a> {
-    traceparent: Option<Cow<'a, str>>,
-    tracestate: Option<Cow<'a, str>>,
-    baggage: Option<Cow<'a, str>>,
-}
+/// The values of [`HEADERS`].
+type Carrier<'a> = [Option<Cow<'a, str>>; 3];
 
 impl TraceContext {
     /// Appends its headers to `names`.
@@ -51,16 +52,20 @@ impl TraceContext {
     }
 }
 
-/// The values of [`HEADERS`] in a bare `traceparent`, a JSON object or Java properties.
-fn parse(text: &str) -> [Option<Cow<'_, str>>; 3] {
+/// The values of [`HEADERS`] in a bare `traceparent`, a JSON string or object, or Java properties.
+fn parse(text: &str) -> Carrier<'_> {
     let text = text.trim();
-    let Carrier { traceparent, tracestate, baggage } = match text.as_bytes() {
-        [b'{', ..] => serde_json::from_str(text).unwrap_or_default(),
-        [b'0'..=b'9', ..] => Carrier { traceparent: Some(text.into()), ..Carrier::default() },
-        _ => properties(text),
+    let [traceparent, tracestate, baggage] = match text.as_bytes() {
+        [b'{', ..] => members(text),
+        [b'"', ..] => [serde_json::from_str(text).ok(), None, None],
+        [b'0'..=b'9', ..] => [Some(text.into()), None, None],
+        _ => {
+            let pairs = text.lines().filter_map(|line| line.split_once(['=', ':']));
+            carrier(pairs.map(|(name, value)| (name.trim(), unescape(value.trim()))))
+        }
     };
     let traceparent = traceparent.filter(|it| TraceParent::parse(it.as_bytes()).is_some());
-    let tracestate = tracestate.filter(|_| traceparent.is_some());
+    let tracestate = tracestate.filter(|_| traceparent.is_some()).and_then(valid_state);
     let mut values = [traceparent, tracestate, baggage];
     for (value, (_, limit)) in values.iter_mut().zip(HEADERS) {
         value.take_if(|it| {
@@ -70,17 +75,50 @@ fn parse(text: &str) -> [Option<Cow<'_, str>>; 3] {
     values
 }
 
-fn properties(text: &str) -> Carrier<'_> {
+fn members(json: &str) -> Carrier<'_> {
+    let members: IndexMap<String, &RawValue> = serde_json::from_str(json).unwrap_or_default();
+    carrier(members.iter().map(|(name, value)| (&**name, serde_json::from_str(value.get()).ok())))
+}
+
+/// Header names ignore case, but the exact name prevails.
+fn carrier<'n, 'a>(pairs: impl Iterator<Item = (&'n str, Option<Cow<'a, str>>)>) -> Carrier<'a> {
     let mut carrier = Carrier::default();
-    for (name, value) in text.lines().filter_map(|line| line.split_once(['=', ':'])) {
-        match name.trim() {
-            "traceparent" => carrier.traceparent = unescape(value.trim()),
-            "tracestate" => carrier.tracestate = unescape(value.trim()),
-            "baggage" => carrier.baggage = unescape(value.trim()),
-            _ => {}
+    for (name, value) in pairs {
+        let mut places = carrier.iter_mut().zip(HEADERS);
+        let found = places.find(|(place, (it, _))| {
+            name == *it || place.is_none() && name.eq_ignore_ascii_case(it)
+        });
+        if let Some((place, _)) = found {
+            *place = value;
         }
     }
     carrier
+}
+
+/// `None` if an entry is malformed. A long list loses whole entries, first the long ones, as the specification asks.
+fn valid_state(state: Cow<'_, str>) -> Option<Cow<'_, str>> {
+    let is_key =
+        |it: u8| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'*' | b'/' | b'@');
+    let is_entry = |entry: &&str| {
+        entry.split_once('=').is_some_and(|(key, value)| {
+            !key.is_empty() && key.bytes().all(is_key) && !value.is_empty() && !value.contains('=')
+        })
+    };
+    let entries =
+        state.split(',').map(|it| it.trim_matches([' ', '\t'])).filter(|it| !it.is_empty());
+    let mut entries = Vec::from_iter(entries);
+    if !entries.iter().all(is_entry) {
+        return None;
+    } else if state.len() <= MAX_STATE && !state.contains('\t') {
+        return Some(state);
+    }
+    entries.truncate(MAX_STATE_ENTRIES);
+    while entries.iter().map(|it| it.len() + 1).sum::<usize>() > MAX_STATE + 1 {
+        entries.remove(
+            entries.iter().rposition(|it| it.len() > LONG_ENTRY).unwrap_or(entries.len() - 1),
+        );
+    }
+    Some(entries.join(",").into())
 }
 
 /// `None` for the escape of a character that no header may contain.
@@ -114,6 +152,16 @@ mod tests {
             ("00-00000000000000000000000000000000-b7ad6b7169203331-01", [None; 3]),
             (&format!("baggage=a={}", "b".repeat(9000)), [None; 3]),
             ("{", [None; 3]),
+            (r#""@""#, [Some(PARENT), None, None]),
+            (
+                r#"{"TraceParent": "@", "traceState": "a=1,\tb=2", "baggage": {}}"#,
+                [Some(PARENT), Some("a=1,b=2"), None],
+            ),
+            ("traceparent=@\ntracestate=a=1,nonsense", [Some(PARENT), None, None]),
+            (
+                &format!("traceparent=@\ntracestate=a=1,b={},c=3", "x".repeat(520)),
+                [Some(PARENT), Some("a=1,c=3"), None],
+            ),
         ] {
             let text = text.replace('@', PARENT);
             assert_eq!(super::parse(&text).each_ref().map(Option::as_deref), expected, "{text}");

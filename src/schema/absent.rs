@@ -1,16 +1,30 @@
 //! Replaces both kinds of schema in a build without the feature `schemas`.
 
-use super::{SchemaTexts, Violation};
+use super::{OptionalMembers, SchemaTexts, Violation};
+
+const MISSING: &str = "this build lacks the Cargo feature `schemas`";
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Absent {}
+pub enum AbsentAvro {}
 
-impl Absent {
+#[derive(Debug)]
+pub enum AbsentJson {}
+
+impl AbsentAvro {
     pub fn compile(_: &SchemaTexts) -> Result<Self, String> {
-        Err("this build lacks the Cargo feature `schemas`".to_owned())
+        Err(MISSING.to_owned())
     }
 
-    pub fn encode_json(&self, _: &[u8], _: &[u8]) -> Result<Vec<u8>, Violation> {
+    pub fn can_read(&self, _: &Self) -> bool {
+        match *self {}
+    }
+
+    pub fn encode_json(
+        &self,
+        _: &[u8],
+        _: &[u8],
+        _: OptionalMembers,
+    ) -> Result<Vec<u8>, Violation> {
         match *self {}
     }
 
@@ -20,6 +34,12 @@ impl Absent {
 
     pub fn decode(&self, _: &[u8]) -> Option<String> {
         match *self {}
+    }
+}
+
+impl AbsentJson {
+    pub fn compile(_: &SchemaTexts, _: bool) -> Result<Self, String> {
+        Err(MISSING.to_owned())
     }
 
     pub fn validate(&self, _: &[u8]) -> Result<(), Violation> {

@@ -1,7 +1,7 @@
 //! Plain JSON to Avro's binary encoding, and back for display.
 //!
-//! `apache-avro` parses the schemas. Its own JSON conversion drops unknown members, takes a decimal string for raw bytes and
-//! writes maps in hash order, so the encoder is ours.
+//! `apache-avro` is only the tests' reference. Its parser refuses schemas that registries hold, and its JSON conversion drops
+//! unknown members, takes a decimal string for raw bytes and writes maps in hash order.
 
 mod binary;
 mod decimal;
@@ -11,6 +11,7 @@ mod compile;
 mod members;
 mod encode;
 mod decode;
+mod resolution;
 #[cfg(test)]
 mod tests;
 
@@ -19,13 +20,23 @@ use std::ops::Index;
 use serde_json::value::RawValue;
 
 use self::scalar::Scalar;
-use super::{SchemaTexts, Violation};
+use super::{OptionalMembers, SchemaTexts, Violation};
 
-/// Two schemas are equal if they encode alike: documentation and custom attributes are not kept.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct AvroSchema {
     types: Vec<AvroType>,
+    /// Of each type.
+    names: Vec<TypeNames>,
     root: TypeIndex,
+}
+
+/// What only schema resolution needs of a type.
+#[derive(Debug)]
+struct TypeNames {
+    /// Its name, which may be empty, and its aliases, without namespaces.
+    own: Vec<String>,
+    field_aliases: Vec<Vec<String>>,
+    has_default_symbol: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +65,18 @@ impl AvroSchema {
         compile::compile(texts)
     }
 
+    /// Whether a consumer with this schema can read everything that is written with the other.
+    pub fn can_read(&self, writer: &Self) -> bool {
+        resolution::can_read(self, writer)
+    }
+
     /// Returns `prefix` followed by the encoding of `json`.
-    pub fn encode_json(&self, prefix: &[u8], json: &[u8]) -> Result<Vec<u8>, Violation> {
+    pub fn encode_json(
+        &self,
+        prefix: &[u8],
+        json: &[u8],
+        optional: OptionalMembers,
+    ) -> Result<Vec<u8>, Violation> {
         let json = str::from_utf8(json).map_err(|_| Violation::not_json())?;
         let mut json = json.trim_matches([' ', '\t', '\r', '\n']);
         // The encoder checks an object's syntax when it splits the members.
@@ -64,7 +85,7 @@ impl AvroSchema {
                 serde_json::from_str::<&RawValue>(json).map_err(|_| Violation::not_json())?.get();
         }
         let mut out = buffer(prefix, json.len());
-        encode::Encoder::new(self).write(self.root, json, &mut out)?;
+        encode::Encoder::new(self, optional).write(self.root, json, &mut out)?;
         Ok(out)
     }
 
@@ -75,11 +96,13 @@ impl AvroSchema {
             _ => None,
         };
         let AvroType::Scalar(scalar) = &self[branch.map_or(self.root, |(_, kind)| kind)] else {
-            return self.encode_json(prefix, text);
+            return self.encode_json(prefix, text, OptionalMembers::default());
         };
         let mut out = buffer(prefix, text.len());
         branch.into_iter().for_each(|(index, _)| binary::write_count(index, &mut out));
-        scalar.write_text(text, &mut out).ok_or_else(|| scalar.violation())?;
+        scalar
+            .write_text(text, &mut out)
+            .ok_or_else(|| scalar.violation(&String::from_utf8_lossy(text)))?;
         Ok(out)
     }
 
@@ -94,6 +117,13 @@ impl AvroSchema {
         let mut others =
             kinds.filter(|(_, kind)| !matches!(self[*kind], AvroType::Scalar(Scalar::Null)));
         others.next().filter(|_| others.next().is_none())
+    }
+}
+
+/// Two schemas are equal if they encode alike.
+impl PartialEq for AvroSchema {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.types, self.root) == (&other.types, other.root)
     }
 }
 

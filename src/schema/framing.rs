@@ -75,6 +75,15 @@ impl RecordPart {
         }
     }
 
+    /// The topic's subject for this part.
+    pub fn subject(self, topic: &str) -> String {
+        format!("{topic}-{}", self.name())
+    }
+
+    pub fn topic(self, subject: &str) -> Option<&str> {
+        subject.strip_suffix(self.name())?.strip_suffix('-')
+    }
+
     /// Apicurio's headers for the ID and the encoding.
     pub fn header_names(self, id_type: IdType) -> [String; 2] {
         [id_type.name(), "encoding"].map(|name| format!("apicurio.{}.{name}", self.name()))

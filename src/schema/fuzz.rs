@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::{AvroSchema, SchemaTexts};
+use super::{AvroSchema, OptionalMembers, SchemaTexts};
 
 const SCHEMA: &str = r#"{"type": "record", "name": "R", "fields": [
     {"name": "a", "type": ["null", "long", "double", "string", {"type": "array", "items": "R"}], "default": null},
@@ -19,7 +19,7 @@ pub fn avro(input: &[u8]) {
             .expect("the schema is valid")
     });
     COMPILED.decode(input);
-    if let Ok(data) = COMPILED.encode_json(&[], input) {
+    if let Ok(data) = COMPILED.encode_json(&[], input, OptionalMembers::default()) {
         assert!(COMPILED.decode(&data).is_some());
     }
 }

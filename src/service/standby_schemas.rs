@@ -1,4 +1,4 @@
-//! Keeps a standby's schemas current. An operator reloads the active relay, and a takeover must not return to older ones.
+//! Keeps a standby's schemas current. After a takeover, events must not be encoded with a version that the active relay had left behind.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -31,7 +31,9 @@ pub(super) async fn outdated(
         sleep(INTERVAL.min(sabotage::max_wait()) + load_time * 4).await;
         let (began, stands_by) = (Instant::now(), is_standby());
         let Some(loaded) = loaded.get().filter(|_| was_standby || stands_by) else { continue };
-        match Box::pin(registry::load(&mut config.routes.clone())).await {
+        match Box::pin(registry::load(&mut config.routes.clone(), registry::LoadPurpose::Standby))
+            .await
+        {
             Ok(latest) => {
                 if let Some(version) = latest.versions.difference(&loaded.versions).next() {
                     return info!(version, "the schema registry has changed");

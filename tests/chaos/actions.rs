@@ -12,6 +12,7 @@ mod processes;
 mod releases;
 mod replays;
 pub mod scheduling;
+pub mod schemas;
 mod serial_ids;
 mod servers;
 mod shards;
@@ -74,6 +75,8 @@ pub static ACTIONS: &[Action] = actions![
     parking::unpark 12,
     parking::skip 50,
     parking::retry 20,
+    schemas::evolve 18,
+    schemas::registry_outage 6,
     scheduling::schedule 35,
     scheduling::reschedule 35,
     scheduling::cancel 30,

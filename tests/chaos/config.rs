@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use crate::actions::schemas::SUBJECT;
 use crate::ledger::size_limit;
 use crate::relay::Relay;
 use crate::table::Mark;
@@ -70,7 +71,7 @@ impl Walk<'_> {
         })
     }
 
-    /// Adds the route of [`Kind::Invalid`](crate::ledger::Kind::Invalid), unless an old binary may read the file.
+    /// Adds the routes of invalid and versioned events, unless an old binary may read the file.
     fn with_schema_route(&self, route: Value) -> Value {
         if self.options.old_binary.is_some() {
             return json!([route]);
@@ -85,7 +86,10 @@ impl Walk<'_> {
         checked["match"] = json!({"event_type": {"regex": "checked-[0-9]+"}});
         checked["json_schema"] = json!({"file": file});
         checked["avro"] = json!({"framing": "none", "value": {"file": string}});
-        json!([route, checked])
+        let mut versioned = route.clone();
+        versioned["match"] = json!({"event_type": {"regex": "versioned-[0-9]+"}});
+        versioned["avro"] = json!({"registry": self.registry.url, "value": {"subject": SUBJECT}});
+        json!([route, checked, versioned])
     }
 
     fn table_configs(&self, relay: usize) -> Vec<Value> {

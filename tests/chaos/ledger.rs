@@ -21,6 +21,8 @@ pub enum Kind {
     Oversized(usize),
     /// Violates its JSON Schema until the configuration passes this generation, and is then sent as an Avro string.
     Invalid(usize),
+    /// Fits only this version of the Avro schema in the registry.
+    Versioned(u32),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -93,6 +95,7 @@ impl Event {
         match self.kind {
             Kind::Unrouted(generation) => format!("new{generation}-{}", self.number),
             Kind::Invalid(_) => format!("checked-{}", self.number),
+            Kind::Versioned(_) => format!("versioned-{}", self.number),
             _ => format!("event-{}", self.number),
         }
     }
@@ -108,12 +111,18 @@ impl Event {
                 format!("{}{}", self.number, "x".repeat(size_limit(generation) + 100))
             }
             Kind::Invalid(generation) => format!("[{generation},{}]", self.number),
+            Kind::Versioned(version) => format!(r#"{{"f{version}": "{}"}}"#, self.number),
             _ => format!("body {}", self.number),
         }
     }
 
     /// The message's value.
     pub fn value(&self) -> Vec<u8> {
+        if let Kind::Versioned(id) = self.kind {
+            let text = self.number.to_string();
+            return [&[0], &id.to_be_bytes()[..], &[text.len() as u8 * 2], text.as_bytes()]
+                .concat();
+        }
         let payload = self.payload();
         let avro_length = matches!(self.kind, Kind::Invalid(_)).then(|| payload.len() as u8 * 2);
         avro_length.into_iter().chain(payload.bytes()).collect()

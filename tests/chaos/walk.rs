@@ -10,9 +10,10 @@ use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::actions::Action;
+use crate::actions::{Action, schemas};
 use crate::brokers::{Broker, Destination};
 use crate::common::blocking::{RUNTIME, pause};
+use crate::common::mock_registry::MockRegistry;
 use crate::common::proxy::Proxy;
 use crate::database::Database;
 use crate::faults::Fault;
@@ -59,6 +60,8 @@ pub struct Walk<'a> {
     pub faults: Vec<(u64, Fault)>,
     /// Raising it adds routes and raises `max_event_size`, so all earlier events are deliverable.
     pub generation: usize,
+    pub registry: MockRegistry,
+    pub schema_versions: u32,
     pub runs_old_binary: bool,
     pub sql: Session,
     /// Commits the events of transactions that do not stay open.
@@ -112,6 +115,7 @@ impl<'a> Walk<'a> {
         let proxy = RUNTIME.block_on(Proxy::start(server.port));
         let pooler =
             scenario.database.pooler.then(|| Pooler::start(&server.cluster, proxy.port(), &logs));
+        let registry = RUNTIME.block_on(MockRegistry::start());
         Ok(Self {
             options,
             templates,
@@ -124,6 +128,8 @@ impl<'a> Walk<'a> {
             retired_keys: 0,
             faults: Vec::new(),
             generation: 0,
+            schema_versions: schemas::register_version(&registry, 1),
+            registry,
             runs_old_binary: rng.random_bool(0.7) && options.old_binary.is_some(),
             sql: server.connect()?,
             application: server.connect_as_application()?,
@@ -225,7 +231,7 @@ impl<'a> Walk<'a> {
         Ok(true)
     }
 
-    fn let_relays_work(&mut self) -> Result {
+    pub fn let_relays_work(&mut self) -> Result {
         if self.rng.random() {
             self.write()?;
         }

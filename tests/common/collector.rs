@@ -21,6 +21,10 @@ pub(crate) struct MockCollector {
 
 impl MockCollector {
     pub(crate) async fn start() -> Self {
+        Self::answering("").await
+    }
+
+    pub(crate) async fn answering(response: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (url, requests) = (
             format!("http://{}", listener.local_addr().unwrap()),
@@ -32,7 +36,7 @@ impl MockCollector {
                 let (head, body) = request.into_parts();
                 let body = body.collect().await?.to_bytes();
                 kept.lock().push(Request::from_parts(head, body));
-                hyper::Result::Ok(Response::new(String::new()))
+                hyper::Result::Ok(Response::new(response.to_owned()))
             };
             while let Ok((socket, _)) = listener.accept().await {
                 http1::Builder::new()

@@ -18,6 +18,7 @@ pub(crate) mod postgres;
 pub(crate) mod binary;
 pub(crate) mod blocking;
 pub(crate) mod collector;
+pub(crate) mod mock_registry;
 pub(crate) mod received;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;

@@ -2,6 +2,7 @@
 
 pub(crate) mod events;
 pub(crate) mod schema;
+mod schema_evolution;
 pub(crate) mod parity;
 pub(crate) mod frameworks;
 pub(crate) mod avro;

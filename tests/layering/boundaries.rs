@@ -6,7 +6,7 @@ use super::source::{ALL, PRODUCTION, Source, is_within};
 /// Crates, and the only modules that may use them.
 const OWNERS: [(&str, &[&str]); 17] = [
     ("apache_avro", &["schema/avro"]),
-    ("boon", &["schema/json", "config/json_schema"]),
+    ("jsonschema", &["schema/json", "config/json_schema"]),
     ("opentelemetry", &["net/otlp"]),
     ("opentelemetry_otlp", &["net/otlp"]),
     ("async_nats", &["sink/nats"]),

@@ -31,6 +31,8 @@ pub enum Setting {
     Receipts,
     /// A webhook takes RabbitMQ's place. It has request slots, ambiguous failures, and deduplicates resent events.
     Webhook,
+    /// The JSON Schema is in a registry. Each process starts with its first version.
+    Registry,
 }
 
 /// How a destination misbehaves while its broker is up. Kafka only hangs or is slow.
@@ -74,6 +76,8 @@ pub enum Kind {
     Unsendable,
     /// The router rejects it. An even ID is above `max_event_size`, and an odd one violates the JSON Schema.
     Oversized,
+    /// With [`Setting::Registry`], only the schema's second version accepts it.
+    Evolved,
     /// No route matches it.
     Unmatched,
     /// Its route drops it.
@@ -134,6 +138,8 @@ pub enum Action {
     ExpectInFlight(Broker, usize),
     AcceptPoison(bool),
     AddPartition,
+    /// Starts a refresh of the schema if one is due, or else answers the pending one.
+    RefreshSchema,
 
     /// The store executes its next job.
     Execute(Execution),

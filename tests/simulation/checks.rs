@@ -96,7 +96,9 @@ impl World<'_> {
         let first = self.facts.len();
         for event in &self.wal.events[first..] {
             let (is_abandoned, is_disposed) = match event.kind {
-                Kind::Valid | Kind::Poison | Kind::Unsendable | Kind::Unmatched => (false, false),
+                Kind::Valid | Kind::Evolved | Kind::Poison | Kind::Unsendable | Kind::Unmatched => {
+                    (false, false)
+                }
                 Kind::Oversized => (self.abandons_poison(), self.has(Setting::Refused("drop"))),
                 Kind::Filtered => (true, true),
             };

@@ -58,7 +58,7 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
             Setting::SmallStore => parking.push("max_events: 3"),
             Setting::AttemptLimit => parking.push("max_attempts: 2"),
             Setting::RateLimit => rest += "max_rate: 20\n",
-            Setting::LeakyClient | Setting::Receipts | Setting::Webhook => {}
+            Setting::LeakyClient | Setting::Receipts | Setting::Registry | Setting::Webhook => {}
         }
     }
     rest += &format!("parking: {{{}}}\n", parking.join(", "));
@@ -95,6 +95,7 @@ pub fn payload(kind: Kind) -> &'static [u8] {
     match kind {
         Kind::Poison => b"\"poison\"",
         Kind::Unsendable => b"\"unsendable\"",
+        Kind::Evolved => b"2",
         _ => b"\"valid\"",
     }
 }

@@ -88,7 +88,7 @@ pub fn history(seed: u64) -> History {
         (0.25, Kind::Unmatched),
         (0.1, Kind::Filtered),
     ];
-    let settings = subset(&mut rng, &settings);
+    let mut settings = subset(&mut rng, &settings);
     let weights = CHOICES.iter().map(|(weight, share, _)| {
         weight * pick(&mut rng, &[1, 2, 4]) * u32::from(rng.random_bool(*share))
     });
@@ -100,7 +100,10 @@ pub fn history(seed: u64) -> History {
         kinds: [subset(&mut rng, &kinds), vec![Kind::Valid; 4]].concat(),
         rng,
     };
-    if seed % 5 == 4 {
+    if seed % 5 == 3 {
+        settings.push(Setting::Registry);
+        return History { settings, actions: generator.schema_changes(&weights, length) };
+    } else if seed % 5 == 4 {
         return History { settings, actions: generator.resends(&weights, length) };
     }
     let outage = generator.rng.random_bool(0.1).then(|| generator.outage());
@@ -134,6 +137,19 @@ impl Generator {
         }
         actions.extend(self.rng.random_bool(0.5).then_some(Action::CancelResend));
         actions
+    }
+
+    fn schema_changes(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {
+        self.kinds.extend([Kind::Evolved, pick(&mut self.rng, &[Kind::Evolved, Kind::Oversized])]);
+        let share = pick(&mut self.rng, &[0.02, 0.1, 0.3]);
+        let action = |_| match self.rng.random_bool(share) {
+            true => Action::RefreshSchema,
+            // These expect events to be sent without a refresh.
+            false => Some(CHOICES[self.rng.sample(weights)].2(self))
+                .filter(|it| !matches!(it, Action::Outage(..) | Action::LongOutage(..)))
+                .unwrap_or(Action::Run),
+        };
+        (0..length).map(action).collect()
     }
 
     fn insert(&mut self) -> Action {

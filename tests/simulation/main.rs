@@ -21,6 +21,7 @@ mod postgres;
 
 mod batching;
 mod conformance;
+mod registry;
 mod regressions;
 mod withdrawal;
 #[cfg(feature = "sabotage")]

@@ -382,3 +382,11 @@ fn an_event_that_is_retried_after_an_uncertain_skip_is_delivered() {
         Execute(Uncertain), Run, Retry(4),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_resend_ends_on_an_event_that_waited_for_its_schema() {
+    replay(&[Registry], &[
+        Insert(2, 2, Valid), RunSource, Resend(3), Insert(2, 2, Evolved), Deny(2), RunSink(RabbitMq),
+    ]);
+}

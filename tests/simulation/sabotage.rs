@@ -22,6 +22,7 @@ fn every_sabotage_of_the_core_is_caught() {
         (Fault::ResendPastFailure, Check::Resend),
         (Fault::IgnoreWalBudget, Check::Isolation),
         (Fault::SkipReroute, Check::Order),
+        (Fault::SkipSchemaRefresh, Check::Confirmation),
         (Fault::ConfirmBeforeReceipt, Check::Receipt),
         (Fault::RemoveBeforeReceipt, Check::Receipt),
     ] {

@@ -21,6 +21,7 @@ use crate::actions::{Action, Broker, Execution, Kind, Setting};
 use crate::checks::{Check, Checked, Violation, ensure};
 use crate::coverage::Reached;
 use crate::fixtures::select;
+use crate::registry::LoadedSchema;
 use crate::resender::{MAX_STEPS, Resender};
 use crate::sinks::{Client, Conditions, MAX_PARTITIONS, SharedClient};
 use crate::source::{MAX_BATCH, Stream, WAL_BUDGET};
@@ -42,6 +43,7 @@ pub struct Session<'a, 'h> {
     core: Core<'a>,
     effects: Effects,
     clients: &'a [SharedClient; 2],
+    schema: &'a mut LoadedSchema,
     window: Window,
     stream: Stream,
     worker: Worker,
@@ -59,6 +61,7 @@ impl<'a, 'h> Session<'a, 'h> {
         world: &'a mut World<'h>,
         pipeline: &'a mut Pipeline,
         clients: &'a [SharedClient; 2],
+        schema: &'a mut LoadedSchema,
         start: Position,
     ) -> Self {
         let (lease, mut content) = world.store.open(start, &mut world.wal);
@@ -72,6 +75,7 @@ impl<'a, 'h> Session<'a, 'h> {
             resender: Resender::new(world),
             world,
             clients,
+            schema,
             extra_events: 0,
             taken_until: 0,
             is_skipping: false,
@@ -145,6 +149,7 @@ impl<'a, 'h> Session<'a, 'h> {
     fn apply(&mut self, action: Action) -> Checked {
         let lost = || Failure::transient("connection lost");
         match action {
+            Action::Insert(_, _, Kind::Evolved) if !self.world.has(Setting::Registry) => {}
             Action::Insert(key, topic, kind) => self.world.wal.uncommitted.push((key, topic, kind)),
             Action::Commit => self.world.commit(),
             Action::Read(limit) => _ = self.read(limit)?,
@@ -199,6 +204,7 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::AddPartition => {
                 self.change(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1));
             }
+            Action::RefreshSchema => self.schema.refresh(self.world.now.instant),
             Action::Execute(execution) => self.execute(execution)?,
             Action::Answer => self.answer()?,
             Action::Refresh => self.request(Some(ParkedRequest::Refresh))?,
@@ -266,6 +272,7 @@ impl<'a, 'h> Session<'a, 'h> {
 
     fn heal(&mut self) -> Checked {
         self.world.commit();
+        (0..3).for_each(|_| self.schema.refresh(self.world.now.instant));
         self.change(|it| {
             *it = Conditions {
                 accepts_poison: true,

@@ -17,6 +17,7 @@ use crate::actions::{Action, Broker, Edit, History, Setting};
 use crate::checks::{Check, Checked, Facts, Violation};
 use crate::coverage::{Coverage, Reached};
 use crate::fixtures::{self, METRICS};
+use crate::registry::LoadedSchema;
 use crate::resender::StoredResend;
 use crate::routing::Routing;
 use crate::session::{Exit, Session};
@@ -135,14 +136,19 @@ impl<'h> World<'h> {
                 dispatch.batch_adaptively(self.config.max_sink_delay());
             }
         }
-        let mut pipeline = Pipeline::new(&self.config, dispatch, metrics, journal, Vec::new());
+        let mut schema = LoadedSchema::new(self.now.instant);
+        let config = match self.has(Setting::Registry) {
+            true => schema.attach(&self.config).into(),
+            false => Rc::clone(&self.config),
+        };
+        let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, Vec::new());
         let mut start = self.wal.slot;
         loop {
             self.trace(("session", start));
             self.prepare_store();
             self.earlier_messages = self.messages.len();
             clients.iter().for_each(|client| client.0.lock().abandon());
-            start = match Session::open(self, &mut pipeline, &clients, start).run()? {
+            start = match Session::open(self, &mut pipeline, &clients, &mut schema, start).run()? {
                 Exit::Reconnect(_) if self.wal.table_read.is_some() => self.wal.slot,
                 Exit::Reconnect(position) => position,
                 Exit::Reopen => {

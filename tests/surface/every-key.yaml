@@ -77,7 +77,7 @@ routes:
     converters: {raw_bytes: [key]}
   - match: {example: f}
     avro: {key: &local {file: &string "${env:CARGO_MANIFEST_DIR}/tests/schemas/string.json", references: [], id: 1}, value: *local}
-    json_schema: {file: *string, references: []}
+    json_schema: {file: *string, references: [], check_formats: false}
   - schema: {registry: &bearer {url: "https://127.0.0.1:2", bearer_token: secret}, subject: a}
 on_unmatched: halt
 parking: {max_events: 1000, max_bytes: 1GiB}

@@ -19,10 +19,11 @@ pub(super) async fn check(
     recent: Option<Result<Vec<OutboxEvent>, Failure>>,
 ) -> Vec<Finding> {
     let mut config = config.clone();
-    let mut findings: Vec<_> = match Box::pin(registry::load(&mut config.routes)).await {
-        Ok(loaded) => loaded.versions.into_iter().map(|it| Finding::ok(SUBJECT, it)).collect(),
-        Err(failure) => return vec![Finding::from_failure(SUBJECT, &failure)],
-    };
+    let mut findings: Vec<_> =
+        match Box::pin(registry::load(&mut config.routes, registry::LoadPurpose::Command)).await {
+            Ok(loaded) => loaded.versions.into_iter().map(|it| Finding::ok(SUBJECT, it)).collect(),
+            Err(failure) => return vec![Finding::from_failure(SUBJECT, &failure)],
+        };
     match recent.filter(|_| config.routes.iter().any(RouteConfig::has_schemas)) {
         Some(Ok(rows)) => findings.extend(try_rows(&config, rows)),
         Some(Err(failure)) => {

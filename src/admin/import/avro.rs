@@ -2,6 +2,7 @@
 
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, encoding};
+use super::difference::DifferenceKind;
 use super::event_router::EventRouter;
 use super::reference;
 use super::yaml::{Mapping, Node, render};
@@ -19,12 +20,12 @@ pub(super) fn avro(
     let converters: Vec<_> = converters.collect();
     let mut avro = converters.last()?.shared_settings();
     if converters.iter().any(|it| render(&it.shared_settings()) != render(&avro)) {
-        connector.differs("The key uses the value's registry and framing, which can move keys to other partitions.".to_owned());
+        connector.differs(DifferenceKind::Partitioning, "The key uses the value's registry and framing, which can move keys to other partitions.".to_owned());
     }
     for converter in &converters {
         avro.set(converter.part, converter.subject(router));
         if converter.part == "value" && router.is_true("table.expand.json.payload") {
-            connector.differs(
+            connector.differs(DifferenceKind::Avro,
                 "Debezium infers an Avro schema from each payload. pgoutbox encodes all with one registered version, and parks a \
                  payload that does not fit it.".to_owned(),
             );
@@ -95,7 +96,10 @@ impl AvroConverter<'_> {
         let by_content = self.apicurio("use-id").map_or(is_v3, |it| it.value == "contentId");
         settings.set("id_type", if by_content { "content" } else { "global" });
         if self.apicurio("avro.encoding").is_some_and(|it| it.value.eq_ignore_ascii_case("json")) {
-            self.connector.differs("Avro is sent in its binary encoding, not in JSON.".to_owned());
+            self.connector.differs(
+                DifferenceKind::Encoding,
+                "Avro is sent in its binary encoding, not in JSON.".to_owned(),
+            );
         }
         if has_headers && self.connector.get("sink.type").is_some() {
             self.connector.assume_encoding("Check `avro.framing` against a record: Debezium Server may not send Apicurio's headers.".to_owned());
@@ -153,7 +157,7 @@ impl AvroConverter<'_> {
             subject.set("shared", "true");
         }
         if self.get("use.schema.id").is_some() {
-            self.connector.differs(format!("`use.schema.id` was not imported: set `avro.{}.version` to the version with that ID.", self.part));
+            self.connector.differs(DifferenceKind::Encoding, format!("`use.schema.id` was not imported: set `avro.{}.version` to the version with that ID.", self.part));
         }
         let version = self
             .apicurio("artifact.version")

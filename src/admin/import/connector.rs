@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use super::difference::DifferenceKind;
 use super::options::Options;
 pub(super) use super::options::Setting;
 use super::summary::Summary;
@@ -24,13 +25,12 @@ impl DebeziumConnector {
 
     /// Records an assumption on which the records' format depends.
     pub(super) fn assume_encoding(&self, text: String) {
-        self.assume(text);
-        self.summary.borrow_mut().assumes_encoding = true;
+        self.summary.borrow_mut().assume_encoding(text);
     }
 
     /// Records something that consumers will see differently, as full sentences.
-    pub(super) fn differs(&self, text: String) {
-        self.summary.borrow_mut().differs(text);
+    pub(super) fn differs(&self, name: DifferenceKind, text: String) {
+        self.summary.borrow_mut().differs(name, text);
     }
 
     /// The assumptions and differences recorded so far.

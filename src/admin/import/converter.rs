@@ -1,6 +1,7 @@
 //! The route's `converters`, from the connector's converters and type modes.
 
 use super::connector::{DebeziumConnector, Setting};
+use super::difference::DifferenceKind;
 use super::event_router::{EventRouter, FieldPlace};
 use super::reference;
 use super::yaml::{Mapping, Node};
@@ -73,7 +74,10 @@ fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Enc
         .iter()
         .filter(|(name, it)| name.ends_with("encoding") && !name.contains("avro") && !is_utf8(it))
     {
-        connector.differs(format!("`{option}.{name}` is ignored: pgoutbox sends UTF-8."));
+        connector.differs(
+            DifferenceKind::Encoding,
+            format!("`{option}.{name}` is ignored: pgoutbox sends UTF-8."),
+        );
     }
     let schemas = own.iter().find(|(name, _)| *name == "schemas.enable").map(|(_, it)| *it);
     let has_schema =
@@ -126,7 +130,7 @@ pub(super) fn converters(
             // It supplies Connect's types and column defaults to the Avro encoder.
             Encoding::Avro(_) if part == "value" && router.makes_struct() => converters.set(key, "json"),
             Encoding::Avro(_) => converters.set(key, "string"),
-            Encoding::Unsupported(name) => connector.differs(format!(
+            Encoding::Unsupported(name) => connector.differs(DifferenceKind::Encoding, format!(
                 "Debezium encodes the {part} with `{name}`; pgoutbox sends it as stored.{consequence}"
             )),
         }
@@ -156,12 +160,14 @@ pub(super) fn converters(
     // Debezium's own column `type` is text.
     if router.placements.iter().any(|it| it.place != FieldPlace::Partition && it.column != "type") {
         connector.differs(
+            DifferenceKind::ColumnTypes,
             "If an additional column is an array, an interval or of another uncommon type, it is \
              sent in PostgreSQL's text format."
                 .to_owned(),
         );
         if encoding(connector, "header") == Encoding::Supported(Converter::String) {
             connector.differs(
+                DifferenceKind::ColumnTypes,
                 "A `bytea` or unconstrained `numeric` header has its value, where StringConverter \
                  writes a Java object's name."
                     .to_owned(),
@@ -183,7 +189,7 @@ fn value(
     if !converter.is_json() {
         if is_expanded || is_enveloped {
             let note = "The value is JSON, where StringConverter writes `Struct{…}`.";
-            connector.differs(note.to_owned());
+            connector.differs(DifferenceKind::Encoding, note.to_owned());
         }
         return;
     }
@@ -197,9 +203,13 @@ fn value(
             }
         }
         if router.takes_messages {
-            connector.differs("Payloads keep their nulls and empty arrays.".to_owned());
+            connector.differs(
+                DifferenceKind::ExpandedPayload,
+                "Payloads keep their nulls and empty arrays.".to_owned(),
+            );
         }
         connector.differs(
+            DifferenceKind::ExpandedPayload,
             "In an expanded payload, numbers are never rounded, and objects in an array are not \
              padded with each other's members."
                 .to_owned(),
@@ -212,7 +222,10 @@ fn value(
         let kind = router.template_of(Role::AggregateType);
         converters.set("schema_name", format!("{prefix}.${{@table}}.{kind}.Value"));
         if router.get("table.field.event.schema.version").is_some() {
-            connector.differs("The envelope's schema has no `version`.".to_owned());
+            connector.differs(
+                DifferenceKind::Envelope,
+                "The envelope's schema has no `version`.".to_owned(),
+            );
         }
     }
 }
@@ -224,7 +237,7 @@ fn modes(connector: &DebeziumConnector, converters: &mut Mapping) {
         let default = supported.first().copied().unwrap_or_default();
         match option {
             _ if mode == default => {}
-            _ if !supported.contains(&&*mode) => connector.differs(format!(
+            _ if !supported.contains(&&*mode) => connector.differs(DifferenceKind::ColumnTypes, format!(
                 "`{option}` is `{mode}`, but pgoutbox encodes the affected values as for `{default}`."
             )),
             "time.precision.mode" => converters.set("time_precision", mode),

@@ -4,6 +4,7 @@ mod login;
 mod certificates;
 
 use super::connector::{DebeziumConnector, Setting};
+use super::difference::DifferenceKind;
 use super::reference::{Ours, plain, variable_for};
 use super::yaml::Mapping;
 use crate::config::ConfigError;
@@ -86,16 +87,22 @@ fn report_plugins(producer: Producer<'_>) {
     if let Some(setting) =
         class.or(producer.get("partitioner.ignore.keys").filter(|it| it.is_true()))
     {
-        producer.0.differs(format!(
-            "Keys move to other partitions: `{}` is `{}`, but pgoutbox uses Kafka's default \
+        producer.0.differs(
+            DifferenceKind::Partitioning,
+            format!(
+                "Keys move to other partitions: `{}` is `{}`, but pgoutbox uses Kafka's default \
              partitioner. To choose partitions, set a route's `partition` column.",
-            setting.written, setting.value
-        ));
+                setting.written, setting.value
+            ),
+        );
     }
     let is_own = |it: &&Setting| !it.value.starts_with("org.apache.kafka.common.serialization.");
     for name in ["interceptor.classes", "key.serializer", "value.serializer"] {
         if let Some(Setting { written, value, .. }) = producer.get(name).filter(is_own) {
-            producer.0.differs(format!("Records do not pass through `{value}` (`{written}`)."));
+            producer.0.differs(
+                DifferenceKind::Interceptors,
+                format!("Records do not pass through `{value}` (`{written}`)."),
+            );
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The sink `rabbitmq`, from that of Debezium Server, and where its events go.
 
 use super::connector::{DebeziumConnector, Setting};
+use super::difference::DifferenceKind;
 use super::reference::{Ours, in_url, plain, secret, template};
 use super::yaml::{Mapping, Node};
 use crate::config::{ConfigError, percent_decode};
@@ -66,6 +67,7 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     }
     if connector.get(&format!("{PREFIX}autoCreateRoutingKey")).is_some_and(Setting::is_true) {
         connector.differs(
+            DifferenceKind::Queues,
             "No queue is created for a new routing key (`autoCreateRoutingKey`). Declare queues \
              with the sink's `create`."
                 .to_owned(),

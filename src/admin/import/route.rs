@@ -2,6 +2,7 @@
 
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, converters, encoding};
+use super::difference::DifferenceKind;
 use super::event_router::{EventRouter, FieldPlace, Placement};
 use super::topic::topic;
 use super::yaml::{Mapping, Node};
@@ -24,12 +25,15 @@ pub(super) fn route(
     let topic = topic(router)?;
     route.notes.push(as_debezium(topic.depends_on_type));
     if connector.get("extended.headers.enabled").is_none_or(Setting::is_true) {
-        connector
-            .differs("Debezium's own headers, `__debezium.context.…`, are not sent.".to_owned());
+        connector.differs(
+            DifferenceKind::ContextHeaders,
+            "Debezium's own headers, `__debezium.context.…`, are not sent.".to_owned(),
+        );
     }
     let takes_snapshot = |mode: &Setting| !matches!(mode.value.trim(), "never" | "no_data");
     if connector.get("snapshot.mode").is_none_or(takes_snapshot) {
         connector.differs(
+            DifferenceKind::Snapshot,
             "There is no snapshot: rows older than the slot's position are not sent.".to_owned(),
         );
     }
@@ -46,7 +50,7 @@ pub(super) fn route(
             "These transforms were not imported: {}. Check whether the route must replace them.",
             strangers.join(", ")
         );
-        connector.differs(note.clone());
+        connector.differs(DifferenceKind::Transforms, note.clone());
         route.notes.push(note);
     }
     if is_kafka {
@@ -79,6 +83,7 @@ impl NotedRoute {
                     .set("timestamp", Mapping::of("column", router.name(column.value.trim())));
             }
             None => connector.differs(
+                DifferenceKind::Timestamp,
                 "The record timestamp is the commit time, not the time of reading.".to_owned(),
             ),
         }
@@ -116,7 +121,7 @@ impl NotedRoute {
             "source",
             format!("/debezium/postgresql/{}", reference::template(server, "TOPIC_PREFIX").text),
         );
-        connector.differs(
+        connector.differs(DifferenceKind::CloudEvents,
             "CloudEvents lack Debezium's extensions, `iodebezium…`, and their `data` has no schema."
                 .to_owned(),
         );
@@ -130,7 +135,10 @@ fn headers(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Mapping {
     match placements.iter().position(|placement| placement.alias == "eventType") {
         None => headers.set("eventType", Node::Null),
         Some(0) => {}
-        Some(_) => connector.differs("The `eventType` header directly follows `id`.".to_owned()),
+        Some(_) => connector.differs(
+            DifferenceKind::HeaderOrder,
+            "The `eventType` header directly follows `id`.".to_owned(),
+        ),
     }
     placements.iter().for_each(|it| headers.set(&it.alias, router.template(&it.column)));
     headers
@@ -157,12 +165,15 @@ fn placed<'r>(
     for placement in router.placements.iter().filter(|it| it.place == place) {
         let Placement { alias, column, .. } = placement;
         if alias == reserved {
-            connector
-                .differs(format!("`{alias}` is sent once, and not again from column `{column}`."));
+            connector.differs(
+                DifferenceKind::Placement,
+                format!("`{alias}` is sent once, and not again from column `{column}`."),
+            );
         } else if let Some(earlier) = placed.iter_mut().find(|it| it.alias == *alias) {
-            connector.differs(format!(
-                "`{alias}` is placed twice, but sent once, from column `{column}`."
-            ));
+            connector.differs(
+                DifferenceKind::Placement,
+                format!("`{alias}` is placed twice, but sent once, from column `{column}`."),
+            );
             *earlier = placement;
         } else {
             placed.push(placement);

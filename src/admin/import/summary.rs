@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::difference::DifferenceKind;
 use crate::primitives::terminal::escape;
 
 /// Each text is kept once, in the order in which it was recorded.
@@ -12,13 +13,15 @@ pub(crate) struct Summary {
     variables: Vec<String>,
     assumptions: Vec<String>,
     differences: Vec<String>,
-    pub(super) assumes_encoding: bool,
+    /// The name of each text that `--strict` refuses.
+    names: Vec<(String, DifferenceKind)>,
 }
 
 impl Summary {
-    /// Whether consumers are known to see the same records.
-    pub(crate) fn is_exact(&self) -> bool {
-        self.differences.is_empty() && !self.assumes_encoding
+    /// The names of the ways in which consumers may see other records, except the `accepted` ones.
+    pub(crate) fn unaccepted(&self, accepted: &[DifferenceKind]) -> BTreeSet<&'static str> {
+        let names = self.names.iter().map(|(_, name)| *name);
+        names.filter(|it| !accepted.contains(it)).map(DifferenceKind::name).collect()
     }
 
     /// Records the variables without a default in `yaml`.
@@ -34,21 +37,40 @@ impl Summary {
         add(&mut self.assumptions, text);
     }
 
-    pub(super) fn differs(&mut self, text: String) {
+    pub(super) fn assume_encoding(&mut self, text: String) {
+        self.names.push((text.clone(), DifferenceKind::AssumedEncoding));
+        self.assume(text);
+    }
+
+    pub(super) fn differs(&mut self, name: DifferenceKind, text: String) {
+        self.names.push((text.clone(), name));
         add(&mut self.differences, text);
+    }
+
+    fn section(&self, out: &mut fmt::Formatter<'_>, title: &str, texts: &[String]) -> fmt::Result {
+        if texts.is_empty() {
+            return Ok(());
+        }
+        writeln!(out, "{title}:")?;
+        texts.iter().try_for_each(|text| {
+            let name = self.names.iter().find(|it| it.0 == *text).filter(|_| out.alternate());
+            let name = name.map(|it| format!("[{}] ", it.1.name())).unwrap_or_default();
+            writeln!(out, "  - {name}{}", escape(text))
+        })
     }
 }
 
+/// The alternate form has the names for `--accept`.
 impl fmt::Display for Summary {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.variables.is_empty() {
             writeln!(out, "Environment variables to set: {}", escape(&self.variables.join(", ")))?;
         }
-        section(out, "Assumptions", &self.assumptions)?;
+        self.section(out, "Assumptions", &self.assumptions)?;
         if self.differences.is_empty() {
             return writeln!(out, "Differences for consumers: none known");
         }
-        section(out, "Differences for consumers", &self.differences)
+        self.section(out, "Differences for consumers", &self.differences)
     }
 }
 
@@ -56,12 +78,4 @@ fn add(texts: &mut Vec<String>, text: String) {
     if !texts.contains(&text) {
         texts.push(text);
     }
-}
-
-fn section(out: &mut fmt::Formatter<'_>, title: &str, texts: &[String]) -> fmt::Result {
-    if texts.is_empty() {
-        return Ok(());
-    }
-    writeln!(out, "{title}:")?;
-    texts.iter().try_for_each(|text| writeln!(out, "  - {}", escape(text)))
 }

@@ -158,9 +158,8 @@ async fn decode_with(
         return Ok(registry::avro_by_id(registry, avro.id_type, id).await?.decode(data));
     }
     let mut route = route.clone();
-    registry::load(std::slice::from_mut(&mut route)).await?;
-    let codec = route.avro(avro.part).and_then(|it| it.codec(topic).ok()?);
-    Ok(codec.filter(|it| id.is_none_or(|id| id == it.id)).and_then(|it| it.schema.decode(data)))
+    registry::load(std::slice::from_mut(&mut route), registry::LoadPurpose::Command).await?;
+    Ok(route.avro(avro.part).and_then(|it| it.decode(topic, id, data)))
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ pub async fn compare(
     let (since, until) = (millis(request.since).await?, millis(request.until).await?);
     let clusters = Cluster::all(config).await?;
     let mut config = config.clone();
-    registry::ask(&mut config.routes).await?;
+    registry::ask(&mut config.routes, registry::LoadPurpose::Command).await?;
     let tables = OutboxTables::read(&session, &config).await?;
     let mut migration = Migration {
         matcher: Matcher::new(&config, &tables),

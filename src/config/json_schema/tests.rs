@@ -91,13 +91,9 @@ fn the_schema_has_the_parsers_keys_and_choices() {
 
 #[test]
 fn the_schema_accepts_every_example_and_rejects_a_typo() {
-    let (mut schemas, mut compiler) = (boon::Schemas::new(), boon::Compiler::new());
-    compiler.add_resource("urn:pgoutbox", serde_json::from_str(JSON_SCHEMA).unwrap()).unwrap();
-    let schema = compiler.compile("urn:pgoutbox", &mut schemas).unwrap();
+    let schema = jsonschema::validator_for(&serde_json::from_str(JSON_SCHEMA).unwrap()).unwrap();
     let validate = |text: &str| {
-        schemas
-            .validate(&serde_saphyr::from_str(text).unwrap(), schema)
-            .map_err(|it| format!("{it:#}"))
+        schema.validate(&serde_saphyr::from_str(text).unwrap()).map_err(|it| format!("{it:?}"))
     };
     let pages = [files("docs", "md"), files(".", "md")].concat();
     let blocks = pages

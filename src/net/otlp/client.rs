@@ -7,24 +7,34 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{Request, Response};
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use parking_lot::Mutex;
+use prost::Message as _;
 use reqwest::redirect::Policy;
 
 use super::{exporter_variable, variable};
 use crate::config::TlsFiles;
 use crate::net::http_client::{Transport, is_this_host, join};
 use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
 
 #[derive(Clone)]
 pub(super) struct CollectorClient {
     transport: Arc<Transport<'static>>,
-    /// The exporter discards the cause of a network error.
-    pub(super) last_error: Arc<Mutex<Option<String>>>,
+    pub(super) last_problem: Arc<Mutex<Option<ExportProblem>>>,
+}
+
+/// What the exporter discards: the cause of a network error, or a partial success.
+pub(super) struct ExportProblem {
+    /// The spans that a successful response rejects.
+    pub(super) rejected: usize,
+    pub(super) message: String,
 }
 
 impl CollectorClient {
     pub(super) fn from_environment() -> Result<Self, Failure> {
-        if exporter_variable("PROTOCOL").is_some_and(|it| it != "http/protobuf") {
+        if exporter_variable("PROTOCOL").is_some_and(|it| !it.eq_ignore_ascii_case("http/protobuf"))
+        {
             return Err(Failure::fixable("the only supported OTLP protocol is `http/protobuf`")
                 .fix("set `OTEL_EXPORTER_OTLP_TRACES_PROTOCOL=http/protobuf`, and use the collector's HTTP port, usually 4318"));
         }
@@ -58,7 +68,7 @@ impl CollectorClient {
         );
         let transport = transport
             .map_err(|error| Failure::fixable("cannot create the OTLP client").cause(error))?;
-        Ok(Self { transport: transport.into(), last_error: Arc::default() })
+        Ok(Self { transport: transport.into(), last_problem: Arc::default() })
     }
 }
 
@@ -71,9 +81,23 @@ impl opentelemetry_http::HttpClient for CollectorClient {
         let (head, body) = request.into_parts();
         let response =
             self.transport.send(head.method, true, |it| it.headers(head.headers).body(body)).await;
-        *self.last_error.lock() = response.as_ref().err().map(ToString::to_string);
+        *self.last_problem.lock() = match &response {
+            Ok(response) => partial_success(response),
+            Err(error) => Some(ExportProblem { rejected: 0, message: error.to_string() }),
+        };
         Ok(response?)
     }
+}
+
+fn partial_success(response: &Response<Bytes>) -> Option<ExportProblem> {
+    let body = Some(response.body().clone()).filter(|_| response.status().is_success())?;
+    let partial = ExportTraceServiceResponse::decode(body).ok()?.partial_success?;
+    let rejected = usize::try_from(partial.rejected_spans).ok().filter(|it| *it > 0)?;
+    let reason: String = partial.error_message.chars().take(300).collect();
+    Some(ExportProblem {
+        rejected,
+        message: format!("the collector rejected {}: {reason}", counted(rejected as u64, "span")),
+    })
 }
 
 impl fmt::Debug for CollectorClient {

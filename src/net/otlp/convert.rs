@@ -17,6 +17,7 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         end,
         system,
         destination,
+        template,
         routing_key,
         event_id,
         record,
@@ -33,7 +34,8 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         )
     };
     let destination = if destination.is_empty() { "amq.default".into() } else { destination };
-    let name = format!("send {destination}");
+    let name = template.as_deref().unwrap_or(&destination);
+    let name = format!("send {}", name.split_once('?').map_or(name, |(path, _)| path));
     let mut attributes = vec![
         KeyValue::new("messaging.system", system),
         KeyValue::new("messaging.operation.name", "send"),
@@ -41,6 +43,7 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         KeyValue::new("messaging.destination.name", destination),
         KeyValue::new("messaging.message.id", event_id),
     ];
+    attributes.extend(template.map(|it| KeyValue::new("messaging.destination.template", it)));
     attributes.extend(
         routing_key.map(|it| KeyValue::new("messaging.rabbitmq.destination.routing_key", it)),
     );

@@ -1,21 +1,23 @@
 //! The thread that batches and sends spans. It replaces the SDK's batch processor, which does not report what it drops.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
-use opentelemetry::trace::{SpanContext, SpanKind, TraceContextExt as _, TraceFlags, TraceState};
-use opentelemetry::{Context, KeyValue};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as _};
+use opentelemetry::KeyValue;
+use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::trace::{SamplingDecision, SpanData, SpanExporter as _};
+use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
+use percent_encoding::percent_decode_str;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::client::CollectorClient;
+use super::client::{CollectorClient, ExportProblem};
 use super::convert::span_data;
-use super::variable;
+use super::sampler::sampler;
+use super::{exporter_variable, variable};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SpanMetrics;
@@ -31,11 +33,16 @@ pub(super) fn spawn(
     let client = CollectorClient::from_environment()?;
     // The client has the real URL, which the builder's errors would print.
     let builder = SpanExporter::builder().with_http().with_endpoint("http://collector.invalid");
+    let builder = builder.with_protocol(Protocol::HttpBinary).with_headers(headers());
     let mut exporter =
         builder.with_http_client(client.clone()).build().map_err(|error| failure().cause(error))?;
     exporter.set_resource(&resource(relay));
     let (sender, spans) = sync_channel(number("OTEL_BSP_MAX_QUEUE_SIZE", 2048));
-    let queue = SpanQueue { sender, sampler: Arc::new(sampler()), metrics: metrics.clone() };
+    let sampler = sampler(
+        variable("OTEL_TRACES_SAMPLER").as_deref(),
+        variable("OTEL_TRACES_SAMPLER_ARG").as_deref(),
+    );
+    let queue = SpanQueue { sender, sampler: Arc::new(sampler), metrics: metrics.clone() };
     let (metrics, log_context) = (metrics.clone(), tracing::Span::current());
     let export = move || -> std::io::Result<()> {
         let (_done, _entered) = (done, log_context.enter());
@@ -43,11 +50,23 @@ pub(super) fn spawn(
         let mut warnings = LogLimit::new(Duration::from_secs(60));
         while let Some(batch) = next_batch(&spans) {
             let (count, result) = (batch.len(), runtime.block_on(exporter.export(batch)));
-            metrics.count(if result.is_ok() { "exported" } else { "failed" }, count);
-            if let Err(error) = result
+            let (failed, error) = match (result, client.last_problem.lock().take()) {
+                (Ok(()), None) => (0, None),
+                (Ok(()), Some(ExportProblem { rejected, message })) => {
+                    (rejected.min(count), Some(message))
+                }
+                (Err(error), problem) => {
+                    (count, Some(problem.map_or_else(|| error.to_string(), |it| it.message)))
+                }
+            };
+            for (outcome, spans) in [("exported", count - failed), ("failed", failed)] {
+                if spans > 0 {
+                    metrics.count(outcome, spans);
+                }
+            }
+            if let Some(error) = error
                 && let Some(suppressed) = warnings.admit(Instant::now())
             {
-                let error = client.last_error.lock().take().unwrap_or_else(|| error.to_string());
                 warn!(
                     error,
                     suppressed,
@@ -82,18 +101,12 @@ fn next_batch(spans: &Receiver<SendSpan>) -> Option<Vec<SpanData>> {
     )
 }
 
-/// `OTEL_TRACES_SAMPLER`, for a span with a sampled remote parent.
-fn sampler() -> impl Fn(u128) -> bool {
-    let sampler = opentelemetry_sdk::trace::Config::default().sampler;
-    let parent =
-        SpanContext::new(1_u128.into(), 1_u64.into(), TraceFlags::SAMPLED, true, TraceState::NONE);
-    let parent = Context::new().with_remote_span_context(parent);
-    move |trace_id| {
-        sampler
-            .should_sample(Some(&parent), trace_id.into(), "send", &SpanKind::Client, &[], &[])
-            .decision
-            == SamplingDecision::RecordAndSample
-    }
+/// The SDK would let an empty variable for traces hide the one for all signals.
+fn headers() -> HashMap<String, String> {
+    let list = exporter_variable("HEADERS").unwrap_or_default();
+    let decode = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into_owned();
+    let pairs = list.split(',').filter_map(|it| it.split_once('='));
+    pairs.map(|(name, value)| (name.trim().to_owned(), decode(value))).collect()
 }
 
 /// The service is named after the relay, unless the environment names it.

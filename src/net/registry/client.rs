@@ -129,11 +129,11 @@ impl<'a> RegistryClient<'a> {
     }
 
     /// Fetches the references of `root` from the same registry, and compiles it.
-    pub(super) async fn compile<S>(
+    pub(super) async fn compile<S: Send + 'static>(
         self,
         name: &str,
         root: RegisteredSchema,
-        compile: fn(&SchemaTexts) -> Result<S, String>,
+        compile: impl FnOnce(&SchemaTexts) -> Result<S, String> + Send + 'static,
     ) -> Result<S, Failure> {
         let unusable = |reason| {
             Failure::fixable(format!("`{name}` is not a usable schema: {reason}"))
@@ -151,7 +151,9 @@ impl<'a> RegistryClient<'a> {
                 pending.extend(found.references.unwrap_or_default());
             }
         }
-        compile(&texts).map_err(unusable)
+        // A large schema takes long enough to delay events.
+        let compiled = tokio::task::spawn_blocking(move || compile(&texts)).await;
+        compiled.unwrap_or_else(|error| Err(error.to_string())).map_err(unusable)
     }
 
     pub(super) async fn subjects(self) -> Result<Vec<String>, Failure> {

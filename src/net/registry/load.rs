@@ -1,57 +1,64 @@
 //! Loads the registered schemas of `avro` and `json_schema`. It runs before the first event, so a registry's failure is never
 //! an event's.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 
 use super::client::RegistryClient;
+use super::versions::VersionSource;
 use crate::config::{
-    AvroCodec, AvroCodecs, AvroConfig, JsonSchemaConfig, RegistryConfig, RouteConfig, TargetConfig,
-    TemplatePart, TemplateText,
+    AvroConfig, RegistryConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText,
 };
 use crate::primitives::failure::{Class, Failure};
-use crate::schema::{AvroSchema, IdType, JsonSchema, SchemaTexts};
+use crate::schema::{AvroSchema, IdType, SchemaVersion, SchemaVersions, Subjects};
 
-/// The most subjects that one topic template may match.
-const MAX_SUBJECTS: usize = 1000;
+/// If a topic template matches more subjects, a relay loads each at its first use.
+const MAX_PRELOADED: usize = 1000;
 const CONCURRENCY: usize = 16;
 
-/// How many versions before the latest are compared with a local file.
-const EARLIER_VERSIONS: usize = 20;
+/// Who loads the schemas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoadPurpose {
+    /// It refreshes them later.
+    Relay,
+    /// It only compares the latest versions with its own.
+    Standby,
+    /// It never refreshes, and so needs every subject.
+    Command,
+}
 
 #[derive(Debug, Default)]
 pub struct LoadedSchemas {
-    /// A description of each version.
+    /// A description of each subject's first version.
     pub versions: BTreeSet<String>,
     /// The topics whose subject matches a template but cannot be used.
     pub unusable: Vec<(String, Failure)>,
 }
 
-pub async fn load(routes: &mut [RouteConfig]) -> Result<LoadedSchemas, Failure> {
-    let loader = SchemaLoader::default();
+pub async fn load(
+    routes: &mut [RouteConfig],
+    purpose: LoadPurpose,
+) -> Result<LoadedSchemas, Failure> {
+    let mut loader = SchemaLoader { purpose, loaded: LoadedSchemas::default() };
     for route in routes {
-        if let Some(JsonSchemaConfig { registered: Some((registry, subject, version)), schema }) =
-            &mut route.json_schema
+        if let Some(config) = &mut route.json_schema
+            && let Some((source, (_, subject, _))) =
+                VersionSource::json(config).zip(config.registered.as_ref())
         {
-            let client = RegistryClient::new(registry, IdType::Global);
-            let found = fetch(client, subject, *version, "JSON", JsonSchema::compile).await?;
-            loader.record(subject, &found, version.is_none());
-            *schema = Some(found.schema);
+            config.subjects = Some(loader.single(source, subject).await?.into());
         }
         for config in &mut route.avro {
-            let Some(registry) = &config.registry else { continue };
-            let client = RegistryClient::new(registry, config.id_type);
-            let codecs = match &config.subject {
-                Some(subject) => AvroCodecs::Fixed(loader.codec(client, config, subject).await?),
-                None => loader.codecs_by_topic(client, config, &route.target).await?,
+            let Some(source) = VersionSource::avro(config) else { continue };
+            let subjects = match &config.subject {
+                Some(subject) => loader.single(source, subject).await?,
+                None => loader.by_topic(source, config, &route.target).await?,
             };
-            config.codecs = Some(codecs.into());
+            config.subjects = Some(subjects.into());
         }
     }
-    Ok(loader.loaded.into_inner())
+    Ok(loader.loaded)
 }
 
 pub async fn avro_by_id(
@@ -63,124 +70,100 @@ pub async fn avro_by_id(
     client.compile(&id.to_string(), client.by_id(id).await?, AvroSchema::compile).await
 }
 
-#[derive(Default)]
-struct SchemaLoader {
-    loaded: Mutex<LoadedSchemas>,
+pub(super) fn describe(SchemaVersion { subject, number, id, .. }: &SchemaVersion) -> String {
+    format!("version {number} of subject `{subject}` has schema ID {id}")
 }
 
-struct SchemaVersion<S> {
-    id: u32,
-    version: String,
-    schema: Arc<S>,
+struct SchemaLoader {
+    purpose: LoadPurpose,
+    loaded: LoadedSchemas,
 }
 
 impl SchemaLoader {
+    async fn single(
+        &mut self,
+        source: VersionSource<'_>,
+        subject: &str,
+    ) -> Result<Subjects, Failure> {
+        let versions = self.versions(source, subject).await?;
+        self.record(source, &versions);
+        Ok(Subjects::single(subject, versions, source.gains_versions()))
+    }
+
     /// A template can match other teams' subjects, so an unusable one affects only its own topic.
-    async fn codecs_by_topic(
-        &self,
-        client: RegistryClient<'_>,
+    async fn by_topic(
+        &mut self,
+        source: VersionSource<'_>,
         config: &AvroConfig,
         target: &TargetConfig,
-    ) -> Result<AvroCodecs, Failure> {
-        let (subjects, suffix) = (client.subjects().await?, format!("-{}", config.part.name()));
-        let client = client.proven();
+    ) -> Result<Subjects, Failure> {
+        let (subjects, source) = (source.client.subjects().await?, source.proven());
         let is_wanted = |name: &&str| matches!(target, TargetConfig::Topic { topic, .. } if may_produce(topic, name));
-        let topics: Vec<&str> =
-            subjects.iter().filter_map(|it| it.strip_suffix(&suffix)).filter(is_wanted).collect();
-        if topics.len() > MAX_SUBJECTS {
-            let message =
-                format!("the topic of an Avro route matches more than {MAX_SUBJECTS} subjects");
+        let mut topics = Vec::from_iter(
+            subjects.iter().filter_map(|it| config.part.topic(it)).filter(is_wanted),
+        );
+        let is_large = topics.len() > MAX_PRELOADED;
+        if is_large && config.is_shared {
+            let message = format!(
+                "the topic of an Avro route with `shared` matches more than {MAX_PRELOADED} subjects"
+            );
             return Err(
                 Failure::fixable(message).fix("set `subject`, or write one route per topic")
             );
+        } else if is_large {
+            let note = format!(
+                "a topic template matches more than {MAX_PRELOADED} subjects, so a relay loads each at its first use"
+            );
+            self.loaded.versions.insert(note);
+            topics.retain(|_| self.purpose == LoadPurpose::Command);
         }
-        let mut codecs = HashMap::new();
+        let mut preloaded = Vec::new();
         for topics in topics.chunks(CONCURRENCY) {
-            let subjects: Vec<_> = topics.iter().map(|topic| format!("{topic}{suffix}")).collect();
-            let requests: Vec<_> =
-                subjects.iter().map(|subject| self.codec(client, config, subject)).collect();
-            for (topic, codec) in topics.iter().zip(join_all(requests).await) {
-                match &codec {
+            let subjects = Vec::from_iter(topics.iter().map(|topic| config.part.subject(topic)));
+            let requests = Vec::from_iter(subjects.iter().map(|it| self.versions(source, it)));
+            for (topic, versions) in topics.iter().zip(join_all(requests).await) {
+                match &versions {
                     Err(failure) if failure.class() == Class::Transient => {
                         return Err(failure.clone());
                     }
+                    _ if is_large => {}
                     Err(failure) => {
-                        self.loaded.lock().unusable.push(((*topic).to_owned(), failure.clone()));
+                        self.loaded.unusable.push(((*topic).to_owned(), failure.clone()));
                     }
-                    Ok(_) => {}
+                    Ok(versions) => self.record(source, versions),
                 }
-                codecs.insert((*topic).to_owned(), codec);
+                preloaded.push(((*topic).to_owned(), versions));
             }
         }
-        let oldest = codecs.values().flatten().min_by_key(|it| it.id).filter(|_| config.is_shared);
-        let shared = oldest
-            .filter(|oldest| codecs.values().flatten().all(|it| it.schema == oldest.schema))
-            .cloned();
-        Ok(AvroCodecs::ByTopic(codecs, shared))
+        let shared = common_versions(&preloaded).filter(|_| config.is_shared).unwrap_or_default();
+        Ok(Subjects::by_topic(config.part, preloaded, shared, source.gains_versions()))
     }
 
-    async fn codec(
+    async fn versions(
         &self,
-        client: RegistryClient<'_>,
-        config: &AvroConfig,
+        source: VersionSource<'_>,
         subject: &str,
-    ) -> Result<AvroCodec, Failure> {
-        let version = |number| fetch(client, subject, number, "AVRO", AvroSchema::compile);
-        let mut found = version(config.version).await?;
-        let differs =
-            |it: &SchemaVersion<_>| config.file.as_ref().is_some_and(|file| *file != it.schema);
-        // Registering a newer version must not prevent the next start.
-        let latest = found.version.parse().ok().filter(|_| config.version.is_none());
-        for number in (1..latest.unwrap_or(0)).rev().take(EARLIER_VERSIONS) {
-            if !differs(&found) {
-                break;
-            }
-            match version(Some(number)).await {
-                Ok(earlier) => found = earlier,
-                Err(failure) if failure.class() == Class::Transient => return Err(failure),
-                // It was deleted, or is not usable.
-                Err(_) => {}
-            }
-        }
-        if differs(&found) {
-            let message = format!(
-                "`avro.{}.file` differs from the schema of subject `{subject}`",
-                config.part.name()
-            );
-            return Err(Failure::fixable(message)
-                .fix("register the file, and set `version` to its version"));
-        }
-        self.record(subject, &found, config.version.is_none() && config.file.is_none());
-        Ok(AvroCodec::new(found.schema, found.id, config.framing))
+    ) -> Result<SchemaVersions, Failure> {
+        Ok(Box::pin(source.first_versions(subject, self.purpose != LoadPurpose::Standby))
+            .await?
+            .into())
     }
 
-    fn record<S>(&self, subject: &str, found: &SchemaVersion<S>, is_latest: bool) {
-        let SchemaVersion { id, version, .. } = found;
-        let note = if is_latest { "; each start or reload uses the latest version" } else { "" };
-        let description =
-            format!("version {version} of subject `{subject}` has schema ID {id}{note}");
-        self.loaded.lock().versions.insert(description);
+    fn record(&mut self, source: VersionSource<'_>, versions: &[SchemaVersion]) {
+        let note = if source.gains_versions() { "; later versions load automatically" } else { "" };
+        self.loaded.versions.extend(versions.first().map(|it| describe(it) + note));
     }
 }
 
-/// The schema must be of the registry's type `kind`.
-async fn fetch<S>(
-    client: RegistryClient<'_>,
-    subject: &str,
-    version: Option<u32>,
-    kind: &str,
-    compile: fn(&SchemaTexts) -> Result<S, String>,
-) -> Result<SchemaVersion<S>, Failure> {
-    let found = client.schema(subject, version).await?;
-    let (id, actual) = (found.id, found.kind.as_deref().unwrap_or("AVRO"));
-    if actual != kind {
-        return Err(Failure::fixable(format!(
-            "subject `{subject}` has the schema type {actual}, not {kind}"
-        ))
-        .fix("correct `subject`"));
-    }
-    let version = found.version.clone();
-    Ok(SchemaVersion { id, version, schema: client.compile(subject, found, compile).await?.into() })
+/// The versions of the subject with the lowest ID, if all subjects have the same schema.
+fn common_versions(
+    subjects: &[(String, Result<SchemaVersions, Failure>)],
+) -> Option<SchemaVersions> {
+    let usable = || {
+        subjects.iter().filter_map(|(_, it)| Some((it.as_ref().ok()?.first()?, it.as_ref().ok()?)))
+    };
+    let (oldest, versions) = usable().min_by_key(|(first, _)| first.id)?;
+    usable().all(|(first, _)| first.avro() == oldest.avro()).then(|| Arc::clone(versions))
 }
 
 fn may_produce(template: &TemplateText, topic: &str) -> bool {
@@ -215,7 +198,7 @@ mod tests {
             }
         });
         let mut config = Config::parse(&text, None, &|_| None).unwrap();
-        let failure = load(&mut config.routes).await.unwrap_err();
+        let failure = load(&mut config.routes, LoadPurpose::Relay).await.unwrap_err();
         assert_eq!(failure.class(), Class::Transient);
         assert!(failure.to_string().contains("unexpected response"), "{failure}");
     }

@@ -23,6 +23,7 @@ use self::rate::Rate;
 use self::spans::SinkSpans;
 use super::interface::Now;
 use super::recorder::Recorder;
+use crate::config::RouteConfig;
 use crate::primitives::metrics::SinkMetrics;
 use crate::primitives::span::SpanQueue;
 use crate::relay::report::board::Board;
@@ -67,9 +68,11 @@ impl Dispatch {
     }
 
     /// Records spans for the sink that was added last. `system` is its `messaging.system`.
-    pub fn record_spans(&mut self, queue: SpanQueue, system: &'static str) {
+    pub fn record_spans(&mut self, queue: SpanQueue, system: &'static str, routes: &[RouteConfig]) {
         if let Some(sink) = self.sinks.last_mut() {
-            sink.spans = Some(SinkSpans { queue, system });
+            let templates =
+                routes.iter().map(|it| it.target.template_with_id().map(Into::into)).collect();
+            sink.spans = Some(SinkSpans { queue, system, templates });
         }
     }
 

@@ -203,9 +203,20 @@ impl Intake {
             }
             Routed::Undeliverable(event) => {
                 let number = cx.marks.event();
-                if !parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
-                    parker.on_unroutable(cx, event, self.transaction, number, place, share);
+                if parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
+                    return;
                 }
+                if event.provisional.is_some() {
+                    // A new schema version can deliver it before a resend of its key ends.
+                    let earlier = cx.resending.release_key(event.ordering_key);
+                    parker.release_live(cx, earlier);
+                    cx.resending.note_id(
+                        event.ordering_key,
+                        event.id.as_bytes(),
+                        &self.transaction,
+                    );
+                }
+                parker.on_unroutable(cx, event, self.transaction, number, place, share);
             }
         }
     }

@@ -2,9 +2,10 @@
 //!
 //! This file decides which events must wait and when they are stored. [`rejection`] applies the routes' policies,
 //! [`retry`] sends waiting events again, [`requests`] serves operators, [`outage`] suspends parking up to the [`wal_budget`], and [`recall`]
-//! takes events back from the sinks.
+//! takes events back from the sinks. [`schema_wait`] defers the policies until the schemas are refreshed.
 
 mod convert;
+mod schema_wait;
 mod rejection;
 mod retry;
 mod requests;
@@ -15,6 +16,7 @@ mod recall;
 use std::collections::HashSet;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::warn;
 
 pub(super) use self::convert::{prefix_key, unroutable_key};
@@ -60,6 +62,9 @@ pub(super) struct Parker {
     deferred_tables: HashSet<(String, String)>,
     outage: OutageState,
     drop_log: LogLimit,
+    /// The start of the session.
+    pub(super) opened_at: Instant,
+    schemas_retried_at: Instant,
 }
 
 impl Parker {
@@ -86,6 +91,8 @@ impl Parker {
             deferred_tables,
             outage: OutageState::default(),
             drop_log: LogLimit::new(DROP_LOG_INTERVAL),
+            opened_at: cx.now.instant,
+            schemas_retried_at: cx.now.instant,
         };
         parker.reconcile(cx, content, &HashSet::new(), &[]);
         parker
@@ -269,6 +276,7 @@ impl Parker {
 
     /// The periodic work: recalls blocked events, stores those that have waited long enough, and schedules retries.
     pub(super) fn sweep(&mut self, cx: &mut Context<'_>) {
+        self.apply_schema_updates(cx);
         self.update_breakers(cx);
         if cx.shutdown.is_connected() {
             self.recall_blocked(cx);

@@ -15,6 +15,7 @@ mod writes;
 mod schedule;
 mod retries;
 mod reconcile;
+mod schema_wait;
 mod report;
 #[cfg(feature = "internals")]
 mod invariants;
@@ -37,6 +38,7 @@ use self::retries::Retries;
 pub use self::retries::RetryId;
 use self::schedule::Budgets;
 pub use self::schedule::MAX_PROBES;
+pub use self::schema_wait::SCHEMA_REFRESH;
 pub use self::writes::Flush;
 use self::writes::StoreWrites;
 use crate::outbox::Place;

@@ -82,6 +82,19 @@ fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: Resent
             cx.receipts.discarded(&event, cx.now, || dropped_by(None, None));
             discarded()
         }
+        Routed::Undeliverable(event)
+            if event
+                .provisional
+                .as_ref()
+                .is_some_and(|it| it.request_refresh(parker.opened_at)) =>
+        {
+            let attempt =
+                FailedAttempt { failure: event.reason, healthy_at: None, is_blocked: false };
+            let (result, destination) = (ResendResult::Failed(attempt), None);
+            let outcome =
+                ResendOutcome { result, destination, may_have_arrived: false, pauses_key: true };
+            return cx.resending.reporter.on_outcome(ticket, key, outcome);
+        }
         Routed::Undeliverable(event) => {
             // An earlier schema may have accepted the event, whatever the route does with it now.
             let rejection = match SCHEMA_CODES.contains(&event.word) {

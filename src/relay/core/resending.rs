@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use self::reporter::ResendReporter;
 use super::unsettled::Unsettled;
+use crate::outbox::Transaction;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::resend::NotedEvent;
 use crate::routing::RoutedEvent;
@@ -80,10 +81,15 @@ impl Resending {
 
     /// Notes a live event if its key is watched.
     pub fn note(&mut self, event: &RoutedEvent) {
-        let key = event.ordering_key.filter(|_| !self.has_overflowed);
+        self.note_id(event.ordering_key, &event.id, &event.transaction);
+    }
+
+    /// The same for an event that is not routed yet.
+    pub fn note_id(&mut self, key: Option<u64>, id: &[u8], transaction: &Transaction) {
+        let key = key.filter(|_| !self.has_overflowed);
         if let Some(watched) = key.and_then(|key| self.watched.get_mut(&key)) {
-            let id = String::from_utf8_lossy(&event.id).into_owned();
-            watched.noted.push(NotedEvent { id, xid: event.transaction.id() });
+            let id = String::from_utf8_lossy(id).into_owned();
+            watched.noted.push(NotedEvent { id, xid: transaction.id() });
             self.noted += 1;
             self.has_overflowed = self.noted > MAX_NOTED;
         }

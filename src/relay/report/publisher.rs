@@ -8,7 +8,7 @@ use super::state::{LastError, RelayStatus, SinkStatus, State};
 use crate::primitives::timestamp::Timestamp;
 
 /// The only writer of a relay's status.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Publisher {
     status: watch::Sender<RelayStatus>,
     journal: Journal,

@@ -175,12 +175,23 @@ pub struct RelayStatus {
     /// Why the stored state cannot be read or written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state_error: Option<StateError>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stale_schemas: Option<StaleSchemas>,
     /// What last went wrong; it stays when that is over.
     pub last_error: Option<LastError>,
     /// When it began with the configuration in force.
     pub started_at: Timestamp,
     /// How often the replication connection was made again.
     pub reconnects: u64,
+}
+
+/// The subjects whose last refresh has failed, with the first of them.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct StaleSchemas {
+    pub subjects: u64,
+    pub subject: String,
+    pub reason: String,
+    pub fix: String,
 }
 
 impl RelayStatus {

@@ -57,7 +57,9 @@ impl<B: Backend> Relay<B> {
     /// Loads them once, so that a registry outage after a reload's validation does not stop delivery.
     async fn load_schemas(&mut self) -> Result<(), Failure> {
         if self.schemas.get().is_none() {
-            let loaded = Box::pin(registry::ask(&mut self.config.routes)).await?;
+            let loaded =
+                Box::pin(registry::ask(&mut self.config.routes, registry::LoadPurpose::Relay))
+                    .await?;
             self.schemas.get_or_init(|| loaded);
         }
         Ok(())
@@ -96,7 +98,11 @@ impl<B: Backend> Relay<B> {
         {
             dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
             if let Some(queue) = &self.spans {
-                dispatch.record_spans(queue.clone(), config.messaging_system());
+                dispatch.record_spans(
+                    queue.clone(),
+                    config.messaging_system(),
+                    &self.config.routes,
+                );
             }
             if self.config.source.batches_adaptively() && config.batches_adaptively() {
                 dispatch.batch_adaptively(self.config.max_sink_delay());

@@ -1,164 +1,272 @@
-//! Converts a parsed schema to a list of types that refer to each other by index.
+//! Parses schemas into a list of types that refer to each other by index.
+//!
+//! It accepts what registries hold, which is more than the specification allows: any name, comments, invalid defaults, and named
+//! types in any order. An invalid logical type is ignored, as the specification requires.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-use apache_avro::Schema;
-use apache_avro::schema::{DecimalSchema, InnerDecimalSchema, Name, UuidSchema};
 use serde_json::Value;
 
 use super::decimal::MAX_PRECISION;
 use super::scalar::Scalar;
 use super::temporal::{DAYS, MICROS, MILLIS, Temporal};
-use super::{AvroSchema, AvroType, RecordField, TypeIndex};
+use super::{AvroSchema, AvroType, RecordField, TypeIndex, TypeNames};
 use crate::schema::SchemaTexts;
 
+const PRIMITIVES: [&str; 8] =
+    ["null", "boolean", "int", "long", "float", "double", "bytes", "string"];
+
 pub(super) fn compile(texts: &SchemaTexts) -> Result<AvroSchema, String> {
-    let mut documents =
-        texts.parsed()?.into_iter().map(|(_, document)| hide_defaults(document).to_string());
-    let root = documents.next().unwrap_or_default();
-    let (root, others) =
-        Schema::parse_str_with_list(&root, documents).map_err(|it| it.to_string())?;
+    let documents = texts.parsed(without_comments)?;
     let mut compiler = Compiler::default();
-    others.iter().chain([&root]).for_each(|it| compiler.define(it));
-    let root = compiler.index(&root)?;
-    let mut types = Vec::new();
-    while let Some(next) = compiler.found.get(types.len()) {
-        types.push(compiler.convert(next)?);
+    // The root comes last, so that its definitions prevail.
+    for (_, document) in documents.iter().skip(1).chain(documents.first()) {
+        compiler.define(document, "");
     }
-    Ok(AvroSchema { types, root })
+    let root = compiler.resolve(documents.first().map_or(&Value::Null, |it| &it.1), "")?;
+    let (root, mut types, mut names) = (compiler.index(root), Vec::new(), Vec::new());
+    while let Some(next) = compiler.found.get(types.len()).cloned() {
+        types.push(compiler.convert(&next)?);
+        names.push(next.names());
+    }
+    Ok(AvroSchema { types, names, root })
 }
 
-/// The attribute under which a field's default passes through the parser.
-const DEFAULT: &str = "pgoutbox.default";
-
-/// The parser rejects some valid defaults, such as those of decimals, and registries hold schemas with invalid ones.
-/// A default is therefore checked only when an event needs it.
-fn hide_defaults(mut schema: Value) -> Value {
-    let is_enum = schema.get("symbols").is_some();
-    match &mut schema {
-        Value::Array(items) => items.iter_mut().for_each(|it| *it = hide_defaults(it.take())),
-        Value::Object(members) if !is_enum => {
-            let default = members.remove("default");
-            members.values_mut().for_each(|it| *it = hide_defaults(it.take()));
-            members.extend(default.map(|it| (DEFAULT.to_owned(), it)));
-        }
-        _ => {}
-    }
-    schema
+/// A type that is not a reference.
+#[derive(Clone)]
+struct Definition<'a> {
+    /// Such as `long`, `record` or `union`.
+    kind: &'a str,
+    json: &'a Value,
+    /// The JSON with its `logicalType`.
+    logical: &'a Value,
+    /// Empty unless it is a named type.
+    name: String,
+    namespace: String,
 }
 
 #[derive(Default)]
 struct Compiler<'a> {
-    definitions: HashMap<&'a Name, &'a Schema>,
-    indexes: HashMap<&'a Name, TypeIndex>,
+    /// By full name or alias.
+    definitions: HashMap<String, Definition<'a>>,
+    indexes: HashMap<String, TypeIndex>,
     /// By index, in breadth-first order from the root.
-    found: Vec<&'a Schema>,
+    found: Vec<Definition<'a>>,
+}
+
+impl<'a> Definition<'a> {
+    fn new(kind: &'a str, json: &'a Value, enclosing: &str) -> Self {
+        let name = text(json, "name").filter(|_| is_named(kind));
+        let name = name.map(|it| full_name(it, text(json, "namespace").unwrap_or(enclosing)));
+        let namespace =
+            name.as_ref().map_or(enclosing, |it| it.rsplit_once('.').map_or("", |it| it.0));
+        Self {
+            kind,
+            json,
+            logical: json,
+            namespace: namespace.to_owned(),
+            name: name.unwrap_or_default(),
+        }
+    }
+
+    /// In Avro's JSON encoding: the full name of a named type, and otherwise the name of the underlying type.
+    fn branch_name(&self) -> String {
+        if self.name.is_empty() { self.kind.to_owned() } else { self.name.clone() }
+    }
+
+    fn names(&self) -> TypeNames {
+        let unqualified = |name: &str| name.rsplit('.').next().unwrap_or_default().to_owned();
+        let aliases = |json| list(json, "aliases").iter().filter_map(Value::as_str);
+        TypeNames {
+            own: [&*self.name].into_iter().chain(aliases(self.json)).map(unqualified).collect(),
+            field_aliases: Vec::from_iter(
+                list(self.json, "fields").iter().map(|it| aliases(it).map(str::to_owned).collect()),
+            ),
+            has_default_symbol: self.json.get("default").is_some(),
+        }
+    }
 }
 
 impl<'a> Compiler<'a> {
-    fn define(&mut self, schema: &'a Schema) {
-        match schema {
-            Schema::Ref { .. } => return,
-            Schema::Array(it) => self.define(&it.items),
-            Schema::Map(it) => self.define(&it.types),
-            Schema::Union(it) => it.variants().iter().for_each(|it| self.define(it)),
-            Schema::Record(it) => it.fields.iter().for_each(|it| self.define(&it.schema)),
-            _ => {}
+    /// Records the named types within `json`.
+    fn define(&mut self, json: &'a Value, namespace: &str) {
+        let own = Definition::new(text(json, "type").unwrap_or_default(), json, namespace);
+        let parts = ["type", "items", "values"].into_iter().filter_map(|key| json.get(key));
+        let fields = list(json, "fields").iter().filter_map(|it| it.get("type"));
+        for part in parts.chain(fields).chain(json.as_array().into_iter().flatten()) {
+            self.define(part, &own.namespace);
         }
-        self.definitions.extend(schema.name().map(|name| (name, schema)));
+        if !own.name.is_empty() {
+            for alias in list(json, "aliases").iter().filter_map(Value::as_str) {
+                self.definitions.entry(full_name(alias, &own.namespace)).or_insert(own.clone());
+            }
+            self.definitions.insert(own.name.clone(), own);
+        }
     }
 
-    fn index(&mut self, mut schema: &'a Schema) -> Result<TypeIndex, String> {
+    fn resolve(&self, json: &'a Value, namespace: &str) -> Result<Definition<'a>, String> {
+        let inner = json.get("type").unwrap_or(json);
+        let kind = match inner {
+            Value::Array(_) => return Ok(Definition::new("union", inner, namespace)),
+            Value::Object(_) if json.get("type").is_some() => {
+                let mut found = self.resolve(inner, namespace)?;
+                if found.logical.get("logicalType").is_none() && found.name.is_empty() {
+                    found.logical = json;
+                }
+                return Ok(found);
+            }
+            Value::String(kind) => kind.as_str(),
+            _ => return Err("a type must be a name, a list, or an object with `type`".to_owned()),
+        };
+        let own = Definition::new(kind, json, namespace);
+        if PRIMITIVES.contains(&kind) || json.is_object() && matches!(kind, "array" | "map") {
+            return Ok(own);
+        }
+        let name = if own.name.is_empty() { full_name(kind, namespace) } else { own.name };
+        let found = self.definitions.get(&name).or_else(|| self.definitions.get(kind));
+        found.cloned().ok_or_else(|| match is_named(kind) {
+            true => format!("each `{kind}` must be an object with a `name`"),
+            false => format!("type `{name}` is not defined"),
+        })
+    }
+
+    fn index(&mut self, definition: Definition<'a>) -> TypeIndex {
         let next = TypeIndex(self.found.len());
-        if let Some(name) = schema.name() {
-            if let Some(known) = self.indexes.get(name) {
-                return Ok(*known);
+        if !definition.name.is_empty() {
+            let known = *self.indexes.entry(definition.name.clone()).or_insert(next);
+            if known != next {
+                return known;
             }
-            schema = self
-                .definitions
-                .get(name)
-                .ok_or_else(|| format!("type `{name}` is not defined"))?;
-            self.indexes.insert(name, next);
         }
-        self.found.push(schema);
-        Ok(next)
+        self.found.push(definition);
+        next
     }
 
-    fn convert(&mut self, schema: &'a Schema) -> Result<AvroType, String> {
-        Ok(match schema {
-            Schema::Array(it) => AvroType::Array(self.index(&it.items)?),
-            Schema::Map(it) => AvroType::Map(self.index(&it.types)?),
-            Schema::Union(it) => {
-                let branches =
-                    it.variants().iter().map(|it| Ok((branch_name(it), self.index(it)?)));
-                AvroType::Union(branches.collect::<Result<_, String>>()?)
-            }
-            Schema::Record(it) => {
-                let fields = it.fields.iter().map(|it| {
-                    let default = it.custom_attributes.get(DEFAULT).map(Value::to_string);
+    fn convert(&mut self, definition: &Definition<'a>) -> Result<AvroType, String> {
+        let Definition { kind, json, namespace, .. } = definition;
+        let lacks = |key| format!("`{}` needs a valid `{key}`", definition.branch_name());
+        let mut part = |json: &'a Value, key| {
+            let found = self.resolve(json.get(key).ok_or_else(|| lacks(key))?, namespace)?;
+            Ok::<_, String>(self.index(found))
+        };
+        Ok(match *kind {
+            "array" => AvroType::Array(part(json, "items")?),
+            "map" => AvroType::Map(part(json, "values")?),
+            "record" => {
+                let fields =
+                    json.get("fields").and_then(Value::as_array).ok_or_else(|| lacks("fields"))?;
+                let fields = fields.iter().map(|field| {
                     Ok(RecordField {
-                        name: it.name.clone(),
-                        kind: self.index(&it.schema)?,
-                        default,
+                        name: text(field, "name").ok_or_else(|| lacks("name"))?.to_owned(),
+                        kind: part(field, "type")?,
+                        default: field.get("default").map(Value::to_string),
                     })
                 });
-                AvroType::Record(fields.collect::<Result<_, String>>()?)
+                let fields = fields.collect::<Result<Vec<_>, String>>()?;
+                require_distinct(fields.iter().map(|it| &it.name))?;
+                AvroType::Record(fields)
             }
-            other => AvroType::Scalar(scalar(other)?),
+            "union" => {
+                let mut branches = Vec::new();
+                for branch in json.as_array().into_iter().flatten() {
+                    let found = self.resolve(branch, namespace)?;
+                    if found.kind == "union" {
+                        return Err("a union contains a union".to_owned());
+                    }
+                    branches.push((found.branch_name(), self.index(found)));
+                }
+                AvroType::Union(branches)
+            }
+            "enum" => {
+                let symbols = json.get("symbols").cloned().unwrap_or_default();
+                let symbols: Vec<String> =
+                    serde_json::from_value(symbols).map_err(|_| lacks("symbols"))?;
+                require_distinct(symbols.iter())?;
+                AvroType::Scalar(Scalar::Enum(symbols))
+            }
+            "fixed" => AvroType::Scalar(scalar(
+                definition,
+                Some(count(json, "size").ok_or_else(|| lacks("size"))?),
+            )?),
+            _ => AvroType::Scalar(scalar(definition, None)?),
         })
     }
 }
 
-fn scalar(schema: &Schema) -> Result<Scalar, String> {
-    Ok(match schema {
-        Schema::Null => Scalar::Null,
-        Schema::Boolean => Scalar::Boolean,
-        Schema::Int => Scalar::Int,
-        Schema::Long => Scalar::Long,
-        Schema::Float => Scalar::Float,
-        Schema::Double => Scalar::Double,
-        Schema::String => Scalar::String,
-        Schema::Bytes => Scalar::Bytes { size: None },
-        Schema::Fixed(it) | Schema::Duration(it) => Scalar::Bytes { size: Some(it.size) },
-        Schema::Enum(it) => Scalar::Enum(it.symbols.clone()),
-        Schema::Decimal(DecimalSchema { precision, scale, inner }) => {
-            let size = if let InnerDecimalSchema::Fixed(it) = inner { Some(it.size) } else { None };
-            if precision.get().max(size.unwrap_or(0)) > MAX_PRECISION {
+/// `size` is set for a `fixed`.
+fn scalar(definition: &Definition<'_>, size: Option<usize>) -> Result<Scalar, String> {
+    use Temporal::{Date, LocalTimestamp, Time, Timestamp};
+    let json = definition.logical;
+    let scale = json.get("scale").map_or(Some(0), |_| count(json, "scale"));
+    let digits = count(json, "precision").zip(scale).filter(|(all, scale)| *all >= (*scale).max(1));
+    Ok(match (definition.kind, text(json, "logicalType").unwrap_or_default(), digits) {
+        ("bytes" | "fixed", "decimal", Some((precision, scale))) => {
+            if precision.max(size.unwrap_or(0)) > MAX_PRECISION {
                 return Err(format!("a decimal has more than {MAX_PRECISION} digits"));
             }
-            Scalar::Decimal { precision: precision.get(), scale: *scale, size }
+            Scalar::Decimal { precision, scale, size }
         }
-        Schema::Uuid(UuidSchema::String) => Scalar::Uuid,
-        Schema::Uuid(UuidSchema::Bytes) => Scalar::BinaryUuid { size: None },
-        Schema::Uuid(UuidSchema::Fixed(it)) => Scalar::BinaryUuid { size: Some(it.size) },
-        Schema::Date => Scalar::Temporal(Temporal::Date, DAYS),
-        Schema::TimeMillis => Scalar::Temporal(Temporal::Time, MILLIS),
-        Schema::TimeMicros => Scalar::Temporal(Temporal::Time, MICROS),
-        Schema::TimestampMillis => Scalar::Temporal(Temporal::Timestamp, MILLIS),
-        Schema::TimestampMicros => Scalar::Temporal(Temporal::Timestamp, MICROS),
-        Schema::TimestampNanos => Scalar::Temporal(Temporal::Timestamp, 1),
-        Schema::LocalTimestampMillis => Scalar::Temporal(Temporal::LocalTimestamp, MILLIS),
-        Schema::LocalTimestampMicros => Scalar::Temporal(Temporal::LocalTimestamp, MICROS),
-        Schema::LocalTimestampNanos => Scalar::Temporal(Temporal::LocalTimestamp, 1),
-        _ => {
+        ("bytes", "big-decimal", _) => {
             return Err("the logical type `big-decimal` is not supported: use `decimal`".to_owned());
         }
+        ("string", "uuid", _) => Scalar::Uuid,
+        ("bytes" | "fixed", "uuid", _) if size.is_none_or(|it| it == 16) => {
+            Scalar::BinaryUuid { size }
+        }
+        ("int", "date", _) => Scalar::Temporal(Date, DAYS),
+        ("int", "time-millis", _) => Scalar::Temporal(Time, MILLIS),
+        ("long", "time-micros", _) => Scalar::Temporal(Time, MICROS),
+        ("long", "timestamp-millis", _) => Scalar::Temporal(Timestamp, MILLIS),
+        ("long", "timestamp-micros", _) => Scalar::Temporal(Timestamp, MICROS),
+        ("long", "timestamp-nanos", _) => Scalar::Temporal(Timestamp, 1),
+        ("long", "local-timestamp-millis", _) => Scalar::Temporal(LocalTimestamp, MILLIS),
+        ("long", "local-timestamp-micros", _) => Scalar::Temporal(LocalTimestamp, MICROS),
+        ("long", "local-timestamp-nanos", _) => Scalar::Temporal(LocalTimestamp, 1),
+        ("null", ..) => Scalar::Null,
+        ("boolean", ..) => Scalar::Boolean,
+        ("int", ..) => Scalar::Int,
+        ("long", ..) => Scalar::Long,
+        ("float", ..) => Scalar::Float,
+        ("double", ..) => Scalar::Double,
+        ("string", ..) => Scalar::String,
+        _ => Scalar::Bytes { size },
     })
 }
 
-/// The full name of a named type, and otherwise the name of the underlying type.
-fn branch_name(schema: &Schema) -> String {
-    let underlying = match schema {
-        Schema::Null => "null",
-        Schema::Boolean => "boolean",
-        Schema::Int | Schema::Date | Schema::TimeMillis => "int",
-        Schema::Float => "float",
-        Schema::Double => "double",
-        Schema::String | Schema::Uuid(UuidSchema::String) => "string",
-        Schema::Bytes | Schema::Decimal(_) | Schema::Uuid(_) => "bytes",
-        Schema::Array(_) => "array",
-        Schema::Map(_) => "map",
-        _ => "long",
+fn is_named(kind: &str) -> bool {
+    matches!(kind, "record" | "enum" | "fixed")
+}
+
+fn full_name(name: &str, namespace: &str) -> String {
+    match name.contains('.') || namespace.is_empty() {
+        true => name.strip_prefix('.').unwrap_or(name).to_owned(),
+        false => format!("{namespace}.{name}"),
+    }
+}
+
+fn text<'a>(json: &'a Value, key: &str) -> Option<&'a str> {
+    json.get(key)?.as_str()
+}
+
+fn count(json: &Value, key: &str) -> Option<usize> {
+    json.get(key)?.as_u64()?.try_into().ok()
+}
+
+fn list<'a>(json: &'a Value, key: &str) -> &'a [Value] {
+    json.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+}
+
+fn require_distinct<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<(), String> {
+    let mut seen = HashSet::new();
+    names.find(|it| !seen.insert(*it)).map_or(Ok(()), |it| Err(format!("`{it}` is declared twice")))
+}
+
+/// Keeps the line numbers.
+fn without_comments(text: &str) -> String {
+    let tokens = regex::Regex::new(r#"(?s)("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/"#);
+    let replace = |token: &regex::Captures<'_>| match token.get(1) {
+        Some(string) => string.as_str().to_owned(),
+        None => token.get_match().as_str().replace(|it| it != '\n', " "),
     };
-    schema.name().map_or_else(|| underlying.to_owned(), |name| name.fullname(None))
+    tokens.map_or(text.into(), |it| it.replace_all(text, replace)).into_owned()
 }

@@ -37,7 +37,8 @@ impl Decoder<'_> {
             AvroType::Record(fields) => {
                 self.json.push('{');
                 for (index, field) in fields.iter().enumerate() {
-                    self.json.extend([if index == 0 { "\"" } else { ",\"" }, &field.name, "\":"]);
+                    let name = serde_json::to_string(&field.name).ok()?;
+                    self.json.extend([if index == 0 { "" } else { "," }, &name, ":"]);
                     self.read(field.kind, depth + 1)?;
                 }
                 self.json.push('}');

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use super::binary::{write_bytes, write_count};
 use super::members::Members;
 use super::{AvroSchema, AvroType, RecordField, TypeIndex};
-use crate::schema::{MAX_DEPTH, Violation};
+use crate::schema::{MAX_DEPTH, OptionalMembers, Violation};
 
 /// Defaults can make the output much larger than the payload.
 pub(super) const MAX_OUTPUT: usize = 256 << 20;
@@ -17,6 +17,7 @@ pub(super) struct Encoder<'s> {
     depth: usize,
     /// The JSON is a field's default.
     is_default: bool,
+    optional: OptionalMembers,
 }
 
 /// A branch of a union, and the JSON to encode with it.
@@ -28,8 +29,8 @@ struct Choice<'j> {
 }
 
 impl<'s> Encoder<'s> {
-    pub(super) fn new(schema: &'s AvroSchema) -> Self {
-        Self { schema, depth: 0, is_default: false }
+    pub(super) fn new(schema: &'s AvroSchema, optional: OptionalMembers) -> Self {
+        Self { schema, depth: 0, is_default: false, optional }
     }
 
     pub(super) fn write(
@@ -43,14 +44,19 @@ impl<'s> Encoder<'s> {
                 Err(Violation::new(format!("exceeds {} MiB in Avro", MAX_OUTPUT >> 20)))
             }
             AvroType::Scalar(it) if self.is_default => {
-                it.write_default(json, out).ok_or_else(|| it.violation())
+                it.write_default(json, out).ok_or_else(|| it.violation(json))
             }
-            AvroType::Scalar(it) => it.write_json(json, out).ok_or_else(|| it.violation()),
+            AvroType::Scalar(it) => it.write_json(json, out).ok_or_else(|| it.violation(json)),
             AvroType::Array(items) => self.nested()?.write_array(*items, json, out),
             AvroType::Map(values) => self.nested()?.write_map(*values, json, out),
             AvroType::Record(fields) => self.nested()?.write_record(fields, json, out),
             AvroType::Union(branches) => {
                 let choice = self.choose(branches, json)?;
+                if choice.json.len() < json.len()
+                    && let AvroType::Scalar(scalar) = &self.schema[choice.kind]
+                {
+                    scalar.reject_if_ambiguous(choice.json)?;
+                }
                 write_count(choice.position, out);
                 self.write(choice.kind, choice.json, out)
             }
@@ -77,7 +83,8 @@ impl<'s> Encoder<'s> {
     }
 
     fn write_map(self, kind: TypeIndex, json: &str, out: &mut Vec<u8>) -> Result<(), Violation> {
-        let Members(members) = Members::parse(json)?;
+        let Members(mut members) = Members::parse(json)?;
+        members.retain(|(_, value)| !self.omits(Some(kind), value));
         write_count(members.len(), out);
         for (name, value) in &members {
             write_bytes(name.as_bytes(), out);
@@ -95,7 +102,10 @@ impl<'s> Encoder<'s> {
     ) -> Result<(), Violation> {
         let (members, mut used) = (Members::parse(json)?, 0);
         for RecordField { name, kind, default } in fields {
-            let written = match (members.get(name).inspect(|_| used += 1), default) {
+            let written = match (
+                members.get(name).inspect(|_| used += 1).filter(|it| !self.omits(Some(*kind), it)),
+                default,
+            ) {
                 (Some(value), _) => self.write(*kind, value, out),
                 (None, Some(default)) => Self { is_default: true, ..self }
                     .write(*kind, default, out)
@@ -104,7 +114,8 @@ impl<'s> Encoder<'s> {
             };
             written.map_err(|it| it.in_member(name))?;
         }
-        let unknown = (used < members.0.len()).then(|| unknown_member(fields, &members)).flatten();
+        let unknown =
+            (used < members.0.len()).then(|| self.unknown_member(fields, &members)).flatten();
         unknown.map_or(Ok(()), |name| {
             Err(Violation::new("is not a field of its record").in_member(name))
         })
@@ -136,6 +147,11 @@ impl<'s> Encoder<'s> {
         for (position, (_, kind)) in branches.iter().enumerate() {
             fitting.extend(Some(Choice { position, kind: *kind, json }).filter(fits));
             fitting.extend(named.filter(|it| it.position == position));
+        }
+        // Records may differ only in a tag.
+        let holds_members = |it: &Choice<'_>| self.holds_members(it, members.as_ref());
+        if fitting.len() > 1 && !self.is_default && fitting.iter().any(holds_members) {
+            fitting.retain(|it| holds_members(it));
         }
         let rank = |it: &&Choice<'_>| {
             if let AvroType::Scalar(it) = &self.schema[it.kind] { it.numeric_rank() } else { None }
@@ -174,13 +190,40 @@ impl<'s> Encoder<'s> {
             (AvroType::Map(_), Some(_)) => true,
             (AvroType::Record(fields), Some(members)) => {
                 fields.iter().all(|it| it.default.is_some() || members.get(&it.name).is_some())
-                    && unknown_member(fields, members).is_none()
+                    && self.unknown_member(fields, members).is_none()
             }
             _ => false,
         }
     }
-}
 
-fn unknown_member<'m>(fields: &[RecordField], members: &'m Members<'_>) -> Option<&'m str> {
-    members.0.iter().map(|(name, _)| &**name).find(|name| fields.iter().all(|it| it.name != *name))
+    /// Whether a record's fields accept the values of the members, as far as one level shows.
+    fn holds_members(self, choice: &Choice<'_>, members: Option<&Members<'_>>) -> bool {
+        let (AvroType::Record(fields), Some(members)) = (&self.schema[choice.kind], members) else {
+            return true;
+        };
+        fields.iter().all(|field| {
+            let json = members.get(&field.name).filter(|it| !self.omits(Some(field.kind), it));
+            json.is_none_or(|json| self.may_hold(field.kind, json))
+        })
+    }
+
+    /// Whether a member is optional, and has no field, or one of a `kind` that cannot hold it.
+    fn omits(self, kind: Option<TypeIndex>, json: &str) -> bool {
+        let OptionalMembers { nulls, empty_arrays } = self.optional;
+        let fits = |kind| self.fits(&Choice { position: 0, kind, json }, None);
+        (nulls && json == "null" || empty_arrays && json == "[]")
+            && !kind.is_some_and(|kind| match &self.schema[kind] {
+                AvroType::Union(branches) => branches.iter().any(|it| fits(it.1)),
+                _ => fits(kind),
+            })
+    }
+
+    fn unknown_member<'m>(
+        self,
+        fields: &[RecordField],
+        members: &'m Members<'_>,
+    ) -> Option<&'m str> {
+        let required = members.0.iter().filter(|(_, json)| !self.omits(None, json));
+        required.map(|(name, _)| &**name).find(|name| fields.iter().all(|it| it.name != *name))
+    }
 }

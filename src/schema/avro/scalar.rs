@@ -57,7 +57,25 @@ impl Scalar {
                     unquote(json)?.chars().map(|it| it.try_into().ok()).collect();
                 write_sized(&bytes?, *size, out)
             }
+            Self::Uuid => Self::String.write_json(json, out),
             _ => self.write_json(json, out),
+        }
+    }
+
+    /// For a branch that is named as in Avro's JSON encoding. A decimal has one character per byte there, and these may be digits.
+    pub(super) fn reject_if_ambiguous(&self, json: &str) -> Result<(), Violation> {
+        let (Self::Decimal { precision, scale, size }, Some(text)) = (self, unquote(json)) else {
+            return Ok(());
+        };
+        let has_scale = text.split_once('.').is_some_and(|it| *scale > 0 && it.1.len() == *scale);
+        let may_be_bytes = size.is_none_or(|it| it == text.len())
+            && text.len() <= *precision
+            && decimal::unscaled(&decimal::to_text(text.as_bytes(), 0), *precision, 0).is_some();
+        match may_be_bytes && !has_scale {
+            true => Err(Violation::new(
+                "may be a decimal's bytes, as in Avro's JSON encoding; write it as a number, or without the name of its branch",
+            )),
+            false => Ok(()),
         }
     }
 
@@ -112,7 +130,8 @@ impl Scalar {
                 )?;
             }
             Self::Temporal(kind, unit) => {
-                write_long(integer().filter(|it| kind.holds(*it, *unit))?, out);
+                let is_valid = |it: &i64| kind.holds(*it, *unit) && !kind.is_in_seconds(text);
+                write_long(integer().filter(is_valid)?, out);
             }
             _ => return None,
         }
@@ -171,7 +190,7 @@ impl Scalar {
         [Self::Int, Self::Long, Self::Double, Self::Float].iter().position(|it| it == self)
     }
 
-    pub(super) fn violation(&self) -> Violation {
+    pub(super) fn violation(&self, json: &str) -> Violation {
         let expected = match self {
             Self::Null => "null",
             Self::Boolean => "a boolean",
@@ -187,6 +206,10 @@ impl Scalar {
                 &format!("a decimal with precision {precision} and scale {scale}")
             }
             Self::Uuid | Self::BinaryUuid { .. } => "a UUID",
+            Self::Temporal(kind, _) if kind.is_in_seconds(json) => &format!(
+                "an RFC 3339 {}, or an integer in the type's unit, but looks like epoch seconds; with Jackson, disable `WRITE_DATES_AS_TIMESTAMPS`",
+                kind.description()
+            ),
             Self::Temporal(kind, _) => {
                 &format!("an RFC 3339 {}, or an integer in its range", kind.description())
             }

@@ -41,6 +41,18 @@ impl Temporal {
         }
     }
 
+    /// Whether a number has a decimal point or an exponent, and is plausible only as seconds since 1970. As milliseconds, it
+    /// would precede March 1973, and as days, follow the year 9999.
+    pub(super) fn is_in_seconds(self, number: &str) -> bool {
+        let range = match self {
+            Self::Date => 3e6..1e11,
+            Self::Time => return false,
+            Self::Timestamp | Self::LocalTimestamp => 1.0..1e11,
+        };
+        number.contains(['.', 'e', 'E'])
+            && number.parse().is_ok_and(|it: f64| range.contains(&it.abs()))
+    }
+
     pub(super) fn description(self) -> &'static str {
         match self {
             Self::Date => "date",

@@ -1,4 +1,4 @@
-//! The encoder against `apache-avro`'s decoder, with which it shares only the schema parser.
+//! The encoder against `apache-avro`'s decoder, with which it shares no code.
 
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value as Avro;
@@ -15,11 +15,17 @@ fn compile(documents: &[Value]) -> Result<AvroSchema, String> {
     AvroSchema::compile(&texts)
 }
 
+impl AvroSchema {
+    fn encode(&self, json: &[u8]) -> Result<Vec<u8>, Violation> {
+        self.encode_json(&[], json, OptionalMembers::default())
+    }
+}
+
 /// The decoded value, or the violation.
 fn round_trip(schema: Value, json: &str) -> String {
     let schema = compile(&[schema]).unwrap();
     schema
-        .encode_json(&[], json.as_bytes())
+        .encode(json.as_bytes())
         .map_or_else(|it| it.to_string(), |it| schema.decode(&it).unwrap())
 }
 
@@ -144,13 +150,13 @@ fn an_independent_decoder_reads_random_values_of_random_schemas() {
             apache_avro::Schema::parse_str(&schema.to_string()).unwrap(),
             compile(&[schema]).unwrap(),
         );
-        let data = ours.encode_json(&[], format!("{json:#}").as_bytes()).unwrap();
+        let data = ours.encode(format!("{json:#}").as_bytes()).unwrap();
         let mut rest = &data[..];
         let decoded =
             GenericDatumReader::builder(&theirs).build().unwrap().read_value(&mut rest).unwrap();
         assert_eq!((decoded, rest.len()), (expected, 0), "seed {seed}: {json}");
         assert_eq!(
-            ours.encode_json(&[], ours.decode(&data).unwrap().as_bytes()).unwrap(),
+            ours.encode(ours.decode(&data).unwrap().as_bytes()).unwrap(),
             data,
             "seed {seed}"
         );
@@ -162,7 +168,7 @@ fn member_order_and_spelling_do_not_change_the_bytes() {
     let schema = compile(&[json!({"type": "map", "values": "int"})]).unwrap();
     for json in [r#"{"a":1,"b":2}"#, r#" {"\u0062": 2.0, "a": 1e0} "#] {
         assert_eq!(
-            schema.encode_json(&[9], json.as_bytes()).unwrap(),
+            schema.encode_json(&[9], json.as_bytes(), OptionalMembers::default()).unwrap(),
             [9, 4, 2, b'a', 2, 2, b'b', 4, 0]
         );
     }
@@ -211,7 +217,7 @@ fn a_violation_names_the_path_and_the_rule_but_not_the_value() {
 fn an_ambiguous_union_needs_the_name_of_a_branch() {
     let branch = |name| record(name, json!([{"name": "n", "type": "int"}]));
     let schema = compile(&[json!(["double", "long", branch("x.A"), branch("x.B")])]).unwrap();
-    let encode = |json: &str| schema.encode_json(&[], json.as_bytes());
+    let encode = |json: &str| schema.encode(json.as_bytes());
     assert!(encode(r#"{"n": 1}"#).unwrap_err().to_string().contains("several branches"));
     assert_eq!(encode(r#"{"x.B": {"n": 1}}"#).unwrap(), [6, 2]);
     assert_eq!(encode("3").unwrap(), [2, 6]);
@@ -222,7 +228,7 @@ fn a_branch_can_be_named_beside_a_map() {
     let map = json!({"type": "map", "values": "string"});
     let fields = json!([{"name": "a", "type": "string"}]);
     let schema = compile(&[json!([map, record("x.A", fields)])]).unwrap();
-    let branch = |json: &str| schema.encode_json(&[], json.as_bytes()).unwrap()[0];
+    let branch = |json: &str| schema.encode(json.as_bytes()).unwrap()[0];
     assert_eq!([r#"{"map": {"a": "b"}}"#, r#"{"x.A": {"a": "b"}}"#].map(branch), [0, 2]);
     for (json, decoded) in
         [(r#"{"map": {"a": "b"}}"#, r#"{"a":"b"}"#), (r#"{"map": "b"}"#, r#"{"map":"b"}"#)]
@@ -254,4 +260,104 @@ fn nesting_is_limited() {
     let nested = |depth| r#"{"n":"#.repeat(depth) + "null" + &"}".repeat(depth);
     assert_eq!(round_trip(list(), &nested(64)), nested(64));
     assert!(round_trip(list(), &nested(5000)).ends_with("64 levels deep"));
+}
+
+#[test]
+fn epoch_seconds_are_rejected_and_other_numbers_keep_their_value() {
+    let time = |json| round_trip(logical("long", "timestamp-millis"), json);
+    for json in ["1767261600000", "1767261600000.0", "1.7672616e12"] {
+        assert_eq!(time(json), r#""2026-01-01T10:00:00Z""#);
+    }
+    assert_eq!(time("0.0"), r#""1970-01-01T00:00:00Z""#);
+    for json in ["1767261600.000000000", "1767261600.5", "1.7672616E9", "-86400.0"] {
+        assert!(time(json).contains("looks like epoch seconds"), "{json}");
+    }
+    assert!(round_trip(logical("int", "date"), "1767261600.0").contains("epoch seconds"));
+}
+
+#[test]
+fn a_named_decimal_that_may_be_bytes_is_rejected() {
+    let decimal = |json| round_trip(json!(["null", logical("bytes", "decimal")]), json);
+    assert!(decimal(r#"{"bytes": "09"}"#).contains("Avro's JSON encoding"));
+    for json in
+        [r#""09""#, r#"{"bytes": 9}"#, r#"{"bytes": "9.00"}"#, r#"{"bytes": "9.000000000"}"#]
+    {
+        assert_eq!(decimal(json), r#""9.00""#);
+    }
+}
+
+#[test]
+fn a_tag_selects_among_records_with_the_same_fields() {
+    let branch = |name: &str| {
+        let tag = json!({"type": "enum", "name": format!("{name}Tag"), "symbols": [name]});
+        record(name, json!([{"name": "type", "type": tag}]))
+    };
+    let schema = compile(&[json!([branch("Paid"), branch("Cancelled")])]).unwrap();
+    assert_eq!(schema.encode(br#"{"type": "Cancelled"}"#).unwrap(), [2, 0]);
+}
+
+#[test]
+fn an_optional_member_is_kept_if_its_field_can_hold_it() {
+    let fields = json!([
+        {"name": "lines", "type": {"type": "array", "items": "int"}},
+        {"name": "limit", "type": ["int", "null"], "default": 100},
+        {"name": "count", "type": "int", "default": 7},
+        {"name": "id", "type": logical("string", "uuid"), "default": ""},
+    ]);
+    let schema = compile(&[record("R", fields)]).unwrap();
+    let json = br#"{"lines": [], "limit": null, "count": null, "other": null, "more": []}"#;
+    let data = schema.encode_json(&[], json, OptionalMembers { nulls: true, empty_arrays: true });
+    assert_eq!(
+        schema.decode(&data.unwrap()).unwrap(),
+        r#"{"lines":[],"limit":null,"count":7,"id":""}"#
+    );
+    assert!(schema.encode(json).is_err());
+}
+
+#[test]
+fn schemas_load_as_registries_hold_them() {
+    let mut texts = SchemaTexts::default();
+    for text in [
+        r#"/* "a" */ {"type": "record", "name": "order-service.R", // "b"
+            "fields": [{"name": "beløp//", "type": "Tax"}]}"#,
+        r#"[{"type": "record", "name": "Tax", "fields": [{"name": "in", "type": "Currency"}]}]"#,
+        r#"{"type": "array", "items": {"type": "enum", "name": "Currency", "symbols": ["€"]}}"#,
+    ] {
+        texts.add("test", text).unwrap();
+    }
+    let (schema, json) = (AvroSchema::compile(&texts).unwrap(), r#"{"beløp//":{"in":"€"}}"#);
+    assert_eq!(schema.decode(&schema.encode(json.as_bytes()).unwrap()).unwrap(), json);
+    for (schema, reason) in [
+        (json!({"type": "array", "items": "Tax"}), "type `Tax` is not defined"),
+        (json!({"type": "record", "name": "R"}), "`R` needs a valid `fields`"),
+        (json!(["null", ["int"]]), "a union contains a union"),
+    ] {
+        assert_eq!(compile(&[schema]).unwrap_err(), reason);
+    }
+}
+
+#[test]
+fn resolution_follows_the_specification() {
+    let of = |field: Value| record("R", json!([field]));
+    let named = |name: &str, kind: Value| of(json!({"name": name, "type": kind}));
+    let typed = |kind: Value| named("a", kind);
+    let symbols = |symbols: Value| json!({"type": "enum", "name": "E", "symbols": symbols});
+    for (reader, writer, expected) in [
+        (typed(json!("long")), typed(json!("int")), true),
+        (typed(json!("int")), typed(json!("long")), false),
+        (typed(json!(["null", "R"])), typed(json!(["R", "null"])), true),
+        (typed(json!("int")), typed(json!(["null", "int"])), false),
+        (named("b", json!("int")), typed(json!("int")), false),
+        (of(json!({"name": "b", "type": "int", "default": 0})), typed(json!("int")), true),
+        (of(json!({"name": "b", "type": "int", "aliases": ["a"]})), typed(json!("int")), true),
+        (record("S", json!([])), typed(json!("int")), false),
+        (symbols(json!(["A", "B"])), symbols(json!(["B"])), true),
+        (symbols(json!(["B"])), symbols(json!(["A", "B"])), false),
+        (logical("long", "timestamp-millis"), json!("long"), true),
+        (logical("long", "timestamp-millis"), logical("long", "timestamp-micros"), false),
+    ] {
+        let [reads, wrote] =
+            [&reader, &writer].map(|it| compile(std::slice::from_ref(it)).unwrap());
+        assert_eq!(reads.can_read(&wrote), expected, "{reader} reading {writer}");
+    }
 }

@@ -36,6 +36,7 @@ pub enum ProblemKind {
     Parked,
     IncompleteKeys,
     TopicRecreated,
+    StaleSchemas,
     ScheduleFailed,
     ScheduleOverdue,
     Resharding,

@@ -97,7 +97,8 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpu
     let mut scene = scene(Server::Newest).await;
     let sql = scene.database.connect().await;
     sql.run("CREATE TABLE second (LIKE outbox INCLUDING ALL)").await;
-    scene.settings = scene.settings.with("source.postgres.tables", json!(["public.outbox", "public.second"]));
+    scene.settings =
+        scene.settings.with("source.postgres.tables", json!(["public.outbox", "public.second"]));
     Relay::init(&scene.settings, &scene.database.admin_url());
     let mut relay = Relay::streaming(&scene.settings).await;
     let state = "slot LIKE '%/state'";

@@ -39,12 +39,12 @@ async fn each_topic_is_encoded_with_its_registered_schemas(server: Server) {
     );
 
     // A missing subject is not the event's fault, so `refused: drop` does not apply.
-    let relay = Relay::streaming(&settings).await;
+    let _relay = Relay::streaming(&settings).await;
     database.insert("payment", "k", 2).await;
     database.wait_parked([2]).await;
     let string_id =
         registry.register(&topics.name("payment-value"), "AVRO", r#"["null", "string"]"#).await;
-    relay.reload(&settings);
+    assert!(Relay::subcommand(&settings, "parked", &["retry", "--all"]).status.success());
     let mut records = Reader::new(&topics).read_count(2).to_vec();
     records.sort_by_key(|it| it.topic.clone());
     let framed = |id: u32, data: &[u8]| Some([&[0], &id.to_be_bytes()[..], data].concat());
@@ -100,12 +100,10 @@ async fn a_new_version_reaches_a_standby_and_resends(server: Server) {
 
     standby.terminate().await;
     let _relay = Relay::streaming(&settings).await;
-    let resent =
-        tokio::task::block_in_place(|| Relay::command(&settings, "resend", &["--key", "k"]));
-    assert!(
-        String::from_utf8_lossy(&resent.stderr).contains("may end with an old event"),
-        "{resent:?}"
-    );
+    tokio::task::block_in_place(|| Relay::follow(&settings, "pgoutbox resend --key k"));
+    let values =
+        Vec::from_iter(Reader::new(&topics).read_count(4).iter().map(|it| it.value.clone()));
+    assert_eq!(values[..2], values[2..]);
 
     // A local file keeps selecting its own version.
     let file = tempfile::NamedTempFile::new().unwrap();

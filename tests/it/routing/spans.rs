@@ -22,7 +22,10 @@ use crate::support::{
 };
 
 quick!(the_writer_the_relay_and_the_consumer_share_one_trace);
-on_postgres!(a_hanging_collector_costs_only_spans);
+on_postgres!(
+    a_hanging_collector_costs_only_spans,
+    a_span_is_named_without_its_key_and_counted_if_rejected
+);
 
 const INSERT: &str =
     "INSERT INTO outbox (aggregate_type, aggregate_id, type, trace) SELECT 'order', 'k', 'x',";
@@ -72,6 +75,30 @@ async fn a_hanging_collector_costs_only_spans(server: Server) {
     })
     .await;
     assert!(relay.terminate().await.success());
+}
+
+async fn a_span_is_named_without_its_key_and_counted_if_rejected(server: Server) {
+    // A partial success with one rejected span.
+    let collector = MockCollector::answering("\x0a\x0b\x08\x01\x12\x07too old").await;
+    let (database, topics, settings) = set_up(server).await;
+    topics.create("k", 1, 1, &[]).await;
+    let template = topics.name("${aggregate_id}");
+    let environment = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &*collector.url),
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "HTTP/Protobuf"),
+        ("OTEL_EXPORTER_OTLP_HEADERS", "token=a%20b"),
+        ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", ""),
+        ("OTEL_BSP_SCHEDULE_DELAY", "50"),
+    ];
+    let mut relay =
+        Relay::start_with(&settings.with("routes.0.topic", &*template), &[], &environment);
+    database.sql().run(&format!("{INSERT} '{IDS}-01'")).await;
+    relay.wait_for_log(&["the collector rejected 1 span: too old"]).await;
+    assert_eq!(relay.counter("pgoutbox_spans_total", &["failed"]).await, 1.0);
+    let request = collector.requests.lock().pop().unwrap();
+    assert_eq!(request.headers()["token"], "a b");
+    let exported = TracesData::decode(&**request.body()).unwrap().resource_spans.remove(0);
+    assert_eq!(exported.scope_spans[0].spans[0].name, format!("send {template}"));
 }
 
 async fn set_up(server: Server) -> (Database, Topics, Settings) {

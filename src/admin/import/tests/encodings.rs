@@ -67,7 +67,8 @@ fn only_an_import_without_differences_or_assumed_converters_is_exact() {
         ("transforms.r.regex", "(.*)"),
         ("transforms.r.replacement", "x.$1"),
     ];
-    let is_exact = |parts: &[&[(&str, &str)]]| import(&parts.concat()).0.summary.is_exact();
+    let is_exact =
+        |parts: &[&[(&str, &str)]]| import(&parts.concat()).0.summary.unaccepted(&[]).is_empty();
     assert!(is_exact(&[&exact]) && is_exact(&[&exact, &renamed]));
     let placed =
         |it| is_exact(&[&exact, &[("transforms.outbox.table.fields.additional.placement", it)]]);
@@ -80,4 +81,16 @@ fn only_an_import_without_differences_or_assumed_converters_is_exact() {
     ] {
         assert!(!is_exact(&[&exact, &renamed, &[option]]), "{option:?}");
     }
+}
+
+#[test]
+fn each_difference_can_be_accepted_by_its_name() {
+    let summary = import(&[]).0.summary;
+    let accepted = [crate::admin::import::DifferenceKind::Timestamp];
+    assert_eq!(
+        Vec::from_iter(&summary.unaccepted(&[]) - &summary.unaccepted(&accepted)),
+        ["timestamp"]
+    );
+    assert!(format!("{summary:#}").contains("- [timestamp] The record timestamp"));
+    assert!(summary.to_string().contains("- The record timestamp"));
 }

@@ -12,6 +12,8 @@ use crate::sink::RecordOffset;
 pub(super) struct SinkSpans {
     pub(super) queue: SpanQueue,
     pub(super) system: &'static str,
+    /// By route.
+    pub(super) templates: Vec<Option<Arc<str>>>,
 }
 
 impl SinkSpans {
@@ -36,6 +38,7 @@ impl SinkSpans {
             end: now,
             system: self.system,
             destination: Arc::clone(destination),
+            template: self.templates.get(usize::from(event.route.0)).cloned().flatten(),
             routing_key: routing_key.filter(|it| !it.is_empty()).cloned(),
             event_id: String::from_utf8_lossy(&event.id).into_owned(),
             record: outcome.ok().flatten().map(|it| (it.partition, it.offset)),

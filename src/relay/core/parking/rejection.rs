@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tracing::{error, warn};
 
-use super::{Parker, convert};
+use super::{Parker, convert, schema_wait};
 use crate::config::Refused;
 use crate::outbox::{OutboxEvent, Place, Transaction};
 use crate::primitives::failure::{Class, Failure, FailureScope};
@@ -107,9 +107,27 @@ impl Parker {
         place: Place,
         share: &Share,
     ) {
+        let held = convert::held_row(cx, event.event.clone(), transaction, number, place, share);
+        self.on_held_unroutable(cx, event, held);
+    }
+
+    /// `held` has the event's time of arrival and its earlier refusal.
+    pub(super) fn on_held_unroutable(
+        &mut self,
+        cx: &mut Context<'_>,
+        event: Undeliverable,
+        held: HeldEvent,
+    ) {
+        let queue = QueueId::new(event.sink, convert::unroutable_key(&event), held.place);
+        let held =
+            HeldEvent { id: event.id.clone(), destination: event.destination.clone(), ..held };
+        if let Some(cause) = schema_wait::cause(cx, &event, held.since, held.refusal.as_ref()) {
+            let refusal = convert::refusal(held.refusal.as_ref(), &cause, 0);
+            let refusal = Some(Refusal { attempts: 0, letter: None, ..refusal });
+            return self.hold(cx, queue, HeldEvent { refusal, fate: Fate::Parked, ..held }, cause);
+        }
         let cause = count_unroutable(cx, &event);
-        let key = convert::unroutable_key(&event);
-        let Undeliverable { id, event: row, route, sink, destination, .. } = event;
+        let Undeliverable { event: row, route, destination, .. } = event;
         cx.pipeline.journal.see(
             &row,
             &destination,
@@ -118,15 +136,9 @@ impl Parker {
         );
         let fate = self.decide(cx, &row, route, &cause, true, 1);
         record_if_dead(cx, &row, fate, &cause);
-        let Some(fate) = fate else { return cx.marks.settle(number) };
+        let Some(fate) = fate else { return cx.marks.settle(held.number) };
         let refusal = Some(convert::refusal(None, &cause, 1));
-        let held = convert::held_row(cx, row, transaction, number, place, share);
-        self.hold(
-            cx,
-            QueueId::new(sink, key, place),
-            HeldEvent { id, destination, refusal, fate, ..held },
-            cause,
-        );
+        self.hold(cx, queue, HeldEvent { refusal, fate, since: cx.now.instant, ..held }, cause);
     }
 
     /// A stored event cannot be routed.
@@ -138,6 +150,12 @@ impl Parker {
         place: Place,
         earlier: Option<&Refusal>,
     ) {
+        let failed_at =
+            earlier.and_then(|it| cx.now.instant.checked_sub(convert::age(cx, it.first_at)));
+        let read_at = failed_at.unwrap_or(self.opened_at).max(self.opened_at);
+        if let Some(cause) = schema_wait::cause(cx, event, read_at, earlier) {
+            return self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
+        }
         let cause = count_unroutable(cx, event);
         let refusal = Refusal { letter: None, ..convert::refusal(earlier, &cause, 1) };
         let fate = self.decide(cx, &event.event, event.route, &cause, true, refusal.attempts);
@@ -264,7 +282,7 @@ fn count_unroutable(cx: &mut Context<'_>, event: &Undeliverable) -> Cause {
         failure,
         event: id.clone(),
         since: cx.now.wall,
-        // Only a reload can change the outcome.
+        // Only a reload or a new schema version can change the outcome.
         age: Some(Duration::MAX),
     }
 }

@@ -55,9 +55,19 @@ impl Parker {
         released.into_iter().for_each(|(retry, event)| self.retry_held(cx, retry, event));
     }
 
-    fn retry_held(&mut self, cx: &mut Context<'_>, retry: RetryId, held: HeldEvent) {
-        let HeldEvent { number, place, event, transaction, refusal, share, id, is_copied, .. } =
-            held;
+    pub(super) fn retry_held(&mut self, cx: &mut Context<'_>, retry: RetryId, held: HeldEvent) {
+        let HeldEvent {
+            number,
+            place,
+            event,
+            transaction,
+            refusal,
+            share,
+            id,
+            is_copied,
+            since,
+            ..
+        } = held;
         let origin = Origin::Held { number, retry, is_copied };
         let letter = refusal.as_ref().and_then(Refusal::letter);
         let (row, route) = match cx.pipeline.router.reroute(event, &transaction, letter) {
@@ -74,7 +84,9 @@ impl Parker {
             }
             Routed::Undeliverable(event) => {
                 self.queues.on_recalled(origin, place);
-                return self.on_unroutable(cx, event, transaction, number, place, &share);
+                let held =
+                    convert::held_row(cx, event.event.clone(), transaction, number, place, &share);
+                return self.on_held_unroutable(cx, event, HeldEvent { since, refusal, ..held });
             }
             Routed::Dropped(row, route) => (row, Some(route)),
             Routed::Unmatched(row) => (row, None),

@@ -154,6 +154,9 @@ impl FailureGroups {
     /// Returns the group with this cause, and logs a new one. Several failures of one retry extend the backoff once.
     pub(super) fn record_failure(&mut self, cause: Cause, now: Instant) -> GroupId {
         let Some(id) = self.find(&cause) else {
+            if cause.is_schema_wait() {
+                return self.insert(cause, now);
+            }
             let Cause { destination, failure, event, .. } = &cause;
             let suppressed = self.log.get_or_insert(LogLimit::new(LOG_INTERVAL)).admit(now);
             if suppressed.is_some() || self.all.len() < LOGGED_GROUPS {
@@ -240,7 +243,9 @@ impl FailureGroups {
 
     pub fn remove_unused(&mut self) {
         let resolved: Vec<_> = self.all.extract_if(.., |_, it| it.keys + it.retries == 0).collect();
-        for (_, group) in resolved.into_iter().take(LOGGED_GROUPS) {
+        for (_, group) in
+            resolved.into_iter().filter(|(_, it)| !it.cause.is_schema_wait()).take(LOGGED_GROUPS)
+        {
             let Cause { destination, failure, .. } = group.cause;
             info!(destination, was = %failure, "delivery failure resolved");
         }

@@ -42,6 +42,10 @@ impl Queues {
             group.retried += retry.in_flight as u64;
             group.is_halted |= matches!(retry.kind, RetryKind::Held { is_halted: true });
         }
+        let is_brief = |id: &_, it: &mut GroupCounts| {
+            it.stored == 0 && self.groups.cause(*id).is_some_and(Cause::is_schema_wait)
+        };
+        let unreported: u64 = counts.extract_if(.., is_brief).map(|(_, it)| it.held).sum();
         let status = |(id, GroupCounts { stored, held, retried, is_halted })| {
             let group = self.groups.all.get(&id)?;
             let Cause { sink: index, destination, failure, event, since, .. } = group.cause.clone();
@@ -67,7 +71,7 @@ impl Queues {
             settled: self.store.dead,
             bytes: self.store.bytes,
             keys,
-            waiting: if self.is_empty() { 0 } else { self.held_count as u64 },
+            waiting: if self.is_empty() { 0 } else { self.held_count as u64 - unreported },
             max_events: self.store.limits.events,
             max_bytes: self.store.limits.bytes,
             failure: self.write_failure().filter(|_| !self.is_empty()),

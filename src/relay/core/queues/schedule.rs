@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::retries::{RetryKind, StoredPage};
-use super::{GroupId, HeldEvent, KeyState, QueueId, Queues, RetryId};
+use super::{Cause, GroupId, HeldEvent, KeyState, QueueId, Queues, RetryId};
 use crate::outbox::Place;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::core::budget::RetryBudget;
@@ -113,6 +113,15 @@ impl Queues {
             if only_probes { 1 } else { (MAX_LOADED - self.retries.loaded) / batch.pages.len() };
         batch.held.sort_by_key(|(_, event)| event.number);
         batch
+    }
+
+    /// Makes the waiting keys of the selected groups due, which no budget limits.
+    pub fn retry_groups(&mut self, is_selected: impl Fn(&Cause) -> bool) {
+        let mut due = Vec::new();
+        for (id, group) in self.groups.all.iter_mut().filter(|(_, it)| is_selected(&it.cause)) {
+            due.extend(std::mem::take(&mut group.waiting).iter().map(|key| (*key, *id)));
+        }
+        due.into_iter().for_each(|(id, group)| self.transition(id, group, KeyState::Due));
     }
 
     /// Makes the selected waiting keys due.

@@ -108,7 +108,9 @@ impl Queues {
                 && !held.is_halted()
                 && allowance < u64::MAX
                 && self.awaits_recovery(*id);
-            let optional = || optional_write(held, flush, is_overdue, is_metered && allowance == 0);
+            let is_withheld =
+                is_metered && allowance == 0 || self.stays_for_schemas(*id, held, now);
+            let optional = || optional_write(held, flush, is_overdue, is_withheld);
             Some((
                 first.number,
                 *id,
@@ -226,7 +228,9 @@ impl Queues {
         let is_capped =
             allowance < u64::MAX && self.held().any(|it| parking_cost(&it.event) >= allowance);
         let stays = |(id, held): (&QueueId, &HeldEvents)| {
-            held.is_halted() || is_capped && self.awaits_recovery(*id)
+            held.is_halted()
+                || is_capped && self.awaits_recovery(*id)
+                || self.stays_for_schemas(*id, held, now)
         };
         self.store.failure.is_none() && !self.store.is_full() && !self.writable(now).all(stays)
     }

@@ -30,6 +30,7 @@ pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
         parked(relay),
         retention(status),
         recreated_topic(relay),
+        stale_schemas(relay),
     ];
     own.into_iter()
         .chain(sinks)
@@ -218,6 +219,17 @@ fn recreated_topic(relay: &RelayStatus) -> Option<Problem> {
     let (cause, fix) = relay.topic_loss()?;
     let effect = "consumers miss the events that they had not read; new events are delivered";
     Some(Problem::new(Kind::TopicRecreated, Warning, cause, effect).with_fix(fix))
+}
+
+fn stale_schemas(relay: &RelayStatus) -> Option<Problem> {
+    let stale = relay.stale_schemas.clone()?;
+    let cause = match stale.subjects {
+        1 => format!("subject `{}` cannot be refreshed", stale.subject),
+        all => format!("{all} subjects cannot be refreshed, such as `{}`", stale.subject),
+    };
+    let effect = "events of a newer schema version are rejected";
+    let problem = Problem::new(Kind::StaleSchemas, Warning, cause, effect).with_fix(stale.fix);
+    Some(Problem { detail: Some(stale.reason), ..problem })
 }
 
 fn retention(status: &StatusAnswer) -> Option<Problem> {

@@ -1,0 +1,64 @@
+//! `OTEL_TRACES_SAMPLER`, for spans with a sampled remote parent. The SDK's own reading is case-sensitive, and warns of nothing.
+
+use opentelemetry::Context;
+use opentelemetry::trace::SpanKind;
+use opentelemetry_sdk::trace::{Sampler, SamplingDecision, ShouldSample as _};
+use tracing::warn;
+
+/// Decides by the trace ID.
+pub(super) fn sampler(name: Option<&str>, argument: Option<&str>) -> impl Fn(u128) -> bool + use<> {
+    let sampler = match name.map(str::to_lowercase).as_deref() {
+        None
+        | Some(
+            "always_on"
+            | "parentbased_always_on"
+            | "parentbased_always_off"
+            | "parentbased_traceidratio",
+        ) => Sampler::AlwaysOn,
+        Some("always_off") => Sampler::AlwaysOff,
+        Some("traceidratio") => Sampler::TraceIdRatioBased(argument.map_or(1.0, ratio)),
+        Some(name) => {
+            warn!(
+                name,
+                "ignoring an unsupported `OTEL_TRACES_SAMPLER`; every trace that the writer has sampled gets spans"
+            );
+            Sampler::AlwaysOn
+        }
+    };
+    move |trace_id| {
+        let result = sampler.should_sample(
+            None::<&Context>,
+            trace_id.into(),
+            "send",
+            &SpanKind::Client,
+            &[],
+            &[],
+        );
+        result.decision == SamplingDecision::RecordAndSample
+    }
+}
+
+fn ratio(argument: &str) -> f64 {
+    argument.trim().parse().ok().filter(|it| (0.0..=1.0).contains(it)).unwrap_or_else(|| {
+        warn!(
+            argument,
+            fix = "set it to a number from 0 to 1",
+            "ignoring an invalid `OTEL_TRACES_SAMPLER_ARG`"
+        );
+        1.0
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn names_ignore_case_and_invalid_values_sample_everything() {
+        let samples = |name, argument| super::sampler(Some(name), Some(argument))(u128::MAX);
+        assert!(!samples("ALWAYS_OFF", "") && !samples("TraceIdRatio", "0.5"));
+        assert!(
+            samples("traceidratio", "-1")
+                && samples("parentbased_traceidratio", "0")
+                && samples("xray", "")
+        );
+    }
+}

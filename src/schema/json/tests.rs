@@ -1,0 +1,162 @@
+use serde_json::json;
+
+use super::*;
+
+fn compile(documents: &[(&str, &str)]) -> Result<JsonSchema, String> {
+    let mut texts = SchemaTexts::default();
+    documents.iter().try_for_each(|(name, text)| texts.add(name, text))?;
+    JsonSchema::compile(&texts, true)
+}
+
+#[test]
+fn a_violation_names_the_path_and_the_rule_but_not_the_value() {
+    let order = r#"{"required": ["to"], "additionalProperties": false, "properties": {"to": {"items": {"$ref": "mail.json"}}}}"#;
+    let schema =
+        compile(&[("s/order.json", order), ("s/mail.json", r#"{"format": "email"}"#)]).unwrap();
+    schema.validate(br#"{"to": ["a@example.com"]}"#).unwrap();
+    for (payload, reason) in [
+        (r#"{"to": ["a@example.com", "secret"]}"#, "`$.to[1]` fails `format` of `s/mail.json#`"),
+        ("{}", "`$.to` fails `required`"),
+        (r#"{"to": [], "a\nb": "secret"}"#, r#"`$["a\nb"]` fails `additionalProperties`"#),
+        ("secret", "`$` is not valid JSON"),
+    ] {
+        assert_eq!(schema.validate(payload.as_bytes()).unwrap_err().to_string(), reason);
+    }
+}
+
+#[test]
+fn a_reference_resolves_only_to_a_listed_document() {
+    let file = concat!(
+        "file://",
+        env!("CARGO_MANIFEST_DIR"),
+        "/src/config/json_schema/pgoutbox.schema.json"
+    );
+    for url in [file, "http://127.0.0.1:1/a.json", "../a.json"] {
+        let error = compile(&[("a", &format!(r#"{{"$ref": "{url}"}}"#))]).unwrap_err();
+        assert!(error.contains("never fetches"), "{error}");
+    }
+    let root = ("a", r#"{"$id": "https://example.com/s/a", "$ref": "b"}"#);
+    for other in [
+        ("b", r#"{"type": "null"}"#),
+        ("x", r#"{"$id": "https://example.com/s/b", "type": "null"}"#),
+    ] {
+        assert!(compile(&[root, other]).unwrap().validate(b"1").is_err());
+    }
+}
+
+fn check(schema: Value, payload: Value) -> Result<(), Violation> {
+    compile(&[("a", &schema.to_string())]).unwrap().validate(payload.to_string().as_bytes())
+}
+
+#[test]
+fn a_recursive_union_has_a_verdict_at_any_depth_and_a_limited_search_for_the_path() {
+    let branch =
+        |op| json!({"properties": {"arg": {"$ref": "#"}, "op": {"minimum": op, "maximum": op}}});
+    let nested = |depth, leaf| {
+        let payload = (0..depth).fold(json!({"op": leaf}), |it, _| json!({"arg": it, "op": 2}));
+        check(json!({"oneOf": [branch(0), branch(1), branch(2)]}), payload)
+    };
+    nested(60, 0).unwrap();
+    for (depth, reason) in [(1, "`$` fails `oneOf` of `a#`"), (60, "too many steps to find")] {
+        let error = nested(depth, 3).unwrap_err();
+        assert!(!error.is_inconclusive && error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn the_path_follows_the_only_branch_of_the_values_type() {
+    let address = json!({"type": "object", "properties": {"zip": {"type": "integer"}}});
+    let schema = json!({"properties": {"to": {"anyOf": [address, {"type": "null"}]}}});
+    let reason = |payload| check(schema.clone(), payload).unwrap_err().to_string();
+    assert!(reason(json!({"to": {"zip": "x"}})).starts_with("`$.to.zip` fails `type`"));
+    assert!(reason(json!({"to": 1})).starts_with("`$.to` fails `anyOf`"));
+}
+
+#[test]
+fn backtracking_is_limited_for_one_text_and_for_all_together() {
+    let price = json!({"pattern": r"(?<!-)\b[0-9]+$"});
+    check(price.clone(), json!("EUR 19")).unwrap();
+    assert_eq!(check(price, json!("-19")).unwrap_err().to_string(), "`$` fails `pattern` of `a#`");
+    let (pattern, text) = (r"^(a|aa)+\1(?<!a)$", |length| "a".repeat(length));
+    let not_matching = json!({"items": {"not": {"pattern": pattern}}});
+    check(not_matching.clone(), json!([text(16)])).unwrap();
+    for (schema, payload) in [
+        (&not_matching, json!([text(100)])),
+        (&not_matching, json!(vec![text(16); 10_000])),
+        (&json!({"patternProperties": {pattern: false}}), json!({text(100): 1})),
+    ] {
+        assert!(check(schema.clone(), payload).unwrap_err().is_inconclusive);
+    }
+}
+
+#[test]
+fn formats_apply_in_every_draft_unless_they_are_off() {
+    let mut texts = SchemaTexts::default();
+    let schema = r#"{"$schema": "http://json-schema.org/draft-07/schema#", "format": "uuid", "contentEncoding": "base64"}"#;
+    texts.add("Event Schemas/é.json", schema).unwrap();
+    let verdict = |checks| JsonSchema::compile(&texts, checks).unwrap().validate(br#""?""#);
+    assert_eq!(
+        verdict(true).unwrap_err().to_string(),
+        "`$` fails `format` of `Event Schemas/é.json#`"
+    );
+    verdict(false).unwrap();
+    check(json!({"format": "uri-template"}), json!("/orders{/id}{?page,size}")).unwrap();
+}
+
+#[test]
+fn an_unused_definition_may_refer_to_an_unlisted_document() {
+    check(json!({"$defs": {"unused": {"$ref": "https://example.com/b#/c"}}}), json!(1)).unwrap();
+}
+
+#[test]
+fn multiples_are_decimal() {
+    let of = |divisor: &str| {
+        compile(&[("a", &format!(r#"{{"format": "double", "multipleOf": {divisor}}}"#))])
+    };
+    let (cents, nickels) = (of("0.01").unwrap(), of("0.05").unwrap());
+    for (n, zeros) in (0..2000).zip((0..20).cycle()) {
+        let price = format!("-{}.{:02}{}", n / 100, n % 100, "0".repeat(zeros));
+        assert!(cents.validate(price.as_bytes()).is_ok(), "{price}");
+        assert_eq!(nickels.validate(price.as_bytes()).is_ok(), n % 5 == 0, "{price}");
+    }
+    assert!(cents.validate(b"0.30000000000000004").is_err());
+    let error = cents.validate(b"19.991").unwrap_err().to_string();
+    assert_eq!(error, "`$` fails `multipleOf` of `a#`");
+    let even = of("2").unwrap();
+    let verdicts =
+        ["9007199254740993", "1e300", r#""a""#].map(|it| even.validate(it.as_bytes()).is_ok());
+    assert_eq!(verdicts, [false, true, true]);
+    assert!(of("0").is_err());
+}
+
+#[test]
+fn formats_accept_what_common_libraries_write() {
+    for (format, valid, invalid) in
+        [("duration", "P1Y2DT1H2S", "PT1HS"), ("hostname", "example.com.", "example.com..")]
+    {
+        let schema = compile(&[("a", &format!(r#"{{"format": "{format}"}}"#))]).unwrap();
+        let accepts = |text| schema.validate(format!("\"{text}\"").as_bytes()).is_ok();
+        assert_eq!([accepts(valid), accepts(invalid)], [true, false], "{format}");
+    }
+}
+
+#[test]
+fn a_pattern_may_repeat_a_large_class() {
+    let schema = compile(&[("a", r#"{"pattern": "^\\p{L}{1,255}$"}"#)]).unwrap();
+    let accepts =
+        |length| schema.validate(format!("\"{}\"", "é".repeat(length)).as_bytes()).is_ok();
+    assert_eq!([accepts(255), accepts(256)], [true, false]);
+    let error = compile(&[("a", r#"{"pattern": "("}"#)]).unwrap_err();
+    assert!(error.starts_with("at `/pattern`: a `pattern` is invalid"), "{error}");
+}
+
+#[test]
+fn nesting_and_size_are_limited() {
+    let schema = compile(&[("a", r##"{"items": {"$ref": "#"}}"##)]).unwrap();
+    let nested = |depth| schema.validate(("[".repeat(depth) + &"]".repeat(depth)).as_bytes());
+    nested(64).unwrap();
+    for depth in [65, 100_000] {
+        assert!(nested(depth).unwrap_err().to_string().contains("64 levels"));
+    }
+    assert!(compile(&[("a", &" ".repeat(2 << 20))]).unwrap_err().contains("1 MiB"));
+}

@@ -1,0 +1,88 @@
+//! The reading part of Confluent's API, for tests that need many subjects or an outage.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+pub(crate) struct MockRegistry {
+    pub url: String,
+    state: Arc<Mutex<RegistryState>>,
+    task: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct RegistryState {
+    subjects: BTreeMap<String, Vec<Value>>,
+    last_id: u32,
+    is_down: bool,
+}
+
+impl MockRegistry {
+    pub(crate) async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (url, state) = (
+            format!("http://{}", listener.local_addr().unwrap()),
+            Arc::new(Mutex::new(RegistryState::default())),
+        );
+        let served = Arc::clone(&state);
+        let task = tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                let state = Arc::clone(&served);
+                let answer = service_fn(move |request: Request<_>| {
+                    let (status, body) = state.lock().answer(request.uri().path());
+                    let response = Response::builder().status(status).body(body.to_string());
+                    async { Ok::<_, Infallible>(response.unwrap()) }
+                });
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), answer));
+            }
+        });
+        Self { url, state, task }
+    }
+
+    /// Adds a version, and returns its ID. IDs count from 1.
+    pub(crate) fn register(&self, subject: &str, kind: &str, schema: &Value) -> u32 {
+        let RegistryState { subjects, last_id, .. } = &mut *self.state.lock();
+        let versions = subjects.entry(subject.to_owned()).or_default();
+        *last_id += 1;
+        versions.push(json!({"id": last_id, "version": versions.len() + 1, "schemaType": kind, "schema": schema.to_string()}));
+        *last_id
+    }
+
+    pub(crate) fn delete_latest(&self, subject: &str) {
+        self.state.lock().subjects.get_mut(subject).unwrap().pop();
+    }
+
+    pub(crate) fn set_down(&self, is_down: bool) {
+        self.state.lock().is_down = is_down;
+    }
+}
+
+impl RegistryState {
+    fn answer(&self, path: &str) -> (u16, Value) {
+        let found = match Vec::from_iter(path.split('/'))[..] {
+            _ if self.is_down => return (503, Value::Null),
+            ["", "subjects"] => Some(json!(Vec::from_iter(self.subjects.keys()))),
+            ["", "subjects", name, "versions", number] => self
+                .subjects
+                .get(name)
+                .and_then(|all| all.get(number.parse().unwrap_or(all.len()) - 1).cloned()),
+            _ => None,
+        };
+        found.map_or((404, json!({"error_code": 40401})), |it| (200, it))
+    }
+}
+
+impl Drop for MockRegistry {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

@@ -1,0 +1,183 @@
+//! Schemas that change while the relay runs.
+
+use std::collections::HashMap;
+
+use serde_json::{Value, json};
+
+use crate::common::mock_registry::MockRegistry;
+use crate::support::{
+    Database, PrivateRegistry, Reader, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
+};
+
+on_postgres!(
+    a_rolling_deployment_rejects_nothing,
+    invalid_events_are_dropped_after_a_refresh_or_a_timeout,
+    a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used,
+    deleting_an_incompatible_version_restores_the_fallbacks,
+    subjects_load_at_first_use_among_thousands
+);
+
+/// `n`, and an optional member with this name.
+fn record(member: &str) -> Value {
+    let optional = json!({"name": member, "type": ["null", "int"], "default": null});
+    json!({"type": "record", "name": "R", "fields": [{"name": "n", "type": "int"}, optional]})
+}
+
+async fn outbox(server: Server) -> Database {
+    let database = Database::create(server, "evolution").await;
+    database.create_outbox().await;
+    database
+}
+
+/// Events with these numbers on 4 keys. `member` is an SQL expression for the name of their second member.
+async fn write(database: &Database, kind: &str, numbers: std::ops::Range<u8>, member: &str) {
+    let sql = format!(
+        "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+         SELECT '{kind}', n % 4, 'x', jsonb_build_object('n', n, {member}, 1) FROM generate_series({}, {}) AS n",
+        numbers.start, numbers.end - 1
+    );
+    database.sql().run(&sql).await;
+}
+
+/// The schema ID of each event's number, which must be below 64. It checks the order of each key.
+fn read(topics: &Topics, count: usize) -> HashMap<u8, u32> {
+    let (mut ids, mut newest) = (HashMap::new(), HashMap::new());
+    for record in Reader::new(topics).read_count(count) {
+        let [0, a, b, c, d, number, 2, 2] = record.value.as_deref().unwrap()[..] else {
+            panic!("{record:?}")
+        };
+        assert!(
+            newest.insert(record.key.clone(), number) < Some(number),
+            "{number} was overtaken or repeated"
+        );
+        ids.insert(number / 2, u32::from_be_bytes([a, b, c, d]));
+    }
+    ids
+}
+
+fn assert_nothing_was_rejected(relay: &mut Relay) {
+    let log = relay.whole_log();
+    assert!(!log.contains("cannot be delivered") && !log.contains("dropped"), "{log}");
+}
+
+async fn a_rolling_deployment_rejects_nothing(server: Server) {
+    let (registry, topics) =
+        (PrivateRegistry::start().await, Topics::new(&kafka_brokers(), "rolling"));
+    topics.create("order", 1, 1, &[]).await;
+    let old = registry.register("order", "AVRO", &record("fax").to_string()).await;
+    let database = outbox(server).await;
+    let avro =
+        json!({"registry": PrivateRegistry::url(registry.port()), "value": {"subject": "order"}});
+    let settings = Settings::new(&database, &topics)
+        .with("routes.0.avro", avro)
+        .with("routes.0.refused", "drop");
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    let new = registry.register("order", "AVRO", &record("mail").to_string()).await;
+    let mixed = "CASE n % 3 WHEN 0 THEN 'mail' ELSE 'fax' END";
+    write(&database, "order", 0..30, mixed).await;
+    Relay::follow(&settings, "pgoutbox wait");
+    relay.terminate().await;
+    assert_nothing_was_rejected(&mut relay);
+
+    let relay = Relay::streaming(&settings).await;
+    write(&database, "order", 30..60, mixed).await;
+    let expected = (0..60).map(|n| (n, if n % 3 == 0 { new } else { old }));
+    assert_eq!(read(&topics, 60), expected.collect());
+    let fallbacks = async || relay.counter("pgoutbox_schema_fallbacks_total", &[]).await;
+    wait_until("the fallbacks", async || (fallbacks().await == 20.0).then_some(())).await;
+}
+
+async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server) {
+    let (registry, topics) =
+        (MockRegistry::start().await, Topics::new(&kafka_brokers(), "invalid"));
+    topics.create("order", 1, 1, &[]).await;
+    registry.register("order", "AVRO", &record("fax"));
+    let database = outbox(server).await;
+    let avro = json!({"registry": registry.url, "value": {"subject": "order"}});
+    let settings = Settings::new(&database, &topics)
+        .with("routes.0.avro", avro)
+        .with("routes.0.refused", "drop")
+        .with("source.postgres.window.events", 10);
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    let some_invalid = "CASE n % 10 WHEN 0 THEN 'unknown' ELSE 'fax' END";
+    write(&database, "order", 0..20, some_invalid).await;
+    assert_eq!(read(&topics, 18).len(), 18);
+
+    registry.set_down(true);
+    write(&database, "order", 20..40, some_invalid).await;
+    assert_eq!(read(&topics, 36).len(), 36);
+    let is_stale = |status: &Value| status["problems"].to_string().contains("stale_schemas");
+    relay.wait_status("the warning", is_stale).await;
+    registry.set_down(false);
+    relay.wait_status("the end of the warning", |it| !is_stale(it)).await;
+    assert_eq!(relay.counter("pgoutbox_events_dropped_total", &["refused"]).await, 4.0);
+    let parked = "SELECT pg_relation_size('pgoutbox.parked')";
+    assert_eq!(database.sql().value(parked).await.unwrap(), "0");
+}
+
+async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used(server: Server) {
+    let (registry, database) = (MockRegistry::start().await, outbox(server).await);
+    let register =
+        |most| registry.register("order", "JSON", &json!({"properties": {"n": {"maximum": most}}}));
+    register(100);
+    register(10);
+    let route = json!([{"json_schema": {"registry": registry.url, "subject": "order"}}]);
+    let settings =
+        Settings::stdout(&database).with("routes", route).with("source.postgres.window.events", 4);
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    for (key, n) in [("a", 20), ("a", 1), ("b", 2)] {
+        database.insert("order", key, n).await;
+    }
+    database.wait_parked([20, 1]).await;
+    register(30);
+    // Its refresh finds the version, long before the parked event's backoff ends.
+    database.insert("order", "c", 25).await;
+    database.wait_parked([]).await;
+    let payloads =
+        Vec::from_iter(relay.wait_printed(4).await.into_iter().map(|mut it| it["payload"].take()));
+    assert_eq!(
+        Vec::from_iter(payloads.iter().filter(|it| **it != r#"{"n": 25}"#)),
+        [r#"{"n": 2}"#, r#"{"n": 20}"#, r#"{"n": 1}"#]
+    );
+    assert_eq!(relay.counter("pgoutbox_events_failed_total", &["schema_violation"]).await, 1.0);
+}
+
+async fn deleting_an_incompatible_version_restores_the_fallbacks(server: Server) {
+    let (registry, database) = (MockRegistry::start().await, outbox(server).await);
+    for schema in [record("fax"), record("mail"), json!({"type": "array", "items": "int"})] {
+        registry.register("order", "AVRO", &schema);
+    }
+    let route = json!([{"avro": {"registry": registry.url, "value": {"subject": "order"}}, "refused": "drop"}]);
+    let settings = Settings::stdout(&database).with("routes", route);
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    registry.delete_latest("order");
+    write(&database, "order", 0..1, "'fax'").await;
+    assert_eq!(relay.wait_printed(1).await.len(), 1);
+}
+
+async fn subjects_load_at_first_use_among_thousands(server: Server) {
+    let (registry, topics) =
+        (MockRegistry::start().await, Topics::new(&kafka_brokers(), "subjects"));
+    topics.create("refund", 1, 1, &[]).await;
+    for team in 0..5000 {
+        registry.register(&topics.name(&format!("team{team}-value")), "AVRO", &json!("string"));
+    }
+    let database = outbox(server).await;
+    let avro = json!({"registry": registry.url, "value": {"version": 1}});
+    let settings = Settings::new(&database, &topics).with("routes.0.avro", avro);
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    let id = registry.register(&topics.name("refund-value"), "AVRO", &record("fax"));
+    write(&database, "refund", 0..8, "'fax'").await;
+    assert_eq!(read(&topics, 8), (0..8).map(|n| (n, id)).collect());
+    relay.terminate().await;
+    assert_nothing_was_rejected(&mut relay);
+
+    let _relay = Relay::streaming(&settings).await;
+    tokio::task::block_in_place(|| Relay::follow(&settings, "pgoutbox resend --key 0"));
+    assert_eq!(Reader::new(&topics).read_to_end().len(), 10);
+}
