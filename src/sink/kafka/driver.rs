@@ -102,6 +102,7 @@ impl Driver {
         let has_failed = self.producers().is_some_and(|it| it.deliveries.has_failed());
         let accepts_events = self.monitor.health.accepts_events();
         let planned = (accepts_events && self.isolation_is_over()).then_some(Replacement::Planned);
+        let topics = self.shared.topics().list.len();
         Observation {
             replacement: has_failed
                 .then_some(Replacement::Failed)
@@ -110,6 +111,7 @@ impl Driver {
             accepts_events,
             cluster: self.monitor.cluster_state(),
             pace: self.monitor.health.pace(),
+            topics,
             has_connected: self.has_connected(),
         }
     }

@@ -55,6 +55,8 @@ pub(super) struct Observation {
     pub(super) accepts_events: bool,
     pub(super) cluster: ClusterState,
     pub(super) pace: Pace,
+    /// The number of topics that the sink has used.
+    pub(super) topics: usize,
     /// The result of [`Action::Connect`], once there is one.
     pub(super) has_connected: Option<bool>,
 }
@@ -222,7 +224,7 @@ impl Pool {
         let cluster = if is_disturbed { ClusterState::Degraded } else { observed.cluster };
         let reason = match (self.phase, observed.has_connected) {
             (Phase::Running | Phase::Stopped { .. }, _) => {
-                let size = self.scaling.decide(self.size(), cluster, now)?;
+                let size = self.scaling.decide(self.size(), cluster, observed.topics, now)?;
                 self.phase = Phase::Connecting;
                 return Some(Action::Connect(size));
             }

@@ -17,6 +17,8 @@ const WINDOW: Duration = Duration::from_millis(700);
 const SATURATED: f64 = 0.75;
 /// One producer is enough below this latency. More would save little time, and cost the broker more requests.
 const MIN_LATENCY_TO_GROW: Duration = Duration::from_millis(40);
+/// A sink with more topics has one producer, because each keeps statistics for its topics.
+pub(super) const MAX_TOPICS: usize = 256;
 /// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
 const MIN_GAIN: f64 = 1.2;
 /// The pool is idle below this mean number of busy partitions on its busiest connection, which half of it could serve.
@@ -125,6 +127,7 @@ impl Scaling {
         &mut self,
         size: usize,
         cluster: ClusterState,
+        topics: usize,
         now: Instant,
     ) -> Option<usize> {
         if cluster != ClusterState::Healthy {
@@ -140,6 +143,10 @@ impl Scaling {
             return Some(if size < 8 { size * 2 } else { 1 });
         }
         let window = self.end_window(size, now)?;
+        if topics > MAX_TOPICS {
+            self.stage = Stage::Steady;
+            return (size > 1 && now >= self.retry_at).then_some(1);
+        }
         // Growth must beat the better of two windows, so that the end of a spike does not count as a gain.
         let baseline = self
             .previous

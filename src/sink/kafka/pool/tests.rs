@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::assignment::MAX_TOPIC_COPIES;
-use super::scaling::IDLE_TIMEOUT;
+use super::scaling::{IDLE_TIMEOUT, MAX_TOPICS};
 use super::*;
 use crate::sink::kafka::partition::lane;
 
@@ -15,6 +15,7 @@ const HEALTHY: Observation = Observation {
     accepts_events: true,
     cluster: ClusterState::Healthy,
     pace: Pace::SlowStart,
+    topics: 1,
     has_connected: None,
 };
 
@@ -213,6 +214,13 @@ fn it_doubles_while_requests_queue_and_halves_when_idle() {
 fn one_producer_stays_while_its_latency_is_low() {
     let grows = |capacity| !Model::new(8).load(2000, 60, capacity).sizes.is_empty();
     assert_eq!([grows(|size| size * 15), grows(|size| size * 10)], [false, true]);
+}
+
+#[test]
+fn many_topics_return_it_to_one_producer() {
+    let mut model = Model::new(4);
+    model.load(2000, 60, |size| size).observed.topics = MAX_TOPICS + 1;
+    assert_eq!(model.load(2000, 60, |size| size).sizes, [2, 4, 1]);
 }
 
 #[test]
