@@ -32,13 +32,18 @@ impl Drop for Task {
     }
 }
 
+/// Starts a new consumer at the first message.
+pub type Reread = Box<dyn Fn() -> Result<(Deliveries, Task)>>;
+
 /// A sink with its route and its consumer.
 pub struct Destination {
     pub name: &'static str,
     pub sink: Value,
     pub route: Value,
     pub deliveries: Deliveries,
-    pub _consumer: Task,
+    /// Set if the broker keeps the messages that were read.
+    pub reread: Option<Reread>,
+    pub consumer: Task,
 }
 
 impl Destination {
@@ -60,7 +65,7 @@ impl Destination {
             }
         });
         let (sink, route) = (json!({"stdout": {}}), json!({"sink": "out"}));
-        Ok(Self { name: "stdout", sink, route, deliveries, _consumer: consumer })
+        Ok(Self { name: "stdout", sink, route, deliveries, reread: None, consumer })
     }
 }
 

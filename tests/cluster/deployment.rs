@@ -91,12 +91,22 @@ impl<'a> Deployment<'a> {
             ensure(!rows.split_off(&range.end).is_empty(), "the writer is stuck")?;
             Ok(rows)
         })?;
-        let compare = || {
-            let numbers = self.destination.deliveries.numbers().into_iter();
+        let compare = |destination: &Destination| {
+            let numbers = destination.deliveries.numbers().into_iter();
             Comparison::of(&rows, numbers.filter(|number| *number == 0 || range.contains(number)))
         };
-        expect("every committed event", 60, || none("missing", &compare().missing));
-        let Comparison { missing, reordered, rolled_back, without_row, duplicates } = compare();
+        let destination = &mut self.destination;
+        let is_complete = |it: &Destination| none("missing", &compare(it).missing);
+        let mut result = until("every committed event", 60, || is_complete(destination));
+        // A consumer can stall in a broker outage. Only what the brokers store shows a loss.
+        if let (Err(error), Some(reread)) = (&result, &destination.reread) {
+            note(&format!("{error}; reading the topic again with a new consumer"));
+            (destination.deliveries, destination.consumer) = reread()?;
+            result = until("every committed event in the topic", 20, || is_complete(destination));
+        }
+        result.unwrap_or_else(|error| fail(&error.to_string()));
+        let Comparison { missing, reordered, rolled_back, without_row, duplicates } =
+            compare(destination);
         expect_now("commit order for each key", none("reordered", &reordered));
         expect_now("only committed events", none("rolled back", &rolled_back));
         note(&format!(

@@ -14,7 +14,7 @@ use crate::Result;
 use crate::common::blocking::wait;
 use crate::common::port::free_port;
 use crate::common::process::try_run;
-use crate::deliveries::{Deliveries, Destination, POLL, Task};
+use crate::deliveries::{Deliveries, Destination, POLL, Reread, Task};
 use crate::options::variable;
 use crate::phases::Brokers;
 use crate::report::{ensure, until};
@@ -57,28 +57,12 @@ impl Brokers for Kafka {
     }
 
     fn destination(&self) -> Result<Destination> {
-        let mut config = self.client();
-        config.set("group.id", TOPIC).set("enable.auto.commit", "false");
-        let consumer: BaseConsumer = config.set("auto.offset.reset", "earliest").create()?;
-        let mut partitions = TopicPartitionList::new();
-        for partition in 0..PARTITIONS {
-            partitions.add_partition_offset(TOPIC, partition, Offset::Offset(0))?;
-        }
-        consumer.assign(&partitions)?;
-        let deliveries = Deliveries::default();
-        let recorder = deliveries.clone();
-        let consumer = Task::spawn(async move {
-            loop {
-                // An error reports a lost broker, and the client reconnects automatically.
-                while let Some(Ok(message)) = consumer.poll(Duration::ZERO) {
-                    recorder.record(message.payload().unwrap_or_default());
-                }
-                sleep(POLL).await;
-            }
-        });
         let (sink, route) =
             (json!({"kafka": {"brokers": self.addresses}}), json!({"topic": TOPIC}));
-        Ok(Destination { name: "kafka", sink, route, deliveries, _consumer: consumer })
+        let client = self.client();
+        let (deliveries, consumer) = consume(client.clone())?;
+        let reread: Option<Reread> = Some(Box::new(move || consume(client.clone())));
+        Ok(Destination { name: "kafka", sink, route, deliveries, reread, consumer })
     }
 
     fn kill(&mut self, count: usize) {
@@ -120,6 +104,29 @@ impl Kafka {
         config.set("bootstrap.servers", &self.addresses).set("reconnect.backoff.max.ms", "1000");
         config
     }
+}
+
+/// Reads the topic from its first offset.
+fn consume(mut config: ClientConfig) -> Result<(Deliveries, Task)> {
+    config.set("group.id", TOPIC).set("enable.auto.commit", "false");
+    let consumer: BaseConsumer = config.set("auto.offset.reset", "earliest").create()?;
+    let mut partitions = TopicPartitionList::new();
+    for partition in 0..PARTITIONS {
+        partitions.add_partition_offset(TOPIC, partition, Offset::Offset(0))?;
+    }
+    consumer.assign(&partitions)?;
+    let deliveries = Deliveries::default();
+    let recorder = deliveries.clone();
+    let task = Task::spawn(async move {
+        loop {
+            // An error reports a lost broker, and the client reconnects automatically.
+            while let Some(Ok(message)) = consumer.poll(Duration::ZERO) {
+                recorder.record(message.payload().unwrap_or_default());
+            }
+            sleep(POLL).await;
+        }
+    });
+    Ok((deliveries, task))
 }
 
 fn java(node: &Server, class: &str) -> Result<Command> {

@@ -76,7 +76,7 @@ impl Brokers for Rabbit {
         });
         let sink = json!({"rabbitmq": {"url": self.urls, "confirm_timeout": "5s"}});
         let route = json!({"exchange": "", "routing_key": QUEUE});
-        Ok(Destination { name: "rabbitmq", sink, route, deliveries, _consumer: consumer })
+        Ok(Destination { name: "rabbitmq", sink, route, deliveries, reread: None, consumer })
     }
 
     fn kill(&mut self, count: usize) {
