@@ -29,7 +29,8 @@ const CRATES: &[&str] = &["pgoutbox", "rdkafka", "tokio_postgres", "rustls", "hy
 /// Silent, whatever is asked for: lapin logs returned messages with their payloads, and at `trace` the
 /// login. What it has to say comes as errors.
 /// The same goes for the NATS and Cassandra clients, for AWS's SDK, which logs tokens, and for reqwest, which logs URLs.
-const SILENT: [&str; 5] = ["lapin", "async_nats", "scylla", "aws_", "reqwest"];
+/// tokio-postgres logs the parameters of statements, and the notices of triggers.
+const SILENT: [&str; 6] = ["lapin", "async_nats", "scylla", "aws_", "reqwest", "tokio_postgres"];
 
 /// On a terminal, `is_direct` leaves out what only a service has to say. `is_report` always does, and logs text.
 pub(super) fn init(is_direct: bool, is_report: bool) -> Result<(), Failure> {

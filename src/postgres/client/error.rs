@@ -6,6 +6,7 @@
 use std::error::Error as StdError;
 use std::io;
 
+use super::server_error::ServerError;
 use super::tls;
 use crate::primitives::failure::{Class, Failure};
 
@@ -45,32 +46,27 @@ pub fn is_lasting(failure: &Failure) -> bool {
     is_internal || failure.class() == Class::Fixable
 }
 
-/// A [`Failure`] from the fields of an ErrorResponse: `doing: message: detail`, the SQLSTATE as its
-/// code and the server's hint as its fix.
-pub fn from_fields(
-    doing: &str,
-    sqlstate: &str,
-    message: &str,
-    detail: Option<&str>,
-    hint: Option<&str>,
-) -> Failure {
-    // The detail of a NOT NULL or CHECK violation is the whole row, with its payload.
-    let text = match detail.filter(|_| !matches!(sqlstate, "23502" | "23514")) {
-        Some(detail) => format!("{doing}: {message}: {detail}"),
-        None => format!("{doing}: {message}"),
-    };
-    let failure = Failure::new(classify(sqlstate), text).code(sqlstate);
-    match hint {
-        Some(hint) => failure.fix(hint),
-        None => failure,
-    }
+/// A [`Failure`] from an ErrorResponse: `doing: message: detail`, the SQLSTATE as its code and the server's hint as
+/// its fix. It never quotes a row.
+pub fn from_server(doing: &str, error: &ServerError<'_>) -> Failure {
+    let (text, hint) = error.redacted(doing);
+    let failure = Failure::new(classify(error.sqlstate), format!("{doing}: {text}"));
+    hint.into_iter().fold(failure.code(error.sqlstate), Failure::fix)
 }
 
 /// A [`Failure`] from an error of the ordinary connection; `doing` says what failed, as in
 /// "reading slot `orders`".
 pub fn failure(doing: &str, error: &tokio_postgres::Error) -> Failure {
+    statement_failure(doing, None, error)
+}
+
+pub(super) fn statement_failure(
+    doing: &str,
+    statement: Option<&str>,
+    error: &tokio_postgres::Error,
+) -> Failure {
     if let Some(db) = error.as_db_error() {
-        return from_fields(doing, db.code().code(), db.message(), db.detail(), db.hint());
+        return from_server(doing, &ServerError::new(db, statement));
     }
     // The cause is copied as text: tokio-postgres' error cannot be cloned into the failure.
     let mut text = format!("{doing}: {error}");
@@ -113,8 +109,14 @@ mod tests {
 
     #[test]
     fn fields_become_one_sentence() {
-        let failure =
-            from_fields("starting", "53300", "too many clients", Some("100"), Some("wait"));
+        let error = ServerError {
+            sqlstate: "53300",
+            message: "too many clients",
+            detail: Some("100"),
+            hint: Some("wait"),
+            ..ServerError::default()
+        };
+        let failure = from_server("starting", &error);
         assert_eq!(failure.to_string(), "starting: too many clients: 100 (53300)");
         assert_eq!(failure.known_fix(), Some("wait"));
         assert_eq!(failure.peer_code(), Some("53300"));

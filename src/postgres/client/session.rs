@@ -25,7 +25,7 @@ use tracing::debug;
 use super::bind::typed;
 use super::connect::probe;
 use super::deadline::{Deadline, UNLIMITED};
-use super::error::{failure, is_lasting};
+use super::error::{failure, is_lasting, statement_failure};
 use super::settings::Settings;
 use super::target::ROLE;
 use crate::primitives::backoff::Pauses;
@@ -125,10 +125,20 @@ impl SqlSession {
         self
     }
 
-    /// Waits for one answer. If none comes in time, the session ends.
-    async fn answer<T>(
+    /// Waits for one answer to `sql`. If none comes in time, the session ends.
+    fn answer<T>(
         &self,
         doing: &str,
+        sql: &str,
+        answer: impl Future<Output = Result<T, Error>>,
+    ) -> impl Future<Output = Result<T, Failure>> {
+        self.answer_within(doing, sql, self.deadline.of(sql), answer)
+    }
+
+    async fn answer_within<T>(
+        &self,
+        doing: &str,
+        sql: &str,
         limit: Duration,
         answer: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Failure> {
@@ -153,7 +163,8 @@ impl SqlSession {
         };
         let why =
             self.closed.borrow().clone().filter(|it| error.is_closed() && it.peer_code().is_none());
-        Err(why.map_or_else(|| failure(doing, &error), |why| why.while_doing(doing)))
+        let why = why.map(|why| why.while_doing(doing));
+        Err(why.unwrap_or_else(|| statement_failure(doing, Some(sql), &error)))
     }
 
     /// Before anything is set, as that would change the answer.
@@ -190,7 +201,7 @@ impl SqlSession {
     ) -> Result<Vec<Row>, Failure> {
         let parameters = typed(parameters);
         let rows = self.extended(self.client.query_typed(sql, &parameters));
-        self.answer(doing, self.deadline.of(sql), rows).await
+        self.answer(doing, sql, rows).await
     }
 
     pub async fn query_opt(
@@ -201,7 +212,7 @@ impl SqlSession {
     ) -> Result<Option<Row>, Failure> {
         let parameters = typed(parameters);
         let row = self.extended(self.client.query_typed_opt(sql, &parameters));
-        self.answer(doing, self.deadline.of(sql), row).await
+        self.answer(doing, sql, row).await
     }
 
     pub async fn query_one(
@@ -212,7 +223,7 @@ impl SqlSession {
     ) -> Result<Row, Failure> {
         let parameters = typed(parameters);
         let row = self.extended(self.client.query_typed_one(sql, &parameters));
-        self.answer(doing, self.deadline.of(sql), row).await
+        self.answer(doing, sql, row).await
     }
 
     /// Each row of `sql` as a `T`, whose fields have the names of the columns.
@@ -228,7 +239,7 @@ impl SqlSession {
             let rows = self.client.query_typed_raw(&sql, typed(parameters)).await?;
             rows.map_ok(|row| serde_json::from_str(row.get(0))).try_collect::<Vec<_>>().await
         };
-        let found = self.answer(doing, self.deadline.of(&sql), self.extended(rows)).await?;
+        let found = self.answer(doing, &sql, self.extended(rows)).await?;
         found.into_iter().collect::<Result<_, _>>().map_err(|error| {
             Failure::definite(format!("{doing}: unexpected query result")).cause(error)
         })
@@ -237,7 +248,7 @@ impl SqlSession {
     /// The rows of several statements, which are one transaction, with each value as its type's text.
     pub async fn texts(&self, doing: &str, sql: &str) -> Result<Vec<SimpleQueryRow>, Failure> {
         let (limit, sql) = (self.deadline.of(sql), self.simple(sql));
-        let answer = self.answer(doing, limit, self.client.simple_query(&sql)).await?;
+        let answer = self.answer_within(doing, &sql, limit, self.client.simple_query(&sql)).await?;
         let row = |message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
@@ -253,8 +264,9 @@ impl SqlSession {
         mut take: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let (limit, sql) = (self.deadline.of(sql), self.simple(sql));
-        let mut rows = pin!(self.answer(doing, limit, self.client.simple_query_raw(&sql)).await?);
-        while let Some(message) = self.answer(doing, limit, rows.try_next()).await? {
+        let mut rows =
+            pin!(self.answer_within(doing, &sql, limit, self.client.simple_query_raw(&sql)).await?);
+        while let Some(message) = self.answer_within(doing, &sql, limit, rows.try_next()).await? {
             if let SimpleQueryMessage::Row(row) = message {
                 take(&row)?;
             }
@@ -266,10 +278,11 @@ impl SqlSession {
     /// all. If it stops for a reason that is not in the data, that is a failure.
     pub async fn sent_before_error(&self, doing: &str, sql: &str) -> Result<Option<u64>, Failure> {
         let (limit, sql) = (self.deadline.of(sql), self.simple(sql));
-        let mut rows = pin!(self.answer(doing, limit, self.client.simple_query_raw(&sql)).await?);
+        let mut rows =
+            pin!(self.answer_within(doing, &sql, limit, self.client.simple_query_raw(&sql)).await?);
         let mut sent = 0;
         loop {
-            match self.answer(doing, limit, rows.try_next()).await {
+            match self.answer_within(doing, &sql, limit, rows.try_next()).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(SimpleQueryMessage::Row(_))) => sent += 1,
                 Ok(Some(_)) => {}
@@ -281,13 +294,12 @@ impl SqlSession {
 
     /// Runs several statements as one transaction, or as part of the open one.
     pub async fn batch(&self, doing: &str, sql: &str) -> Result<(), Failure> {
-        self.answer(doing, self.deadline.of(sql), self.client.batch_execute(&self.simple(sql)))
-            .await
+        self.answer(doing, sql, self.client.batch_execute(&self.simple(sql))).await
     }
 
     /// Runs a statement that PostgreSQL refuses inside a transaction. A pooled session runs it with inherited parameters.
     pub async fn outside_transaction(&self, doing: &str, sql: &str) -> Result<(), Failure> {
-        self.answer(doing, UNLIMITED, self.client.batch_execute(sql)).await
+        self.answer_within(doing, sql, UNLIMITED, self.client.batch_execute(sql)).await
     }
 
     /// Opens a transaction with the statements `sql`. After a failure, drop the session to roll it back.
@@ -307,12 +319,12 @@ impl SqlSession {
 
     async fn end(&self, doing: &str, sql: &str) -> Result<(), Failure> {
         self.is_in_transaction.store(false, Ordering::Relaxed);
-        self.answer(doing, self.deadline.of(sql), self.client.batch_execute(sql)).await
+        self.answer(doing, sql, self.client.batch_execute(sql)).await
     }
 
     /// Prepares a statement under a name, so never behind a pooler.
     pub async fn prepare(&self, doing: &str, sql: &str) -> Result<Statement, Failure> {
-        self.answer(doing, self.deadline.of(sql), self.client.prepare(sql)).await
+        self.answer(doing, sql, self.client.prepare(sql)).await
     }
 
     pub async fn query_prepared(
@@ -321,7 +333,7 @@ impl SqlSession {
         statement: &(impl ToStatement + ?Sized),
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Row, Failure> {
-        self.answer(doing, self.deadline.of(""), self.client.query_one(statement, parameters)).await
+        self.answer(doing, "", self.client.query_one(statement, parameters)).await
     }
 }
 

@@ -321,8 +321,18 @@ pub(super) fn server_failure(doing: &str, mut fields: ErrorFields<'_>) -> Failur
         texts.insert(field.type_(), String::from_utf8_lossy(field.value_bytes()).into_owned());
     }
     let text = |field: u8| texts.get(&field).map(String::as_str);
-    let (sqlstate, message) = (text(b'C').unwrap_or(""), text(b'M').unwrap_or(""));
-    client::from_fields(doing, sqlstate, message, text(b'D'), text(b'H'))
+    let error = client::ServerError {
+        sqlstate: text(b'C').unwrap_or_default(),
+        message: text(b'M').unwrap_or_default(),
+        detail: text(b'D'),
+        hint: text(b'H'),
+        context: text(b'W'),
+        routine: text(b'R'),
+        is_fatal: text(b'V').or(text(b'S')) == Some("FATAL"),
+        has_position: text(b'P').is_some(),
+        statement: None,
+    };
+    client::from_server(doing, &error)
 }
 
 fn unexpected(doing: &str) -> Failure {

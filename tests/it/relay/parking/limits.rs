@@ -57,7 +57,7 @@ async fn a_disk_that_is_full_keeps_events_in_memory_and_is_named(server: Server)
     scene.write("refund", "r", 1..=30).await;
     let fails = |it: &Value| it["parked"]["failure"].is_string();
     let status = relay.wait_status("why nothing is parked", fails).await;
-    assert!(status["parked"]["failure"].as_str().unwrap().contains("no space left"), "{status}");
+    assert!(status["parked"]["failure"].as_str().unwrap().contains("53100"), "{status}");
     scene.write("order", "a", 1..=5).await;
     scene.reads("order", 1..=5);
     let end = scene.database.commit_ends().await[0];

@@ -1,0 +1,204 @@
+//! Decides which parts of a server's error can be shown. A message that can quote a row is replaced by its condition's name.
+//!
+//! The decision uses the SQLSTATE and the error's origin, because texts differ between versions and languages.
+
+use tokio_postgres::error::{DbError, Severity};
+
+/// How the context of an error names the relay's own PL/pgSQL code.
+const OWN_FUNCTIONS: [&str; 2] = ["inline_code_block", " pgoutbox."];
+
+/// The server routines that report denied privileges, timeouts and deadlocks, whatever code was running.
+const ROUTINES_WITHOUT_DATA: [&str; 3] = ["aclcheck_error", "ProcessInterrupts", "DeadLockReport"];
+
+/// A cast or a function can raise these for a column's value, as in `(payload ->> 'language')::regconfig`.
+const LOOKUPS: [&str; 8] = ["42601", "42602", "42622", "42703", "42704", "42725", "42883", "42P01"];
+
+/// Those of the server's translations too.
+const QUOTES: [char; 6] = ['"', '«', '»', '“', '”', '„'];
+
+const WITHHELD_FIX: &str = "read the error in PostgreSQL's log; the usual causes are a trigger, a constraint, an index expression \
+                            and a row filter";
+
+/// SQLSTATEs, then classes.
+const CONDITIONS: [(&str, &str); 24] = [
+    ("22021", "invalid byte sequence"),
+    ("22P02", "invalid text representation"),
+    ("22P05", "untranslatable character"),
+    ("23502", "not-null violation"),
+    ("23503", "foreign key violation"),
+    ("23505", "unique violation"),
+    ("23514", "check violation or missing partition"),
+    ("40P01", "deadlock"),
+    ("42501", "insufficient privilege"),
+    ("42703", "undefined column"),
+    ("42704", "undefined object"),
+    ("42883", "undefined function"),
+    ("42P01", "undefined table"),
+    ("55P03", "lock timeout"),
+    ("57014", "statement timeout or cancellation"),
+    ("0A", "unsupported feature"),
+    ("22", "data exception"),
+    ("23", "constraint violation"),
+    ("40", "transaction rollback"),
+    ("42", "syntax error or access rule violation"),
+    ("53", "insufficient resources"),
+    ("54", "program limit exceeded"),
+    ("P0", "raised exception"),
+    ("XX", "internal error"),
+];
+
+pub fn condition_name(sqlstate: &str) -> &'static str {
+    CONDITIONS.iter().find(|(prefix, _)| sqlstate.starts_with(prefix)).map_or("error", |it| it.1)
+}
+
+/// The fields of an ErrorResponse or a NoticeResponse.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ServerError<'a> {
+    pub sqlstate: &'a str,
+    pub message: &'a str,
+    pub detail: Option<&'a str>,
+    pub hint: Option<&'a str>,
+    pub context: Option<&'a str>,
+    pub routine: Option<&'a str>,
+    pub is_fatal: bool,
+    /// It points into a statement's text, so the parser has raised it.
+    pub has_position: bool,
+    /// The SQL that failed. `None` for a login, and for the replication protocol.
+    pub statement: Option<&'a str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Disclosure {
+    Everything,
+    MessageOnly,
+    Nothing,
+}
+
+impl<'a> ServerError<'a> {
+    pub(super) fn new(error: &'a DbError, statement: Option<&'a str>) -> Self {
+        Self {
+            sqlstate: error.code().code(),
+            message: error.message(),
+            detail: error.detail(),
+            hint: error.hint(),
+            context: error.where_(),
+            routine: error.routine(),
+            // A pooler sends only the localized field.
+            is_fatal: error.parsed_severity() == Some(Severity::Fatal)
+                || error.severity() == "FATAL",
+            has_position: error.position().is_some(),
+            statement,
+        }
+    }
+
+    /// The description and the hint, without any value of a row.
+    pub(super) fn redacted(&self, doing: &str) -> (String, Option<&'a str>) {
+        match (self.disclosure(doing), self.detail) {
+            (Disclosure::Everything, Some(detail)) => {
+                (format!("{}: {detail}", self.message), self.hint)
+            }
+            (Disclosure::Everything, None) => (self.message.to_owned(), self.hint),
+            (Disclosure::MessageOnly, _) => (self.message.to_owned(), None),
+            (Disclosure::Nothing, _) => {
+                let place = self.application_function().map(|it| format!(" in {it}"));
+                let (condition, place) = (condition_name(self.sqlstate), place.unwrap_or_default());
+                let text = format!(
+                    "{condition}{place}; the message can quote a row, so only PostgreSQL's log has it"
+                );
+                (text, Some(WITHHELD_FIX))
+            }
+        }
+    }
+
+    /// The outermost frame of a trigger or another function of the application.
+    fn application_function(&self) -> Option<&'a str> {
+        let is_own = |line: &str| OWN_FUNCTIONS.iter().any(|name| line.contains(name));
+        self.context?.lines().rfind(|line| line.contains("PL/") && !is_own(line))
+    }
+
+    fn disclosure(&self, doing: &str) -> Disclosure {
+        let routine = self.routine.unwrap_or_default();
+        let is_safe = match (self.sqlstate.get(..2).unwrap_or_default(), self.sqlstate) {
+            // Such a function can raise any SQLSTATE with any text.
+            _ if self.application_function().is_some() => ROUTINES_WITHOUT_DATA.contains(&routine),
+            _ if self.is_fatal || routine == "exec_stmt_raise" => true,
+            // The message names the constraint, and the detail has the values.
+            ("21" | "23" | "27" | "44", _) => return Disclosure::MessageOnly,
+            ("42", code) if self.has_position || !LOOKUPS.contains(&code) => true,
+            // A publication's row filter cannot look up names, but it can parse a value.
+            ("0A" | "3D" | "3F" | "42" | "XX", code) if self.statement.is_none() => {
+                code != "42601" || self.quotes_only_known_names(doing)
+            }
+            ("42", _) => self.message.contains(QUOTES) && self.quotes_only_known_names(doing),
+            ("0A" | "3D" | "3F" | "54", _) | (_, "22023") => self.quotes_only_known_names(doing),
+            // The default of extensions.
+            (_, "XX000") => false,
+            ("00" | "01" | "08" | "25" | "26" | "28" | "2B" | "2D" | "34" | "3B", _) => true,
+            (class, _) => ["40", "53", "55", "57", "58", "72", "XX"].contains(&class),
+        };
+        if is_safe { Disclosure::Everything } else { Disclosure::Nothing }
+    }
+
+    /// Whether the relay itself has supplied everything that the error has in quotes.
+    fn quotes_only_known_names(&self, doing: &str) -> bool {
+        let texts = [Some(self.message), self.detail, self.hint].into_iter().flatten();
+        let quoted = texts.flat_map(|text| text.split(QUOTES).skip(1).step_by(2));
+        quoted.flat_map(|name| name.trim().split('.')).all(|part| {
+            doing.contains(part) || self.statement.is_some_and(|sql| sql.contains(part))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Disclosure::{Everything, MessageOnly, Nothing};
+    use super::*;
+
+    const TRIGGER: &str = "PL/pgSQL function audit() line 3 at RAISE";
+    const BLOCK: &str = "PL/pgSQL function inline_code_block line 9 at EXECUTE";
+
+    fn error(sqlstate: &'static str, message: &'static str) -> ServerError<'static> {
+        let statement = Some(r#"UPDATE "public"."outbox" SET sent = true"#);
+        ServerError { sqlstate, message, statement, ..ServerError::default() }
+    }
+
+    #[test]
+    fn a_message_is_shown_only_if_it_cannot_quote_a_row() {
+        for (sqlstate, message, in_sql, in_stream) in [
+            ("22P02", r#"invalid input syntax for type uuid: "alice""#, Nothing, Nothing),
+            ("22023", r#"time zone "alice" not recognized"#, Nothing, Nothing),
+            ("42601", r#"syntax error in tsquery: "alice &""#, Nothing, Nothing),
+            ("54000", r#"value is too big in tsquery: "alice""#, Nothing, Nothing),
+            ("38000", "alice", Nothing, Nothing),
+            ("23505", r#"duplicate key value violates "key""#, MessageOnly, MessageOnly),
+            ("42704", "Rolle »alice« existiert nicht", Nothing, Everything),
+            ("XX000", "parse error at alice", Nothing, Everything),
+            ("42P01", r#"relation "public.outbox" does not exist"#, Everything, Everything),
+            ("42501", "permission denied for table outbox", Everything, Everything),
+            ("55P03", "canceling statement due to lock timeout", Everything, Everything),
+        ] {
+            let error = error(sqlstate, message);
+            let streamed = ServerError { statement: None, ..error };
+            let found = (error.disclosure(""), streamed.disclosure(""));
+            assert_eq!(found, (in_sql, in_stream), "{message}");
+        }
+    }
+
+    #[test]
+    fn only_the_relays_own_code_may_raise_a_message() {
+        let nested = format!("{TRIGGER}\nSQL statement \"SELECT 'alice'\"\n{BLOCK}");
+        let raised = ServerError {
+            routine: Some("exec_stmt_raise"),
+            context: Some(&nested),
+            hint: Some("alice"),
+            ..error("55P03", "alice")
+        };
+        let (text, hint) = raised.redacted("");
+        assert!(text.starts_with(&format!("lock timeout in {TRIGGER};")), "{text}");
+        assert!(!text.contains("alice") && hint == Some(WITHHELD_FIX), "{text}");
+        let own = ServerError { context: Some(BLOCK), sqlstate: "P0001", ..raised };
+        assert_eq!(own.disclosure(""), Everything);
+        let denied = ServerError { routine: Some("aclcheck_error"), sqlstate: "42501", ..raised };
+        assert_eq!(denied.disclosure(""), Everything);
+    }
+}
