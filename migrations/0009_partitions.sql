@@ -89,15 +89,23 @@ REVOKE EXECUTE ON FUNCTION pgoutbox.make_partitions(public.outbox, integer),
     pgoutbox.drop_partition(public.outbox, regclass, pg_snapshot[], text[]) FROM PUBLIC;
 DO $pgoutbox$
 DECLARE
-    statement text;
+    item record;
 BEGIN
-    FOR statement IN
-        SELECT format('ALTER FUNCTION %s OWNER TO %I', pg_proc.oid::regprocedure, pg_get_userbyid(relowner))
+    FOR item IN
+        SELECT pg_proc.oid::regprocedure AS signature, relowner::regrole AS owner,
+               NOT has_schema_privilege(relowner, pronamespace, 'CREATE') AS lacks_create
         FROM pg_proc JOIN pg_class ON reltype = proargtypes[0]
         WHERE proname IN ('make_partitions', 'drop_partition') AND pronamespace = 'pgoutbox'::regnamespace
           AND proowner <> relowner
     LOOP
-        EXECUTE statement;
+        -- Unless a superuser makes the change, the new owner needs CREATE on the schema at that moment.
+        IF item.lacks_create THEN
+            EXECUTE format('GRANT CREATE ON SCHEMA pgoutbox TO %s', item.owner);
+        END IF;
+        EXECUTE format('ALTER FUNCTION %s OWNER TO %s', item.signature, item.owner);
+        IF item.lacks_create THEN
+            EXECUTE format('REVOKE CREATE ON SCHEMA pgoutbox FROM %s', item.owner);
+        END IF;
     END LOOP;
 END
 $pgoutbox$;

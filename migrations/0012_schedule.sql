@@ -44,8 +44,4 @@ BEGIN
         EXECUTE concat('GRANT USAGE ON SCHEMA pgoutbox TO ', item);
         EXECUTE concat('GRANT SELECT, INSERT, UPDATE, DELETE ON ', schedule, ' TO ', item);
     END LOOP;
-    -- The outbox's migrations must be able to alter both tables.
-    IF current_setting('is_superuser')::boolean THEN
-        EXECUTE concat('ALTER TABLE ', schedule, ' OWNER TO ', outbox.relowner::regrole);
-    END IF;
 END

@@ -2,6 +2,7 @@
 //!
 //! The relay sends the move as an anonymous block, so it runs with the relay's privileges and leaves no function to migrate.
 
+mod row_error;
 mod table;
 mod setup;
 mod status;

@@ -13,30 +13,47 @@ const START: &str = "'-infinity', -9223372036854775808";
 const FULL_SCAN_PAUSE: u32 = 20;
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
+/// The most that each round sends. With more blocked keys, the position stays before their rows.
+const MAX_BLOCKED_KEYS_BYTES: usize = 512 * 1024;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct ScanStart {
+    /// As SQL, written by the server. Earlier rows are gone, blocked, or committed since.
+    pub(super) position: String,
+    /// The keys of the earlier blocked rows, as JSON for `select.sql`. Only a full scan can find those rows, and so release a key.
+    pub(super) blocked_keys: String,
+}
+
 #[derive(Debug)]
 pub(super) struct ScanCursor {
-    /// As SQL, written by the server. Earlier rows are gone, locked, or committed since.
-    position: String,
+    start: ScanStart,
     next_full_scan: Instant,
+}
+
+impl ScanStart {
+    fn full() -> Self {
+        Self { position: START.to_owned(), blocked_keys: "{}".to_owned() }
+    }
 }
 
 impl ScanCursor {
     pub(super) fn new(now: Instant) -> Self {
-        Self { position: START.to_owned(), next_full_scan: now }
+        Self { start: ScanStart::full(), next_full_scan: now }
     }
 
-    /// The position at which a round that begins at `began` starts.
-    pub(super) fn start(&self, began: Instant) -> &str {
-        if began >= self.next_full_scan { START } else { &self.position }
+    /// Where a round that begins at `began` starts.
+    pub(super) fn start(&self, began: Instant) -> ScanStart {
+        if began >= self.next_full_scan { ScanStart::full() } else { self.start.clone() }
     }
 
     /// The scans of that round took `cost`.
-    pub(super) fn advance(&mut self, began: Instant, cost: Duration, position: Option<String>) {
+    pub(super) fn advance(&mut self, began: Instant, cost: Duration, next: Option<ScanStart>) {
+        if let Some(next) = next {
+            let fits = next.blocked_keys.len() <= MAX_BLOCKED_KEYS_BYTES;
+            self.start = if fits { next } else { self.start(began) };
+        }
         if began >= self.next_full_scan {
             self.next_full_scan = began + cost.saturating_mul(FULL_SCAN_PAUSE).min(MAX_PAUSE);
-        }
-        if let Some(position) = position {
-            self.position = position;
         }
     }
 }
@@ -51,8 +68,9 @@ mod tests {
         let now = Instant::now();
         let mut cursor = ScanCursor::new(now);
         let is_full = |began: &Instant| {
-            let is_full = cursor.start(*began) == START;
-            cursor.advance(*began, Duration::from_millis(cost_millis), Some("later".to_owned()));
+            let is_full = cursor.start(*began) == ScanStart::full();
+            let later = ScanStart { position: "later".to_owned(), ..ScanStart::full() };
+            cursor.advance(*began, Duration::from_millis(cost_millis), Some(later));
             is_full
         };
         (0..240).map(|round| now + INTERVAL * round).filter(is_full).count()

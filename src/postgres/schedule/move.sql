@@ -8,6 +8,8 @@ DECLARE
     retries integer := cardinality(current_setting('pgoutbox.retried')::tid[]);
     due tid[] := current_setting('pgoutbox.retried')::tid[] || current_setting('pgoutbox.due')::tid[];
     chunk tid[];
+    taken integer;
+    deferred_keys text[] := '{}';
     chunk_size integer := $limit$;
     done integer := 0;
     moved integer := 0;
@@ -36,6 +38,10 @@ BEGIN
     FOR attempt IN 1..50 LOOP
         EXIT WHEN done >= pg_catalog.cardinality(due) OR attempt > 1 AND clock_timestamp() > began + interval '300 ms';
         chunk := due[done + 1 : done + CASE WHEN done < retries THEN 1 ELSE chunk_size END];
+        taken := pg_catalog.cardinality(chunk);
+        IF deferred_keys <> '{}' AND done >= retries THEN
+            chunk := ARRAY(SELECT ctid FROM $schedule$ AS candidate WHERE ctid = ANY (chunk) AND (candidate.$key$::text = ANY (deferred_keys)) IS NOT TRUE);
+        END IF;
         -- A row that can be deferred does not wait: many may share one lock, and a long move could meet a canceller's deadlock check.
         PERFORM set_config('lock_timeout', CASE WHEN $skips_locked$ OR $limit$ = 1 OR done < retries THEN '1ms' ELSE '100ms' END, true);
         -- A trigger may have cancelled some.
@@ -72,14 +78,18 @@ BEGIN
             SET LOCAL lock_timeout = '100ms';
             PERFORM set_config('pgoutbox.deferred', 'on', true) WHERE SQLSTATE = '55P03';
             PERFORM set_config('pgoutbox.set_aside', 'on', true) WHERE done >= retries;
+            IF (is_temporary OR lacks_partition) AND done >= retries THEN
+                deferred_keys := deferred_keys || ARRAY(SELECT candidate.$key$::text FROM $schedule$ AS candidate WHERE ctid = ANY (chunk));
+            END IF;
             UPDATE $schedule$ SET error = SQLSTATE || ': ' || left(SQLERRM, 500),
                 schedule_retry_at = CASE WHEN is_temporary OR lacks_partition THEN
                     clock_timestamp() + interval '1 s' + least((now() - $due_since$) / 4, interval '1 min') END
             WHERE ctid = ANY (chunk);
         END;
-        done := done + pg_catalog.cardinality(chunk);
+        done := done + taken;
     END LOOP;
     PERFORM set_config('pgoutbox.moved', moved::text, true);
     -- No due row is left, so the next scan need not return to this batch.
-    PERFORM set_config('pgoutbox.position', $recent$, true) WHERE done = pg_catalog.cardinality(due) AND done - retries < $limit$;
+    PERFORM set_config('pgoutbox.position', $recent$, true)
+    WHERE done = pg_catalog.cardinality(due) AND done - retries < $limit$ AND deferred_keys = '{}' AND current_setting('pgoutbox.is_partial') = 'off';
 END

@@ -1,4 +1,4 @@
-//! The task that moves due rows while the relay is streaming. Each move is one round trip, so a frozen relay holds no lock.
+//! The task that moves due rows while the relay can deliver events. Each move is one round trip, so a frozen relay holds no lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,11 +6,12 @@ use std::time::Duration;
 use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use super::cursor::ScanCursor;
-use super::pace::{INTERVAL, MovePace};
+use super::pace::{INTERVAL, MovePace, RelayLoad};
 use super::round::{MoveRound, MovedBatch, RoundOutcome, SCAN_TIMEOUT};
+use super::status::replicated_by;
 use super::table::ScheduleTable;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{LOCKED, Settings, SqlSession, renew_after};
@@ -18,7 +19,7 @@ use crate::postgres::store::RenewedSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::Metrics;
-use crate::relay::report::state::{RelayStatus, State};
+use crate::relay::report::state::RelayStatus;
 
 const MAX_BATCH: u64 = 2500;
 /// A batch that takes longer on the server is too large: a cancellation of one of its rows waits for it.
@@ -64,9 +65,9 @@ async fn run(
         relay.mark_unchanged();
         drop(timeout(INTERVAL / 2, relay.changed()).await);
         let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
-        let mut allowance =
-            pace.allowance(metrics.events_received.get(), relay.borrow().window_events, elapsed);
-        if relay.borrow().state != State::Streaming {
+        let load = RelayLoad::new(metrics.events_received.get(), &relay.borrow());
+        let mut allowance = pace.allowance(load, elapsed);
+        if !relay.borrow().can_deliver {
             if session.renew_at().is_some_and(|at| at <= began) {
                 session.close();
             }
@@ -96,6 +97,7 @@ struct TableMover {
     /// The largest batch that the server is expected to move in time.
     limit: u64,
     lock_timeouts: u32,
+    subscription: Option<String>,
     paused_until: Instant,
     warnings: LogLimit,
 }
@@ -107,6 +109,7 @@ impl TableMover {
             cursor: ScanCursor::new(Instant::now()),
             limit: MAX_BATCH,
             lock_timeouts: 0,
+            subscription: None,
             paused_until: Instant::now(),
             warnings: LogLimit::new(LOG_INTERVAL),
         }
@@ -140,14 +143,15 @@ impl TableMover {
         let batch = allowance.max(2).min(self.limit);
         let round = MoveRound {
             table: &self.table,
-            start: self.cursor.start(began),
+            start: &self.cursor.start(began),
             batch,
             skips_locked: self.lock_timeouts >= MAX_LOCK_TIMEOUTS,
             includes_retries,
         };
         match round.run(session).await {
-            Ok(RoundOutcome { position, scan_time, batch: moved }) => {
-                self.cursor.advance(began, scan_time, position);
+            Ok(RoundOutcome { next, scan_time, subscription, batch: moved }) => {
+                self.cursor.advance(began, scan_time, next);
+                self.on_subscription(subscription);
                 moved.inspect(|moved| self.on_moved(batch, moved))
             }
             Err(failure) => {
@@ -164,6 +168,17 @@ impl TableMover {
                 None
             }
         }
+    }
+
+    fn on_subscription(&mut self, subscription: Option<String>) {
+        if subscription == self.subscription {
+            return;
+        }
+        match &subscription {
+            Some(name) => info!("{}", replicated_by(&self.table.name.to_string(), name)),
+            None => info!(table = %self.table.name, "the subscription has ended; moving due rows"),
+        }
+        self.subscription = subscription;
     }
 
     fn on_moved(&mut self, batch: u64, moved: &MovedBatch) {

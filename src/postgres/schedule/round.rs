@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
+use super::cursor::ScanStart;
 use super::status::BY_INDEX;
 use super::table::{ScheduleTable, block};
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
 /// As in [`BY_INDEX`].
@@ -17,13 +20,18 @@ const MAX_RETRIES: &str = "25";
 
 const SELECT: &str = include_str!("select.sql");
 const MOVE: &str = include_str!("move.sql");
-const PROBE: &str = "SELECT coalesce(($due_rows$ LIMIT 1), ($retried_rows$ LIMIT 1)) IS NOT NULL, $recent$, $elapsed$";
+const PROBE: &str = "SELECT coalesce(($due_rows$ ORDER BY deliver_at, schedule_id LIMIT 1), ($retried_rows$ ORDER BY schedule_retry_at LIMIT 1)) IS NOT NULL,
+    $recent$, $elapsed$, $subscription$,
+    (SELECT name FROM unnest($keys$) AS name WHERE EXISTS (SELECT FROM pg_attribute WHERE attrelid = $schedule_name$::regclass AND attname = name) LIMIT 1)";
 
 /// Expanded in this order, so each may use the later ones.
-const FRAGMENTS: [(&str, &str); 5] = [
-    ("$due_rows$", "SELECT ctid FROM $schedule$ WHERE error IS NULL AND (deliver_at, schedule_id) >= ($start$) AND deliver_at <= now()
-        ORDER BY deliver_at, schedule_id"),
-    ("$retried_rows$", "SELECT ctid FROM $schedule$ WHERE error IS NOT NULL AND schedule_retry_at <= now() AND deliver_at <= now() ORDER BY schedule_retry_at"),
+const FRAGMENTS: [(&str, &str); 8] = [
+    ("$due_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE error IS NULL AND (deliver_at, schedule_id) >= ($start$) AND deliver_at <= now()"),
+    ("$retried_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE $is_retried$ AND schedule_retry_at <= now()"),
+    ("$is_retried$", "error IS NOT NULL AND schedule_retry_at IS NOT NULL AND deliver_at <= now()"),
+    ("$is_blocked$", "coalesce((deliver_at, schedule_id) >
+        ((blocked -> candidate.$key$::text ->> 0)::timestamptz, (blocked -> candidate.$key$::text ->> 1)::bigint), false)"),
+    ("$first_due$", "coalesce((SELECT format('%L, %s', deliver_at, schedule_id) FROM $schedule$ WHERE ctid = due[1] AND deliver_at < $lookback$), $recent$)"),
     ("$recent$", "pg_catalog.format('%L, 0', $lookback$)"),
     // Every scan covers these rows again, because a row that is due now commits a little later.
     ("$lookback$", "now() - interval '5 s'"),
@@ -32,8 +40,7 @@ const FRAGMENTS: [(&str, &str); 5] = [
 
 pub(super) struct MoveRound<'a> {
     pub(super) table: &'a ScheduleTable,
-    /// From [`super::cursor::ScanCursor`].
-    pub(super) start: &'a str,
+    pub(super) start: &'a ScanStart,
     pub(super) batch: u64,
     pub(super) skips_locked: bool,
     pub(super) includes_retries: bool,
@@ -42,9 +49,11 @@ pub(super) struct MoveRound<'a> {
 #[derive(Debug)]
 pub(super) struct RoundOutcome {
     /// Where the next scan may start. `None` if another relay was moving rows.
-    pub(super) position: Option<String>,
+    pub(super) next: Option<ScanStart>,
     /// The server's time for finding the rows.
     pub(super) scan_time: Duration,
+    /// The subscription that writes the table. Its publisher moves the rows.
+    pub(super) subscription: Option<String>,
     /// `None` if no row was due.
     pub(super) batch: Option<MovedBatch>,
 }
@@ -65,17 +74,26 @@ pub(super) struct MovedBatch {
 impl MoveRound<'_> {
     pub(super) async fn run(&self, session: &SqlSession) -> Result<RoundOutcome, Failure> {
         let doing = format!("moving scheduled events from `{}`", self.table.name);
-        let probed = session.texts(&doing, &format!("{BY_INDEX} {}", self.sql(PROBE))).await?;
-        let [is_due, position, probe_time] = values(&probed);
-        if is_due != "t" {
-            let (position, scan_time) = (Some(position.to_owned()), duration(probe_time));
-            return Ok(RoundOutcome { position, scan_time, batch: None });
+        let probed = session.texts(&doing, &format!("{BY_INDEX} {}", self.sql(PROBE, ""))).await?;
+        let [is_due, position, probe_time, subscription, key] = values(&probed);
+        let subscription = (!subscription.is_empty()).then(|| subscription.to_owned());
+        let start = |position: &str, blocked: &str| ScanStart {
+            position: position.to_owned(),
+            blocked_keys: blocked.to_owned(),
+        };
+        if is_due != "t" || subscription.is_some() {
+            let next = (is_due != "t").then(|| start(position, &self.start.blocked_keys));
+            let scan_time = duration(probe_time);
+            return Ok(RoundOutcome { next, scan_time, subscription, batch: None });
         }
-        let moved = session.texts(&doing, &self.move_sql()).await?;
-        let [position, scan_time, rows, deferred, recovered, set_aside, total_time] =
+        // Without an aggregate ID, each row is its own key.
+        let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
+        let moved = session.texts(&doing, &self.move_sql(&key)).await?;
+        let [position, blocked, scan_time, rows, deferred, recovered, set_aside, total_time] =
             values(&moved);
         Ok(RoundOutcome {
-            position: (!position.is_empty()).then(|| position.to_owned()),
+            next: (!position.is_empty()).then(|| start(position, blocked)),
+            subscription,
             scan_time: duration(probe_time) + duration(scan_time),
             batch: Some(MovedBatch {
                 rows: rows.parse().unwrap_or(0),
@@ -89,32 +107,35 @@ impl MoveRound<'_> {
 
     /// One transaction. Its lock timeout is below `deadlock_timeout`, so the relay yields in a deadlock. The scan has its own
     /// statement timeout, because a smaller batch would not make it faster.
-    fn move_sql(&self) -> String {
+    fn move_sql(&self, key: &str) -> String {
         format!(
             "SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = {}; SET LOCAL client_min_messages = error;
              SET LOCAL pgoutbox.due = '{{}}'; SET LOCAL pgoutbox.retried = '{{}}'; SET LOCAL pgoutbox.position = '';
              SET LOCAL pgoutbox.scanned = 0; SET LOCAL pgoutbox.moved = 0; SET LOCAL pgoutbox.deferred = off;
-             SET LOCAL pgoutbox.recovered = off; SET LOCAL pgoutbox.set_aside = off;
+             SET LOCAL pgoutbox.recovered = off; SET LOCAL pgoutbox.set_aside = off; SET LOCAL pgoutbox.is_partial = off;
+             SET LOCAL pgoutbox.blocked = {};
              {} SET LOCAL statement_timeout = '{}'; {}
-             SELECT current_setting('pgoutbox.position'), current_setting('pgoutbox.scanned'), current_setting('pgoutbox.moved'),
+             SELECT current_setting('pgoutbox.position'), current_setting('pgoutbox.blocked'), current_setting('pgoutbox.scanned'), current_setting('pgoutbox.moved'),
                     current_setting('pgoutbox.deferred'), current_setting('pgoutbox.recovered'), current_setting('pgoutbox.set_aside'), {}",
             SCAN_TIMEOUT.as_millis(),
-            block(&self.sql(SELECT)),
+            literal(&self.start.blocked_keys),
+            block(&self.sql(SELECT, key)),
             if self.batch > 1 { "800ms" } else { "10s" },
-            block(&self.sql(MOVE)),
-            self.sql("$elapsed$"),
+            block(&self.sql(MOVE, key)),
+            self.sql("$elapsed$", key),
         )
     }
 
-    fn sql(&self, template: &str) -> String {
+    fn sql(&self, template: &str, key: &str) -> String {
         let template =
             FRAGMENTS.iter().fold(template.to_owned(), |sql, (name, text)| sql.replace(name, text));
-        self.table.sql(
+        self.table.sql_with_key(
             &template
-                .replace("$start$", self.start)
+                .replace("$start$", &self.start.position)
                 .replace("$limit$", &self.batch.to_string())
                 .replace("$retries$", if self.includes_retries { MAX_RETRIES } else { "0" })
                 .replace("$skips_locked$", &self.skips_locked.to_string()),
+            key,
         )
     }
 }

@@ -1,19 +1,63 @@
 -- Locks a batch of due rows for `move.sql`, and leaves them in the settings `pgoutbox.retried` and `pgoutbox.due`.
 -- A scan from `pgoutbox.position` finds them again, and `pgoutbox.scanned` has the seconds that this one took.
+--
+-- A retried row, or one that another transaction has locked, blocks the later rows of its key. They stay in the table unchanged.
+-- `pgoutbox.blocked` has the blocked keys with rows before that position. Like the variables of type jsonb, it maps each key to the
+-- `deliver_at` and `schedule_id` after which its rows must wait.
 #variable_conflict use_variable
 DECLARE
+    began timestamptz := clock_timestamp();
+    remembered jsonb := current_setting('pgoutbox.blocked');
+    blocked jsonb;
+    skipped jsonb;
+    has_more_retried boolean;
     due tid[];
+    last record;
 BEGIN
     -- One mover at a time, so that rows enter the outbox in due order. The first key is the bytes of `pgob`.
-    IF NOT pg_try_advisory_xact_lock(1885826914, $schedule_name$::regclass::oid::integer) THEN
+    IF NOT pg_try_advisory_xact_lock(1885826914, $schedule_name$::regclass::oid::integer) OR $subscription$ IS NOT NULL THEN
         RETURN;
     END IF;
     SET LOCAL enable_sort = off;
-    due := ARRAY($due_rows$ LIMIT $limit$ FOR UPDATE SKIP LOCKED);
-    PERFORM set_config('pgoutbox.due', due::text, true),
-            set_config('pgoutbox.retried', ARRAY($retried_rows$ LIMIT least($limit$, $retries$) FOR UPDATE SKIP LOCKED)::text, true),
-            set_config('pgoutbox.position', coalesce((SELECT format('%L, %s', deliver_at, schedule_id) FROM $schedule$
-                                                      WHERE ctid = due[1] AND deliver_at < $lookback$), $recent$), true);
+    SET LOCAL enable_seqscan = off;
+    -- Of duplicate keys, the object keeps the last.
+    SELECT coalesce(jsonb_object_agg(key, jsonb_build_array(deliver_at, schedule_id) ORDER BY deliver_at DESC, schedule_id DESC), '{}'),
+           count(*) = 10000
+    INTO blocked, has_more_retried
+    FROM (SELECT candidate.$key$::text AS key, deliver_at, schedule_id FROM $schedule$ AS candidate
+          WHERE $is_retried$ AND candidate.$key$ IS NOT NULL LIMIT 10000) AS retried;
+    PERFORM set_config('pgoutbox.retried', ARRAY(
+        $retried_rows$ AND NOT $is_blocked$ ORDER BY schedule_retry_at LIMIT least($limit$, $retries$) FOR UPDATE SKIP LOCKED)::text, true);
+    blocked := blocked || remembered;
+
+    -- A scan reveals the locked rows. If it has selected rows behind them, it is repeated without those.
+    LOOP
+        due := ARRAY($due_rows$ AND NOT $is_blocked$ AND NOT (has_more_retried AND (
+                SELECT true FROM $schedule$ AS other WHERE other.$key$ = candidate.$key$ AND $is_retried$ LIMIT 1) IS NOT NULL)
+            ORDER BY deliver_at, schedule_id LIMIT $limit$ FOR UPDATE SKIP LOCKED);
+        -- Only a full batch leaves rows unvisited.
+        SELECT coalesce(max(deliver_at), now()) AS deliver_at, coalesce(max(schedule_id), 9223372036854775807) AS schedule_id INTO last
+        FROM $schedule$ WHERE ctid = due[$limit$];
+        SELECT jsonb_object_agg(key, first) INTO skipped FROM (
+            SELECT candidate.$key$::text AS key, jsonb_build_array(min(deliver_at), min(schedule_id)) AS first
+            FROM $schedule$ AS candidate WHERE error IS NULL AND (deliver_at, schedule_id) >= ($start$) AND deliver_at <= last.deliver_at
+              AND (deliver_at, schedule_id) <= (last.deliver_at, last.schedule_id)
+              AND candidate.$key$ IS NOT NULL AND ctid NOT IN (SELECT unnest(due)) GROUP BY 1) AS keys;
+        EXIT WHEN skipped IS NULL;
+        blocked := skipped || blocked;
+        EXIT WHEN NOT EXISTS (SELECT FROM $schedule$ AS candidate WHERE ctid = ANY (due) AND $is_blocked$);
+        IF clock_timestamp() > began + interval '200 ms' THEN
+            -- The batch may be short although rows are left, so the next scan resumes at its first row.
+            PERFORM set_config('pgoutbox.position', $first_due$, true), set_config('pgoutbox.is_partial', 'on', true);
+            due := ARRAY(SELECT place FROM unnest(due) AS place
+                         WHERE (SELECT NOT $is_blocked$ FROM $schedule$ AS candidate WHERE ctid = place));
+            EXIT;
+        END IF;
+    END LOOP;
+    PERFORM set_config('pgoutbox.position', $first_due$, true) WHERE current_setting('pgoutbox.position') = '';
+    PERFORM set_config('pgoutbox.due', due::text, true), set_config('pgoutbox.blocked', (coalesce(
+        (SELECT jsonb_object_agg(key, value) FROM jsonb_each(skipped) WHERE (value ->> 0)::timestamptz < $lookback$), '{}') || remembered)::text, true);
     PERFORM set_config('pgoutbox.scanned', $elapsed$::text, true);
     SET LOCAL enable_sort = on;
+    SET LOCAL enable_seqscan = on;
 END

@@ -1,10 +1,27 @@
-//! The idempotent statements that create a schedule table and let the relay use it.
+//! The idempotent statements that create a schedule table, repair it, and let the relay use it.
 
+use super::status::BY_INDEX;
 use super::table::{ScheduleTable, block};
 use crate::config::PostgresConfig;
+use crate::postgres::client::SqlSession;
 use crate::postgres::store::receipts::schema::subscribed_publication_sql;
+use crate::primitives::advice::INIT;
+use crate::primitives::failure::Failure;
 
 const CREATE: &str = include_str!("../../../migrations/0012_schedule.sql");
+
+const OWNER: &str = include_str!("owner.sql");
+
+/// One row if the outbox's owner cannot alter the schedule table.
+const WRONG_OWNER: &str = "SELECT outbox.relowner::regrole AS wanted, schedule.relowner::regrole AS actual
+        FROM pg_class AS outbox, pg_class AS schedule WHERE outbox.oid = to_regclass($outbox_name$)
+        AND schedule.oid = to_regclass($schedule_name$) AND NOT pg_has_role(outbox.relowner, schedule.relowner, 'USAGE')";
+
+/// One row if the sequence would repeat a pending row's key, as after a copy by logical replication. The margin covers the
+/// values that concurrent inserts take before the `setval`.
+const STALE_SEQUENCE: &str = "SELECT format('SELECT setval(%L, %s)', sequence, highest + 1000000)
+    FROM pg_get_serial_sequence($schedule_name$, 'schedule_id') AS sequence, (SELECT max(schedule_id) AS highest FROM $schedule$) AS pending
+    WHERE CASE WHEN has_sequence_privilege(sequence, 'SELECT, USAGE') THEN highest > coalesce(pg_sequence_last_value(sequence::regclass), 0) END";
 
 const GRANT: &str = "\
 DECLARE
@@ -13,6 +30,7 @@ DECLARE
 BEGIN
     GRANT INSERT ON $outbox$ TO $grantee$;
     GRANT SELECT, UPDATE, DELETE ON $schedule$ TO $grantee$;
+    EXECUTE format('GRANT SELECT ON SEQUENCE %s TO %I', pg_get_serial_sequence($schedule_name$, 'schedule_id'), $role$);
     FOR item IN $denied_sequences$ LOOP
         EXECUTE format('GRANT USAGE ON SEQUENCE %s TO %I', item, $role$);
     END LOOP;
@@ -21,7 +39,33 @@ END";
 impl ScheduleTable {
     /// Names no role or publication, so it can be part of a migration.
     pub fn create_sql(&self) -> String {
-        block(&self.sql(CREATE))
+        block(&self.sql(CREATE)) + &self.owner_sql()
+    }
+
+    /// Only warns if the session's role may not change the owner.
+    pub fn owner_sql(&self) -> String {
+        block(&self.sql(&OWNER.replace("$wrong_owner$", WRONG_OWNER)))
+    }
+
+    pub async fn wrong_owner(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
+        let rows = session.texts(&self.doing(), &self.sql(WRONG_OWNER)).await?;
+        Ok(rows.first().and_then(|row| {
+            let (wanted, actual, table) = (row.get(0)?, row.get(1)?, self.name.sql());
+            let cause = format!(
+                "`{}` belongs to {actual}, so migrations by the outbox's owner {wanted} cannot alter it",
+                self.name
+            );
+            Some(Failure::fixable(cause).fix(format!(
+                "run `{INIT} --url ADMIN` as a member of both roles, or as a superuser: `ALTER TABLE {table} OWNER TO {wanted}`"
+            )))
+        }))
+    }
+
+    /// The statement that advances the sequence of `schedule_id` past the pending rows, if that is needed.
+    pub async fn sequence_repair(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
+        let sql = self.sql(&format!("{BY_INDEX} {STALE_SEQUENCE}"));
+        let rows = session.texts(&self.doing(), &sql).await?;
+        Ok(rows.first().and_then(|row| row.get(0)).map(str::to_owned))
     }
 
     /// The same, but it fails if a subscriber could stop at the new table, or receive its rows.

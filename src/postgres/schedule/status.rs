@@ -27,8 +27,9 @@ WITH due AS (
 SELECT json_build_object(
     'overdue_rows', count(*), 'overdue_seconds', coalesce(extract(epoch FROM now() - min(since)), 0),
     'failed_rows', (SELECT count(*) FROM (SELECT FROM $schedule$ WHERE error IS NOT NULL AND schedule_retry_at IS NULL LIMIT 10000) AS failed),
-    'failure', (SELECT format('`%s`: %s', $event_id$, error) FROM $schedule$ AS found WHERE error IS NOT NULL AND schedule_retry_at IS NULL LIMIT 1),
-    'retry_error', (SELECT error FROM $schedule$ WHERE error IS NOT NULL AND schedule_retry_at IS NOT NULL LIMIT 1))
+    'failed_row', (SELECT ARRAY[$event_id$, error] FROM $schedule$ AS found WHERE error IS NOT NULL AND schedule_retry_at IS NULL LIMIT 1),
+    'retry_error', (SELECT error FROM $schedule$ WHERE error IS NOT NULL AND schedule_retry_at IS NOT NULL LIMIT 1),
+    'subscription', $subscription$)
 FROM due WHERE since < now() - interval '10 s'";
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -44,8 +45,20 @@ pub struct ScheduleStatus {
     pub retry_error: Option<String>,
     /// Why no row can be moved.
     pub obstacle: Option<String>,
+    /// The subscription that writes the table. Its publisher moves the rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subscription: Option<String>,
     /// For the obstacle, or else for the failed rows.
     pub fix: Option<String>,
+}
+
+/// The result of [`STATUS`], whose errors can quote a payload.
+#[derive(Default, Deserialize)]
+struct UnredactedStatus {
+    #[serde(flatten)]
+    counts: ScheduleStatus,
+    /// Its ID and error.
+    failed_row: Option<(String, String)>,
 }
 
 /// The values of the metrics.
@@ -97,15 +110,17 @@ impl ScheduleStatus {
         Some((self.obstacle.clone().or_else(failed)?, self.fix.clone()))
     }
 
+    /// Why this relay moves no rows, although nothing is wrong.
+    pub fn replication(&self) -> Option<String> {
+        Some(replicated_by(&self.table, self.subscription.as_ref()?))
+    }
+
     pub fn delay(&self) -> Option<String> {
-        let retried = self
-            .retry_error
-            .as_ref()
-            .map(|it| format!("; retrying after {it}"))
-            .unwrap_or_default();
+        let retried = self.retry_error.as_ref().map(|it| format!("retrying after {it}"));
+        let why = self.replication().or(retried).map(|it| format!("; {it}")).unwrap_or_default();
         (self.overdue_rows > 0).then(|| {
             format!(
-                "`{}` has {}, the oldest by {}{retried}",
+                "`{}` has {}, the oldest by {}{why}",
                 self.table,
                 counted(self.overdue_rows, "overdue event"),
                 show_seconds(self.overdue_seconds)
@@ -123,18 +138,30 @@ impl ScheduleStatus {
     }
 }
 
+pub(super) fn replicated_by(table: &str, subscription: &str) -> String {
+    format!(
+        "subscription `{subscription}` writes `{table}`, so only the publisher's relay moves its rows; \
+         this relay takes over once the subscription is dropped"
+    )
+}
+
 impl ScheduleTable {
     pub async fn status(&self, session: &SqlSession) -> Result<ScheduleStatus, Failure> {
         let obstacle = self.obstacle(session).await?;
         let sql = self.sql(&[BY_INDEX, &STATUS.replace("$event_id$", EVENT_ID)].concat());
-        let counts: ScheduleStatus = match session.texts(&self.doing(), &sql).await {
-            Ok(rows) => {
-                serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
-                    .map_err(|error| Failure::definite(self.doing()).cause(error))?
-            }
-            Err(_) if obstacle.is_some() => ScheduleStatus::default(),
-            Err(failure) => return Err(failure),
-        };
+        let UnredactedStatus { mut counts, failed_row } =
+            match session.texts(&self.doing(), &sql).await {
+                Ok(rows) => serde_json::from_str(
+                    rows.first().and_then(|row| row.get(0)).unwrap_or_default(),
+                )
+                .map_err(|error| Failure::definite(self.doing()).cause(error))?,
+                Err(_) if obstacle.is_some() => UnredactedStatus::default(),
+                Err(failure) => return Err(failure),
+            };
+        let (id, error) = failed_row.unzip();
+        let error = self.redact(session, error).await?;
+        counts.failure = id.zip(error).map(|(id, error)| format!("`{id}`: {error}"));
+        counts.retry_error = self.redact(session, counts.retry_error).await?;
         let fix = obstacle.as_ref().and_then(Failure::known_fix).map(str::to_owned);
         Ok(ScheduleStatus {
             table: self.name.to_string(),
@@ -185,13 +212,16 @@ impl ScheduleTable {
                 }
                 rows => rows?,
             };
-            let rows = rows.iter().map(|row| ScheduledRow {
-                id: row.get(0).unwrap_or_default().to_owned(),
-                deliver_at: row.get(1).unwrap_or_default().to_owned(),
-                error: row.get(2).map(str::to_owned),
-                has_failed: row.get(2).is_some() && row.get(3).is_none(),
-            });
-            return Ok(rows.collect());
+            let mut found = Vec::new();
+            for row in rows {
+                found.push(ScheduledRow {
+                    id: row.get(0).unwrap_or_default().to_owned(),
+                    deliver_at: row.get(1).unwrap_or_default().to_owned(),
+                    error: self.redact(session, row.get(2).map(str::to_owned)).await?,
+                    has_failed: row.get(2).is_some() && row.get(3).is_none(),
+                });
+            }
+            return Ok(found);
         }
         Ok(Vec::new())
     }

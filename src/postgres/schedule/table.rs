@@ -15,7 +15,7 @@ use crate::primitives::failure::Failure;
 const COMMENT: &str = "Scheduled events for ";
 
 /// Expanded in this order, so each may use the later ones.
-const FRAGMENTS: [(&str, &str); 5] = [
+const FRAGMENTS: [(&str, &str); 6] = [
     ("$layout$", include_str!("layout.sql")),
     ("$own_columns$", "'error', 'schedule_id', 'schedule_created_at', 'schedule_retry_at'"),
     // Polling would skip an old `xid` or sequence value, and the audit a backdated row.
@@ -26,6 +26,9 @@ const FRAGMENTS: [(&str, &str); 5] = [
     ("$denied_sequences$", "SELECT seqrelid::regclass FROM pg_attrdef
         JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass
         JOIN pg_sequence ON seqrelid = refobjid WHERE adrelid = outbox AND NOT has_sequence_privilege($role$, seqrelid, 'USAGE, UPDATE')"),
+    ("$subscription$", "(SELECT min(subname::text) FROM pg_subscription_rel JOIN pg_subscription AS subscription ON subscription.oid = srsubid
+        WHERE srrelid = (SELECT class.oid FROM pg_class AS class
+                         WHERE relnamespace = to_regnamespace('pgoutbox') AND relname = (parse_ident($schedule_name$))[2]::name))"),
     // A row that is inserted with a past time is not late yet.
     ("$due_since$", "greatest(deliver_at, schedule_created_at)"),
 ];
@@ -89,6 +92,11 @@ impl ScheduleTable {
 
     /// Fills in the fragments and this table's names.
     pub(super) fn sql(&self, template: &str) -> String {
+        self.sql_with_key(template, "")
+    }
+
+    /// `key` is the quoted column of the aggregate ID.
+    pub(super) fn sql_with_key(&self, template: &str, key: &str) -> String {
         let template =
             FRAGMENTS.iter().fold(template.to_owned(), |sql, (name, text)| sql.replace(name, text));
         let (TableConfig { mark, retention, .. }, outbox, schedule) =
@@ -123,6 +131,8 @@ impl ScheduleTable {
                     "$indexed$",
                     &text_array([self.columns(Role::Id), self.columns(Role::AggregateId)].concat()),
                 ),
+                ("$keys$", &text_array(self.columns(Role::AggregateId))),
+                ("$key$", key),
                 ("$role$", &role(literal)),
                 ("$grantee$", &role(escape_identifier)),
             ],

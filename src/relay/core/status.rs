@@ -74,6 +74,7 @@ impl StatusView<'_> {
             window_events: unsettled as u64,
             window_bytes: pipeline.window().held() as u64,
             window_full: self.window_stalled().is_some(),
+            can_deliver: self.can_deliver(),
             blocked_by: self.oldest_unsettled(),
             sinks: pipeline.dispatch.sinks().map(|sink| self.sink_status(sink)).collect(),
             parked: queues.report(|sink| pipeline.dispatch.name(sink).unwrap_or_default()),
@@ -86,6 +87,15 @@ impl StatusView<'_> {
                 stops_delivery: self.health.stall.is_some(),
             }),
         }
+    }
+
+    fn can_deliver(&self) -> bool {
+        let Health { stall, state_error, .. } = self.health;
+        let is_stopped = self.cx.shutdown.reason().is_some()
+            || self.source_halt.is_some()
+            || stall.is_some() && state_error.is_some()
+            || self.window_stalled().is_some();
+        !is_stopped && self.cx.pipeline.dispatch.is_any_reachable()
     }
 
     fn draining(&self) -> Option<State> {

@@ -15,6 +15,7 @@ pub struct SessionSnapshot {
     pub window_events: u64,
     pub window_bytes: u64,
     pub window_full: bool,
+    pub can_deliver: bool,
     pub blocked_by: Option<HoldsBack>,
     pub sinks: Vec<SinkStatus>,
     pub parked: ParkedStatus,
@@ -33,6 +34,7 @@ impl SessionSnapshot {
         status.window_events = self.window_events;
         status.window_bytes = self.window_bytes;
         status.window_full = self.window_full;
+        status.can_deliver = self.can_deliver;
         status.blocked_by = self.blocked_by;
         status.sinks = self.sinks;
         status.parked = self.parked;

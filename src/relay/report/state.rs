@@ -157,6 +157,9 @@ pub struct RelayStatus {
     /// The window is full of events that cannot be delivered: until `blocked_by` is settled or parked, nothing more is
     /// read. A window that is full while events flow is none of this.
     pub window_full: bool,
+    /// A new event would be read and sent, even if others are blocked or halted.
+    #[serde(skip)]
+    pub can_deliver: bool,
     /// Commit time of the oldest unsettled event.
     pub oldest_unacknowledged: Option<Timestamp>,
     /// The event that holds back the confirmed position; `None` if nothing is unsettled.
@@ -248,6 +251,7 @@ impl RelayStatus {
     /// Removes what only a running session keeps current.
     pub fn clear_session(&mut self) {
         (self.window_full, self.state_error, self.wal_budget) = (false, None, None);
+        self.can_deliver = false;
         self.blocked_by
             .iter_mut()
             .for_each(|it| it.reason = Some("the relay is not reading".to_owned()));

@@ -1,6 +1,8 @@
 //! Scheduled events, moved by a role that has only what `init` grants.
 
 mod errors;
+mod operations;
+mod order;
 mod setup;
 
 use serde_json::{Value, json};
@@ -10,7 +12,6 @@ use crate::support::{Database, Relay, Server, Settings, wait_until};
 quick!(an_event_is_sent_when_due_unless_it_was_cancelled);
 on_postgres!(
     a_polled_event_gets_fresh_values,
-    a_row_in_an_open_transaction_delays_no_other,
     rows_behind_dead_index_entries_are_found,
     shards_move_each_row_once_and_in_order
 );
@@ -34,6 +35,10 @@ impl Schedule {
     async fn without_init(server: Server, setup: &str) -> Self {
         let database = Database::create(server, "schedule").await;
         database.sql().run(setup).await;
+        Self::in_database(database)
+    }
+
+    fn in_database(database: Database) -> Self {
         let tables = json!([{"table": "public.outbox", "schedule": true}]);
         Self {
             settings: Settings::stdout(&database)
@@ -63,7 +68,11 @@ impl Schedule {
 
     /// Schedules an event of each type for the key `k`.
     async fn add(&self, types: &str, delay: &str) {
-        self.run(&format!("INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', 'k', unnest('{{{types}}}'::text[]), now() + '{delay}'")).await;
+        self.add_for("k", types, delay).await;
+    }
+
+    async fn add_for(&self, key: &str, types: &str, delay: &str) {
+        self.run(&format!("INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', '{key}', unnest('{{{types}}}'::text[]), now() + '{delay}'")).await;
     }
 
     async fn wait_for_row(&self, condition: &str) {
@@ -141,20 +150,6 @@ async fn a_polled_event_gets_fresh_values(server: Server) {
     }
 }
 
-async fn a_row_in_an_open_transaction_delays_no_other(server: Server) {
-    let it = Schedule::new(server, "", |it| it).await;
-    it.add(&format!("held,{}free", "conflicting,".repeat(100)), "0").await;
-    let application = it.database.connect().await;
-    application.run(&format!(
-        "BEGIN; DELETE FROM {TABLE} WHERE event_type = 'held';
-         INSERT INTO outbox SELECT id, aggregate_type, aggregate_id, event_type FROM {TABLE} WHERE event_type = 'conflicting'"
-    )).await;
-    let mut relay = Relay::start(&it.settings);
-    assert_eq!(types(&mut relay, 1).await, ["free"]);
-    application.run("ROLLBACK").await;
-    relay.wait_printed(102).await;
-}
-
 /// The dead entries make a full scan expensive, so most rounds start after them.
 async fn rows_behind_dead_index_entries_are_found(server: Server) {
     let it = Schedule::new(server, "", |it| it).await;
@@ -164,13 +159,16 @@ async fn rows_behind_dead_index_entries_are_found(server: Server) {
     it.add(&["cancelled"; 50_000].join(","), "-1 hour").await;
     it.run(&format!("DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
     application.run(&format!("BEGIN; DELETE FROM {TABLE}")).await;
-    it.add("first", "0").await;
+    it.add_for("other", "first", "0").await;
     let mut relay = Relay::start(&it.settings);
     relay.wait_printed(1).await;
     it.add("backdated", "-1 day").await;
     relay.wait_printed(2).await;
+    it.add("follower", "0").await;
+    it.add_for("other", "second", "0").await;
+    relay.wait_printed(3).await;
     application.run("ROLLBACK").await;
-    assert_eq!(types(&mut relay, 3).await, ["first", "backdated", "locked"]);
+    assert_eq!(types(&mut relay, 5).await, ["first", "backdated", "second", "locked", "follower"]);
 }
 
 async fn shards_move_each_row_once_and_in_order(server: Server) {

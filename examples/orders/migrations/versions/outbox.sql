@@ -65,10 +65,29 @@ BEGIN
         EXECUTE concat('GRANT USAGE ON SCHEMA pgoutbox TO ', item);
         EXECUTE concat('GRANT SELECT, INSERT, UPDATE, DELETE ON ', schedule, ' TO ', item);
     END LOOP;
-    -- The outbox's migrations must be able to alter both tables.
-    IF current_setting('is_superuser')::boolean THEN
-        EXECUTE concat('ALTER TABLE ', schedule, ' OWNER TO ', outbox.relowner::regrole);
-    END IF;
+END
+$pgoutbox$;
+DO $pgoutbox$
+-- Gives the schedule table to the owner of the outbox, whose migrations must alter both.
+DECLARE
+    owners record;
+    lacks_create boolean;
+BEGIN
+    FOR owners IN SELECT outbox.relowner::regrole AS wanted, schedule.relowner::regrole AS actual
+        FROM pg_class AS outbox, pg_class AS schedule WHERE outbox.oid = to_regclass('"public"."outbox"')
+        AND schedule.oid = to_regclass('"pgoutbox"."scheduled_outbox"') AND NOT pg_has_role(outbox.relowner, schedule.relowner, 'USAGE') LOOP
+        -- Unless a superuser makes the change, the new owner needs CREATE on the schema at that moment.
+        lacks_create := NOT has_schema_privilege(owners.wanted, 'pgoutbox', 'CREATE');
+        EXECUTE concat('GRANT USAGE, CREATE ON SCHEMA pgoutbox TO ', owners.wanted);
+        EXECUTE concat('ALTER TABLE ', '"pgoutbox"."scheduled_outbox"', ' OWNER TO ', owners.wanted);
+        IF lacks_create THEN
+            EXECUTE concat('REVOKE CREATE ON SCHEMA pgoutbox FROM ', owners.wanted);
+        END IF;
+        -- The previous owner may be the role of the application or of the relay.
+        EXECUTE concat('GRANT SELECT, INSERT, UPDATE, DELETE ON ', '"pgoutbox"."scheduled_outbox"', ' TO ', owners.actual);
+    END LOOP;
+EXCEPTION WHEN insufficient_privilege THEN
+    RAISE WARNING 'cannot change the owner of %: %', '"pgoutbox"."scheduled_outbox"', SQLERRM;
 END
 $pgoutbox$;
 

@@ -1,5 +1,6 @@
 //! Schedule tables whose rows do not reach their outbox.
 
+use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Context;
 use crate::postgres::schedule::{ScheduleTable, existing_tables};
 use crate::primitives::failure::Failure;
@@ -14,7 +15,8 @@ pub(super) async fn ask(
     let (configured, mut findings) = (ScheduleTable::all(&config.source), Vec::new());
     for table in &configured {
         let status = table.status(session).await?;
-        findings.push(match status.error().or_else(|| Some((status.delay()?, None))) {
+        let delay = status.delay().or_else(|| status.replication());
+        findings.push(match status.error().or_else(|| Some((delay?, None))) {
             Some((cause, fix)) => {
                 fix.into_iter().fold(Finding::warning(SUBJECT, cause), Finding::fix)
             }
@@ -22,6 +24,9 @@ pub(super) async fn ask(
                 Finding::ok(SUBJECT, format!("`{}` has no overdue or failed events", table.name))
             }
         });
+        if status.obstacle.is_none() {
+            findings.extend(repairs(table, session).await?);
+        }
     }
     for name in existing_tables(session)
         .await?
@@ -46,4 +51,18 @@ pub(super) async fn ask(
         }
     }
     Ok(findings)
+}
+
+async fn repairs(table: &ScheduleTable, session: &SqlSession) -> Result<Vec<Finding>, Failure> {
+    let owner = table.wrong_owner(session).await?.map(|it| {
+        Finding::warning(SUBJECT, it.to_string()).fix(it.known_fix().unwrap_or_default())
+    });
+    let sequence = table.sequence_repair(session).await?.map(|repair| {
+        let cause = format!(
+            "the sequence of `schedule_id` is behind the rows of `{}`, so scheduling will fail with a duplicate key",
+            table.name
+        );
+        Finding::warning(SUBJECT, cause).fix(format!("`{repair}`"))
+    });
+    Ok(owner.into_iter().chain(sequence).collect())
 }

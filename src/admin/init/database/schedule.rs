@@ -1,10 +1,14 @@
-//! Creates the schedule tables, and grants what moving their rows needs.
+//! Creates or repairs the schedule tables, and grants what moving their rows needs.
+
+use std::time::Duration;
 
 use super::Init;
 use crate::postgres::preflight::Context;
 use crate::postgres::schedule::{ScheduleTable, existing_tables, orphaned_tables};
 use crate::postgres::setup::live;
 use crate::primitives::failure::Failure;
+
+const LOCK_WAIT: Duration = Duration::from_secs(10);
 
 impl Init<'_> {
     pub(super) async fn schedules(&mut self) -> Result<(), Failure> {
@@ -20,15 +24,15 @@ impl Init<'_> {
             if !exists {
                 self.warn_of_orphans().await?;
             }
+            self.repair_owner(&table).await?;
+            self.repair_sequence(&table).await?;
             if table.obstacle(session).await?.is_none() {
                 continue;
             }
             live::migrate(session, &table.grant_sql()).await?;
             // A deployment that runs `init` at every start must still deliver its live events.
             match table.obstacle(session).await? {
-                Some(it) => {
-                    self.say("warning", &format!("{it}; {}", it.known_fix().unwrap_or_default()))?;
-                }
+                Some(obstacle) => self.warn_of(&obstacle)?,
                 None => self.say(
                     "granted",
                     &format!(
@@ -39,6 +43,35 @@ impl Init<'_> {
             }
         }
         Ok(())
+    }
+
+    /// This and the next repair only warn, because live events do not depend on them.
+    async fn repair_owner(&mut self, table: &ScheduleTable) -> Result<(), Failure> {
+        let session = self.context.session;
+        if table.wrong_owner(session).await?.is_none() {
+            return Ok(());
+        }
+        let doing = format!("changing the owner of `{}`", table.name);
+        let changed = session.ddl(&doing, &table.owner_sql(), LOCK_WAIT).await;
+        match table.wrong_owner(session).await? {
+            Some(wrong) => self.warn_of(&changed.err().unwrap_or(wrong)),
+            None => self.say("changed", &format!("owner of {} to that of its outbox", table.name)),
+        }
+    }
+
+    async fn repair_sequence(&mut self, table: &ScheduleTable) -> Result<(), Failure> {
+        let session = self.context.session;
+        // A table that this role cannot read is reported as an obstacle, or by `check`.
+        let Ok(Some(repair)) = table.sequence_repair(session).await else { return Ok(()) };
+        let sequence = format!("sequence of `schedule_id` in {}", table.name);
+        match session.batch(&format!("advancing the {sequence}"), &repair).await {
+            Ok(()) => self.say("advanced", &sequence),
+            Err(failure) => self.warn_of(&failure.fix(format!("`{repair}`"))),
+        }
+    }
+
+    fn warn_of(&mut self, failure: &Failure) -> Result<(), Failure> {
+        self.say("warning", &format!("{failure}; {}", failure.known_fix().unwrap_or_default()))
     }
 
     /// A renamed outbox gets a new schedule table, and no relay reads the old one.

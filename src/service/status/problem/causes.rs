@@ -246,6 +246,9 @@ fn retention(status: &StatusAnswer) -> Option<Problem> {
 
 fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
     let fix = match &status.retry_error {
+        _ if status.subscription.is_some() => {
+            "check the publisher's relay and the subscription; after a database move, drop the subscription"
+        }
         Some(error) if !error.starts_with("42501") => {
             "remove the cause of that error; the rows are retried automatically"
         }

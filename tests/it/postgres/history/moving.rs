@@ -46,9 +46,9 @@ async fn a_database_moves_by_a_subscription() {
                    FROM pg_replication_slots WHERE slot_name = 'move'";
     scene.wait_for(is_even).await;
     let sql = target.sql();
-    sql.run("DROP SUBSCRIPTION move").await;
     sql.run("UPDATE outbox SET xid = pg_current_xact_id()").await;
     sql.value("SELECT setval(pg_get_serial_sequence('outbox', 'seq'), max(seq)) FROM outbox").await;
+    sql.run("DROP SUBSCRIPTION move").await;
     let settings = Settings::new(&target, &scene.topics);
     Relay::init(&settings, &to);
     // Should the new slot ever be lost, copied rows count as sent.

@@ -58,7 +58,8 @@ async fn a_missing_partition_is_retried(server: Server) {
                  CREATE TABLE b PARTITION OF outbox FOR VALUES IN ('b')";
     let it = Schedule::new(server, table, |it| it).await;
     // More than one round can set aside or retry.
-    it.add(&format!("{}b", "a,".repeat(120)), "0").await;
+    it.run(&format!("INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', n, 'a', now() FROM generate_series(1, 120) AS n")).await;
+    it.add("b", "0").await;
     let mut relay = Relay::start(&it.settings);
     it.wait_for_row("schedule_retry_at IS NOT NULL").await;
     assert_eq!(types(&mut relay, 1).await, ["b"]);

@@ -1,0 +1,49 @@
+//! The public form of a row's `error`. The column has the server's message, which can quote the payload.
+
+use super::table::ScheduleTable;
+use crate::postgres::client::{SqlSession, condition_name};
+use crate::primitives::failure::Failure;
+
+/// What `move.sql` itself stores.
+const OWN_ERRORS: [&str; 2] = [
+    "P0001: a trigger or rule of the outbox discarded the row",
+    "P0001: a trigger or rule of the schedule table prevented the deletion of the row",
+];
+
+/// The constraints, indexes and columns of the outbox and its partitions.
+const OBJECTS: &str = "
+WITH tables AS (SELECT to_regclass($outbox_name$) AS oid UNION SELECT relid FROM pg_partition_tree(to_regclass($outbox_name$)))
+SELECT 1, conname FROM pg_constraint JOIN tables ON conrelid = tables.oid
+UNION SELECT 2, relname FROM pg_index JOIN tables ON indrelid = tables.oid JOIN pg_class ON pg_class.oid = indexrelid
+UNION SELECT 3, attname FROM pg_attribute WHERE attrelid = to_regclass($outbox_name$) AND attnum > 0
+ORDER BY 1";
+
+impl ScheduleTable {
+    /// The SQLSTATE, its condition, and the object that a constraint violation names.
+    pub(super) async fn redact(
+        &self,
+        session: &SqlSession,
+        error: Option<String>,
+    ) -> Result<Option<String>, Failure> {
+        let Some(error) = error.as_deref().filter(|it| !OWN_ERRORS.contains(it)) else {
+            return Ok(error);
+        };
+        let is_sqlstate = |code: &str| {
+            code.len() == 5 && code.bytes().all(|it| it.is_ascii_digit() || it.is_ascii_uppercase())
+        };
+        // The application can write the column too.
+        let Some((code, message)) = error.split_once(": ").filter(|(code, _)| is_sqlstate(code))
+        else {
+            return Ok(Some("see the column `error`".to_owned()));
+        };
+        let mut object = String::new();
+        if code.starts_with("23") {
+            let rows = session.texts(&self.doing(), &self.sql(OBJECTS)).await?;
+            let mut names = rows.iter().filter_map(|row| row.get(1));
+            let named = names.find(|name| message.contains(&format!("\"{name}\"")));
+            object = named.map(|name| format!(" on `{name}`")).unwrap_or_default();
+        }
+        let condition = condition_name(code);
+        Ok(Some(format!("{code}: {condition}{object} (the column `error` has the message)")))
+    }
+}

@@ -1,0 +1,105 @@
+//! A server's message that quotes a row reaches no log and no open endpoint.
+
+use serde_json::json;
+
+use crate::support::{Database, Relay, Server, Settings};
+
+on_postgres!(
+    a_rejected_scheduled_row_is_not_quoted,
+    a_failed_mark_is_not_quoted,
+    a_failed_deletion_is_not_quoted,
+    a_failed_row_filter_is_not_quoted
+);
+
+const SECRET: &str = "alice@private.example";
+const ROW: &str = "(aggregate_type, aggregate_id, event_type, payload";
+const VALUES: &str = "VALUES ('order', '1', 'a', '{\"to\": \"alice@private.example\"}'";
+
+async fn outbox(server: Server, adjust: impl FnOnce(Settings) -> Settings) -> (Database, Settings) {
+    let database = Database::create(server, "redaction").await;
+    database.sql().run(
+        "CREATE TABLE outbox (id bigserial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
+             created_at timestamptz NOT NULL DEFAULT now() - interval '1 day', sent_at timestamptz);
+         CREATE FUNCTION quote_row() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+             RAISE WARNING '%', OLD; RAISE '%', OLD USING ERRCODE = '55000', DETAIL = OLD, HINT = OLD; END$$",
+    ).await;
+    let tables = json!([{"table": "public.outbox"}]);
+    let settings = Settings::stdout(&database).with("source.postgres.tables", tables);
+    let settings = adjust(settings.with("monitor.interval", "200ms"));
+    Relay::init(&settings, &database.admin_url());
+    (database, settings)
+}
+
+async fn expect_redacted(settings: &Settings, words: &[&str]) {
+    let mut relay = Relay::start_with(settings, &[], &[("PGOUTBOX_LOG", "debug")]);
+    relay.wait_for_log(words).await;
+    for path in ["/status", "/alerts", "/readyz?verbose", "/metrics", "/trace?key=1"] {
+        let (_, body) = relay.get(path).await.unwrap();
+        assert!(!body.contains(SECRET), "{path}: {body}");
+    }
+    relay.kill();
+    let log = relay.whole_log();
+    let mut lines = log.lines().filter(|it| !it.contains(r#""topic":"outbox.event.order""#));
+    assert_eq!(lines.find(|it| it.contains(SECRET)), None);
+}
+
+async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
+    let rules = json!([{"schedule_errors": {"above": 0, "for": "0s"}}]);
+    let (database, settings) = outbox(server, |it| {
+        it.with("source.postgres.tables.0.schedule", true).with("alerts.rules", rules)
+    })
+    .await;
+    let sql = database.sql();
+    sql.run("ALTER TABLE outbox ADD CONSTRAINT known CHECK ((payload ->> 'to')::int > 0)").await;
+    sql.run(&format!("INSERT INTO pgoutbox.scheduled_outbox {ROW}, deliver_at) {VALUES}, now())"))
+        .await;
+    expect_redacted(&settings, &["alert firing", "`schedule_id 1`: 22P02"]).await;
+    assert!(
+        sql.value("SELECT error FROM pgoutbox.scheduled_outbox").await.unwrap().contains(SECRET)
+    );
+    sql.run("UPDATE pgoutbox.scheduled_outbox SET payload = '{\"to\": 0}', error = NULL").await;
+    expect_redacted(&settings, &["23514", "on `known`"]).await;
+}
+
+async fn a_failed_mark_is_not_quoted(server: Server) {
+    let (database, settings) = outbox(server, |it| {
+        it.with("source.postgres.mode", "table").with("source.postgres.tables.0.mark", "sent_at")
+    })
+    .await;
+    database
+        .sql()
+        .run(&format!(
+        "CREATE TRIGGER quoting BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION quote_row();
+         INSERT INTO outbox {ROW}) {VALUES})"
+    ))
+        .await;
+    expect_redacted(&settings, &["55000", "quote_row()"]).await;
+}
+
+async fn a_failed_deletion_is_not_quoted(server: Server) {
+    let retention = json!({"keep": "1m"});
+    let (database, settings) =
+        outbox(server, |it| it.with("source.postgres.tables.0.retention", retention)).await;
+    database
+        .sql()
+        .run(&format!(
+        "CREATE TRIGGER quoting BEFORE DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION quote_row();
+         INSERT INTO outbox {ROW}) {VALUES})"
+    ))
+        .await;
+    let mut relay = Relay::streaming(&settings).await;
+    assert!(Relay::command(&settings, "wait", &[]).status.success());
+    relay.terminate().await;
+    expect_redacted(&settings.with_short_waits(), &["55000", "quote_row()"]).await;
+}
+
+async fn a_failed_row_filter_is_not_quoted(server: Server) {
+    let (database, settings) = outbox(server, |it| it).await;
+    let filter = "WHERE (timezone(payload ->> 'to', created_at) IS NOT NULL)";
+    let name = database.name();
+    database.sql().run(&format!("ALTER PUBLICATION {name} SET TABLE outbox {filter}")).await;
+    Relay::init(&settings, &database.admin_url());
+    Relay::streaming(&settings).await.terminate().await;
+    database.sql().run(&format!("INSERT INTO outbox {ROW}) {VALUES})")).await;
+    expect_redacted(&settings, &["22023"]).await;
+}

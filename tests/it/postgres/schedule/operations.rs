@@ -1,0 +1,119 @@
+//! A database move, and a managed service whose administrator is not a superuser.
+
+use serde_json::json;
+
+use super::{Schedule, TABLE, types};
+use crate::admin::setup::check;
+use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
+
+on_each_postgres!(a_whole_life_cycle_needs_no_superuser);
+on_postgres!(a_subscriber_takes_over_once_its_subscription_is_dropped);
+
+impl Schedule {
+    async fn on(cluster: &PrivatePostgres) -> Self {
+        Self::in_database(Database::create_on(&cluster.cluster(), "schedule").await)
+    }
+}
+
+async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server) {
+    let cluster = PrivatePostgres::start(server, &[]).await;
+    let (old, new) = (Schedule::on(&cluster).await, Schedule::on(&cluster).await);
+    old.init().unwrap();
+    new.init().unwrap();
+    old.add("cancelled,due", "0").await;
+    old.run(&format!("CREATE PUBLICATION move FOR TABLE {TABLE}")).await;
+    old.value("SELECT pg_create_logical_replication_slot('move', 'pgoutput')").await;
+    let url = old.database.admin_url();
+    new.run(&format!(
+        "CREATE SUBSCRIPTION move CONNECTION '{url}' PUBLICATION move WITH (create_slot = false)"
+    ))
+    .await;
+    new.wait_for_row("event_type = 'due'").await;
+    let mut relay = Relay::start(&new.settings);
+    relay.wait_for_log(&["subscription `move`", "only the publisher's relay"]).await;
+    relay.wait_status("it", |it| it["monitor"]["schedules"][0]["subscription"] == "move").await;
+
+    old.run(&format!("DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
+    old.add("pending", "1 day").await;
+    new.wait_for_row("event_type = 'pending'").await;
+    new.run("DROP SUBSCRIPTION move").await;
+    assert_eq!(types(&mut relay, 1).await, ["due"]);
+    let findings = check(&new.settings.clone().with_free_http_port()).await;
+    assert!(findings.fix("warning", &["`schedule_id`"]).contains("setval"));
+    assert!(new.init().unwrap().contains("advanced"));
+    new.add("a,b,c", "0").await;
+    assert_eq!(types(&mut relay, 4).await, ["due", "a", "b", "c"]);
+}
+
+async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
+    let cluster = PrivatePostgres::start(server, &[]).await;
+    let mut it = Schedule::on(&cluster).await;
+    let name = it.database.name().to_owned();
+    it.run(&format!(
+        "CREATE ROLE app; CREATE ROLE admin LOGIN REPLICATION CREATEROLE PASSWORD 'admin' IN ROLE app, pg_monitor;
+         ALTER DATABASE {name} OWNER TO admin; GRANT CREATE ON SCHEMA public TO app"
+    ))
+    .await;
+    let url = cluster.cluster().url_of("admin", "admin", &name);
+    let as_admin = |settings: &Settings, command: &str, arguments: &[&str]| {
+        let output = Relay::command(settings, command, &[arguments, &["--url", &url]].concat());
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.success() && !text.contains("warning"), "{command}: {text}");
+        text
+    };
+    let outbox = Relay::command(
+        &Settings::stdout(&it.database),
+        "init",
+        &["--print", "--migration", "--create-table", "--partitioned"],
+    );
+    it.run(&format!("SET ROLE app; {}; RESET ROLE", String::from_utf8(outbox.stdout).unwrap()))
+        .await;
+    it.settings = it.settings.with("source.postgres.tables.0.retention", json!({"keep": "1h"}));
+    as_admin(&it.settings, "init", &["--create-table", "--partitioned"]);
+    assert_eq!(
+        it.value("SELECT count(*) > 0 FROM pg_tables WHERE tablename ~ 'receipt'").await,
+        "t"
+    );
+    let migration = |column: &str| {
+        format!(
+            "SET ROLE app; ALTER TABLE outbox ADD {column} text; ALTER TABLE {TABLE} ADD {column} text; RESET ROLE"
+        )
+    };
+    it.run(&migration("tenant")).await;
+    assert_eq!(it.value("SELECT has_schema_privilege('app', 'pgoutbox', 'CREATE')").await, "f");
+
+    // As an earlier release left it.
+    it.run(&format!("ALTER TABLE {TABLE} OWNER TO admin")).await;
+    assert!(
+        check(&it.settings).await.fix("warning", &["belongs to admin"]).contains("OWNER TO app")
+    );
+    assert!(as_admin(&it.settings, "init", &[]).contains("changed"));
+    it.run(&migration("region")).await;
+
+    let mut relay = Relay::streaming(&it.settings).await;
+    it.add("first", "0").await;
+    assert_eq!(types(&mut relay, 1).await, ["first"]);
+    relay.terminate().await;
+    it.database.drop_slots().await;
+    it.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'k', 'missed')").await;
+    it.command("recover", &[]).unwrap();
+    let mut relay = Relay::start(&it.settings);
+    it.command("wait", &[]).unwrap();
+    assert!(relay.printed().iter().any(|it| it["event_type"] == "missed"));
+    relay.terminate().await;
+
+    it.settings = it.settings.with_shards(2);
+    as_admin(&it.settings, "reshard", &["--to", "2"]);
+    let mut shards = [0, 1].map(|shard| Relay::start_shard(&it.settings, shard));
+    it.add("sharded", "0").await;
+    wait_until("the event", async || {
+        shards.iter().flat_map(Relay::printed).find(|it| it["event_type"] == "sharded")
+    })
+    .await;
+    it.command("wait", &[]).unwrap();
+    for shard in &mut shards {
+        shard.terminate().await;
+    }
+    as_admin(&it.settings, "drop", &[]);
+    assert_eq!(it.value("SELECT count(*) FROM pg_replication_slots").await, "0");
+}
