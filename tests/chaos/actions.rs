@@ -20,8 +20,8 @@ mod state;
 mod tables;
 mod writes;
 
-use crate::Result;
 use crate::walk::Walk;
+use crate::{Result, leaks};
 
 /// Takes a randomly chosen relay, and returns whether the action was possible.
 type Run = fn(&mut Walk, usize) -> Result<bool>;
@@ -80,6 +80,7 @@ pub static ACTIONS: &[Action] = actions![
     scheduling::schedule 35,
     scheduling::reschedule 35,
     scheduling::cancel 30,
+    leaks::quote_rows 25,
     outage::sink_outage 7,
     pressure::wal_pressure 5,
     pressure::invalidate_slots 8,

@@ -61,8 +61,14 @@ impl Walk<'_> {
         if (index + self.generation).is_multiple_of(2) {
             route["converters"] = json!({"headers": "simple"});
         }
+        let mut rules = Vec::new();
+        if self.has_schedule() {
+            route["trace_context"] = json!({"column": "trace", "optional": true});
+            rules.push(json!({"schedule_errors": {"above": 0, "for": "0s"}}));
+        }
         json!({
             "name": format!("r{index}"),
+            "alerts": {"rules": rules},
             "source": {"postgres": source},
             "sinks": sinks,
             "routes": self.with_schema_route(route),

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+/// Part of every payload, so that a leak can be found.
+pub const MARKER: &str = "confidential";
+
 /// An index into the walk's tables, or `None` for logical messages.
 pub type Source = Option<usize>;
 
@@ -108,18 +111,18 @@ impl Event {
         match self.kind {
             Kind::NullPayload => String::new(),
             Kind::Oversized(generation) => {
-                format!("{}{}", self.number, "x".repeat(size_limit(generation) + 100))
+                format!("{MARKER}{}{}", self.number, "x".repeat(size_limit(generation) + 100))
             }
-            Kind::Invalid(generation) => format!("[{generation},{}]", self.number),
-            Kind::Versioned(version) => format!(r#"{{"f{version}": "{}"}}"#, self.number),
-            _ => format!("body {}", self.number),
+            Kind::Invalid(generation) => format!(r#"[{generation},{},"{MARKER}"]"#, self.number),
+            Kind::Versioned(version) => format!(r#"{{"f{version}": "{MARKER}{}"}}"#, self.number),
+            _ => format!("{MARKER} {}", self.number),
         }
     }
 
     /// The message's value.
     pub fn value(&self) -> Vec<u8> {
         if let Kind::Versioned(id) = self.kind {
-            let text = self.number.to_string();
+            let text = format!("{MARKER}{}", self.number);
             return [&[0], &id.to_be_bytes()[..], &[text.len() as u8 * 2], text.as_bytes()]
                 .concat();
         }

@@ -12,6 +12,7 @@ mod database;
 mod faults;
 mod harmless;
 mod last_record;
+mod leaks;
 mod ledger;
 mod operator;
 mod options;

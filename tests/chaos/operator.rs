@@ -203,6 +203,7 @@ impl Walk<'_> {
         self.await_delivery()?;
         self.await_empty_schedule()?;
         self.check_last_records()?;
+        self.check_leaks()?;
         for relay in &mut self.relays {
             relay.exposed = None;
             relay.exposed_tables.clear();

@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::Result;
-use crate::common::binary::{Binary, status};
+use crate::common::binary::Binary;
 use crate::common::blocking::{RUNTIME, pause};
+use crate::common::http;
 use crate::common::port::free_ports;
 use crate::common::process::{Process, launcher};
 use crate::faults::Fault;
@@ -102,12 +103,16 @@ pub struct Instance {
 
 impl Instance {
     pub fn status(&self) -> Option<Value> {
+        serde_json::from_str(&self.get("/status")?).ok()
+    }
+
+    pub fn get(&self, path: &str) -> Option<String> {
         if self.frozen {
             return None;
         }
-        let answer =
-            async { timeout(Duration::from_secs(2), status(self.port + self.shard.index)).await };
-        RUNTIME.block_on(answer).ok()?
+        let request = http::get(self.port + self.shard.index, path);
+        let answer = RUNTIME.block_on(async { timeout(Duration::from_secs(2), request).await });
+        Some(answer.ok()??.1)
     }
 
     pub fn reload(&mut self, config: &Value) -> Result<bool> {
@@ -148,6 +153,8 @@ impl Walk<'_> {
         configure(&binary, &config, port);
         let mut command = binary.command_in(launcher(), args);
         command.env("PGPASSFILE", self.logs.join("pgpass"));
+        command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.collector.url);
+        command.env("OTEL_BSP_SCHEDULE_DELAY", "200");
         if self.relays[relay].has_short_waits && args[0] == "run" {
             command.env("PGOUTBOX_MAX_WAIT_MS", SHORT_WAIT_MILLISECONDS.to_string());
         }

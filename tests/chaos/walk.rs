@@ -13,6 +13,7 @@ use crate::Result;
 use crate::actions::{Action, schemas};
 use crate::brokers::{Broker, Destination};
 use crate::common::blocking::{RUNTIME, pause};
+use crate::common::collector::MockCollector;
 use crate::common::mock_registry::MockRegistry;
 use crate::common::proxy::Proxy;
 use crate::database::Database;
@@ -61,6 +62,7 @@ pub struct Walk<'a> {
     /// Raising it adds routes and raises `max_event_size`, so all earlier events are deliverable.
     pub generation: usize,
     pub registry: MockRegistry,
+    pub collector: MockCollector,
     pub schema_versions: u32,
     pub runs_old_binary: bool,
     pub sql: Session,
@@ -130,6 +132,7 @@ impl<'a> Walk<'a> {
             generation: 0,
             schema_versions: schemas::register_version(&registry, 1),
             registry,
+            collector: RUNTIME.block_on(MockCollector::start()),
             runs_old_binary: rng.random_bool(0.7) && options.old_binary.is_some(),
             sql: server.connect()?,
             application: server.connect_as_application()?,

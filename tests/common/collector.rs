@@ -11,7 +11,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 pub(crate) struct MockCollector {
     pub url: String,
@@ -32,17 +32,19 @@ impl MockCollector {
         );
         let kept = Arc::clone(&requests);
         let task = tokio::spawn(async move {
-            let keep = |request: Request<Incoming>| async {
-                let (head, body) = request.into_parts();
-                let body = body.collect().await?.to_bytes();
-                kept.lock().push(Request::from_parts(head, body));
-                hyper::Result::Ok(Response::new(response.to_owned()))
-            };
+            let mut connections = JoinSet::new();
             while let Ok((socket, _)) = listener.accept().await {
-                http1::Builder::new()
-                    .serve_connection(TokioIo::new(socket), service_fn(keep))
-                    .await
-                    .ok();
+                let kept = Arc::clone(&kept);
+                connections.spawn(async move {
+                    let keep = |request: Request<Incoming>| async {
+                        let (head, body) = request.into_parts();
+                        let body = body.collect().await?.to_bytes();
+                        kept.lock().push(Request::from_parts(head, body));
+                        hyper::Result::Ok(Response::new(response.to_owned()))
+                    };
+                    let socket = TokioIo::new(socket);
+                    http1::Builder::new().serve_connection(socket, service_fn(keep)).await.ok();
+                });
             }
         });
         Self { url, requests, task }
