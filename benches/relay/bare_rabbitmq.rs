@@ -10,11 +10,10 @@ use futures_util::stream::FuturesUnordered;
 use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
 use lapin::types::{AMQPValue, FieldTable, ShortString};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
-use serde_json::Value;
+use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::child::published;
-use crate::rabbitmq::{EXCHANGE, KEY};
+use crate::rabbitmq::{KEY, WARM_UP, exchange, seconds};
 use crate::usage::Usage;
 
 /// As many as the relay has unconfirmed.
@@ -22,54 +21,56 @@ const WINDOW: usize = 1000;
 /// As many as the relay reads ahead (`source.postgres.window.events`).
 const AHEAD: u64 = 15_000;
 
-/// `publish URL ROWS KEYS LIMIT RATE`: a rate of 0 is as fast as it goes.
+/// `publish URL KEYS LIMIT RATE HAS_IDS`. A rate of 0 is unlimited.
 pub(crate) fn run(arguments: &[String]) -> Value {
-    let [url, rows, keys, limit, rate] = arguments else {
-        panic!("publish URL ROWS KEYS LIMIT RATE")
-    };
-    let keys = Keys::new(rows.parse().unwrap(), keys.parse().unwrap(), limit.parse().unwrap());
+    let [url, numbers @ ..] = arguments else { panic!("no URL") };
+    let numbers: Vec<u64> = numbers.iter().map(|it| it.parse().unwrap()).collect();
+    let [keys, limit, rate, has_ids] = numbers[..] else { panic!("KEYS LIMIT RATE HAS_IDS") };
+    let keys = Keys::new(keys, usize::try_from(limit).unwrap());
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (count, rate) = (keys.count, rate.parse().unwrap());
-    let before = Usage::of(std::process::id());
-    let seconds = runtime.block_on(publish_all(url, keys, rate));
-    published(count, seconds, &before)
+    runtime.block_on(publish_all(url, keys, rate, has_ids == 1))
 }
 
-/// How many seconds it took.
-async fn publish_all(url: &str, mut keys: Keys, rate: u64) -> f64 {
+async fn publish_all(url: &str, mut keys: Keys, rate: u64, has_ids: bool) -> Value {
     let connection = Connection::connect(url, ConnectionProperties::default()).await.unwrap();
     let channel = Arc::new(connection.create_channel().await.unwrap());
     channel.confirm_select(ConfirmSelectOptions::default()).await.unwrap();
-    let begun = Instant::now();
-    let mut confirms = FuturesUnordered::new();
-    loop {
+    let (begun, measured) = (Instant::now(), Duration::from_secs(seconds()));
+    let due =
+        |row: u64| begun + Duration::from_micros((row * 1_000_000).checked_div(rate).unwrap_or(0));
+    let (mut confirms, mut before) = (FuturesUnordered::new(), None);
+    let (mut events, mut latency) = (0.0, Duration::ZERO);
+    while begun.elapsed() < WARM_UP + measured {
+        let now = Instant::now();
         while confirms.len() < WINDOW
-            && let Some(row) = keys.next()
+            && let Some(row) = keys.next(|row| due(row) <= now)
         {
-            if let Some(due) = (row * 1_000_000).checked_div(rate) {
-                let due = begun + Duration::from_micros(due);
-                while Instant::now() < due {
-                    tokio::select! {
-                        () = tokio::time::sleep_until(due.into()) => {}
-                        Some(row) = confirms.next() => keys.confirmed(row),
-                    }
+            confirms.push(publish(Arc::clone(&channel), row, has_ids));
+        }
+        let next = due(keys.read);
+        tokio::select! {
+            () = tokio::time::sleep_until(next.into()), if next > now => {}
+            Some(row) = confirms.next() => {
+                keys.confirmed(row);
+                if begun.elapsed() >= WARM_UP {
+                    before.get_or_insert_with(|| Usage::of(std::process::id()));
+                    (events, latency) = (events + 1.0, latency + due(row).elapsed());
                 }
             }
-            confirms.push(publish(Arc::clone(&channel), row));
-        }
-        match confirms.next().await {
-            Some(row) => keys.confirmed(row),
-            None => break,
         }
     }
-    let took = begun.elapsed().as_secs_f64();
-    connection.close(200, "OK".into()).await.unwrap();
-    took
+    let used = Usage::of(std::process::id()).since(&before.unwrap());
+    json!({
+        "rate": events / measured.as_secs_f64(),
+        "cpu": used.cpu * 1e6 / events,
+        "latency": latency.as_secs_f64() * 1e3 / events,
+    })
 }
 
 /// The relay's message for a row; gives the row once it is confirmed.
-async fn publish(channel: Arc<Channel>, row: u64) -> u64 {
+async fn publish(channel: Arc<Channel>, row: u64, has_ids: bool) -> u64 {
     let id = Uuid::new_v4().to_string();
+    let key = if has_ids { format!("{KEY}.{id}") } else { KEY.to_owned() };
     let mut headers = FieldTable::default();
     headers.insert("id".into(), AMQPValue::LongString(id.as_str().into()));
     headers.insert("eventType".into(), AMQPValue::LongString("Happened".into()));
@@ -83,8 +84,13 @@ async fn publish(channel: Arc<Channel>, row: u64) -> u64 {
         .with_headers(headers);
     let body = format!("{{\"n\": {row}, \"text\": \"{row:0>352}\", \"price\": {row}.25}}");
     let options = BasicPublishOptions { mandatory: true, immediate: false };
-    let published =
-        channel.basic_publish(EXCHANGE.into(), KEY.into(), options, body.as_bytes(), properties);
+    let published = channel.basic_publish(
+        exchange(has_ids).into(),
+        key.into(),
+        options,
+        body.as_bytes(),
+        properties,
+    );
     let confirmation = published.await.unwrap().await.unwrap();
     assert!(confirmation.is_ack());
     row
@@ -92,7 +98,6 @@ async fn publish(channel: Arc<Channel>, row: u64) -> u64 {
 
 /// Rows in their order, as far as their keys let them.
 struct Keys {
-    count: u64,
     keys: u64,
     limit: usize,
     read: u64,
@@ -103,14 +108,13 @@ struct Keys {
 }
 
 impl Keys {
-    fn new(count: u64, keys: u64, limit: usize) -> Self {
+    fn new(keys: u64, limit: usize) -> Self {
         let lanes = (0..keys).map(|_| (0, VecDeque::new())).collect();
-        Self { count, keys, limit, read: 0, confirmed: 0, lanes, ready: VecDeque::new() }
+        Self { keys, limit, read: 0, confirmed: 0, lanes, ready: VecDeque::new() }
     }
 
-    fn next(&mut self) -> Option<u64> {
-        while self.ready.is_empty() && self.read < self.count && self.read < self.confirmed + AHEAD
-        {
+    fn next(&mut self, is_due: impl Fn(u64) -> bool) -> Option<u64> {
+        while self.ready.is_empty() && is_due(self.read) && self.read < self.confirmed + AHEAD {
             let row = self.read;
             self.read += 1;
             let (out, waiting) = &mut self.lanes[(row % self.keys) as usize];

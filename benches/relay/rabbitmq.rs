@@ -1,47 +1,64 @@
-//! The relay to RabbitMQ against a bare lapin client that keeps the same rule: so many messages
-//! unconfirmed, so many of them of one key.
+//! The relay against a plain lapin client with the same limits: 1,000 unconfirmed messages, and one per key.
 //!
-//! Nobody reads from the queues: what is measured is how fast the broker takes and confirms.
+//! Nobody reads the queues. Each run counts the confirms of `BENCH_SECONDS`, after a warm-up.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use tokio::time::sleep;
 
 use crate::child::Client;
-use crate::load::{Bench, PAYLOAD, create_slot, create_table};
+use crate::delay::Delay;
+use crate::load::{Bench, PAYLOAD, create_slot, create_table, variable};
 use crate::report::{Report, median};
-use crate::run::{Runs, copy_slot, drop_slot, reached};
-use crate::steady::{LOADS, SECONDS, name, number, write as write_steadily};
+use crate::run::{Runs, copy_slot, drop_slot, new_slot, reached};
+use crate::steady::{number, write_by};
 use crate::support::{PrivateRabbit, QueueKind, Rabbit, RabbitVersion, Relay, Settings};
-use crate::usage::{self, Usage};
+use crate::usage::Usage;
 
-pub(crate) const EXCHANGE: &str = "bench";
 const QUEUE: &str = "bench";
 pub(crate) const KEY: &str = "bench";
+pub(crate) const WARM_UP: Duration = Duration::from_secs(1);
+const DELIVERED: &str = "pgoutbox_events_delivered_total";
 
-/// Keys, rows for each row of a drain to Kafka, and the limits of one key.
-///
-/// A quorum queue's log rolls over every 500,000 messages, and its broker is a fifth slower while it
-/// does: with so many rows (of a million) each run has one such time, whichever comes first.
-const SHAPES: [(u64, f64, &[usize]); 3] =
-    [(10_000, 0.5, &[1]), (100, 0.1, &[1, 32]), (1, 0.01, &[1, 32])];
-
-const KINDS: [(&str, QueueKind); 2] =
+const QUEUES: [(&str, QueueKind); 2] =
     [("quorum", QueueKind::Quorum), ("classic", QueueKind::Classic)];
 
-/// One measured run.
-struct Run {
-    rows_a_second: f64,
-    /// CPU microseconds of the client for a row.
-    cpu: f64,
-    peak_memory: f64,
+#[derive(Clone, Copy)]
+struct Scenario {
+    /// Events per second, or 0 for a backlog.
+    rate: u64,
+    queue: (&'static str, QueueKind),
+    round_trip_millis: u64,
+    keys: u64,
+    unconfirmed_per_key: u64,
+    /// The routing key ends with the event's ID.
+    has_ids: bool,
 }
 
-/// A slot with rows of so many keys.
-struct Rows {
-    keys: u64,
-    count: u64,
-    table: String,
+impl Default for Scenario {
+    fn default() -> Self {
+        let (queue, keys) = (QUEUES[0], 10_000);
+        Self { rate: 0, queue, round_trip_millis: 0, keys, unconfirmed_per_key: 1, has_ids: false }
+    }
+}
+
+struct Run {
+    per_second: f64,
+    /// The client's, in microseconds per event.
+    cpu: f64,
+    /// The mean from the commit, or the due time, to the confirm.
+    latency_millis: f64,
+    peak_mebibytes: f64,
+}
+
+pub(crate) fn seconds() -> u64 {
+    variable("BENCH_SECONDS", 5)
+}
+
+pub(crate) fn exchange(has_ids: bool) -> &'static str {
+    if has_ids { "topic" } else { "direct" }
 }
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
@@ -50,26 +67,19 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     }
     let node = PrivateRabbit::start(RabbitVersion::Newest, &[]).await;
     let rabbit = Rabbit::create_on(node.node(), "bench");
-    rabbit.create_exchange(EXCHANGE, "direct", json!({}));
-    for (keys, share, limits) in SHAPES {
-        let rows = write(bench, keys, share).await;
-        for (kind_name, kind) in KINDS {
-            for limit in limits {
-                let name = match limit {
-                    1 => format!("rabbitmq/{kind_name}/{keys}keys"),
-                    limit => format!("rabbitmq/{kind_name}/{keys}keys/{limit}"),
-                };
-                if report.wants(&name) {
-                    compare(bench, report, &rabbit, &rows, kind, *limit, &name).await;
-                }
-            }
-        }
+    for kind in [false, true].map(exchange) {
+        rabbit.create_exchange(kind, kind, json!({}));
     }
-    for (rate, size) in LOADS {
-        let name = format!("rabbitmq/{}", name(rate, size));
-        if report.wants(&name) {
-            steady(bench, report, &rabbit, &name, rate, size).await;
-        }
+    let mut scenarios = scenarios();
+    scenarios.retain(|it| report.wants(&it.name()));
+    let backlogs = scenarios.iter().filter(|it| it.rate == 0);
+    for keys in backlogs.map(|it| it.keys).collect::<BTreeSet<_>>() {
+        let table = format!("keys_{keys}");
+        create(bench, &table).await;
+        bench.database.sql().run(&insert(&table, keys, bench.rows / 4)).await;
+    }
+    for scenario in scenarios {
+        scenario.compare(bench, report, &rabbit).await;
     }
     if report.wants("rabbitmq/memory") {
         blocked(bench, report, &node, &rabbit).await;
@@ -77,14 +87,161 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     drop(rabbit);
 }
 
-async fn write(bench: &Bench, keys: u64, share: f64) -> Rows {
+fn scenarios() -> Vec<Scenario> {
+    let mut all = Vec::new();
+    for (rate, queue) in [0, 1000].into_iter().flat_map(|rate| QUEUES.map(|it| (rate, it))) {
+        let usual = Scenario { rate, queue, ..Scenario::default() };
+        for round_trip_millis in [0, 2, 20] {
+            all.extend([10_000, 100, 1].map(|keys| Scenario { round_trip_millis, keys, ..usual }));
+        }
+        all.push(Scenario { has_ids: true, ..usual });
+        all.push(Scenario { keys: 1, unconfirmed_per_key: 32, round_trip_millis: 2, ..usual });
+    }
+    all
+}
+
+impl Scenario {
+    fn name(self) -> String {
+        let Self { queue: (queue, _), round_trip_millis, keys, .. } = self;
+        let load = if self.rate == 0 { "backlog" } else { "steady" };
+        let variant = match (self.has_ids, self.unconfirmed_per_key) {
+            (true, _) => "/ids".to_owned(),
+            (false, 1) => String::new(),
+            (false, limit) => format!("/{limit}"),
+        };
+        format!("rabbitmq/{load}/{keys}keys/{queue}/{round_trip_millis}ms{variant}")
+    }
+
+    async fn compare(self, bench: &Bench, report: &mut Report, rabbit: &Rabbit) {
+        let round_trip = Duration::from_millis(self.round_trip_millis);
+        let proxy = Delay::start(rabbit.node().port, round_trip).await;
+        let port = if round_trip.is_zero() { rabbit.node().port } else { proxy.port };
+        let (url, table) = (rabbit.relay_url_through(port), self.table(bench).await);
+        let settings = self.settings(bench, rabbit, &table, &url);
+        let (mut plain, mut runs) = (Vec::new(), Runs::none());
+        for _ in 0..bench.runs {
+            self.recreate_queue(rabbit);
+            plain.push(self.plain_client(&url).await);
+            let relay = async |settings: &Settings| {
+                self.recreate_queue(rabbit);
+                self.relay(bench, settings, &table).await
+            };
+            runs.measure(&settings, relay).await;
+        }
+        if self.rate > 0 {
+            drop_slot(bench, &table).await;
+        }
+        let name = self.name();
+        let mut figure = |suffix: &str, unit: &str, of: fn(&Run) -> f64| {
+            let reference = Some(median(plain.iter().map(of).collect())).filter(|it| *it > 0.0);
+            report.runs(&format!("{name}{suffix}"), unit, reference, &runs, of);
+        };
+        figure("", "events/s", |run| run.per_second);
+        figure("/cpu", "us/event", |run| run.cpu);
+        if self.rate == 0 {
+            figure("/peak", "MiB", |run| run.peak_mebibytes);
+        } else {
+            figure("/latency", "ms", |run| run.latency_millis);
+        }
+    }
+
+    /// It has a publication and a slot of the same name.
+    async fn table(self, bench: &Bench) -> String {
+        if self.rate == 0 {
+            return format!("keys_{}", self.keys);
+        }
+        let table = new_slot();
+        create(bench, &table).await;
+        table
+    }
+
+    fn recreate_queue(self, rabbit: &Rabbit) {
+        rabbit.node().management.delete(&["queues", rabbit.name(), QUEUE]);
+        rabbit.create_queue(QUEUE, self.queue.1, json!({}));
+        let pattern = if self.has_ids { format!("{KEY}.*") } else { KEY.to_owned() };
+        rabbit.bind(exchange(self.has_ids), QUEUE, &pattern);
+    }
+
+    fn settings(self, bench: &Bench, rabbit: &Rabbit, table: &str, url: &str) -> Settings {
+        let key = if self.has_ids { format!("{KEY}.${{id}}") } else { KEY.to_owned() };
+        let route =
+            json!({"sink": "tasks", "exchange": exchange(self.has_ids), "routing_key": key});
+        Settings::rabbit(&bench.database, rabbit)
+            .with("source.postgres.url", bench.database.admin_url())
+            .with("source.postgres.slot", table)
+            .with("source.postgres.publication", table)
+            .with("source.postgres.tables", json!([{"table": format!("public.{table}")}]))
+            .with("sinks.tasks.rabbitmq.url", url)
+            .with("sinks.tasks.rabbitmq.max_unsettled_per_key", self.unconfirmed_per_key)
+            .with("routes", json!([route]))
+    }
+
+    async fn plain_client(self, url: &str) -> Run {
+        let numbers = [self.keys, self.unconfirmed_per_key, self.rate, self.has_ids.into()];
+        let [keys, limit, rate, has_ids] = &numbers.map(|it| it.to_string());
+        let sent = Client::start("publish", &[url, keys, limit, rate, has_ids]).finish().await;
+        let [per_second, cpu, latency_millis] =
+            ["rate", "cpu", "latency"].map(|name| number(&sent, name));
+        Run { per_second, cpu, latency_millis, peak_mebibytes: 0.0 }
+    }
+
+    async fn relay(self, bench: &Bench, settings: &Settings, table: &str) -> Run {
+        if self.rate > 0 {
+            let skip =
+                format!("SELECT pg_replication_slot_advance('{table}', pg_current_wal_lsn())");
+            bench.database.sql().run(&format!("TRUNCATE {table}")).await;
+            bench.database.sql().run(&skip).await;
+        }
+        let slot = copy_slot(bench, table).await;
+        let settings = settings.clone().with("source.postgres.slot", slot.as_str());
+        Relay::init(&settings, &bench.database.admin_url());
+        let mut relay = Relay::streaming(&settings).await;
+        let write = async {
+            let keys = self.keys;
+            let insert = format!(
+                "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
+                 SELECT gen_random_uuid(), '{KEY}', floor(random() * {keys})::text, 'Happened', {PAYLOAD}
+                 FROM generate_series(1, 1) AS n"
+            );
+            if self.rate > 0 {
+                write_by(bench, self.rate, 1, WARM_UP.as_secs() + seconds() + 1, |_| {
+                    insert.clone()
+                })
+                .await;
+            }
+        };
+        let ((), run) = tokio::join!(write, measure(&relay));
+        assert!(relay.counter(DELIVERED, &[]).await < (bench.rows / 4) as f64, "raise BENCH_ROWS");
+        relay.kill();
+        drop_slot(bench, &slot).await;
+        run
+    }
+}
+
+async fn measure(relay: &Relay) -> Run {
+    let sample = async || {
+        let delivered = relay.counter(DELIVERED, &[]).await;
+        let (at, usage) = (Instant::now(), Usage::of(relay.pid()));
+        (delivered, at, usage, relay.counter("pgoutbox_delivery_seconds_sum", &[]).await)
+    };
+    reached(relay, DELIVERED, 1.0).await;
+    sleep(WARM_UP).await;
+    let first = sample().await;
+    sleep(Duration::from_secs(seconds())).await;
+    let last = sample().await;
+    let events = last.0 - first.0;
+    Run {
+        per_second: events / (last.1 - first.1).as_secs_f64(),
+        cpu: last.2.since(&first.2).cpu * 1e6 / events,
+        latency_millis: (last.3 - first.3) * 1e3 / events,
+        peak_mebibytes: relay.peak_memory() as f64 / (1024.0 * 1024.0),
+    }
+}
+
+async fn create(bench: &Bench, table: &str) {
     let sql = bench.database.sql();
-    let table = format!("keys_{keys}");
-    let count = (bench.rows as f64 * share) as u64;
-    sql.run(&create_table(&table)).await;
-    create_slot(sql, &table, &table).await;
-    sql.run(&insert(&table, keys, count)).await;
-    Rows { keys, count, table }
+    sql.run(&create_table(table)).await;
+    create_slot(sql, table, table).await;
 }
 
 fn insert(table: &str, keys: u64, count: u64) -> String {
@@ -101,128 +258,14 @@ fn insert(table: &str, keys: u64, count: u64) -> String {
     )
 }
 
-async fn compare(
-    bench: &Bench,
-    report: &mut Report,
-    rabbit: &Rabbit,
-    rows: &Rows,
-    kind: QueueKind,
-    limit: usize,
-    name: &str,
-) {
-    let (mut reference, mut runs) = (Vec::new(), Runs::none());
-    let settings = settings(bench, rabbit, &rows.table, limit);
-    for _ in 0..bench.runs {
-        fresh_queue(rabbit, kind);
-        reference.push(bare(rabbit, rows.count, rows.keys, limit, 0).await);
-        let relay = async |settings: &Settings| {
-            fresh_queue(rabbit, kind);
-            relay(bench, settings, rows).await
-        };
-        runs.measure(&settings, relay).await;
-    }
-    figures(report, name, &reference, &runs);
-    let peak = |run: &Run| run.peak_memory / (1024.0 * 1024.0);
-    report.runs(&format!("{name}/peak"), "MiB", None, &runs, peak);
-}
-
-fn figures(report: &mut Report, name: &str, bare: &[Run], runs: &Runs<Run>) {
-    let mut figure = |name: &str, unit: &str, of: fn(&Run) -> f64| {
-        let reference = median(bare.iter().map(of).collect());
-        report.runs(name, unit, Some(reference), runs, of);
-    };
-    figure(name, "rows/s", |run| run.rows_a_second);
-    figure(&format!("{name}/cpu"), "us/row", |run| run.cpu);
-}
-
-/// What an event costs the relay at a steady rate, and a bare client that sends as many.
-async fn steady(
-    bench: &Bench,
-    report: &mut Report,
-    rabbit: &Rabbit,
-    name: &str,
-    rate: u64,
-    size: u64,
-) {
-    let table = format!("rabbit_steady_{rate}_{size}");
-    let settings = scene(bench, rabbit, &table).await;
-    let (mut reference, mut runs) = (Vec::new(), Runs::none());
-    for _ in 0..bench.runs {
-        fresh_queue(rabbit, QueueKind::Quorum);
-        reference.push(bare(rabbit, rate * SECONDS, 10_000, 1, rate).await);
-        let relay = async |settings: &Settings| {
-            fresh_queue(rabbit, QueueKind::Quorum);
-            let mut relay = Relay::streaming(settings).await;
-            let before = Usage::of(relay.pid());
-            let written = write_steadily(bench, &table, rate, size, SECONDS).await as f64;
-            reached(&relay, "pgoutbox_events_delivered_total", written).await;
-            let used = Usage::of(relay.pid()).since(&before);
-            relay.terminate().await;
-            let cpu = used.cpu * 1e6 / written;
-            Run { rows_a_second: written / SECONDS as f64, cpu, peak_memory: 0.0 }
-        };
-        runs.measure(&settings, relay).await;
-    }
-    figures(report, name, &reference, &runs);
-}
-
-fn fresh_queue(rabbit: &Rabbit, kind: QueueKind) {
-    rabbit.node().management.delete(&["queues", rabbit.name(), QUEUE]);
-    rabbit.create_queue(QUEUE, kind, json!({}));
-    rabbit.bind(EXCHANGE, QUEUE, KEY);
-}
-
-/// What a program would do that has the rows in memory and nothing else to do.
-async fn bare(rabbit: &Rabbit, count: u64, keys: u64, limit: usize, rate: u64) -> Run {
-    let numbers = [count, keys, limit as u64, rate].map(|number| number.to_string());
-    let [count_text, keys, limit, rate] = &numbers;
-    let arguments = [&*rabbit.relay_url(), count_text, keys, limit, rate];
-    let sent = Client::start("publish", &arguments).finish().await;
-    let rows_a_second = count as f64 / number(&sent, "seconds");
-    Run { rows_a_second, cpu: number(&sent, "cpu"), peak_memory: 0.0 }
-}
-
-fn settings(bench: &Bench, rabbit: &Rabbit, table: &str, limit: usize) -> Settings {
-    Settings::rabbit(&bench.database, rabbit)
-        .with("source.postgres.url", bench.database.admin_url())
-        .with("source.postgres.slot", table)
-        .with("source.postgres.publication", table)
-        .with("source.postgres.tables", json!([{"table": format!("public.{table}")}]))
-        .with("sinks.tasks.rabbitmq.max_unsettled_per_key", limit)
-        .with("routes", json!([{"sink": "tasks", "exchange": EXCHANGE, "routing_key": KEY}]))
-}
-
-async fn relay(bench: &Bench, settings: &Settings, rows: &Rows) -> Run {
-    let slot = copy_slot(bench, &rows.table).await;
-    let settings = settings.clone().with("source.postgres.slot", slot.as_str());
-    Relay::init(&settings, &bench.database.admin_url());
-    let mut relay = Relay::start(&settings);
-    let count = rows.count as f64;
-    let begun = reached(&relay, "pgoutbox_source_connected", 1.0).await;
-    let took =
-        (reached(&relay, "pgoutbox_events_delivered_total", count).await - begun).as_secs_f64();
-    let used = usage::cpu_seconds(relay.pid()).unwrap();
-    let peak_memory = relay.peak_memory() as f64;
-    relay.terminate().await;
-    drop_slot(bench, &slot).await;
-    Run { rows_a_second: count / took, cpu: used * 1e6 / count, peak_memory }
-}
-
-/// An empty table with a publication, a slot and a relay's settings.
-async fn scene(bench: &Bench, rabbit: &Rabbit, table: &str) -> Settings {
-    let sql = bench.database.sql();
-    sql.run(&create_table(table)).await;
-    create_slot(sql, table, table).await;
-    let settings = settings(bench, rabbit, table, 1);
-    Relay::init(&settings, &bench.database.admin_url());
-    settings
-}
-
 /// Most memory while the broker blocks its publishers for a minute under load.
 async fn blocked(bench: &Bench, report: &mut Report, node: &PrivateRabbit, rabbit: &Rabbit) {
-    fresh_queue(rabbit, QueueKind::Classic);
+    let scenario = Scenario { queue: QUEUES[1], ..Scenario::default() };
+    scenario.recreate_queue(rabbit);
     let table = "rabbit_blocked";
-    let settings = scene(bench, rabbit, table).await;
+    create(bench, table).await;
+    let settings = scenario.settings(bench, rabbit, table, &rabbit.relay_url());
+    Relay::init(&settings, &bench.database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
     node.node().set_memory_alarm(true);
     let count = (bench.rows as f64 * 0.3) as u64;
