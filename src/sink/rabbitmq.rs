@@ -1,17 +1,15 @@
 //! RabbitMQ, through lapin.
 //!
 //! ```text
-//!  relay ── enqueue, seal ─▶ RabbitMqSink ── inbox ─▶ driver ── publish ─▶ lapin ─▶ broker
-//!    ▲                                                  │ ▲                 │
-//!    └──────────── Mailbox ◀── outcomes ────────────────┘ └──── confirms ◀──┘
+//!  relay ── enqueue, seal ─▶ state ── actions ─▶ driver ── publish ─▶ lapin ─▶ broker
+//!    ▲                        │ ▲                  │ ▲                  │
+//!    └─── Mailbox ◀─ reports ─┘ └───── events ─────┘ └──── confirms ────┘
 //! ```
 //!
-//! The driver is a task that owns the connection. It publishes in the order of the hand-over, with
-//! up to [`WINDOW`](shared::WINDOW) messages unconfirmed, and reports how each ended. An event that is
-//! returned comes back alone. What ends a channel or a connection ends what was out on it: everything
-//! unsettled is then handed over again, in order. lapin never reconnects by itself, and what it keeps
-//! to itself is read from its socket (`tap`).
+//! [`state`] makes the decisions, and the [`driver`] task owns the connection. Messages are published in order, with up to
+//! [`WINDOW`] unconfirmed. lapin never reconnects by itself, and [`tap`] reads from its socket what it does not expose.
 
+mod channel;
 mod connect;
 mod create;
 mod destinations;
@@ -22,25 +20,27 @@ mod link;
 mod message;
 mod nacks;
 mod probe;
-mod publish;
+mod protocol;
 mod runtime;
-mod serve;
-mod shared;
+mod state;
 mod tap;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use self::connect::{Connector, FRAME_MAX};
-use self::driver::Driver;
+use self::destinations::Destinations;
+use self::driver::{Driver, StateHandle};
 use self::message::{AmqpMessage, MessageLimits};
-use self::shared::Shared;
+use self::protocol::{BrokerEvent, Command};
+use self::state::{PublishSettings, PublishState, WINDOW};
 use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Report, SinkClient, TrialDetails};
 use crate::config::RabbitMqConfig;
 use crate::primitives::failure::{Class, Failure};
@@ -57,10 +57,8 @@ pub const ALARM_FIX: &str = "clear the alarm, which `rabbitmq-diagnostics alarms
 /// A running RabbitMQ sink.
 pub struct RabbitMqSink {
     name: String,
-    shared: Arc<Shared>,
+    handle: Arc<StateHandle>,
     gathered: Vec<AmqpMessage>,
-    /// Nothing was handed over since everything was given back.
-    is_given_back: bool,
     max_unsettled_per_key: usize,
     driver: Option<JoinHandle<()>>,
     missing: Vec<String>,
@@ -128,16 +126,22 @@ impl RabbitMqSink {
         }
         let unknown = || MessageLimits::new(FRAME_MAX, None, config.max_message_size);
         let limits = link.as_ref().map_or_else(|_| unknown(), |link| link.broker.limits);
-        let shared = Arc::new(Shared::new(mailbox, limits));
-        if link.is_err() {
-            shared.close();
-        }
-        let driver = Driver::new(name, Arc::clone(&shared), metrics, connector, config);
+        let settings = PublishSettings {
+            window: WINDOW,
+            confirm_timeout: config.confirm_timeout,
+            is_pipelined: config.max_unsettled_per_key > 1,
+        };
+        let (destinations, now) = (Destinations::new(name, config.create.clone()), Instant::now());
+        let mut state = PublishState::new(settings, limits, destinations, now);
+        let link = link.map_err(|it| state.on_event(BrokerEvent::ConnectionLost(it), now)).ok();
+        let handle =
+            Arc::new(StateHandle { state: Mutex::new(state), mailbox, changed: Notify::new() });
+        let driver =
+            Driver { sink: name.to_owned(), handle: Arc::clone(&handle), metrics, connector };
         Ok(Self {
             name: name.to_owned(),
-            shared,
+            handle,
             gathered: Vec::with_capacity(BATCH),
-            is_given_back: false,
             max_unsettled_per_key: config.max_unsettled_per_key,
             driver: Some(tokio::spawn(driver.run(link))),
             missing,
@@ -153,7 +157,7 @@ impl SinkClient for RabbitMqSink {
     fn trial_details(&self) -> TrialDetails {
         TrialDetails {
             missing: self.missing.clone(),
-            largest: Some(self.shared.limits().body),
+            largest: Some(self.handle.state.lock().limits().body),
             warnings: Vec::new(),
         }
     }
@@ -161,10 +165,10 @@ impl SinkClient for RabbitMqSink {
     /// Takes one event if there is room, without waiting. What can never be a message is reported as
     /// rejected.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
-        let Some(limits) = self.shared.room(self.gathered.len()) else { return false };
+        let (batch, taken) = (self.gathered.len(), self.handle.mailbox.taken());
+        let Some(limits) = self.handle.state.lock().admit(batch, taken) else { return false };
         match AmqpMessage::new(id, event, &limits) {
             Ok(message) => {
-                self.is_given_back = false;
                 self.gathered.push(message);
                 if self.gathered.len() >= BATCH {
                     self.seal();
@@ -177,7 +181,7 @@ impl SinkClient for RabbitMqSink {
                 let message =
                     format!("event `{id_text}` cannot be published to `{destination}`: {unfit}");
                 let failure = Failure::new(Class::Poison, message).code("limit");
-                self.shared.mailbox.outcome(id, Outcome::Rejected(failure));
+                self.handle.mailbox.outcome(id, Outcome::Rejected(failure));
             }
         }
         true
@@ -186,29 +190,28 @@ impl SinkClient for RabbitMqSink {
     /// Lets the driver have what was taken.
     fn seal(&mut self) {
         if !self.gathered.is_empty() {
-            self.shared.fill(&mut self.gathered);
+            self.handle.state.lock().accept(&mut self.gathered, self.handle.mailbox.taken());
+            self.handle.changed.notify_one();
         }
     }
 
     /// What took no messages is tried with the next one.
     fn hurry(&mut self) {
-        self.shared.hurries.store(true, Ordering::Release);
+        self.handle.submit(Command::RetryNow);
     }
 
     /// Gives everything back that is out. Nothing is taken until the broker has dealt with it, or another
     /// connection stands.
     fn give_back(&mut self) {
         self.gathered.clear();
-        if !std::mem::replace(&mut self.is_given_back, true) {
-            self.shared.give_back();
-        }
+        self.handle.submit(Command::Withdraw);
     }
 
     /// Gives what was handed over `grace` to be confirmed, and closes.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.seal();
-            self.shared.stop(Instant::now() + grace);
+            self.handle.submit(Command::Stop(Instant::now() + grace));
             let Some(mut driver) = self.driver.take() else { return };
             // The driver keeps to its time; a runtime that is too busy may not.
             let patience = grace + Duration::from_secs(2);
@@ -225,7 +228,7 @@ impl SinkClient for RabbitMqSink {
 
 impl Drop for RabbitMqSink {
     fn drop(&mut self) {
-        self.shared.stop(Instant::now());
+        self.handle.submit(Command::Stop(Instant::now()));
     }
 }
 

@@ -25,7 +25,7 @@ use super::gates::{Gates, MOST, Way};
 use super::message::Envelope;
 use super::nacks::Nacks;
 use super::probe::Probed;
-use super::publish::Unconfirmed;
+use super::state::Unconfirmed;
 use crate::config::CreateExchanges;
 use crate::routing::Destination;
 use crate::sink::{DeliveryId, NO_ROUTE, Outcome};

@@ -8,7 +8,7 @@ use crate::config::CreateExchanges;
 use crate::net::tls;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::shell;
-use crate::sink::NO_ROUTE;
+use crate::sink::{NO_ROUTE, Outcome};
 
 const IS_AMQP: &str = "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
 
@@ -255,6 +255,12 @@ pub(super) fn undeclared(envelope: &Envelope, queue: &str) -> Failure {
         "queue `{queue}` is missing or not bound for {to}; declaring it again"
     ))
     .code(NO_ROUTE)
+}
+
+/// RabbitMQ also acknowledges a message that it has returned.
+pub(super) fn outcome(envelope: &Envelope, returned: Option<Failure>, is_ack: bool) -> Outcome {
+    let failure = returned.or_else(|| (!is_ack).then(|| nacked(envelope)));
+    failure.map_or(Outcome::Acknowledged, Outcome::Returned)
 }
 
 /// A message that a queue refused.

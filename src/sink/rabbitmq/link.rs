@@ -18,7 +18,7 @@ use socket2::Socket;
 use tokio::time::timeout;
 
 use super::error::Site;
-use super::message::MessageLimits;
+use super::message::{Envelope, MessageLimits};
 use super::tap::Tap;
 use crate::primitives::failure::Failure;
 
@@ -73,7 +73,7 @@ impl Link {
 
     /// Opens another channel in the place of one that was closed.
     pub(super) async fn reopen(&mut self) -> Result<(), Error> {
-        self.broker.tap.clear_returns();
+        self.broker.tap.take_returns(self.channel.id());
         self.channel = Arc::new(self.broker.open_confirming().await?);
         Ok(())
     }
@@ -99,6 +99,17 @@ impl BrokerConnection {
     /// Whether the connection stands, as far as is known.
     pub(super) fn is_connected(&self) -> bool {
         self.connection.status().connected()
+    }
+
+    /// The messages that were returned on `channel` since the last call.
+    pub(super) fn take_returns(
+        &self,
+        channel: &Channel,
+    ) -> impl Iterator<Item = (Envelope, Failure)> {
+        self.tap.take_returns(channel.id()).into_iter().map(|(envelope, method)| {
+            let failure = self.site.returned(&envelope, &method);
+            (envelope, failure)
+        })
     }
 
     /// Whether it has hardly any channel left.

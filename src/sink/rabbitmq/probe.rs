@@ -1,21 +1,16 @@
 //! Finds out with one event whether a destination takes messages, on a channel of its own, so that a
 //! refusal harms nothing else.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::time::timeout;
 
+use super::channel::publish;
 use super::error;
 use super::link::{ANSWER, BrokerConnection};
-use super::message::{AmqpMessage, Envelope};
-use super::publish::publish;
-use crate::config::CreateExchanges;
+use super::message::AmqpMessage;
 use crate::primitives::failure::Failure;
-use crate::sink::{DeliveryId, Outcome};
-
-/// A probe under way.
-pub(super) type Probe = Pin<Box<dyn Future<Output = (DeliveryId, Envelope, Probed)> + Send>>;
+use crate::sink::Outcome;
 
 /// What a probe found out.
 #[derive(Debug)]
@@ -31,26 +26,27 @@ pub(super) enum Probed {
 }
 
 /// Publishes `message`, after `tries` probes of its destination that failed. What it needs is created first, if
-/// `create` says how.
+/// the configuration says how.
 pub(super) async fn probe(
     broker: Arc<BrokerConnection>,
     message: AmqpMessage,
     tries: u32,
-    create: Option<Arc<CreateExchanges>>,
-) -> (DeliveryId, Envelope, Probed) {
-    let (id, envelope, size) = (message.id, message.envelope.clone(), message.body.len());
+) -> Probed {
+    let (envelope, size) = (message.envelope.clone(), message.body.len());
     let (site, exchange) = (&broker.site, &envelope.exchange);
-    if let Some(how) = create
-        && let Err(failure) = broker.create(&how, exchange, &envelope.routing_key, false).await
+    if let Some(how) = &site.create
+        && let Err(failure) = broker.create(how, exchange, &envelope.routing_key, false).await
     {
-        return (id, envelope, Probed::Uncreated(failure));
+        return Probed::Uncreated(failure);
     }
     let published = async {
         let channel = broker.open_confirming().await?;
-        publish(&channel, &broker, message).await
+        let is_ack = publish(&channel, message).await?;
+        let returned = broker.take_returns(&channel).next().map(|(_, failure)| failure);
+        Ok(error::outcome(&envelope, returned, is_ack))
     };
     // A queue that is merely slow gets the time that it needs in the end.
-    let tried = match timeout(ANSWER * (1 << tries.min(3)), published).await {
+    match timeout(ANSWER * (1 << tries.min(3)), published).await {
         Ok(Ok(outcome)) => Probed::Takes(outcome),
         // Alone on its channel: it is the message that is refused.
         Ok(Err(error)) if error::is_about_message(&error) => {
@@ -61,6 +57,5 @@ pub(super) async fn probe(
         }
         // A refusal would have come by now.
         Err(_) => Probed::Silent(site.unconfirmed(&envelope)),
-    };
-    (id, envelope, tried)
+    }
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use amq_protocol::frame::{AMQPFrame, parse_frame};
 use amq_protocol::protocol::{AMQPClass, basic, connection};
-use amq_protocol::types::{AMQPValue, FieldTable, ShortString};
+use amq_protocol::types::{AMQPValue, FieldTable};
 use parking_lot::Mutex;
 
 use super::message::Envelope;
@@ -20,7 +20,8 @@ use super::message::Envelope;
 #[derive(Debug, Default)]
 pub(super) struct Tap {
     greeting: OnceLock<Greeting>,
-    returns: Mutex<Vec<Return>>,
+    /// By channel.
+    returns: Mutex<HashMap<u16, Vec<(Envelope, basic::Return)>>>,
 }
 
 /// What `connection.start` says that matters here.
@@ -32,13 +33,6 @@ pub(super) struct Greeting {
     pub(super) version: String,
     /// SASL mechanisms, with a space between them.
     pub(super) mechanisms: String,
-}
-
-#[derive(Debug)]
-struct Return {
-    channel: u16,
-    method: basic::Return,
-    message_id: ShortString,
 }
 
 /// Is shown everything that is read from the server.
@@ -73,7 +67,12 @@ impl Tap {
             AMQPFrame::Header(channel, header) => {
                 let Some(method) = returned.remove(&channel) else { return };
                 let message_id = header.properties.message_id().clone().unwrap_or_default();
-                self.returns.lock().push(Return { channel, method, message_id });
+                let envelope = Envelope {
+                    exchange: method.exchange.as_str().into(),
+                    routing_key: method.routing_key.as_str().into(),
+                    message_id: message_id.to_string().into(),
+                };
+                self.returns.lock().entry(channel).or_default().push((envelope, method));
             }
             _ => {}
         }
@@ -84,22 +83,8 @@ impl Tap {
         self.greeting.get()
     }
 
-    /// The return of a message that was confirmed on `channel`, if it was returned.
-    pub(super) fn take_return(&self, channel: u16, envelope: &Envelope) -> Option<basic::Return> {
-        let mut returns = self.returns.lock();
-        let is_its = |found: &Return| {
-            found.channel == channel
-                && found.message_id.as_str().as_bytes() == envelope.message_id
-                && found.method.routing_key.as_str() == &*envelope.routing_key
-                && found.method.exchange.as_str() == &*envelope.exchange
-        };
-        let place = returns.iter().position(is_its)?;
-        Some(returns.remove(place).method)
-    }
-
-    /// Forgets returns whose messages will not be confirmed any more.
-    pub(super) fn clear_returns(&self) {
-        self.returns.lock().clear();
+    pub(super) fn take_returns(&self, channel: u16) -> Vec<(Envelope, basic::Return)> {
+        self.returns.lock().remove(&channel).unwrap_or_default()
     }
 }
 
@@ -201,12 +186,12 @@ mod tests {
             let greeting = tap.greeting().unwrap();
             prop_assert_eq!((&*greeting.product, &*greeting.version), ("RabbitMQ", "4.0.5"));
             prop_assert_eq!(&greeting.mechanisms, "PLAIN AMQPLAIN");
-            for (id, (channel, is_returned)) in (0..).zip(messages) {
-                let envelope = envelope(id);
-                prop_assert!(tap.take_return(channel + 1, &envelope).is_none(), "another channel's");
-                let code = tap.take_return(channel, &envelope).map(|method| method.reply_code);
-                prop_assert_eq!(code, is_returned.then_some(312));
-                prop_assert!(tap.take_return(channel, &envelope).is_none(), "once");
+            for channel in 1..4 {
+                let returned = (0..).zip(&messages).filter(|(_, it)| **it == (channel, true));
+                let expected: Vec<_> = returned.map(|(id, _)| (envelope(id), 312)).collect();
+                let taken = tap.take_returns(channel).into_iter().map(|(it, method)| (it, method.reply_code));
+                prop_assert_eq!(taken.collect::<Vec<_>>(), expected);
+                prop_assert!(tap.take_returns(channel).is_empty(), "once");
             }
         }
     }
