@@ -62,7 +62,8 @@ check: ## Run shellcheck, rustfmt and clippy
 	@dev/services install build shellcheck
 	dev/check-scripts
 	cargo fmt --check
-	dev/cargo clippy --locked --all-targets --test chaos --test cluster $(FEATURES) -- -D warnings
+	dev/cargo clippy --locked --all-targets $(FEATURES) -- -D warnings
+	dev/cargo clippy --locked --test chaos --test cluster $(FEATURES) -- -D warnings
 	dev/cargo clippy --locked --no-default-features -- -D warnings
 
 check-setup: ## Test the scripts that prepare a host

@@ -26,7 +26,7 @@ impl Walk<'_> {
             }
         }
         let spans = std::mem::take(&mut *self.collector.requests.lock());
-        self.totals.add("walks", "span exports", spans.len().try_into()?);
+        self.totals.add("walks", "span exports", spans.len());
         outputs.extend(spans.iter().map(|it| ("a span".to_owned(), it.body().to_vec())));
         for (name, output) in outputs {
             if let Some(line) =
