@@ -165,7 +165,9 @@ impl<B: Backend> Relay<B> {
             let opened_at = Instant::now();
             let backoff = match opened {
                 Ok(Opened::Stream(stream)) => {
-                    match self.run_session(pipeline, *stream, &mut stop).await {
+                    let end = self.run_session(pipeline, *stream, &mut stop).await;
+                    self.publisher.update(|status| status.can_deliver = false);
+                    match end {
                         SessionEnd::Stopped => return Ok(()),
                         SessionEnd::Exit(failure) => return Err(failure),
                         SessionEnd::Reopen => {
