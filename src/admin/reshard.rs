@@ -228,7 +228,7 @@ fn explained(failure: Failure) -> Failure {
     match (failure.known_fix(), failure.peer_code()) {
         (Some(_), _) => failure,
         (None, Some("42501")) => {
-            failure.fix("run the command again with an administrator's `--url`")
+            failure.fix("run the command again with an administrator's `--url`; without a superuser, that role needs REPLICATION and pg_signal_backend")
         }
         (None, _) => failure.fix("run the command again to resume"),
     }

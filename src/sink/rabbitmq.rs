@@ -7,7 +7,7 @@
 //! ```
 //!
 //! [`state`] makes the decisions, and the [`driver`] task owns the connection. Messages are published in order, with up to
-//! [`WINDOW`] unconfirmed. lapin never reconnects by itself, and [`tap`] reads from its socket what it does not expose.
+//! [`WINDOW`] unconfirmed. lapin never reconnects automatically, and [`tap`] reads from its socket what it does not expose.
 
 mod channel;
 mod connect;

@@ -11,7 +11,7 @@ use crate::primitives::failure::Failure;
 /// From the relay.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Command {
-    /// Give up all deliveries, and accept none until the broker answers.
+    /// Withdraw all deliveries, and accept none until the broker answers.
     Withdraw,
     /// End the backoff of every destination.
     RetryNow,

@@ -50,7 +50,7 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     let mut it = Schedule::on(&cluster).await;
     let name = it.database.name().to_owned();
     it.run(&format!(
-        "CREATE ROLE app; CREATE ROLE admin LOGIN REPLICATION CREATEROLE PASSWORD 'admin' IN ROLE app, pg_monitor;
+        "CREATE ROLE app; CREATE ROLE admin LOGIN REPLICATION CREATEROLE PASSWORD 'admin' IN ROLE app, pg_monitor, pg_signal_backend;
          ALTER DATABASE {name} OWNER TO admin; GRANT CREATE ON SCHEMA public TO app"
     ))
     .await;
@@ -98,12 +98,16 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     it.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'k', 'missed')").await;
     it.command("recover", &[]).unwrap();
     let mut relay = Relay::start(&it.settings);
-    it.command("wait", &[]).unwrap();
-    assert!(relay.printed().iter().any(|it| it["event_type"] == "missed"));
-    relay.terminate().await;
+    wait_until("the backfill", async || {
+        relay.printed().into_iter().find(|it| it["event_type"] == "missed")
+    })
+    .await;
+    let dry_run = ["--to", "2", "--dry-run", "--url", &url];
+    wait_until("the end of the backfill", async || it.command("reshard", &dry_run).ok()).await;
 
     it.settings = it.settings.with_shards(2);
     as_admin(&it.settings, "reshard", &["--to", "2"]);
+    relay.kill();
     let mut shards = [0, 1].map(|shard| Relay::start_shard(&it.settings, shard));
     it.add("sharded", "0").await;
     wait_until("the event", async || {
