@@ -97,6 +97,7 @@ struct TableMover {
     /// The largest batch that the server is expected to move in time.
     limit: u64,
     lock_timeouts: u32,
+    /// The last one that was logged.
     subscription: Option<String>,
     paused_until: Instant,
     warnings: LogLimit,
@@ -151,7 +152,11 @@ impl TableMover {
         match round.run(session).await {
             Ok(RoundOutcome { next, scan_time, subscription, batch: moved }) => {
                 self.cursor.advance(began, scan_time, next);
-                self.on_subscription(subscription);
+                if let Some(name) = subscription.filter(|it| self.subscription.as_ref() != Some(it))
+                {
+                    info!("{}", replicated_by(&self.table.name.to_string(), &name));
+                    self.subscription = Some(name);
+                }
                 moved.inspect(|moved| self.on_moved(batch, moved))
             }
             Err(failure) => {
@@ -168,17 +173,6 @@ impl TableMover {
                 None
             }
         }
-    }
-
-    fn on_subscription(&mut self, subscription: Option<String>) {
-        if subscription == self.subscription {
-            return;
-        }
-        match &subscription {
-            Some(name) => info!("{}", replicated_by(&self.table.name.to_string(), name)),
-            None => info!(table = %self.table.name, "the subscription has ended; moving due rows"),
-        }
-        self.subscription = subscription;
     }
 
     fn on_moved(&mut self, batch: u64, moved: &MovedBatch) {

@@ -1,4 +1,4 @@
-//! The two requests of one round: a probe that writes nothing, and the move of one batch.
+//! The requests of one round: a probe that writes nothing and, if a row is due, a catalog query and the move of one batch.
 
 use std::time::Duration;
 
@@ -20,8 +20,10 @@ const MAX_RETRIES: &str = "25";
 
 const SELECT: &str = include_str!("select.sql");
 const MOVE: &str = include_str!("move.sql");
-const PROBE: &str = "SELECT coalesce(($due_rows$ ORDER BY deliver_at, schedule_id LIMIT 1), ($retried_rows$ ORDER BY schedule_retry_at LIMIT 1)) IS NOT NULL,
-    $recent$, $elapsed$, $subscription$,
+const PROBE: &str = "SELECT coalesce(due[1], ($retried_rows$ ORDER BY schedule_retry_at LIMIT 1)) IS NOT NULL, $first_due$, $elapsed$
+    FROM (SELECT ARRAY($due_rows$ ORDER BY deliver_at, schedule_id LIMIT 1) AS due OFFSET 0) AS found";
+/// Not part of the probe, which an idle relay repeats four times a second.
+const CATALOG: &str = "SELECT $subscription$,
     (SELECT name FROM unnest($keys$) AS name WHERE EXISTS (SELECT FROM pg_attribute WHERE attrelid = $schedule_name$::regclass AND attname = name) LIMIT 1)";
 
 /// Expanded in this order, so each may use the later ones.
@@ -46,13 +48,13 @@ pub(super) struct MoveRound<'a> {
     pub(super) includes_retries: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RoundOutcome {
     /// Where the next scan may start. `None` if another relay was moving rows.
     pub(super) next: Option<ScanStart>,
     /// The server's time for finding the rows.
     pub(super) scan_time: Duration,
-    /// The subscription that writes the table. Its publisher moves the rows.
+    /// Set if a row is due, but this subscription writes the table. Its publisher moves the rows.
     pub(super) subscription: Option<String>,
     /// `None` if no row was due.
     pub(super) batch: Option<MovedBatch>,
@@ -75,25 +77,29 @@ impl MoveRound<'_> {
     pub(super) async fn run(&self, session: &SqlSession) -> Result<RoundOutcome, Failure> {
         let doing = format!("moving scheduled events from `{}`", self.table.name);
         let probed = session.texts(&doing, &format!("{BY_INDEX} {}", self.sql(PROBE, ""))).await?;
-        let [is_due, position, probe_time, subscription, key] = values(&probed);
-        let subscription = (!subscription.is_empty()).then(|| subscription.to_owned());
+        let [is_due, position, probe_time] = values(&probed);
         let start = |position: &str, blocked: &str| ScanStart {
             position: position.to_owned(),
             blocked_keys: blocked.to_owned(),
         };
-        if is_due != "t" || subscription.is_some() {
-            let next = (is_due != "t").then(|| start(position, &self.start.blocked_keys));
-            let scan_time = duration(probe_time);
-            return Ok(RoundOutcome { next, scan_time, subscription, batch: None });
+        let idle = RoundOutcome { scan_time: duration(probe_time), ..RoundOutcome::default() };
+        if is_due != "t" {
+            let next = Some(start(position, &self.start.blocked_keys));
+            return Ok(RoundOutcome { next, ..idle });
+        }
+        let catalog = session.texts(&doing, &self.sql(CATALOG, "")).await?;
+        let [subscription, key] = values(&catalog);
+        if !subscription.is_empty() {
+            return Ok(RoundOutcome { subscription: Some(subscription.to_owned()), ..idle });
         }
         // Without an aggregate ID, each row is its own key.
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
-        let moved = session.texts(&doing, &self.move_sql(&key)).await?;
+        let moved = session.texts(&doing, &self.move_sql(&key, position)).await?;
         let [position, blocked, scan_time, rows, deferred, recovered, set_aside, total_time] =
             values(&moved);
         Ok(RoundOutcome {
             next: (!position.is_empty()).then(|| start(position, blocked)),
-            subscription,
+            subscription: None,
             scan_time: duration(probe_time) + duration(scan_time),
             batch: Some(MovedBatch {
                 rows: rows.parse().unwrap_or(0),
@@ -107,7 +113,7 @@ impl MoveRound<'_> {
 
     /// One transaction. Its lock timeout is below `deadlock_timeout`, so the relay yields in a deadlock. The scan has its own
     /// statement timeout, because a smaller batch would not make it faster.
-    fn move_sql(&self, key: &str) -> String {
+    fn move_sql(&self, key: &str, probed: &str) -> String {
         format!(
             "SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = {}; SET LOCAL client_min_messages = error;
              SET LOCAL pgoutbox.due = '{{}}'; SET LOCAL pgoutbox.retried = '{{}}'; SET LOCAL pgoutbox.position = '';
@@ -119,7 +125,7 @@ impl MoveRound<'_> {
                     current_setting('pgoutbox.deferred'), current_setting('pgoutbox.recovered'), current_setting('pgoutbox.set_aside'), {}",
             SCAN_TIMEOUT.as_millis(),
             literal(&self.start.blocked_keys),
-            block(&self.sql(SELECT, key)),
+            block(&self.sql(&SELECT.replace("$probed$", probed), key)),
             if self.batch > 1 { "800ms" } else { "10s" },
             block(&self.sql(MOVE, key)),
             self.sql("$elapsed$", key),

@@ -38,9 +38,10 @@ BEGIN
         -- Only a full batch leaves rows unvisited.
         SELECT coalesce(max(deliver_at), now()) AS deliver_at, coalesce(max(schedule_id), 9223372036854775807) AS schedule_id INTO last
         FROM $schedule$ WHERE ctid = due[$limit$];
+        -- The probe has found only dead index entries before its position.
         SELECT jsonb_object_agg(key, first) INTO skipped FROM (
             SELECT candidate.$key$::text AS key, jsonb_build_array(min(deliver_at), min(schedule_id)) AS first
-            FROM $schedule$ AS candidate WHERE error IS NULL AND (deliver_at, schedule_id) >= ($start$) AND deliver_at <= last.deliver_at
+            FROM $schedule$ AS candidate WHERE error IS NULL AND (deliver_at, schedule_id) >= ($probed$) AND deliver_at <= last.deliver_at
               AND (deliver_at, schedule_id) <= (last.deliver_at, last.schedule_id)
               AND candidate.$key$ IS NOT NULL AND ctid NOT IN (SELECT unnest(due)) GROUP BY 1) AS keys;
         EXIT WHEN skipped IS NULL;
