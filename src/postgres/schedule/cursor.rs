@@ -12,8 +12,10 @@ const START: &str = "'-infinity', -9223372036854775808";
 /// Full scans take at most a twentieth of the time.
 const FULL_SCAN_PAUSE: u32 = 20;
 const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// A full scan that takes several rounds is not restarted between them.
+const MIN_HORIZON_PAUSE: Duration = Duration::from_secs(1);
 
-/// The most that each round sends. With more blocked keys, the position stays before their rows.
+/// The most that each round sends.
 const MAX_BLOCKED_KEYS_BYTES: usize = 512 * 1024;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -21,7 +23,8 @@ pub(super) struct ScanStart {
     /// As SQL, written by the server. Earlier rows are gone, blocked, or committed since.
     pub(super) position: String,
     /// The keys of the earlier blocked rows, as JSON for `select.sql`. Only a full scan can find those rows, and so release a key.
-    pub(super) blocked_keys: String,
+    /// `None` if there are too many.
+    pub(super) blocked_keys: Option<String>,
 }
 
 #[derive(Debug)]
@@ -32,7 +35,16 @@ pub(super) struct ScanCursor {
 
 impl ScanStart {
     fn full() -> Self {
-        Self { position: START.to_owned(), blocked_keys: "{}".to_owned() }
+        Self { position: START.to_owned(), blocked_keys: Some("{}".to_owned()) }
+    }
+
+    pub(super) fn followed_by(&self, position: &str, blocked_keys: &str) -> Self {
+        let is_complete =
+            self.blocked_keys.is_some() && blocked_keys.len() <= MAX_BLOCKED_KEYS_BYTES;
+        Self {
+            position: position.to_owned(),
+            blocked_keys: is_complete.then(|| blocked_keys.to_owned()),
+        }
     }
 }
 
@@ -47,13 +59,21 @@ impl ScanCursor {
     }
 
     /// The scans of that round took `cost`.
-    pub(super) fn advance(&mut self, began: Instant, cost: Duration, next: Option<ScanStart>) {
+    pub(super) fn advance(
+        &mut self,
+        began: Instant,
+        cost: Duration,
+        next: Option<ScanStart>,
+        is_at_horizon: bool,
+    ) {
         if let Some(next) = next {
-            let fits = next.blocked_keys.len() <= MAX_BLOCKED_KEYS_BYTES;
-            self.start = if fits { next } else { self.start(began) };
+            self.start = next;
         }
-        if began >= self.next_full_scan {
-            self.next_full_scan = began + cost.saturating_mul(FULL_SCAN_PAUSE).min(MAX_PAUSE);
+        if began >= self.next_full_scan || is_at_horizon {
+            let pause =
+                self.next_full_scan.duration_since(began) + cost.saturating_mul(FULL_SCAN_PAUSE);
+            let least = if is_at_horizon { MIN_HORIZON_PAUSE } else { Duration::ZERO };
+            self.next_full_scan = began + pause.clamp(least, MAX_PAUSE);
         }
     }
 }
@@ -64,13 +84,13 @@ mod tests {
     use crate::postgres::schedule::pace::INTERVAL;
 
     /// The rounds of a minute that scan from the start.
-    fn full_scans(cost_millis: u64) -> usize {
+    fn full_scans(cost_millis: u64, is_at_horizon: bool) -> usize {
         let now = Instant::now();
         let mut cursor = ScanCursor::new(now);
         let is_full = |began: &Instant| {
             let is_full = cursor.start(*began) == ScanStart::full();
             let later = ScanStart { position: "later".to_owned(), ..ScanStart::full() };
-            cursor.advance(*began, Duration::from_millis(cost_millis), Some(later));
+            cursor.advance(*began, Duration::from_millis(cost_millis), Some(later), is_at_horizon);
             is_full
         };
         (0..240).map(|round| now + INTERVAL * round).filter(is_full).count()
@@ -78,6 +98,11 @@ mod tests {
 
     #[test]
     fn only_an_expensive_full_scan_is_postponed() {
-        assert_eq!([1, 10, 100, 1000].map(full_scans), [240, 240, 30, 3]);
+        assert_eq!([1, 10, 100, 1000].map(|it| full_scans(it, false)), [240, 240, 30, 3]);
+    }
+
+    #[test]
+    fn an_unfinished_scan_is_not_restarted() {
+        assert_eq!([1, 1000].map(|it| full_scans(it, true)), [1, 1]);
     }
 }

@@ -22,11 +22,11 @@ use crate::primitives::metrics::Metrics;
 use crate::relay::report::state::RelayStatus;
 
 const MAX_BATCH: u64 = 2500;
+/// A scan visits at most this many overdue rows for each row of the largest batch.
+const SCAN_FACTOR: u64 = 8;
 /// A batch that takes longer on the server is too large: a cancellation of one of its rows waits for it.
 const TARGET_TIME: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// After this many lock timeouts in a row, other rows may overtake the blocked ones.
-const MAX_LOCK_TIMEOUTS: u32 = 3;
 
 /// The task ends when the result is dropped.
 pub fn start_mover(
@@ -96,7 +96,8 @@ struct TableMover {
     cursor: ScanCursor,
     /// The largest batch that the server is expected to move in time.
     limit: u64,
-    lock_timeouts: u32,
+    /// After a lock timeout, a row that waits for a lock is deferred, so that other keys pass it.
+    skips_locked: bool,
     /// The last one that was logged.
     subscription: Option<String>,
     paused_until: Instant,
@@ -109,20 +110,20 @@ impl TableMover {
             table,
             cursor: ScanCursor::new(Instant::now()),
             limit: MAX_BATCH,
-            lock_timeouts: 0,
+            skips_locked: false,
             subscription: None,
             paused_until: Instant::now(),
             warnings: LogLimit::new(LOG_INTERVAL),
         }
     }
 
-    /// Returns the number of moved rows. One round handles only a few failing or retried rows, so more rounds may follow.
+    /// Returns the number of moved rows. One round handles only some failing, retried or blocked rows, so more rounds may follow.
     async fn advance(&mut self, session: &SqlSession, allowance: u64) -> u64 {
         let (began, mut moved, mut includes_retries) = (Instant::now(), 0, true);
         while let Some(batch) = self.run_round(session, allowance - moved, includes_retries).await {
             moved += batch.rows;
             includes_retries = batch.has_recovered;
-            let has_more = batch.has_recovered || batch.has_set_aside;
+            let has_more = batch.has_recovered || batch.has_set_aside || batch.is_at_horizon;
             if !has_more || moved >= allowance || began.elapsed() >= INTERVAL / 2 {
                 break;
             }
@@ -146,12 +147,18 @@ impl TableMover {
             table: &self.table,
             start: &self.cursor.start(began),
             batch,
-            skips_locked: self.lock_timeouts >= MAX_LOCK_TIMEOUTS,
+            scan_limit: self.limit * SCAN_FACTOR,
+            skips_locked: self.skips_locked,
             includes_retries,
         };
         match round.run(session).await {
             Ok(RoundOutcome { next, scan_time, subscription, batch: moved }) => {
-                self.cursor.advance(began, scan_time, next);
+                self.cursor.advance(
+                    began,
+                    scan_time,
+                    next,
+                    moved.as_ref().is_some_and(|it| it.is_at_horizon),
+                );
                 if let Some(name) = subscription.filter(|it| self.subscription.as_ref() != Some(it))
                 {
                     info!("{}", replicated_by(&self.table.name.to_string(), &name));
@@ -161,12 +168,16 @@ impl TableMover {
             }
             Err(failure) => {
                 match failure.peer_code() {
-                    Some(LOCKED) => self.lock_timeouts = self.lock_timeouts.saturating_add(1),
+                    Some(LOCKED) if !self.skips_locked => {
+                        self.skips_locked = true;
+                        return None;
+                    }
+                    Some(LOCKED) => {}
                     _ => self.limit = batch.div_ceil(8),
                 }
                 // A full scan that times out must not keep the others from running.
                 if began.elapsed() >= SCAN_TIMEOUT {
-                    self.cursor.advance(began, began.elapsed(), None);
+                    self.cursor.advance(began, began.elapsed(), None, false);
                 }
                 log_failure(&failure, &mut self.warnings);
                 self.paused_until = Instant::now() + Duration::from_secs(1);
@@ -180,7 +191,7 @@ impl TableMover {
         self.limit =
             if time > TARGET_TIME { batch.div_ceil(2) } else { (self.limit * 2).min(MAX_BATCH) };
         if rows > 0 && !has_deferred {
-            self.lock_timeouts = 0;
+            self.skips_locked = false;
         }
         debug!(table = %self.table.name, moved = rows, seconds = time.as_secs_f64(), "moved scheduled events");
     }

@@ -27,12 +27,15 @@ const CATALOG: &str = "SELECT $subscription$,
     (SELECT name FROM unnest($keys$) AS name WHERE EXISTS (SELECT FROM pg_attribute WHERE attrelid = $schedule_name$::regclass AND attname = name) LIMIT 1)";
 
 /// Expanded in this order, so each may use the later ones.
-const FRAGMENTS: [(&str, &str); 8] = [
+const FRAGMENTS: [(&str, &str); 10] = [
     ("$due_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE error IS NULL AND (deliver_at, schedule_id) >= ($start$) AND deliver_at <= now()"),
     ("$retried_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE $is_retried$ AND schedule_retry_at <= now()"),
     ("$is_retried$", "error IS NOT NULL AND schedule_retry_at IS NOT NULL AND deliver_at <= now()"),
     ("$is_blocked$", "coalesce((deliver_at, schedule_id) >
         ((blocked -> candidate.$key$::text ->> 0)::timestamptz, (blocked -> candidate.$key$::text ->> 1)::bigint), false)"),
+    // Merges maps of blocked keys. Of duplicate keys, the object keeps the last.
+    ("$earliest$", "SELECT coalesce(jsonb_object_agg(key, value ORDER BY (value ->> 0)::timestamptz DESC, (value ->> 1)::bigint DESC), '{}') FROM"),
+    ("$is_in_range$", "deliver_at <= horizon.deliver_at AND (deliver_at, schedule_id) <= (horizon.deliver_at, horizon.schedule_id)"),
     ("$first_due$", "coalesce((SELECT format('%L, %s', deliver_at, schedule_id) FROM $schedule$ WHERE ctid = due[1] AND deliver_at < $lookback$), $recent$)"),
     ("$recent$", "pg_catalog.format('%L, 0', $lookback$)"),
     // Every scan covers these rows again, because a row that is due now commits a little later.
@@ -44,6 +47,8 @@ pub(super) struct MoveRound<'a> {
     pub(super) table: &'a ScheduleTable,
     pub(super) start: &'a ScanStart,
     pub(super) batch: u64,
+    /// The most overdue rows that the scan visits.
+    pub(super) scan_limit: u64,
     pub(super) skips_locked: bool,
     pub(super) includes_retries: bool,
 }
@@ -71,6 +76,8 @@ pub(super) struct MovedBatch {
     pub(super) has_recovered: bool,
     /// A row has failed for the first time.
     pub(super) has_set_aside: bool,
+    /// The scan has reached its limit among blocked rows.
+    pub(super) is_at_horizon: bool,
 }
 
 impl MoveRound<'_> {
@@ -78,13 +85,9 @@ impl MoveRound<'_> {
         let doing = format!("moving scheduled events from `{}`", self.table.name);
         let probed = session.texts(&doing, &format!("{BY_INDEX} {}", self.sql(PROBE, ""))).await?;
         let [is_due, position, probe_time] = values(&probed);
-        let start = |position: &str, blocked: &str| ScanStart {
-            position: position.to_owned(),
-            blocked_keys: blocked.to_owned(),
-        };
         let idle = RoundOutcome { scan_time: duration(probe_time), ..RoundOutcome::default() };
         if is_due != "t" {
-            let next = Some(start(position, &self.start.blocked_keys));
+            let next = Some(ScanStart { position: position.to_owned(), ..self.start.clone() });
             return Ok(RoundOutcome { next, ..idle });
         }
         let catalog = session.texts(&doing, &self.sql(CATALOG, "")).await?;
@@ -95,10 +98,19 @@ impl MoveRound<'_> {
         // Without an aggregate ID, each row is its own key.
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
         let moved = session.texts(&doing, &self.move_sql(&key, position)).await?;
-        let [position, blocked, scan_time, rows, deferred, recovered, set_aside, total_time] =
-            values(&moved);
+        let [
+            position,
+            blocked,
+            scan_time,
+            at_horizon,
+            rows,
+            deferred,
+            recovered,
+            set_aside,
+            total_time,
+        ] = values(&moved);
         Ok(RoundOutcome {
-            next: (!position.is_empty()).then(|| start(position, blocked)),
+            next: (!position.is_empty()).then(|| self.start.followed_by(position, blocked)),
             subscription: None,
             scan_time: duration(probe_time) + duration(scan_time),
             batch: Some(MovedBatch {
@@ -107,6 +119,7 @@ impl MoveRound<'_> {
                 has_deferred: deferred == "on",
                 has_recovered: recovered == "on",
                 has_set_aside: set_aside == "on",
+                is_at_horizon: at_horizon == "on",
             }),
         })
     }
@@ -119,12 +132,12 @@ impl MoveRound<'_> {
              SET LOCAL pgoutbox.due = '{{}}'; SET LOCAL pgoutbox.retried = '{{}}'; SET LOCAL pgoutbox.position = '';
              SET LOCAL pgoutbox.scanned = 0; SET LOCAL pgoutbox.moved = 0; SET LOCAL pgoutbox.deferred = off;
              SET LOCAL pgoutbox.recovered = off; SET LOCAL pgoutbox.set_aside = off; SET LOCAL pgoutbox.is_partial = off;
-             SET LOCAL pgoutbox.blocked = {};
+             SET LOCAL pgoutbox.at_horizon = off; SET LOCAL pgoutbox.blocked = {};
              {} SET LOCAL statement_timeout = '{}'; {}
-             SELECT current_setting('pgoutbox.position'), current_setting('pgoutbox.blocked'), current_setting('pgoutbox.scanned'), current_setting('pgoutbox.moved'),
-                    current_setting('pgoutbox.deferred'), current_setting('pgoutbox.recovered'), current_setting('pgoutbox.set_aside'), {}",
+             SELECT current_setting('pgoutbox.position'), current_setting('pgoutbox.blocked'), current_setting('pgoutbox.scanned'), current_setting('pgoutbox.at_horizon'),
+                    current_setting('pgoutbox.moved'), current_setting('pgoutbox.deferred'), current_setting('pgoutbox.recovered'), current_setting('pgoutbox.set_aside'), {}",
             SCAN_TIMEOUT.as_millis(),
-            literal(&self.start.blocked_keys),
+            literal(self.start.blocked_keys.as_deref().unwrap_or("{}")),
             block(&self.sql(&SELECT.replace("$probed$", probed), key)),
             if self.batch > 1 { "800ms" } else { "10s" },
             block(&self.sql(MOVE, key)),
@@ -139,6 +152,8 @@ impl MoveRound<'_> {
             &template
                 .replace("$start$", &self.start.position)
                 .replace("$limit$", &self.batch.to_string())
+                .replace("$scan_limit$", &self.scan_limit.to_string())
+                .replace("$has_more_blocked$", &self.start.blocked_keys.is_none().to_string())
                 .replace("$retries$", if self.includes_retries { MAX_RETRIES } else { "0" })
                 .replace("$skips_locked$", &self.skips_locked.to_string()),
             key,
