@@ -214,8 +214,7 @@ impl SinkClient for RabbitMqSink {
             self.handle.submit(Command::Stop(Instant::now() + grace));
             let Some(mut driver) = self.driver.take() else { return };
             // The driver keeps to its time; a runtime that is too busy may not.
-            let patience = grace + Duration::from_secs(2);
-            match tokio::time::timeout(patience, &mut driver).await {
+            match tokio::time::timeout(grace + Duration::from_secs(2), &mut driver).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
                     tracing::error!(sink = self.name, %error, "the sink's task failed");

@@ -22,7 +22,7 @@ use crate::primitives::metrics::SinkMetrics;
 
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the reason for a lost connection may take to arrive.
+/// How long the reason for a lost connection, or for a refused probe, may take to arrive.
 const REASON_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Confirm = (u64, Result<bool, Error>);
@@ -56,7 +56,9 @@ impl PublishChannel {
     }
 
     pub(super) async fn reopen(&mut self, delay: Duration) -> BrokerEvent {
-        (self.confirms, self.probe) = (FuturesUnordered::new(), None);
+        self.confirms.clear();
+        // lapin fails the connection if both sides close a channel at once, so the broker may first refuse the probe.
+        timeout(REASON_TIMEOUT, OptionFuture::from(self.probe.take())).await.ok();
         sleep(delay).await;
         match self.link.reopen().await {
             Ok(()) => BrokerEvent::ChannelOpened,

@@ -91,12 +91,10 @@ impl Connector {
             management: self.config.management.as_ref().map(|it| it.url.clone()),
             create: self.config.create.clone(),
         };
-        let late = || {
+        timeout(CONNECT, Box::pin(self.open(server, &site))).await.map_err(|_| {
             let message = format!("timed out connecting to RabbitMQ at `{}`", site.server);
             Failure::transient(message).code("timeout")
-        };
-        let connecting = self.open(server, &site);
-        timeout(CONNECT, Box::pin(connecting)).await.unwrap_or_else(|_| Err(late()))
+        })?
     }
 
     async fn open(&self, server: &AmqpUrl, site: &Site) -> Result<Link, Failure> {
@@ -118,10 +116,9 @@ impl Connector {
             "connected to RabbitMQ"
         );
         let max_message_size = self.config.max_message_size;
-        let limits = MessageLimits::new(configuration.frame_max(), greeting, max_message_size);
         let broker = BrokerConnection {
             site: site.clone(),
-            limits,
+            limits: MessageLimits::new(configuration.frame_max(), greeting, max_message_size),
             tap,
             opened: AtomicU32::new(0),
             connection,

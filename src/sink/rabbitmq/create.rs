@@ -130,10 +130,6 @@ impl BrokerConnection {
         missing.dedup();
         Ok(missing)
     }
-
-    async fn open_plain(&self) -> Result<Channel, Failure> {
-        answered(self.open()).await.map_err(|error| self.site.connection(&error))
-    }
 }
 
 impl Creation<'_> {

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::create::CreatedRoutes;
 use super::error;
-use super::gates::{Gates, MOST, Way};
+use super::gates::{Gates, MOST, Way, first_try};
 use super::message::Envelope;
 use super::nacks::Nacks;
 use super::probe::Probed;
@@ -44,6 +44,8 @@ pub(super) struct Destinations {
     /// When something was last learned about suspects.
     suspected: Option<Instant>,
     exchanges: Gates,
+    /// Exchanges that have passed a probe. While one fails, each other needs that before it can close the shared channel.
+    probed: HashSet<Arc<str>, foldhash::fast::RandomState>,
     /// Destinations that may not confirm, by their names.
     in_doubt: Gates,
     nacks: Nacks,
@@ -70,9 +72,7 @@ impl Destinations {
     ) -> Way {
         match self.exchanges.way(&envelope.exchange, may_try, now) {
             Way::Open | Way::Try(_) if self.suspects.contains(&id) => first_try(may_try),
-            Way::Open if self.created.as_ref().is_some_and(|it| !it.has(envelope)) => {
-                first_try(may_try)
-            }
+            Way::Open if self.needs_probe(envelope) => first_try(may_try),
             Way::Open if self.in_doubt.is_empty() => Way::Open,
             Way::Open => {
                 let name = name(envelope);
@@ -83,6 +83,12 @@ impl Destinations {
             }
             way => way,
         }
+    }
+
+    fn needs_probe(&self, envelope: &Envelope) -> bool {
+        let checks_exchanges = !self.exchanges.is_empty() && self.probed.len() < MOST;
+        let is_uncreated = self.created.as_ref().is_some_and(|it| !it.has(envelope));
+        is_uncreated || checks_exchanges && !self.probed.contains(&envelope.exchange)
     }
 
     /// Whether a message that may go on the shared channel is exempt from [throttling](super::nacks).
@@ -170,6 +176,7 @@ impl Destinations {
             Probed::Takes(outcome) => (outcome, false),
         };
         self.created.iter_mut().for_each(|created| created.add(envelope));
+        self.probed.extend((self.probed.len() < MOST).then(|| Arc::clone(&envelope.exchange)));
         if self.exchanges.open(&envelope.exchange) {
             let exchange = &*envelope.exchange;
             tracing::info!(sink = self.sink, exchange, "exchange accepts messages");
@@ -198,10 +205,6 @@ impl Destinations {
             self.proven.insert(name);
         }
     }
-}
-
-fn first_try(may_try: bool) -> Way {
-    if may_try { Way::Try(0) } else { Way::Wait }
 }
 
 fn name(envelope: &Envelope) -> Arc<str> {
@@ -249,6 +252,16 @@ mod tests {
         for key in ["stuck", "well", "new"] {
             assert!(matches!(way(&destinations, key, false), Way::Open));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn while_an_exchange_fails_each_other_is_probed_once() {
+        let (mut destinations, now, id) = (Destinations::default(), Instant::now(), DeliveryId(1));
+        let missing = Envelope { exchange: "missing".into(), ..to("k") };
+        destinations.tried(id, &missing, Probed::Refuses(Failure::fixable("missing")), now);
+        assert!(matches!(destinations.way(id, &to("k"), true, now), Way::Try(0)));
+        destinations.tried(id, &to("k"), Probed::Takes(Outcome::Acknowledged), now);
+        assert!(matches!(destinations.way(id, &to("k"), false, now), Way::Open));
     }
 
     #[tokio::test(start_paused = true)]

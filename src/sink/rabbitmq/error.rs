@@ -91,13 +91,13 @@ impl Site {
 
     /// The command that sets the user's permissions, each a regular expression.
     pub(super) fn permit(&self, configure: &str, write: &str, read: &str) -> String {
-        let Self { vhost, username, .. } = self;
+        let (vhost, user) = (&self.vhost, &self.username);
         shell::command([
             "rabbitmqctl",
             "set_permissions",
             "-p",
             vhost,
-            username,
+            user,
             configure,
             write,
             read,
@@ -201,11 +201,7 @@ impl Site {
                 format!("`{username}` lacks permission to publish to exchange `{exchange}`"),
                 error,
             )
-            .fix(format!(
-                "`{}` (this replaces all of the user's permissions in the virtual host; to allow \
-                 more exchanges, append `|^OTHER$` to the pattern)",
-                self.permit("", &exact_pattern(exchange), "")
-            )),
+            .fix(self.allow_publishing(exchange, &error.to_string())),
             Some(_) => coded(
                 Class::Transient,
                 format!("RabbitMQ closed the channel after an error on exchange `{exchange}`"),
@@ -217,21 +213,30 @@ impl Site {
         }
     }
 
+    /// Only the reply text tells the causes of a 403 apart.
+    fn allow_publishing(&self, exchange: &str, reply: &str) -> String {
+        if reply.contains("cannot publish to internal exchange") {
+            return "route the events to an exchange that is not internal".to_owned();
+        }
+        if reply.contains("access to topic") {
+            let (verb, user) = ("set_topic_permissions", &self.username);
+            let words = ["rabbitmqctl", verb, "-p", &self.vhost, user, exchange, ".*", ""];
+            return format!("`{}` (this allows every routing key)", shell::command(words));
+        }
+        format!(
+            "`{}` (this replaces all of the user's permissions in the virtual host; to allow \
+             more exchanges, append `|^OTHER$` to the pattern)",
+            self.permit("", &exact_pattern(exchange), "")
+        )
+    }
+
     /// A destination whose queues do not answer.
     pub(super) fn unconfirmed(&self, envelope: &Envelope) -> Failure {
         let message = format!("RabbitMQ is not confirming messages to {}", place(envelope));
-        Failure::transient(message).unconfirmed().fix(format!(
-            "check whether a bound queue has lost its quorum: `{}`",
-            shell::command([
-                "rabbitmqctl",
-                "list_queues",
-                "-p",
-                &self.vhost,
-                "name",
-                "online",
-                "members"
-            ])
-        ))
+        let list = ["rabbitmqctl", "list_queues", "-p", &self.vhost, "name", "online", "members"];
+        let fix =
+            format!("check whether a bound queue has lost its quorum: `{}`", shell::command(list));
+        Failure::transient(message).unconfirmed().fix(fix)
     }
 
     /// A message that no queue took.

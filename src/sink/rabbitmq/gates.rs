@@ -59,13 +59,9 @@ impl Gates {
 
     /// What to do with an event for `name`; `may_try` where nothing else is being tried.
     pub(super) fn way(&self, name: &str, may_try: bool, now: Instant) -> Way {
-        if self.closed.is_empty() {
-            return Way::Open;
-        }
         match self.closed.get(name) {
             None => Way::Open,
-            Some(Closed::Suspected) if may_try => Way::Try(0),
-            Some(Closed::Suspected) => Way::Wait,
+            Some(Closed::Suspected) => first_try(may_try),
             Some(Closed::Known { tries, try_at, .. }) if may_try && now >= *try_at => {
                 Way::Try(tries + 1)
             }
@@ -109,6 +105,10 @@ impl Gates {
     pub(super) fn open(&mut self, name: &str) -> bool {
         matches!(self.closed.remove(name), Some(Closed::Known { .. }))
     }
+}
+
+pub(super) fn first_try(may_try: bool) -> Way {
+    if may_try { Way::Try(0) } else { Way::Wait }
 }
 
 #[cfg(test)]

@@ -133,8 +133,7 @@ impl BrokerConnection {
     ///
     /// What the broker says of the first that does not.
     pub(super) async fn find_exchanges(&self, exchanges: &[String]) -> Result<(), FailedAt> {
-        let channel =
-            answered(self.open()).await.map_err(|error| (None, self.site.connection(&error)))?;
+        let channel = self.open_plain().await.map_err(|failure| (None, failure))?;
         for exchange in exchanges {
             // Every server has the default exchange, and lets nobody declare it.
             let name = ShortString::try_new(exchange).ok().filter(|name| !name.is_empty());
@@ -148,8 +147,12 @@ impl BrokerConnection {
         Ok(())
     }
 
-    /// Opens a channel for questions.
-    pub(super) async fn open(&self) -> Result<Channel, Error> {
+    /// Opens a channel without confirms.
+    pub(super) async fn open_plain(&self) -> Result<Channel, Failure> {
+        answered(self.open()).await.map_err(|error| self.site.connection(&error))
+    }
+
+    async fn open(&self) -> Result<Channel, Error> {
         if self.opened.fetch_add(1, Ordering::Relaxed) >= self.most() {
             return Err(ErrorKind::ChannelsLimitReached.into());
         }

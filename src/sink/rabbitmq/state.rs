@@ -81,8 +81,8 @@ pub(super) struct PublishState {
     unconfirmed: BTreeMap<u64, (Unconfirmed, Option<Failure>)>,
     next_tag: u64,
     destinations: Destinations,
-    /// `None` while the broker blocks the connection, and so confirms nothing.
-    unblocked_since: Option<Instant>,
+    /// When the broker last confirmed the oldest message, or resumed. `None` while it blocks the connection.
+    progress_at: Option<Instant>,
     /// Closed channels and connection attempts since the last acknowledgement.
     retries: u32,
     deadline: Option<Instant>,
@@ -110,7 +110,7 @@ impl PublishState {
             unconfirmed: BTreeMap::new(),
             next_tag: 0,
             destinations,
-            unblocked_since: Some(now),
+            progress_at: Some(now),
             retries: 0,
             deadline: None,
             actions: Vec::new(),
@@ -176,11 +176,11 @@ impl PublishState {
                 self.report(id, outcome);
             }
             BrokerEvent::Blocked(failure) => {
-                self.unblocked_since = None;
+                self.progress_at = None;
                 self.reports.push(Report::Blocked { destination: None, failure });
             }
             BrokerEvent::Unblocked => {
-                self.unblocked_since = Some(now);
+                self.progress_at = Some(now);
                 self.reports.push(Report::Unblocked { destination: None });
             }
             BrokerEvent::Tick(server) => self.on_tick(&server, now),
@@ -216,7 +216,7 @@ impl PublishState {
     pub(super) fn next_actions(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.dispatch(now);
         let is_idle = self.in_flight() == 0;
-        if matches!(self.phase, Phase::Withdrawn) && is_idle && self.unblocked_since.is_some() {
+        if matches!(self.phase, Phase::Withdrawn) && is_idle && self.progress_at.is_some() {
             self.open();
         }
         if self.deadline.is_some_and(|at| is_idle || now >= at) {
@@ -283,6 +283,9 @@ impl PublishState {
     }
 
     fn on_confirm(&mut self, tag: u64, is_ack: bool, now: Instant) {
+        if self.unconfirmed.keys().next() == Some(&tag) {
+            self.progress_at = self.progress_at.and(Some(now));
+        }
         let Some((sent, returned)) = self.unconfirmed.remove(&tag) else { return };
         let outcome = error::outcome(&sent.envelope, returned, is_ack);
         let outcome = self.destinations.confirmed(&sent.envelope, outcome, now);
@@ -302,7 +305,7 @@ impl PublishState {
 
     fn on_tick(&mut self, server: &str, now: Instant) {
         self.destinations.forget(now);
-        let oldest = self.unconfirmed.values().next().zip(self.unblocked_since);
+        let oldest = self.unconfirmed.values().next().zip(self.progress_at);
         let waited = oldest.map(|((sent, _), since)| now.duration_since(sent.at.max(since)));
         if waited >= Some(self.settings.confirm_timeout) {
             self.unconfirmed.values().for_each(|(it, _)| self.destinations.doubt(&it.envelope));

@@ -307,6 +307,16 @@ fn the_confirm_timeout_excludes_the_time_in_which_the_broker_blocks() {
 }
 
 #[test]
+fn only_a_confirm_of_the_oldest_message_restarts_the_confirm_timeout() {
+    for (index, link) in [(0, Link::Up), (1, Link::NeedsConnection)] {
+        let mut model = Model::new(false);
+        let wait = Step::Wait(CONFIRM_TIMEOUT.as_secs() - 1);
+        model.run([Step::Enqueue(0), Step::Enqueue(1), Step::Seal, wait, Step::Ack(index), wait]);
+        assert_eq!(model.link, link);
+    }
+}
+
+#[test]
 fn a_stop_waits_for_confirms_until_its_deadline() {
     for (step, exits) in [(Step::Wait(1), false), (Step::Wait(9), true), (Step::Ack(0), true)] {
         let (mut model, mut actions) = (Model::new(false), Vec::new());

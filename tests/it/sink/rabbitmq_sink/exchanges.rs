@@ -12,6 +12,8 @@ on_rabbitmq!(
     a16_a_missing_exchange_holds_back_its_own_events_alone,
     a16_an_exchange_deleted_under_way_is_told_and_flows_again,
     a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone,
+    many_missing_exchanges_close_the_channel_once,
+    the_fix_for_a_refused_exchange_fits_the_cause,
     a_missing_exchange_is_tried_at_once_when_somebody_asks,
     an_unroutable_message_with_an_alternate_exchange_is_taken,
 );
@@ -87,6 +89,44 @@ async fn a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone
     relay.run_to_end().await;
     assert_eq!(relay.resets, 1, "trials harm nobody");
     relay.stop().await;
+}
+
+async fn many_missing_exchanges_close_the_channel_once(version: RabbitVersion) {
+    let rabbit = Rabbit::create(version, "many");
+    rabbit.create_layout(QueueKind::Classic);
+    let mut relay = setup::start(rabbit.relay_url()).await;
+    for number in 0..20 {
+        relay.push([to(&format!("missing{number}"), number), to(EXCHANGE, 100 + number)]);
+        let what = "one is returned and one acknowledged";
+        relay
+            .run_until(what, |relay| {
+                relay.acked.len() as u64 > number
+                    && relay
+                        .returned
+                        .iter()
+                        .any(|it| it.failure.to_string().contains(&format!("`missing{number}`")))
+            })
+            .await;
+    }
+    assert_eq!(relay.resets, 1);
+    relay.stop().await;
+}
+
+async fn the_fix_for_a_refused_exchange_fits_the_cause(version: RabbitVersion) {
+    let rabbit = Rabbit::create(version, "causes");
+    let (management, name) = (&rabbit.node().management, rabbit.name());
+    management.put(&["exchanges", name, "internal"], &json!({"type": "topic", "internal": true}));
+    rabbit.create_exchange("restricted", "topic", json!({}));
+    let topics = json!({"exchange": "restricted", "write": "^other$", "read": ""});
+    management.put(&["topic-permissions", name, name], &topics);
+    for (exchange, fix) in [("internal", "not internal"), ("restricted", "set_topic_permissions")] {
+        let mut relay = setup::start(rabbit.relay_url()).await;
+        relay.push([to(exchange, 0)]);
+        relay.run_until("it is refused", |relay| relay.returns("403") > 0).await;
+        let failure = &relay.returned[0].failure;
+        assert!(failure.known_fix().is_some_and(|it| it.contains(fix)), "{failure:?}");
+        relay.stop().await;
+    }
 }
 
 /// Whoever has mended something gets an answer that is not an old one.
