@@ -131,8 +131,9 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     let is_waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
                       AND application_name = 'pgoutbox check' AND wait_event_type = 'Lock'";
     // An earlier query can wait for the lock instead. The open transaction then blocks every test's slot creation, so it is retried.
-    let is_elsewhere = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
-                        AND wait_event_type = 'Lock' AND query_start < now() - interval '5 s'";
+    // So can a login that rebuilds the catalog cache, which `pg_stat_activity` does not show yet.
+    let is_elsewhere = "SELECT 1 FROM pg_locks JOIN pg_database ON pg_database.oid = database
+                        WHERE datname = current_database() AND waitstart < now() - interval '5 s'";
     let sql = scene.database.sql();
     for attempt in 1.. {
         handover.run("BEGIN; LOCK pg_publication_rel").await;
