@@ -6,6 +6,7 @@
 
 mod log;
 mod screen;
+mod prompt;
 mod endpoint;
 mod direct;
 mod init;

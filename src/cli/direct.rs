@@ -9,7 +9,7 @@ mod file;
 mod sink;
 mod url;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::mem;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use self::sink::DirectSink;
 use self::table::Layout;
 use self::url::BareUrl;
+use super::prompt::{self, Answer};
 use crate::admin::discover::Catalog;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::Settings;
@@ -135,7 +136,7 @@ impl Direct {
         creates_table: bool,
     ) -> Result<Config<PostgresConfig>, Failure> {
         if let Some(failure) = self.unreadable.clone().filter(|_| !self.options.poll) {
-            if !asked(&format!("{failure}.\nPoll the table instead?")) {
+            if !user_agrees(&format!("{failure}.\nPoll the table instead?")) {
                 let fix = failure.known_fix().unwrap_or_default().to_owned();
                 let poll = self.run_command(&["--poll"]);
                 return Err(failure.fix(format!("{fix}; or poll the table: `{poll}`")));
@@ -208,16 +209,9 @@ impl Direct {
     }
 }
 
-/// Whether the user agrees; not without somebody to ask.
-fn asked(question: &str) -> bool {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return false;
-    }
-    write(&format!("{question} [Y/n] "));
-    let mut answer = String::new();
-    // At its end there is not even an empty line.
-    let is_answered = io::stdin().read_line(&mut answer).is_ok_and(|bytes| bytes > 0);
-    is_answered && !answer.trim_start().starts_with(['n', 'N'])
+/// Asks a question whose default is yes. Without a terminal, the user does not agree.
+fn user_agrees(question: &str) -> bool {
+    prompt::ask(io::stderr(), question, Answer::Yes) == Answer::Yes
 }
 
 /// A line like those of `init`.

@@ -1,12 +1,13 @@
 //! `pgoutbox init`: arguments, progress lines and the backfill prompt.
 
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
 use super::direct::{Direct, DirectArgs};
+use super::prompt::{self, Answer};
 use super::{ConfigArgs, duration, runtime, unwritable};
 use crate::admin::init::{self, InitObserver, InitOptions, inbox};
 use crate::config::{Config, Secret, SourceConfig};
@@ -224,14 +225,11 @@ impl InitObserver for Console<'_> {
 impl Console<'_> {
     /// Asks only on a terminal.
     fn confirm(&mut self, found: &str, question: &str) -> Result<bool, Failure> {
-        if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
+        if !prompt::can_ask(&io::stdout()) {
             return Ok(false);
         }
         self.report("found", found)?;
-        write(self.0, &format!("{question} [y/N] "))?;
-        let mut answer = String::new();
-        io::stdin().lock().read_line(&mut answer).ok();
-        Ok(answer.trim().eq_ignore_ascii_case("y"))
+        Ok(prompt::ask(io::stdout(), question, Answer::No) == Answer::Yes)
     }
 }
 

@@ -3,7 +3,7 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::sink::DirectSink;
-use super::{Direct, asked, mapping, say};
+use super::{Direct, mapping, say, user_agrees};
 use crate::admin::discover::{Catalog, Guess, STANDARD, has_default_columns, large_object_payload};
 use crate::outbox::Role;
 use crate::postgres::discovery::FoundOutbox;
@@ -114,7 +114,7 @@ impl Direct {
             ))
             .fix(format!("review the mapping in a configuration file: `{file}`"))),
             Layout::Guessed(_) if self.options.table.is_none() => {
-                if asked(&format!("Relay `{table}` with the guessed mapping?")) {
+                if user_agrees(&format!("Relay `{table}` with the guessed mapping?")) {
                     return Ok(());
                 }
                 let accept = self.run_command(&["--table", table]);
@@ -124,7 +124,7 @@ impl Direct {
             }
             Layout::Missing if !creates_table => {
                 let message = format!("database `{}` has no outbox table", self.dbname);
-                if asked(&format!("{message}.\nCreate `{table}`?")) {
+                if user_agrees(&format!("{message}.\nCreate `{table}`?")) {
                     return Ok(());
                 }
                 let create = self.run_command(&["--create-table"]);
