@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
     pgoutbox/shard: "0"
 spec:
   maxUnavailable: 1
@@ -30,9 +30,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
     pgoutbox/shard: "1"
 spec:
   maxUnavailable: 1
@@ -53,9 +53,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
     pgoutbox/shard: "2"
 spec:
   maxUnavailable: 1
@@ -76,9 +76,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
 data:
   pgoutbox.yaml: "# \"Quotes\", \\backslashes, {{ braces }} and ümlauts stay.\nsource:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: shop\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\nroutes:\n  - match: {aggregate_type: [NO, 0123, 1.10]}\ngrace_period: 5s\n"
 
@@ -92,9 +92,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -113,9 +113,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
     pgoutbox/shard: "0"
 spec:
   replicas: 2
@@ -155,7 +155,7 @@ spec:
         envFrom:
         - secretRef:
             name: shop
-        image: pgoutbox:0.6.0
+        image: pgoutbox:0.7.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -231,9 +231,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
     pgoutbox/shard: "1"
 spec:
   replicas: 2
@@ -273,7 +273,7 @@ spec:
         envFrom:
         - secretRef:
             name: shop
-        image: pgoutbox:0.6.0
+        image: pgoutbox:0.7.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -349,9 +349,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
     pgoutbox/shard: "2"
 spec:
   replicas: 2
@@ -391,7 +391,7 @@ spec:
         envFrom:
         - secretRef:
             name: shop
-        image: pgoutbox:0.6.0
+        image: pgoutbox:0.7.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -468,8 +468,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: pgoutbox-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: pgoutbox-0.7.0
 spec:
   selector:
     matchLabels:
@@ -548,7 +548,7 @@ spec:
             name: shop
         - secretRef:
             name: shop-admin
-        image: pgoutbox:0.6.0
+        image: pgoutbox:0.7.0
         name: drop
         securityContext:
           allowPrivilegeEscalation: false
@@ -610,7 +610,7 @@ spec:
             name: shop
         - secretRef:
             name: shop-admin
-        image: pgoutbox:0.6.0
+        image: pgoutbox:0.7.0
         name: init
         securityContext:
           allowPrivilegeEscalation: false
@@ -675,7 +675,7 @@ spec:
             name: shop
         - secretRef:
             name: shop-admin
-        image: pgoutbox:0.6.0
+        image: pgoutbox:0.7.0
         name: reshard
         securityContext:
           allowPrivilegeEscalation: false

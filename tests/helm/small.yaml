@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
 spec:
   maxUnavailable: 1
   # Pods that are unready during a broker outage must not block eviction.
@@ -28,9 +28,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
 data:
   pgoutbox.yaml: "source:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: pgoutbox\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\n"
 
@@ -43,9 +43,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
 spec:
   replicas: 2
   # A new pod must be ready, on standby, before an old pod stops.
@@ -78,7 +78,7 @@ spec:
         envFrom:
         - secretRef:
             name: pgoutbox
-        image: pgoutbox:0.6.0
+        image: pgoutbox:0.7.0
         livenessProbe:
           httpGet:
             path: /livez

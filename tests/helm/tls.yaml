@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
 spec:
   maxUnavailable: 1
   # Pods that are unready during a broker outage must not block eviction.
@@ -28,9 +28,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
 data:
   pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nhttp:\n  tls: {cert_file: tls.crt, key_file: tls.key}\n"
 
@@ -44,9 +44,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -64,9 +64,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: shop
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: pgoutbox-0.6.0
+    helm.sh/chart: pgoutbox-0.7.0
 spec:
   replicas: 2
   # A new pod must be ready, on standby, before an old pod stops.
@@ -96,7 +96,7 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
-        image: pgoutbox:0.6.0
+        image: pgoutbox:0.7.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -179,8 +179,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: pgoutbox-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: pgoutbox-0.7.0
 spec:
   selector:
     matchLabels:

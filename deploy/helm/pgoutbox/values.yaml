@@ -1,7 +1,19 @@
 # Relay configuration (docs/configuration.md). `slot` is required: the replicas share it.
 # Text reaches the relay unchanged: use `config: |` or `--set-file config=pgoutbox.yaml`. A map also works.
 # config: |
-#   source: …
+#   source:
+#     postgres:
+#       url: postgres://relay@db.example.com/shop?sslmode=verify-full
+#       password: ${env:PGPASSWORD}
+#       slot: pgoutbox
+#       tables:
+#         - table: public.outbox
+#           # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+#           #retention: {keep: 7d}
+#   sinks:
+#     events:
+#       kafka:
+#         brokers: [kafka.example.com:9092]
 
 # Secret with credentials for `config`. Each key is available as ${env:KEY} and ${file:KEY}.
 existingSecret: ""
