@@ -6,6 +6,7 @@ use serde_json::Value;
 use tokio::task::block_in_place;
 use tokio_postgres::error::SqlState;
 
+use super::leftovers::{self, Leftovers};
 use super::release::{Mode, Release};
 use crate::checker::{Event, History, Report, Workload, judge_topics, read_all};
 use crate::support::{
@@ -13,7 +14,7 @@ use crate::support::{
     run_parked, wait_until,
 };
 
-pub(super) const SEED: &str = include_str!("../../../upgrade/seed.sql");
+const SEED: &str = include_str!("../../../upgrade/seed.sql");
 
 /// The numbers of shipments, orders and payments in [`SEED`].
 pub(super) const SHIPMENTS: usize = 100;
@@ -27,6 +28,7 @@ pub(super) struct Deployment {
     pub(super) topics: Topics,
     /// Runs the current binary.
     pub(super) current: Settings,
+    pub(super) leftovers: Option<Leftovers>,
 }
 
 impl Deployment {
@@ -43,7 +45,24 @@ impl Deployment {
         if mode == Mode::Polling {
             current = current.with("source.postgres.mode", "table");
         }
-        Self { release, mode, database, topics, current }
+        Self { release, mode, database, topics, current, leftovers: None }
+    }
+
+    /// Adds the events and routes of `leftovers`, if the release can store what they leave.
+    pub(super) fn with_leftovers(mut self, leftovers: Leftovers) -> Self {
+        if self.release.has_incomplete_keys() {
+            self.current = leftovers.add_to(self.current);
+            self.leftovers = Some(leftovers);
+        }
+        self
+    }
+
+    /// The SQL that writes the events which the release processes, in one transaction.
+    pub(super) fn seed(&self) -> String {
+        match self.leftovers {
+            Some(_) => format!("{SEED}{}", leftovers::SEED),
+            None => SEED.to_owned(),
+        }
     }
 
     /// The same configuration with the released binary.
@@ -60,14 +79,19 @@ impl Deployment {
         // The checker's writers use the other default name of this column.
         self.database.sql().run("ALTER TABLE outbox RENAME event_type TO type").await;
         let relay = Relay::streaming(&settings).await;
-        self.database.sql().run(SEED).await;
+        self.database.sql().run(&self.seed()).await;
         let mut delivered = SHIPMENTS + ORDERS;
         if self.release.parks_and_resends() {
-            self.wait_for(&format!("SELECT count(*) = {PAYMENTS} FROM pgoutbox.parked")).await;
+            let dead_letters = usize::from(self.leftovers.is_some());
+            let parked = PAYMENTS + dead_letters;
+            self.wait_for(&format!("SELECT count(*) = {parked} FROM pgoutbox.parked")).await;
         } else {
             delivered += PAYMENTS;
         }
         Reader::new(&self.topics).read_count(delivered);
+        if self.leftovers.is_some() {
+            Leftovers::make_key_incomplete(&settings);
+        }
         relay
     }
 

@@ -17,7 +17,7 @@ use pgoutbox::lsn::Lsn;
 use regex::{Captures, NoExpand, Regex};
 use uuid::Uuid;
 
-use super::deployment::{Deployment, SEED};
+use super::deployment::Deployment;
 use super::release::Mode;
 use crate::support::{Database, Server, run_to_end};
 
@@ -25,7 +25,7 @@ const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tes
 const STATE: &str = "\n-- State\n";
 const RESENT: &str = "\n-- Already resent: ";
 
-/// The creation time in [`SEED`].
+/// The creation time in [`Deployment::seed`].
 const SEEDED_AT: &str = "now() - interval '2 days'";
 
 /// The WAL starts above this. Smaller values are a polling relay's counters, which no server determines.
@@ -50,7 +50,7 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     let before = sql.value("SELECT pg_current_snapshot()").await.unwrap();
     let seeded_at = regex(r#""oldest_created": "(.+?)""#).captures(state);
     let seeded_at = seeded_at.map_or(SEEDED_AT.to_owned(), |found| format!("'{}'", &found[1]));
-    sql.run(&SEED.replace(SEEDED_AT, &seeded_at)).await;
+    sql.run(&deployment.seed().replace(SEEDED_AT, &seeded_at)).await;
     let after = sql.value("SELECT pg_current_snapshot()").await.unwrap();
     if deployment.mode == Mode::Wal {
         sql.run(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
@@ -128,6 +128,8 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
     // The polling lease names the recording machine and its boot ID.
     let other_machine = format!(" on example, process {}", Uuid::nil());
     state = regex(r" on \S+, process [0-9a-f-]+").replace_all(&state, other_machine).into_owned();
+    // A resend's hashes of the routes cover this run's addresses. Without them, it takes the routes as unchanged.
+    state = regex(r#""routes": \[[\d,\s]+\]"#).replace_all(&state, r#""routes": []"#).into_owned();
     for (name, value) in identifiers(deployment).await {
         let value = regex(&format!(r"\b{}\b", regex::escape(&value)));
         state = value.replace_all(&state, NoExpand(&format!("${{{name}}}"))).into_owned();

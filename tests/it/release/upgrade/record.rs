@@ -2,6 +2,7 @@
 
 use super::deployment::Deployment;
 use super::fixture;
+use super::leftovers::Leftovers;
 use super::release::{Mode, Release};
 use crate::support::Server;
 
@@ -15,6 +16,7 @@ async fn record(mode: Mode) {
     for release in Release::with(mode) {
         // Every supported server can load a dump of the oldest.
         let deployment = Deployment::new(Server::Oldest, release, mode).await;
+        let deployment = deployment.with_leftovers(Leftovers::failing().await);
         let relay = deployment.install_release().await;
         deployment.stop_release(relay, "25").await;
         fixture::save(&deployment, Server::Oldest).await;

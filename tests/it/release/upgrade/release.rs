@@ -36,6 +36,11 @@ impl Release {
         self.has_receipts() && self.0 != "536c7c07"
     }
 
+    /// Whether it stores incomplete keys, and parks dead letters.
+    pub(super) fn has_incomplete_keys(self) -> bool {
+        self.has_schedule() && self.0 != "c7366a4d"
+    }
+
     pub(super) fn supports_format(self, format: u32) -> bool {
         format <= self.format()
     }

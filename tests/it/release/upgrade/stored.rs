@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::deployment::{Deployment, SHIPMENTS, stop, succeed, traced_state};
 use super::fixture;
+use super::leftovers::Leftovers;
 use super::release::{Mode, Release};
 use crate::support::{Database, Relay, Server, wait_until};
 
@@ -79,7 +80,8 @@ async fn advance_slot(database: &Database) {
 }
 
 async fn resume(server: Server, release: Release, mode: Mode) {
-    let mut deployment = Deployment::new(server, release, mode).await;
+    let deployment = Deployment::new(server, release, mode).await;
+    let mut deployment = deployment.with_leftovers(Leftovers::accepting().await);
     // The recorded receipts date from yesterday.
     deployment.current = deployment.current.with("source.postgres.receipt_retention", "7d");
     let resent_before = fixture::load(&deployment).await;
@@ -95,6 +97,9 @@ async fn resume(server: Server, release: Release, mode: Mode) {
         let resent = deployment.resent().await;
         assert_eq!(resent.union(&resent_before).count(), SHIPMENTS);
         assert!(resent.len() < SHIPMENTS, "the resend restarted from the beginning");
+    }
+    if let Some(leftovers) = &deployment.leftovers {
+        leftovers.assert_finished(&deployment.current).await;
     }
 
     deployment.migrate();

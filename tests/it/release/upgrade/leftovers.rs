@@ -1,0 +1,97 @@
+//! An incomplete key and a parked dead letter, which a release leaves in its fixture and the current binary must finish.
+//!
+//! Their events go to a webhook, so that the checks of the Kafka topics do not see them.
+
+use serde_json::json;
+use tokio::task::block_in_place;
+
+use super::deployment::succeed;
+use crate::support::{HttpMock, Relay, Settings, wait_until};
+
+/// Written in the transaction of the other seeded events. The refunds share a key, and the complaint becomes a dead letter.
+pub(super) const SEED: &str = "
+    INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload, created_at)
+    SELECT lpad(n::text, 32, '0')::uuid, CASE WHEN n <= 115 THEN 'refund' ELSE 'complaint' END,
+           'r-1', 'leftover', jsonb_build_object('n', n), now() - interval '2 days'
+    FROM generate_series(114, 116) AS n";
+
+const NEWEST_REFUND: &str = r#"{"n": 115}"#;
+
+pub(super) struct Leftovers {
+    webhook: HttpMock,
+}
+
+impl Leftovers {
+    /// For the release: the webhook rejects the complaint and a resend of the newest refund, and is unavailable for dead letters.
+    pub(super) async fn failing() -> Self {
+        let answer = |request: &str| {
+            let is_resent = request.to_lowercase().contains("pgoutbox-resent");
+            let status = if request.starts_with("POST /dead") {
+                503
+            } else if request.starts_with("POST /complaints")
+                || (is_resent && request.contains(NEWEST_REFUND))
+            {
+                422
+            } else {
+                200
+            };
+            (status, String::new())
+        };
+        Self { webhook: HttpMock::start(answer).await }
+    }
+
+    /// For the current binary: the webhook accepts everything.
+    pub(super) async fn accepting() -> Self {
+        Self { webhook: HttpMock::start(|_| (200, String::new())).await }
+    }
+
+    /// Adds the webhook and its routes, before the one route of `settings`.
+    pub(super) fn add_to(&self, settings: Settings) -> Settings {
+        let file: serde_json::Value = serde_json::from_str(&settings.text()).unwrap();
+        let routes = json!([
+            {"match": {"aggregate_type": "refund"}, "sink": "hooks", "path": "/refunds"},
+            {"match": {"aggregate_type": "complaint"}, "sink": "hooks", "path": "/complaints",
+             "dead_letter": {"path": "/dead"}},
+            file["routes"][0],
+        ]);
+        settings.with("sinks.hooks.http.url", self.webhook.url.as_str()).with("routes", routes)
+    }
+
+    /// Has the running release resend the refunds, which leaves their key on the older one.
+    pub(super) fn make_key_incomplete(released: &Settings) {
+        let arguments = ["--aggregate-type", "refund"];
+        let output = block_in_place(|| Relay::command(released, "resend", &arguments));
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert!(incomplete_keys(released).contains("refund/r-1"));
+    }
+
+    /// Checks that the running relay has delivered the dead letter as one, and that it can repair the key.
+    pub(super) async fn assert_finished(&self, current: &Settings) {
+        let letters = wait_until("the dead letter", async || {
+            Some(self.take_requests()).filter(|requests| !requests.is_empty())
+        })
+        .await;
+        for letter in letters {
+            assert!(letter.starts_with("POST /dead") && letter.contains("422"), "{letter}");
+        }
+
+        assert!(incomplete_keys(current).contains("refund/r-1"));
+        succeed(current, "resend", &["--incomplete"]);
+        let repair = self.take_requests();
+        assert!(repair.last().is_some_and(|it| it.contains(NEWEST_REFUND)), "{repair:#?}");
+        assert!(incomplete_keys(current).contains("no incomplete keys"));
+    }
+
+    /// The requests since the last call. The sink also opens connections without sending one.
+    fn take_requests(&self) -> Vec<String> {
+        let mut requests = self.webhook.take_requests();
+        requests.retain(|request| !request.is_empty());
+        requests
+    }
+}
+
+fn incomplete_keys(settings: &Settings) -> String {
+    let output =
+        block_in_place(|| Relay::command(settings, "resend", &["--incomplete", "--dry-run"]));
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
