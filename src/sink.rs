@@ -141,6 +141,8 @@ pub struct TrialDetails {
     /// The largest message body that the broker takes, in bytes, if that is the same for all.
     pub largest: Option<usize>,
     pub warnings: Vec<Failure>,
+    /// Limits of the broker's deployment that no destination can avoid. They are reported without a warning.
+    pub notes: Vec<Failure>,
 }
 
 /// A running sink.

@@ -88,7 +88,13 @@ pub(super) async fn check(
         Outcome::Error(failure) => Finding::from_failure(subject, &failure),
     };
     let (checks, heads) = connected.all_checks(config).await;
-    let findings = checks.into_iter().map(finding).collect();
+    let mut findings: Vec<Finding> = checks.into_iter().map(finding).collect();
+    if cassandra.keep.is_none() {
+        let subject = format!("table `{}.{}`", cassandra.keyspace, cassandra.table);
+        let message = "has no `retention`, so it grows forever unless its rows have a TTL or something else deletes them";
+        let fix = "add `retention: {keep: 7d}` to `source.cassandra`";
+        findings.push(Finding::ok(subject, message).fix(fix));
+    }
     // A failure to read has its own finding.
     (findings, sample(config, &connected.outbox, &heads).await.unwrap_or_default())
 }

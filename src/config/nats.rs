@@ -37,7 +37,8 @@ pub enum NatsLogin {
 pub struct CreateStream {
     pub name: String,
     pub subjects: Vec<String>,
-    pub replicas: usize,
+    /// `None` is three replicas, or one if the servers cannot hold three.
+    pub replicas: Option<usize>,
     pub max_age: Option<Duration>,
     pub max_bytes: Option<usize>,
 }
@@ -174,7 +175,7 @@ fn create_stream(field: &Field<'_>) -> Result<CreateStream, ConfigError> {
             it.valid_text("must be letters, digits, `_` and `-`", is_name)
         })?,
         subjects: fields.read_or("subjects", "outbox.event.>", Field::texts)?,
-        replicas: fields.read_or("replicas", "1", Field::count)?,
+        replicas: fields.read("replicas", Field::count)?,
         max_bytes: fields.read("max_bytes", |it| it.size(1 << 10, 1 << 50))?,
         max_age: fields.read("max_age", |it| it.duration(Duration::from_secs(1)))?,
     })

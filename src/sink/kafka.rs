@@ -34,6 +34,7 @@ mod producer;
 mod producers;
 mod properties;
 mod replacement;
+mod safe_settings;
 mod settings;
 mod shared;
 mod size;
@@ -119,7 +120,9 @@ impl KafkaSink {
         }
         match state.limit.judge(size, self.shared.is_compressed, now) {
             Fit::Fits => None,
-            Fit::TooLarge => Some(site.too_large(&topic.name, size, &state.limit)),
+            Fit::TooLarge => {
+                Some(site.too_large(&topic.name, size, &state.limit, self.shared.max_event_size))
+            }
             Fit::Unsure => Some(site.unsure(&topic.name, size)),
             Fit::Unanswered => Some(site.unanswered(&topic.name, size)),
         }

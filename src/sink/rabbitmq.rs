@@ -158,7 +158,7 @@ impl SinkClient for RabbitMqSink {
         TrialDetails {
             missing: self.missing.clone(),
             largest: Some(self.handle.state.lock().limits().body),
-            warnings: Vec::new(),
+            ..TrialDetails::default()
         }
     }
 

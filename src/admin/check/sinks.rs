@@ -102,7 +102,10 @@ fn of_details(subject: &str, details: &TrialDetails) -> Vec<Finding> {
     let warnings = details.warnings.iter().map(|it| {
         it.known_fix().into_iter().fold(Finding::warning(subject, it.to_string()), Finding::fix)
     });
-    missing.chain(warnings).collect()
+    let notes = details.notes.iter().map(|it| {
+        it.known_fix().into_iter().fold(Finding::ok(subject, it.to_string()), Finding::fix)
+    });
+    missing.chain(warnings).chain(notes).collect()
 }
 
 fn of_trial(Trial { sink, outcome }: Trial) -> Finding {

@@ -95,6 +95,8 @@ pub(super) struct Admin {
     pub(super) runtime: Handle,
     /// Listed once for all missing topics.
     pub(super) topic_names: OnceLock<Vec<String>>,
+    /// Read once for all missing topics.
+    pub(super) broker_defaults: OnceLock<TopicSettings>,
 }
 
 impl Admin {
@@ -106,6 +108,7 @@ impl Admin {
             client: AdminClient::from_config_and_context(properties, Quiet)?,
             runtime,
             topic_names: OnceLock::new(),
+            broker_defaults: OnceLock::new(),
         })
     }
 
@@ -145,10 +148,15 @@ impl Admin {
     /// Whether a broker of `metadata` says that it creates topics when they are first used. `false` also if
     /// it does not answer, or if its settings may not be read (`DescribeConfigs` on the cluster).
     pub(super) fn creates_topics(&self, metadata: &Metadata) -> bool {
-        let Some(broker) = metadata.brokers().first() else { return false };
-        let found = self.settings(&[ResourceSpecifier::Broker(broker.id())]).unwrap_or_default();
-        let setting = found.first().and_then(|found| found.get("auto.create.topics.enable"));
-        setting.is_some_and(|value| value == "true")
+        let settings = self.broker_settings(metadata);
+        settings.get("auto.create.topics.enable").is_some_and(|value| value == "true")
+    }
+
+    /// The settings of the first broker of `metadata`; none if they cannot or may not be read.
+    pub(super) fn broker_settings(&self, metadata: &Metadata) -> TopicSettings {
+        let Some(broker) = metadata.brokers().first() else { return TopicSettings::new() };
+        let found = self.settings(&[ResourceSpecifier::Broker(broker.id())]);
+        found.ok().and_then(|mut found| found.pop()).unwrap_or_default()
     }
 }
 

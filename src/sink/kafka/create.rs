@@ -9,6 +9,8 @@ use rdkafka::metadata::Metadata;
 
 use super::admin::{Admin, Lookup, PATIENCE};
 use super::error::{self, Site};
+use super::safe_settings;
+use super::settings::TopicSettings;
 use super::shared::Shared;
 use crate::config::CreateTopics;
 use crate::primitives::failure::Failure;
@@ -21,7 +23,7 @@ impl Shared {
     pub(super) fn create_missing(&self, admin: &Admin, topic: &str, found: Lookup) -> Lookup {
         match (&self.create_topics, found) {
             (Some(how), Lookup::Refused(code)) if error::is_missing(code) => {
-                match admin.create(&self.site, topic, how, false) {
+                match admin.create(self, topic, how, false) {
                     Ok(is_new) => {
                         if let Some(known) = self.topics().find(topic).filter(|_| is_new) {
                             known.lock().on_created();
@@ -69,13 +71,34 @@ impl Admin {
     /// Fixable: it is not allowed, or a setting is wrong. Transient: no broker answers in time.
     pub(super) fn create(
         &self,
-        site: &Site,
+        shared: &Shared,
         topic: &str,
         how: &CreateTopics,
         is_trial: bool,
     ) -> Result<bool, Failure> {
-        let settings = settings(how);
-        match self.request(topic, how, &settings, is_trial) {
+        let site = &shared.site;
+        let settings = pairs(&how.config);
+        let broker = self.broker_defaults.get_or_init(|| {
+            self.metadata().map(|metadata| self.broker_settings(&metadata)).unwrap_or_default()
+        });
+        let added = safe_settings::additions(how, broker, shared.max_event_size);
+
+        let all_settings = [settings.clone(), pairs(&added)].concat();
+        let mut answer = self.request(topic, how, &all_settings, is_trial);
+        // Managed services cap or forbid some settings. That must not prevent the topic that the configuration asks for.
+        let is_refused = matches!(
+            answer,
+            Err(Code::InvalidConfig | Code::InvalidRequest | Code::PolicyViolation)
+        );
+        if is_refused && !added.is_empty() {
+            tracing::debug!(
+                topic,
+                "the brokers refused the topic; retrying with only the configured settings"
+            );
+            answer = self.request(topic, how, &settings, is_trial);
+        }
+
+        match answer {
             Ok(()) => {
                 if !is_trial {
                     tracing::info!(topic, "created the topic");
@@ -117,8 +140,8 @@ impl Admin {
     }
 }
 
-fn settings(how: &CreateTopics) -> Vec<(&str, &str)> {
-    how.config.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+fn pairs(settings: &TopicSettings) -> Vec<(&str, &str)> {
+    settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
 impl Site {

@@ -134,17 +134,25 @@ impl Site {
         shell::command([tool, "--bootstrap-server", &self.brokers].iter().chain(arguments))
     }
 
-    /// An event of `size` bytes that exceeds its topic's `limit`.
-    pub(super) fn too_large(&self, topic: &str, size: usize, limit: &SizeLimit) -> Failure {
+    /// An event of `size` bytes that exceeds its topic's `limit`. The fix makes room for every event up to
+    /// `max_event_size`, as that of `check` does, so that the next larger event does not need another one.
+    pub(super) fn too_large(
+        &self,
+        topic: &str,
+        size: usize,
+        limit: &SizeLimit,
+        max_event_size: usize,
+    ) -> Failure {
         let (settings, bytes) = limit.culprits(size);
         let bytes = bytes.map_or_else(String::new, |bytes| format!(" of {bytes} bytes"));
         let message = format!(
             "an event of {size} bytes exceeds the size limit{bytes} for topic `{topic}` (`{}`)",
             settings.join("`, `")
         );
+        let raised_settings = raised(&settings, size.max(max_event_size));
         Failure::new(Class::Poison, message)
             .code(name(Code::MessageSizeTooLarge))
-            .fix(format!("`{}`", self.configure(topic, &raised(&settings, size))))
+            .fix(format!("`{}`", self.configure(topic, &raised_settings)))
     }
 
     /// An event that failed the broker's validation.
@@ -362,7 +370,7 @@ mod tests {
             runs(denied, "acls", &format!("{add} IdempotentWrite --cluster"));
 
             let alter = "--alter --entity-type topics --entity-name @ --add-config";
-            let large = site.too_large(name, 8, &SizeLimit::default());
+            let large = site.too_large(name, 8, &SizeLimit::default(), 8);
             runs(large, "configs", &format!("{alter} max.message.bytes=1033"));
             let (id, lane, code) = (DeliveryId(0), Lane(0), Code::InvalidRecord);
             let keyless = Failed { id, lane, code, size: 8, has_key: false, may_be_written: false };

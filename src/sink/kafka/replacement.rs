@@ -125,7 +125,9 @@ impl Replacer<'_> {
             let (name, size) = (&topic.name, culprit.size);
             let failure = match culprit.code {
                 Code::InvalidTimestamp => site.topic(name, culprit.code),
-                code if is_size(code) => site.too_large(name, size, &state.limit),
+                code if is_size(code) => {
+                    site.too_large(name, size, &state.limit, self.shared.max_event_size)
+                }
                 _ if state.refused_in_a_row() >= MAX_REJECTIONS => site.refuses_all(name, culprit),
                 _ => site.invalid(name, culprit),
             };

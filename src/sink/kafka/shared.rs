@@ -35,6 +35,8 @@ pub(super) struct Shared {
     pub(super) login: Option<Renewal>,
     /// How missing topics are created, if we do that.
     pub(super) create_topics: Option<CreateTopics>,
+    /// The source's limit in bytes, which a topic's own limit should exceed.
+    pub(super) max_event_size: usize,
     /// Whether batches are compressed.
     pub(super) is_compressed: bool,
     pub(super) mailbox: Mailbox,

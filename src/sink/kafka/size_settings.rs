@@ -40,10 +40,15 @@ impl SizeSettings {
     }
 }
 
+/// The size limit that a topic needs for records whose key and value have `size` bytes.
+pub(super) fn limit_for(size: usize) -> usize {
+    // What a record adds is a fraction of this.
+    size + size / 8 + 1024
+}
+
 /// The argument of `--add-config` that raises these settings for records whose key and value have `size` bytes.
 pub fn raised(names: &[&str], size: usize) -> String {
-    // What a record adds is a fraction of this.
-    let limit = size + size / 8 + 1024;
+    let limit = limit_for(size);
     let setting = |name: &&str| match *name {
         SEGMENT_BYTES => format!("{name}={}", limit.max(MIN_SEGMENT)),
         _ => format!("{name}={limit}"),

@@ -72,6 +72,7 @@ impl KafkaSink {
             site: Site::of(start.config),
             login: Renewal::start(start.config, start.name),
             create_topics: start.config.create_topics.clone(),
+            max_event_size: start.max_event_size,
             is_compressed: properties::is_compressed(&client),
             client,
             mailbox: start.mailbox,
@@ -198,7 +199,7 @@ fn find_or_ask(
     match admin::look(producer.client(), name) {
         Ok(Lookup::Refused(code)) if error::is_missing(code) => {
             let admin = shared.admin().map_err(|error| error::creation(&error))?;
-            admin.create(&shared.site, name, how, true).map(drop)
+            admin.create(shared, name, how, true).map(drop)
         }
         Ok(Lookup::Refused(code)) => Err(shared.site.topic(name, code)),
         Ok(_) => Ok(()),

@@ -44,9 +44,22 @@ async fn inspect_streams(
             .extend((found.is_empty() && details.missing.is_empty()).then(|| no_stream(filter)));
         names.extend(found);
     }
+    let is_clustered = connection.client.server_info().cluster.is_some();
     for name in names {
-        for (risk, fix) in connection.stream(&name).await?.iter().flat_map(risks) {
-            details.warnings.push(Failure::fixable(format!("stream `{name}` {risk}")).fix(fix));
+        let Some(stream) = connection.stream(&name).await? else { continue };
+        let describe = |risk, fix| Failure::fixable(format!("stream `{name}` {risk}")).fix(fix);
+        for (risk, fix) in risks(&stream) {
+            details.warnings.push(describe(risk, fix));
+        }
+        if stream.num_replicas < 2 {
+            let risk = "has one replica, so a host crash can lose events";
+            if is_clustered {
+                details.warnings.push(describe(risk, "use 3 replicas"));
+            } else {
+                // No stream on a single server can do better, and clients cannot read the server's `sync_interval`.
+                let fix = "set the server's `sync_interval: always`, or use a cluster";
+                details.notes.push(describe(risk, fix));
+            }
         }
     }
     Ok(())
@@ -59,11 +72,6 @@ fn risks(stream: &StreamSettings) -> Vec<(&'static str, &'static str)> {
             stream.storage == "memory",
             "is stored in memory, so a restart can lose events",
             "recreate it with file storage",
-        ),
-        (
-            stream.num_replicas < 2,
-            "has one replica, so a host crash can lose events",
-            "use 3 replicas, or set the server's `sync_interval: always`",
         ),
         (
             discards,

@@ -12,6 +12,8 @@ use crate::config::CreateStream;
 use crate::primitives::failure::{Class, Failure};
 
 const API_TIMEOUT: Duration = Duration::from_secs(2);
+/// The fewest replicas with which a stream survives the loss of a server.
+const DEFAULT_REPLICAS: usize = 3;
 const STREAM_NOT_FOUND: &str = "JS_10059";
 const TEMPORARILY_UNAVAILABLE: u32 = 10008;
 
@@ -79,24 +81,34 @@ impl NatsConnection {
 
     /// Creates the configured stream if it is missing. An existing one is never changed.
     pub(super) async fn create_stream(&self) -> Result<(), Failure> {
-        let Some(CreateStream { name, subjects, replicas, max_age, max_bytes }) =
-            &self.settings.config.create_stream
-        else {
+        let Some(stream) = &self.settings.config.create_stream else { return Ok(()) };
+        if self.stream(&stream.name).await?.is_some() {
             return Ok(());
-        };
-        if self.stream(name).await?.is_none() {
-            let max_age = i64::try_from(max_age.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX);
-            let settings = json!({
-                "name": name, "subjects": subjects, "num_replicas": replicas, "max_age": max_age,
-                "storage": "file", "discard": "new", "max_bytes": max_bytes.unwrap_or(0),
-            });
-            let created = self.api(&format!("CREATE.{name}"), settings).await;
-            created.map_err(|it| {
-                it.fix("correct the sink's `create_stream`, or create the stream yourself")
-            })?;
-            tracing::info!(stream = name, "created the stream");
         }
+
+        let mut replicas = stream.replicas.unwrap_or(DEFAULT_REPLICAS);
+        let mut created = self.request_stream(stream, replicas).await;
+        // A single server, or a cluster that is too small, refuses the default.
+        let is_refused = created.as_ref().is_err_and(|failure| failure.class() == Class::Fixable);
+        if is_refused && stream.replicas.is_none() {
+            replicas = 1;
+            created = self.request_stream(stream, replicas).await;
+        }
+        created.map_err(|it| {
+            it.fix("correct the sink's `create_stream`, or create the stream yourself")
+        })?;
+        tracing::info!(stream = stream.name, replicas, "created the stream");
         Ok(())
+    }
+
+    async fn request_stream(&self, stream: &CreateStream, replicas: usize) -> Result<(), Failure> {
+        let CreateStream { name, subjects, max_age, max_bytes, .. } = stream;
+        let max_age = i64::try_from(max_age.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX);
+        let settings = json!({
+            "name": name, "subjects": subjects, "num_replicas": replicas, "max_age": max_age,
+            "storage": "file", "discard": "new", "max_bytes": max_bytes.unwrap_or(0),
+        });
+        self.api(&format!("CREATE.{name}"), settings).await.map(drop)
     }
 
     /// The failure, if it is certain that no stream has `subject` and that none can be created.

@@ -14,6 +14,7 @@ use super::error::{Site, coded, reply_code};
 use super::gates::MOST;
 use super::link::{BrokerConnection, FailedAt, answered};
 use super::message::Envelope;
+use super::tap::Greeting;
 use crate::config::{CreateExchanges, MAX_AMQP_NAME};
 use crate::primitives::failure::{Class, Failure};
 
@@ -170,13 +171,25 @@ impl Creation<'_> {
                     durable: true,
                     ..QueueDeclareOptions::default()
                 };
-                let mut arguments = FieldTable::default();
-                let kind = AMQPValue::LongString(LongString::from(self.how.queue_type));
-                arguments.insert(ShortString::from("x-queue-type"), kind);
                 let name = ShortString::from(name);
-                self.channel.queue_declare(name, options, arguments).await.map(drop)
+                self.channel.queue_declare(name, options, self.queue_arguments()).await.map(drop)
             }
         }
+    }
+
+    /// The arguments of a new queue. The broker ignores them in a passive declaration, so an existing queue may have others.
+    fn queue_arguments(&self) -> FieldTable {
+        let mut arguments = FieldTable::default();
+        let kind = AMQPValue::LongString(LongString::from(self.how.queue_type));
+        arguments.insert(ShortString::from("x-queue-type"), kind);
+
+        // From RabbitMQ 4.0, a quorum queue drops a message after 20 redeliveries unless its limit is -1. Earlier versions
+        // have no default limit, and with -1 they would drop a message at its first redelivery.
+        let major_version = self.broker.tap.greeting().and_then(Greeting::major_version);
+        if self.how.queue_type == "quorum" && major_version.is_some_and(|major| major >= 4) {
+            arguments.insert(ShortString::from("x-delivery-limit"), AMQPValue::LongInt(-1));
+        }
+        arguments
     }
 
     async fn bind(&self, exchange: &str, queue: &str, key: &str) -> Result<(), Failure> {

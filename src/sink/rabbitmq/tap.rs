@@ -96,6 +96,11 @@ impl Greeting {
             mechanisms: start.mechanisms.to_string(),
         }
     }
+
+    /// The first number of the server's version, if it reports one.
+    pub(super) fn major_version(&self) -> Option<u32> {
+        self.version.split('.').next()?.parse().ok()
+    }
 }
 
 fn text(table: &FieldTable, key: &str) -> String {

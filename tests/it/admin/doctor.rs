@@ -11,6 +11,7 @@ use crate::support::{
 
 quick!(a_healthy_relay_to_kafka_hears_nothing, a_healthy_relay_to_rabbitmq_hears_nothing);
 
+mod created;
 mod failover;
 mod kafka;
 mod local_time;

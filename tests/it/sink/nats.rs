@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::outbox::{SinkOutbox, assert_complete_and_ordered, number, run};
+use crate::admin::setup::check;
 use crate::common::nats::NatsServer;
 use crate::common::nginx::Nginx;
 use crate::support::{Browser, Certificates, Relay, free_port, parked, wait_until};
@@ -245,5 +246,35 @@ async fn a_recovery_is_not_discarded_as_a_duplicate() {
             .await;
         relay.terminate().await;
         Relay::follow(&outbox.settings, "pgoutbox recover --all");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_created_stream_passes_check_on_a_single_server_and_in_a_cluster() {
+    let ports = [(); 3].map(|()| free_port());
+    let routes = json!(ports.map(|port| format!("nats://127.0.0.1:{port}")));
+    let cluster = ports.map(|port| {
+        NatsServer::start(&format!(
+            "cluster {{ name: c, listen: 127.0.0.1:{port}, routes: {routes} }}"
+        ))
+    });
+    // This waits until the cluster can place three replicas.
+    cluster[0].streams().await.create("READY", json!({"num_replicas": 3})).await;
+    let single = NatsServer::start("");
+
+    for (server, replicas) in [(&single, 1), (&cluster[0], 3)] {
+        let sink = json!({"nats": {"servers": server.url(), "create_stream": {}}});
+        let outbox = SinkOutbox::create(sink, json!({})).await;
+        let _relay = Relay::streaming(&outbox.settings).await;
+        outbox.insert_many(0..1).await;
+        outbox.settle([]).await;
+
+        let checked = check(&outbox.settings).await;
+        let mentions =
+            |severity| checked.of(severity).iter().any(|it| it.contains("stream `OUTBOX`"));
+        assert!(!mentions("warning"), "{checked:?}");
+        assert_eq!(mentions("ok"), replicas == 1, "{checked:?}");
+        let stream = server.streams().await.api("INFO.OUTBOX", json!({})).await;
+        assert_eq!(stream["config"]["num_replicas"], replicas);
     }
 }

@@ -1,7 +1,7 @@
 //! Whether old rows will go, and whether tomorrow's will have a partition.
 
 use super::default_partition::blocks_tomorrow;
-use crate::config::{RetentionConfig, TableConfig};
+use crate::config::{OnOperation, Operation, RetentionConfig, TableConfig};
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
@@ -18,13 +18,35 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     if context.config.source.slot.is_none() {
         return Ok(findings);
     }
-    for table in &publication::tables(context.session, &context.config.source).await? {
+    let tables = publication::tables(context.session, &context.config.source).await?;
+    findings.extend(unbounded_growth(&tables));
+    for table in &tables {
         if let Some(retention) = &table.retention {
             findings.extend(cleaning(context, table, retention).await?);
         }
         findings.extend(next_partitions(context, &TableName::from(table)).await?);
     }
     Ok(findings)
+}
+
+/// One note for all tables without `retention`. It is no warning, because the application may delete the rows itself.
+fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
+    // A table whose deletes are reported is append-only by choice, and cannot have `retention`.
+    let mut growing = tables.iter().filter(|table| {
+        table.retention.is_none() && table.on(Operation::Delete) == OnOperation::Ignore
+    });
+    let subject = format!("table `{}`", TableName::from(growing.next()?));
+    let mut message =
+        "has no `retention`, so it grows forever unless something else deletes its rows".to_owned();
+    let others = growing.count();
+    if others > 0 {
+        message += &format!("; the same holds for {}", counted(others as u64, "more table"));
+    }
+    let fix = format!(
+        "add `retention: {{keep: 7d}}` to its entry in `source.postgres.tables` (see \
+         docs/cleaning.md), and run `{INIT} --url ADMIN`"
+    );
+    Some(Finding::ok(subject, message).fix(fix))
 }
 
 async fn cleaning(

@@ -69,7 +69,11 @@ fn words(how: &CreateTopics) -> String {
     let copies = count(how.replication_factor, "replica", "replicas");
     let settings = how.config.iter().map(|(name, value)| format!("`{name}={value}`"));
     let words: Vec<String> = partitions.into_iter().chain(copies).chain(settings).collect();
-    if words.is_empty() { "the broker defaults".to_owned() } else { words.join(", ") }
+    if words.is_empty() {
+        "the default partitions and replicas".to_owned()
+    } else {
+        words.join(", ")
+    }
 }
 
 /// Which topics' settings could be read, and which not: `run` does without them.
