@@ -33,6 +33,7 @@ pub mod route_test;
 mod kafka_token;
 mod logical;
 mod message;
+mod mistakes;
 mod monitor;
 mod nats;
 mod parking;
@@ -56,6 +57,8 @@ mod target;
 mod template;
 pub(crate) mod text;
 mod tls;
+mod unbraced;
+mod wildcard;
 mod yaml;
 #[cfg(feature = "internals")]
 pub mod fuzz;
@@ -171,6 +174,8 @@ pub struct Config<S = SourceConfig> {
     pub inputs: Vec<InputFile>,
     /// All of it as YAML, defaults too, without its secrets.
     pub shown: String,
+    /// The warnings that were found while reading it. [`Config::warnings`] adds the others.
+    pub likely_mistakes: Vec<ConfigWarning>,
 }
 
 impl<S> Config<S> {
@@ -208,6 +213,7 @@ impl<S> Config<S> {
             shard_flag: self.shard_flag,
             inputs: self.inputs.clone(),
             shown: self.shown.clone(),
+            likely_mistakes: self.likely_mistakes.clone(),
         }
     }
 
@@ -279,8 +285,10 @@ impl Config {
         let base = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
         let expander = Expander::new(env, read, base);
         let config = yaml::parse(text, &expander).and_then(|root| root::config(&root));
-        let config = config.map_err(|error| error.in_file(file.as_deref()))?;
-        Ok(Self { file, inputs: expander.inputs.take(), ..config })
+        let config =
+            config.map_err(|error| expander.mistakes.explain(error).in_file(file.as_deref()))?;
+        let likely_mistakes = expander.mistakes.take_warnings();
+        Ok(Self { file, likely_mistakes, inputs: expander.inputs.take(), ..config })
     }
 }
 

@@ -10,6 +10,7 @@ use super::direct::{Direct, DirectArgs};
 use super::prompt::{self, Answer};
 use super::{ConfigArgs, duration, runtime, unwritable};
 use crate::admin::init::{self, InitObserver, InitOptions, inbox};
+use crate::admin::validate;
 use crate::config::{Config, Secret, SourceConfig};
 use crate::postgres::client::Settings;
 use crate::primitives::failure::Failure;
@@ -158,6 +159,10 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::SUCCESS);
     }
     let config = config.load()?;
+    // `init` is usually the first command to use the file, and a failed login would not name a mistake in it.
+    for warning in validate::warnings(&config, &[]) {
+        write(&mut io::stderr(), &format!("{warning}\n"))?;
+    }
     let options = setup.options();
     if migration {
         let source = config.source.postgres().ok_or_else(|| {

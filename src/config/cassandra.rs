@@ -167,8 +167,9 @@ pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigErro
         poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
         limits: SizeLimits::read(fields)?,
         lease: fields.read_or("lease", "15s", |field| duration(field, 2 * second))?,
-        keep: fields
-            .read("retention", |it| duration(it.fields(&["keep"])?.need("keep")?, 60 * second))?,
+        keep: fields.read("retention", |it| {
+            duration(super::table::retention_fields(it, &["keep"])?.need("keep")?, 60 * second)
+        })?,
     })
 }
 

@@ -3,7 +3,7 @@
 use regex::Regex;
 
 use super::field::Field;
-use super::{ConfigError, Location, pattern};
+use super::{ConfigError, Location, pattern, wildcard};
 
 /// The name that stands for the event's table.
 const TABLE: &str = "@table";
@@ -81,6 +81,9 @@ fn accepts(value: &Field<'_>) -> Result<MatchConfig, ConfigError> {
     let mut texts = value.texts()?;
     if texts.is_empty() {
         return Err(value.invalid("must list at least one value"));
+    }
+    if let Some(mistake) = wildcard::in_match(value, &texts) {
+        value.expander.mistakes.record(value.location, mistake);
     }
     texts.sort_unstable();
     Ok(MatchConfig::Texts(texts))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::field::{Field, Yaml};
+use super::mistakes::LikelyMistake;
 use super::{ConfigError, MAX_AMQP_NAME};
 use crate::primitives::binding_key;
 
@@ -102,6 +103,16 @@ fn queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigError> 
             return wrong(format!(
                 "invalid queue name `{name}`: the only supported placeholder is `{EXCHANGE}`"
             ));
+        }
+        if name.contains("$exchange") {
+            let mistake = LikelyMistake {
+                message: format!(
+                    "queue name `{name}` has `$exchange` as literal text, because a placeholder needs braces"
+                ),
+                correction: format!("write `{EXCHANGE}`"),
+                if_literal: None,
+            };
+            field.expander.mistakes.record(value.key_location, mistake);
         }
         let keys = value.texts()?;
         if name.is_empty() || is_long(name) || keys.iter().any(|key| is_long(key)) {

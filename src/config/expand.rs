@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 
 use super::field::Field;
 use super::inspect::Recovery;
+use super::mistakes::{LikelyMistake, LikelyMistakes};
 use super::regexes::Regexes;
 use super::show::Notes;
 use super::template::placeholder;
-use super::{ConfigError, InputFile, TemplatePart};
+use super::{ConfigError, InputFile, TemplatePart, unbraced};
 
 /// The most bytes that variables and files may add to one configuration.
 const MAX_EXPANDED: usize = 64 << 20;
@@ -28,6 +29,7 @@ pub(super) struct Expander<'a> {
     pub(super) inputs: RefCell<Vec<InputFile>>,
     /// What was learnt about the values that were read.
     pub(super) notes: Notes,
+    pub(super) mistakes: LikelyMistakes,
     pub(super) regexes: Regexes,
     /// Set during an inspection.
     pub(super) recovery: Option<Recovery>,
@@ -47,6 +49,7 @@ impl<'a> Expander<'a> {
             base,
             inputs: RefCell::default(),
             notes: Notes::default(),
+            mistakes: LikelyMistakes::default(),
             regexes: Regexes::default(),
             recovery: None,
             expanded: Cell::new(0),
@@ -70,6 +73,7 @@ impl<'a> Expander<'a> {
 
     /// The field's text with everything put in.
     pub(super) fn text(&self, field: &Field<'_>) -> Result<String, ConfigError> {
+        self.note_reading(field, unbraced::in_text(field));
         // The name is not repeated: it may be a piece of a secret.
         let dollar = |name: &str| match name {
             "$" => Ok(TemplatePart::Literal("$".to_owned())),
@@ -87,7 +91,16 @@ impl<'a> Expander<'a> {
 
     /// The field's text as a template, in which `$$` is a dollar.
     pub(super) fn template(&self, field: &Field<'_>) -> Result<Vec<TemplatePart>, ConfigError> {
+        self.note_reading(field, unbraced::in_template(field));
         self.parts(field, "$$", placeholder)
+    }
+
+    /// The last reading of a value decides about its mistake: a webhook's URL is tried as a template, and then read as text.
+    fn note_reading(&self, field: &Field<'_>, mistake: Option<LikelyMistake>) {
+        match mistake {
+            Some(mistake) => self.mistakes.record(field.location, mistake),
+            None => self.mistakes.forget(field.location),
+        }
     }
 
     /// The field's text as the replacement of a regular expression, with its groups as placeholders.

@@ -62,8 +62,10 @@ impl Inspection {
         errors.retain(|error| unresolved.iter().all(|it| it.location != error.location));
         errors.sort_by_key(|it| it.location);
         errors.dedup_by(|a, b| a.location == b.location && a.message == b.message);
+        let errors = errors.into_iter().map(|error| expander.mistakes.explain(error)).collect();
+        let likely_mistakes = expander.mistakes.take_warnings();
         Self {
-            config: config.map(|it| Config { file: Some(file.to_owned()), ..it }),
+            config: config.map(|it| Config { file: Some(file.to_owned()), likely_mistakes, ..it }),
             errors,
             unresolved,
             locations,

@@ -18,7 +18,7 @@ const USUAL_COLUMNS: [&str; 9] = [
     "type",
 ];
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ConfigWarning {
     pub location: Location,
     pub message: String,
@@ -43,7 +43,12 @@ impl Config {
             .filter(|(_, it)| it.location != Location::default());
         let mistakes =
             templates.filter_map(|(setting, template)| mistake(&setting, template, &known));
-        mistakes.chain(self.exposed_payloads()).chain(self.unstable_keys()).collect()
+        let mut warnings = self.likely_mistakes.clone();
+        warnings.extend(mistakes);
+        warnings.sort_by_key(|warning| warning.location);
+        warnings.extend(self.exposed_payloads());
+        warnings.extend(self.unstable_keys());
+        warnings
     }
 
     fn unstable_keys(&self) -> Option<ConfigWarning> {
@@ -73,6 +78,13 @@ pub fn is_variable_name(name: &str) -> bool {
         && name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'))
 }
 
+/// Whether `text` is a default column, or is named like a column.
+pub(super) fn looks_like_column(text: &str) -> bool {
+    let is_name = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let has_usual_suffix = ["_id", "_key", "_type"].iter().any(|suffix| text.ends_with(suffix));
+    USUAL_COLUMNS.contains(&text) || (is_name && has_usual_suffix)
+}
+
 fn templates(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText)> {
     let target = match &route.target {
         TargetConfig::Topic { topic, key, rules } => {
@@ -90,20 +102,14 @@ fn templates(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText
 
 /// Quotes only column names, because a literal may come from a secret.
 fn mistake(setting: &str, template: &TemplateText, known: &[&str]) -> Option<ConfigWarning> {
-    let is_name = |text: &str| {
-        !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-    };
-    let is_column = |text: &&str| {
-        known.contains(text)
-            || is_name(text) && ["_id", "_key", "_type"].iter().any(|end| text.ends_with(end))
-    };
+    let is_column = |text: &&str| known.contains(text) || looks_like_column(text);
     let (message, fix) = template.parts.iter().find_map(|part| match part {
         TemplatePart::Literal(text) if template.parts.len() == 1 && is_column(&text.as_str()) => {
             Some((format!("`{setting}` is the constant text `{text}` for every event, not that column's value"), format!("write `${{{text}}}`")))
         }
         TemplatePart::Literal(text) => {
-            let after_signs = text.split(['{', '$']).skip(1);
-            let name = after_signs.filter_map(|rest| rest.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next()).find(is_column)?;
+            let after_braces = text.split('{').skip(1);
+            let name = after_braces.filter_map(|rest| rest.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next()).find(is_column)?;
             Some((format!("`{setting}` has `{name}` as literal text, because a placeholder needs both `$` and braces"), format!("write `${{{name}}}`")))
         }
         TemplatePart::Placeholder(name, _) => (is_variable_name(name) && !known.contains(&name.as_str())).then(|| {

@@ -61,6 +61,7 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         shard_flag: None,
         inputs: Vec::new(),
         shown: String::new(),
+        likely_mistakes: Vec::new(),
         source,
         sinks: sinks
             .into_iter()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::field::{Field, Fields};
 use super::schedule::schedule;
 use super::{ConfigError, ScheduleConfig, TablePattern};
+use crate::primitives::unit::parse_duration;
 
 /// The roles of columns, as `outbox::Role::name` gives them.
 const ROLES: [&str; 5] = ["id", "aggregate_type", "aggregate_id", "event_type", "payload"];
@@ -192,11 +193,26 @@ fn table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
 }
 
 fn retention(field: &Field<'_>) -> Result<RetentionConfig, ConfigError> {
-    let fields = field.fields(&["keep", "column"])?;
+    let fields = retention_fields(field, &["keep", "column"])?;
     Ok(RetentionConfig {
         keep: fields.need("keep")?.duration(LEAST_KEPT)?,
         column: fields.read("column", Field::filled_text)?,
     })
+}
+
+/// The keys of `retention`. The errors for a bare duration, and for weeks or months, show what to write instead.
+pub(super) fn retention_fields<'a>(
+    field: &'a Field<'a>,
+    known: &[&str],
+) -> Result<Fields<'a>, ConfigError> {
+    if let Ok(written) = field.scalar() {
+        let keep = if parse_duration(written).is_some() { written } else { "7d" };
+        return Err(field.invalid(&format!("must be a map, as in `{{keep: {keep}}}`")));
+    }
+    let fields = field.fields(known)?;
+    let must = "must be a duration in days or smaller units, as in `7d` or `12h`";
+    fields.need("keep")?.parsed(must, parse_duration)?;
+    Ok(fields)
 }
 
 /// A column alone, or with its two values.

@@ -70,7 +70,13 @@ pub enum Host {
 impl Settings {
     /// The relay's own.
     pub fn of(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
-        let settings = Self::parse(config.source.url.expose(), None)?;
+        let url = config.source.url.expose();
+        let settings = Self::parse(url, None).map_err(|failure| {
+            if url.starts_with('$') {
+                return failure.fix("write `${env:NAME}` for an environment variable");
+            }
+            failure
+        })?;
         let password_source = config.source.password.clone();
         // Replication needs a session of its own.
         let may_be_pooled = config.source.mode == SourceMode::Table;

@@ -1,0 +1,55 @@
+//! Collects the values that are valid as written, but probably mean something else.
+//!
+//! Only the readers see a value before it is expanded, so they record these mistakes, and [`Config::warnings`] reports
+//! them. If the same value turns out to be invalid, its error gets the correction instead.
+//!
+//! [`Config::warnings`]: super::Config::warnings
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use super::{ConfigError, ConfigWarning, Location};
+
+#[derive(Debug)]
+pub(super) struct LikelyMistake {
+    pub(super) message: String,
+    /// What to write for the probable meaning.
+    pub(super) correction: String,
+    /// What to write if the text is meant literally. Following it removes the warning.
+    pub(super) if_literal: Option<String>,
+}
+
+/// At most one mistake for each place in the file, so a YAML alias does not repeat a warning.
+#[derive(Debug, Default)]
+pub(super) struct LikelyMistakes(RefCell<BTreeMap<Location, LikelyMistake>>);
+
+impl LikelyMistakes {
+    pub(super) fn record(&self, location: Location, mistake: LikelyMistake) {
+        self.0.borrow_mut().insert(location, mistake);
+    }
+
+    pub(super) fn forget(&self, location: Location) {
+        self.0.borrow_mut().remove(&location);
+    }
+
+    /// Moves the correction for the error's value, if there is one, into the error.
+    pub(super) fn explain(&self, mut error: ConfigError) -> ConfigError {
+        if let Some(mistake) = self.0.borrow_mut().remove(&error.location) {
+            error.message = format!("{}; {}", error.message, mistake.correction);
+        }
+        error
+    }
+
+    /// Removes all mistakes, and returns them as warnings in the order of the file.
+    pub(super) fn take_warnings(&self) -> Vec<ConfigWarning> {
+        let mut warnings = Vec::new();
+        for (location, mistake) in self.0.take() {
+            let fix = match mistake.if_literal {
+                Some(literal) => format!("{}; {literal}", mistake.correction),
+                None => mistake.correction,
+            };
+            warnings.push(ConfigWarning { location, message: mistake.message, fix });
+        }
+        warnings
+    }
+}

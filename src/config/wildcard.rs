@@ -1,0 +1,77 @@
+//! Finds a `*` or a comma in a value of `match`, which compares both literally, and suggests what to write instead.
+
+use regex::Regex;
+
+use super::field::Field;
+use super::literal;
+use super::mistakes::LikelyMistake;
+use crate::primitives::terminal::is_unprintable;
+
+/// `texts` are the expanded values of `field`, which is one entry of `match`.
+pub(super) fn in_match(field: &Field<'_>, texts: &[String]) -> Option<LikelyMistake> {
+    let alternatives: Vec<&str> = texts.iter().flat_map(|text| split_at_commas(text)).collect();
+    let has_star = texts.iter().any(|text| text.contains('*'));
+    let has_comma = alternatives != texts;
+    if !has_star && !has_comma {
+        return None;
+    }
+
+    let what = if has_star {
+        "`*` literally, not as a wildcard"
+    } else {
+        "a comma literally, not as a separator"
+    };
+    let message = format!("`{}` compares {what}", field.path);
+    if !may_be_quoted(field) {
+        return Some(LikelyMistake {
+            message,
+            correction: "write a list such as `[a, b]`, or a pattern such as `{regex: 'a.*|b'}`"
+                .to_owned(),
+            if_literal: Some(r"`{regex: 'a\*,b'}` would match the literal text `a*,b`".to_owned()),
+        });
+    }
+
+    let meant = if has_star {
+        regex_form(alternatives.iter().copied().map(as_pattern))
+    } else {
+        let items: Vec<String> = alternatives.iter().copied().map(quoted).collect();
+        format!("[{}]", items.join(", "))
+    };
+    let exact = regex_form(texts.iter().map(|text| regex::escape(text)));
+    Some(LikelyMistake {
+        message,
+        correction: format!("write `{meant}`"),
+        if_literal: Some(format!("write `{exact}` to match the text as it is")),
+    })
+}
+
+/// The items of a comma-separated list, or the text itself if it is none.
+fn split_at_commas(text: &str) -> Vec<&str> {
+    let items: Vec<&str> = text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
+    if text.contains(',') && !items.is_empty() { items } else { vec![text] }
+}
+
+/// A variable or a file may hold a secret, and a control character cannot be copied from a terminal.
+fn may_be_quoted(field: &Field<'_>) -> bool {
+    let is_plain = |written: &str| !written.contains("${") && !written.contains(is_unprintable);
+    field.one_or_more().iter().all(|item| item.scalar().is_ok_and(is_plain))
+}
+
+/// A text with `.*` was meant as a regular expression. In any other, `*` stands for any characters.
+fn as_pattern(text: &str) -> String {
+    if text.contains(".*") && Regex::new(text).is_ok() {
+        return text.to_owned();
+    }
+    let pieces: Vec<String> = text.split('*').map(regex::escape).collect();
+    pieces.join(".*")
+}
+
+fn regex_form(patterns: impl Iterator<Item = String>) -> String {
+    let patterns: Vec<String> = patterns.collect();
+    format!("{{regex: {}}}", quoted(&patterns.join("|")))
+}
+
+/// The YAML that is read as `text`.
+fn quoted(text: &str) -> String {
+    format!("'{}'", literal(text).replace('\'', "''"))
+}
