@@ -12,6 +12,8 @@ source:
     publication: ${env:PUBLICATION:-dbz_publication}
     tables:
       - table: public.outboxevent
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   events:

@@ -9,6 +9,10 @@ source:
     url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
     slot: outbox_slot               # Debezium's slot; the relay resumes from its last confirmed position
     publication: dbz_publication
+    tables:
+      - table: public.outbox
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   events:

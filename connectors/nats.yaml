@@ -8,12 +8,16 @@ source:
   postgres:
     url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
     slot: nats
+    tables:
+      - table: public.outbox
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   stream:
     nats:
       servers: ${env:NATS_URL:-nats://localhost:4222}
-      create_stream: {name: OUTBOX, subjects: outbox.event.>, replicas: 1, max_age: 7d}   # use 3 replicas in production
+      create_stream: {name: OUTBOX, subjects: outbox.event.>, max_age: 7d}   # 3 replicas in a cluster
 
 routes:
   - subject: outbox.event.${aggregate_type}.${event_type}

@@ -14,6 +14,8 @@ source:
     publication: pgoutbox
     tables:
       - table: public.outbox        # the table from migrations/, or one with the same columns
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   tasks:

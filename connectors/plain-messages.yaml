@@ -16,6 +16,8 @@ source:
         columns: {aggregate_type: {value: message}}
         mark: processed_at
         order_by: [type]            # order is preserved within each type, but not across types
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   tasks:

@@ -11,6 +11,10 @@ source:
     slot: orders                    # polling creates no slot; this identifies the relay in `pgoutbox.relay`
     mode: table
     poll_interval: 500ms
+    tables:
+      - table: public.outbox
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   events:

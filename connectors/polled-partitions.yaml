@@ -15,6 +15,8 @@ source:
     tables:
       - table: public.kafka_outbox
         columns: {id: event_id, aggregate_type: topic, aggregate_id: key}
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   events:

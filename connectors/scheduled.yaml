@@ -11,6 +11,8 @@ source:
     tables:
       - table: public.outbox
         schedule: true
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   events:

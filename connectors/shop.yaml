@@ -13,6 +13,8 @@ source:
     publication: pgoutbox
     tables:
       - table: public.outbox
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
     # Shared by both sinks. An unreachable broker's events are parked once the window is half full, so delivery to the
     # other continues until the parking limit is reached and the window fills.
     window: {bytes: 16MiB}

@@ -14,6 +14,8 @@ source:
       - table: public.kafka_outbox
         columns: {id: event_id, aggregate_type: topic, aggregate_id: key}
         mark: {column: status, unsent: new, sent: sent}
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   events:

@@ -8,6 +8,10 @@ source:
   postgres:
     url: ${env:DATABASE_URL:-postgres://relay@localhost:5432/shop}
     slot: webhook
+    tables:
+      - table: public.outbox
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   hooks:

@@ -15,6 +15,10 @@ source:
     # to the service as credentials.
     #password: ${file:secrets/postgres}
     slot: pgoutbox
+    tables:
+      - table: public.outbox
+        # Without `retention`, the relay deletes no rows.
+        #retention: {keep: 7d}
 
 sinks:
   events:

@@ -3,7 +3,14 @@
 name: shop
 
 source:
-  postgres: {url: '${env:DATABASE_URL}', slot: shop, publication: pgoutbox, tables: [public.outbox]}
+  postgres:
+    url: ${env:DATABASE_URL}
+    slot: shop
+    publication: pgoutbox
+    tables:
+      - table: public.outbox
+        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+        #retention: {keep: 7d}
 
 sinks:
   events:

@@ -5,6 +5,10 @@ config: |
       url: postgres://relay@db.example.com/shop?sslmode=verify-full
       password: ${env:PGPASSWORD}
       slot: pgoutbox
+      tables:
+        - table: public.outbox
+          # Without `retention`, the relay deletes no rows. See docs/cleaning.md.
+          #retention: {keep: 7d}
   sinks:
     events:
       kafka:

@@ -32,7 +32,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: pgoutbox-0.7.0
 data:
-  pgoutbox.yaml: "source:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: pgoutbox\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\n"
+  pgoutbox.yaml: "source:\n  postgres:\n    url: postgres://relay@db.example.com/shop?sslmode=verify-full\n    password: ${env:PGPASSWORD}\n    slot: pgoutbox\n    tables:\n      - table: public.outbox\n        # Without `retention`, the relay deletes no rows. See docs/cleaning.md.\n        #retention: {keep: 7d}\nsinks:\n  events:\n    kafka:\n      brokers: [kafka.example.com:9092]\n"
 
 ---
 # Source: pgoutbox/templates/deployment.yaml
@@ -62,7 +62,7 @@ spec:
         app.kubernetes.io/instance: shop
         app.kubernetes.io/name: pgoutbox
       annotations:
-        checksum/config: d47b93b200973927f0a9794aa12db9695f20dd282e28a39f2d4876e7bcb22f71
+        checksum/config: 01efd36bd9423f81e95e429a43ac6cb29892f461fb0e7d0e5401c7c776e0b29d
     spec:
       automountServiceAccountToken: false
       containers:

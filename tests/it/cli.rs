@@ -2,4 +2,6 @@
 
 pub(crate) mod direct;
 mod import;
+mod mistakes;
+mod starters;
 pub(crate) mod tail;

@@ -8,7 +8,7 @@ use super::reference::{Ours, plain, secret};
 use super::table_list::unlisted;
 use super::tables::Tables;
 use super::topic::topic;
-use super::yaml::{Mapping, Node};
+use super::yaml::{Mapping, Node, with_suggested_retention};
 use crate::config::ConfigError;
 use crate::outbox::Role;
 
@@ -156,7 +156,7 @@ fn set_messages(
     Ok(())
 }
 
-/// The tables, unless they are what they would be anyway.
+/// The tables, each with a `retention` that is commented out.
 fn set_tables(
     postgres: &mut Mapping,
     connector: &DebeziumConnector,
@@ -182,18 +182,12 @@ fn set_tables(
         like.set("on_update", policy);
     }
     let table = |name: &String| {
-        if like.is_empty() {
-            return name.as_str().into();
-        }
         let mut table = like.clone();
         table.first("table", name.as_str());
-        table.into()
+        with_suggested_retention(table.into())
     };
     let items: Vec<Node> = tables.outbox.iter().map(table).collect();
-    let is_default = matches!(&*items, [Node::Text(name)] if name == "public.outbox");
-    if !is_default || !notes.is_empty() {
-        postgres.noted(notes, "tables", items);
-    }
+    postgres.noted(notes, "tables", items);
 }
 
 /// What tables and logical messages have in common.

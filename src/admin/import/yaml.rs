@@ -26,6 +26,14 @@ struct Entry {
     notes: Vec<String>,
     key: String,
     value: Node,
+    /// The entry is only a suggestion: a `#` precedes its key. Its value must fit on one line.
+    is_commented_out: bool,
+}
+
+impl Entry {
+    fn new(notes: Vec<String>, key: &str, value: Node) -> Self {
+        Self { notes, key: key.to_owned(), value, is_commented_out: false }
+    }
 }
 
 impl Mapping {
@@ -35,12 +43,12 @@ impl Mapping {
 
     /// With comments above it.
     pub fn noted(&mut self, notes: Vec<String>, key: &str, value: impl Into<Node>) {
-        self.0.push(Entry { notes, key: key.to_owned(), value: value.into() });
+        self.0.push(Entry::new(notes, key, value.into()));
     }
 
     /// In front of what is there.
     pub fn first(&mut self, key: &str, value: impl Into<Node>) {
-        self.0.insert(0, Entry { notes: Vec::new(), key: key.to_owned(), value: value.into() });
+        self.0.insert(0, Entry::new(Vec::new(), key, value.into()));
     }
 
     pub fn is_empty(&self) -> bool {
@@ -77,6 +85,18 @@ impl From<Vec<Node>> for Node {
     fn from(items: Vec<Node>) -> Self {
         Self::List(items)
     }
+}
+
+/// An entry of `tables`, given as a name or a map, followed by a `retention` that is commented out.
+pub fn with_suggested_retention(table: Node) -> Node {
+    let mut table = match table {
+        Node::Map(map) => map,
+        name => Mapping::of("table", name),
+    };
+    let note = "Without `retention`, the relay deletes no rows. See docs/cleaning.md.".to_owned();
+    let retention = Entry::new(vec![note], "retention", Mapping::of("keep", "7d").into());
+    table.0.push(Entry { is_commented_out: true, ..retention });
+    table.into()
 }
 
 pub fn render(map: &Mapping) -> String {
@@ -116,7 +136,8 @@ fn write_map(out: &mut String, map: &Mapping, indent: usize, lead: &str) {
         for note in &entry.notes {
             out.push_str(&comment(start, note));
         }
-        out.push_str(&format!("{:start$}{lead}{}:", "", scalar(&entry.key, false)));
+        let hash = if entry.is_commented_out { "#" } else { "" };
+        out.push_str(&format!("{:start$}{lead}{hash}{}:", "", scalar(&entry.key, false)));
         write_value(out, &entry.value, indent);
     }
 }

@@ -3,7 +3,7 @@
 use super::sink::DirectSink;
 use super::table::{Layout, PROCESSED_AT};
 use super::{Direct, mapping};
-use crate::admin::import::yaml::{Mapping, Node, comment, render};
+use crate::admin::import::yaml::{Mapping, Node, comment, render, with_suggested_retention};
 use crate::config::{Config, PostgresConfig, SourceMode, literal};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
@@ -87,7 +87,7 @@ impl Direct {
         postgres.noted(notes, "slot", options.slot.as_ref().unwrap_or(&self.slot).as_str());
         postgres.set("publication", literal(&self.publication));
         let (notes, table) = self.table_entry();
-        postgres.noted(notes, "tables", vec![table]);
+        postgres.noted(notes, "tables", vec![with_suggested_retention(table)]);
         postgres
     }
 

@@ -1,0 +1,84 @@
+//! Every starter configuration suggests `retention` in a comment, and is valid with and without it.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::release::deploy::read;
+use crate::support::{Database, Server, Settings};
+
+quick!(shipped_files_suggest_retention, generated_files_suggest_retention);
+
+/// These cannot have the comment: one sets `retention`, one reads no table, and one has no slot.
+const CONNECTORS_WITHOUT_SUGGESTION: [&str; 3] =
+    ["cassandra.yaml", "logical-messages.yaml", "stdout.yaml"];
+
+fn shipped_files_suggest_retention() {
+    assert_suggests_retention(&read("deploy/pgoutbox.yaml"));
+    assert_suggests_retention(&read("deploy/compose/pgoutbox.yaml"));
+    assert_suggests_retention(between(
+        &read("docs/quickstart.md"),
+        "pgoutbox.yaml <<'EOF'\n",
+        "EOF",
+    ));
+
+    let readme = read("deploy/helm/pgoutbox/README.md");
+    assert_suggests_retention(between(&readme, "config: |\n", "existingSecret"));
+    let values = read("deploy/helm/pgoutbox/values.yaml").replace("\n#   ", "\n");
+    assert_suggests_retention(between(&values, "# config: |\n", "\n\n"));
+
+    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if name != "debezium" && !CONNECTORS_WITHOUT_SUGGESTION.contains(&name.as_str()) {
+            assert_suggests_retention(&read(&format!("connectors/{name}")));
+        }
+    }
+}
+
+async fn generated_files_suggest_retention(server: Server) {
+    let connector = concat!(env!("CARGO_MANIFEST_DIR"), "/connectors/debezium/orders-kafka.json");
+    assert_suggests_retention(&output_of(&["import", "debezium", connector]));
+
+    let database = Database::create(server, "starter").await;
+    let example = || output_of(&["init", "--example", "--url", &database.admin_url()]);
+    assert_suggests_retention(&example());
+
+    // The columns of this table have to be mapped.
+    let create = r#"CREATE TABLE "LoanOutbox" ("Id" int PRIMARY KEY, "Type" text, "Content" text)"#;
+    database.sql().run(create).await;
+    assert_suggests_retention(&example());
+}
+
+#[track_caller]
+fn assert_suggests_retention(text: &str) {
+    let enabled = text.replace("#retention:", "retention:");
+    let retention = |yaml: &str| {
+        let file: Value = serde_saphyr::from_str(yaml).unwrap();
+        file["source"]["postgres"]["tables"][0]["retention"].clone()
+    };
+    assert_eq!(retention(text), Value::Null, "{text}");
+    assert_eq!(retention(&enabled), json!({"keep": "7d"}), "{text}");
+
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("pgoutbox.yaml");
+    for yaml in [text, &enabled] {
+        fs::write(&file, yaml).unwrap();
+        output_of(&["config", "validate", "--strict", "-c", file.to_str().unwrap()]);
+    }
+}
+
+/// The standard output of a command, which must succeed.
+#[track_caller]
+fn output_of(arguments: &[&str]) -> String {
+    let output = Command::new(Settings::written("").program).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let (_, rest) = text.split_once(start).unwrap();
+    rest.split_once(end).unwrap().0
+}
