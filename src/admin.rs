@@ -23,3 +23,5 @@ pub mod tail;
 #[cfg(feature = "cassandra")]
 pub mod cassandra;
 pub mod wait;
+
+pub use connection::other_server_warning;

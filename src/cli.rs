@@ -7,6 +7,8 @@
 mod log;
 mod screen;
 mod prompt;
+mod admin_url;
+mod identity;
 mod endpoint;
 mod direct;
 mod init;

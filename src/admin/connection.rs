@@ -1,5 +1,9 @@
 //! Opens the SQL session of a command.
 
+use std::time::Duration;
+
+use tokio::time::timeout;
+
 use crate::config::{Config, PostgresConfig, Secret};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::preflight::suitable_server;
@@ -7,6 +11,9 @@ use crate::postgres::replication::slot;
 use crate::postgres::shards;
 use crate::postgres::store::StateFormat;
 use crate::primitives::failure::{Class, Failure};
+
+/// Limits the delay if the configured address cannot be reached from the administrator's machine.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Who connects: the administrator of `--url`, if it is given, or else the relay's own role.
 pub(super) fn administrator(
@@ -40,10 +47,38 @@ pub(super) async fn for_slots(
     }
     let Ok(session) = connect(relay, application_name).await else { return Ok(None) };
     // `--url` may name another server, such as a copy with the same slot name.
-    let (doing, sql) = ("identifying the server", "SELECT pg_postmaster_start_time()::text");
-    let started: String = admin.query_one(doing, sql, &[]).await?.get(0);
-    let is_same = session.query_one(doing, sql, &[]).await?.get::<_, &str>(0) == started;
+    let is_same = is_same_server(admin, &session).await?;
     Ok((is_same && slot::is_permitted(&session).await?).then_some(session))
+}
+
+/// A warning if the administrator's `url` leads to another server than the configuration does, such as production
+/// instead of staging. Different addresses can lead to one server, so there is no warning unless both answer.
+pub async fn other_server_warning(config: &Config<PostgresConfig>, url: &Secret) -> Option<String> {
+    let relay = Settings::of(config).ok()?;
+    let admin = administrator(&relay, Some(url)).ok()?;
+    if admin.to_string() == relay.to_string() {
+        return None;
+    }
+    let compare = async {
+        let relay_session = connect(&relay, "pgoutbox").await?;
+        let admin_session = connect(&admin, "pgoutbox").await?;
+        is_same_server(&admin_session, &relay_session).await
+    };
+    let is_same = timeout(COMPARISON_TIMEOUT, Box::pin(compare)).await.ok()?.ok()?;
+    (!is_same).then(|| {
+        format!(
+            "`--url` names {admin}, which is not the server of the configuration ({relay}); the command applies to {admin}"
+        )
+    })
+}
+
+/// Compares the start times, because a physical copy has the same system identifier.
+async fn is_same_server(first: &SqlSession, second: &SqlSession) -> Result<bool, Failure> {
+    let doing = "identifying the server";
+    let sql = "SELECT pg_postmaster_start_time()::text";
+    let first_start: String = first.query_one(doing, sql, &[]).await?.get(0);
+    let second_start: String = second.query_one(doing, sql, &[]).await?.get(0);
+    Ok(first_start == second_start)
 }
 
 /// Connects to the primary, even if it can no longer serve a relay. Fails on a standby.

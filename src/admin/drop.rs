@@ -57,7 +57,10 @@ pub async fn plan(
         None => shards::verify_count(&session, source).await?,
     };
     let (all, mut refusal) = (leaving(&session, source, named, &members).await?, None);
-    let steps = teardown::steps(&session, set, &all).await?;
+    // Another relay may have another role, and `run --url` grants nothing.
+    let is_configured_relay = set == source.sharding.set.as_deref() && config.file.is_some();
+    let role = is_configured_relay.then_some(settings.user.as_str());
+    let steps = teardown::steps(&session, set, &all, role).await?;
     let slots = match steps.iter().any(|it| matches!(it, DropStep::DropSlot(..))) {
         true => connection::for_slots(&session, &settings, "pgoutbox drop").await?,
         false => None,
@@ -70,8 +73,24 @@ pub async fn plan(
         let found = leaving.refusal(&session, slots.as_ref().unwrap_or(&session)).await;
         refusal = refusal.or(found.map_err(|failure| options.explained(failure))?);
     }
-    let warnings = stale_keys(&session, set, &all).await;
+    let mut warnings = stale_keys(&session, set, &all).await;
+    if options.force {
+        warnings.extend(running_pollers(&session, &all).await);
+    }
     Ok(DropPlan { session, slots, options, refusal, steps, warnings })
+}
+
+/// Warns of the polling relays that a forced drop leaves running. Unlike a slot's reader, they have no connection to terminate.
+async fn running_pollers(session: &SqlSession, all: &[Leaving]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for leaving in all {
+        if let Ok(Some(process)) = leaving.polling_process(session).await {
+            warnings.push(format!(
+                "the relay is still running as {process}, and halts without its state; stop it, and do not restart it with `--init`"
+            ));
+        }
+    }
+    warnings
 }
 
 /// The keys that a resend leaves on an old event. State that is unreadable, or predates resends, does not prevent the drop.

@@ -36,6 +36,8 @@ pub struct InitOptions {
     pub backfill: Option<bool>,
     /// SQL condition that selects the rows to backfill.
     pub existing_where: Option<String>,
+    /// The operator has passed `--yes`.
+    pub skips_countdown: bool,
     /// An operator ran the command and reads its output.
     pub is_manual: bool,
     /// Reports only changes and warnings.
@@ -50,6 +52,11 @@ pub trait InitObserver {
     /// Reports existing rows that now count as published.
     fn skipped(&mut self, notice: &SkipNotice) -> Result<(), Failure> {
         self.report("skipped", &notice.to_string())
+    }
+
+    /// Warns of a change that is about to be made, and may give the operator time to cancel it.
+    fn warn_before_change(&mut self, warning: &str, _skips_countdown: bool) -> Result<(), Failure> {
+        self.report("warning", warning)
     }
 
     /// Decides whether to backfill the existing rows that `rows` describes.

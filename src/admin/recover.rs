@@ -306,17 +306,16 @@ async fn start(
     Err(Failure::definite(message).fix("use a snapshot of this server, or omit `--from`"))
 }
 
-/// The relay process that streams from the slot; fails if another client holds it.
+/// The backend pid of the relay that streams from the slot; fails if another client holds it.
 fn own_reader(view: &View) -> Result<Option<i32>, Failure> {
     let holder = view.slot.as_ref().and_then(|slot| slot.holder.as_ref());
     let Some(holder) = holder.filter(|_| view.stored.source() == Source::Slot) else {
         return Ok(None);
     };
-    let application = holder.application_name.as_deref().unwrap_or("no application name");
+    let application = holder.application_name.as_deref().unwrap_or_default();
     if application.starts_with("pgoutbox:") {
         return Ok(Some(holder.pid));
     }
-    let message =
-        format!("slot `{}` is in use by pid {} ({application})", view.stored.row.slot, holder.pid);
-    Err(Failure::fixable(message).fix("stop that process first"))
+    let message = format!("slot `{}` is in use by {holder}", view.stored.row.slot);
+    Err(Failure::fixable(message).fix("stop that client first"))
 }

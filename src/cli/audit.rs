@@ -85,6 +85,13 @@ impl AuditArgs {
             return Err(Failure::configuration("a reason is required to accept rows")
                 .fix("give a reason, such as `--reason 'imported history'`"));
         }
+        // The parser waives a required option if another option conflicts with it, as `--resend` does with `--accept`.
+        if self.reason.is_some() && !self.accept {
+            note("warning: `--reason` has no effect without `--accept`");
+        }
+        if !self.resend && (self.only || !self.url.is_empty()) {
+            note("warning: `--only` and `--url` have no effect without `--resend`");
+        }
         match &config.source {
             SourceConfig::Postgres(source) => {
                 self.audit_receipts(&config.for_postgres(source)).await
@@ -97,9 +104,9 @@ impl AuditArgs {
     async fn audit_receipts(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let mut audit = audit::open(config).await?;
         let remaining = match &self.reason {
-            Some(reason) => self.accept(&mut audit, reason).await?,
-            None if self.resend => self.resend(&mut audit, config).await?,
-            None => self.list(&mut audit).await?,
+            Some(reason) if self.accept => self.accept(&mut audit, reason).await?,
+            _ if self.resend => self.resend(&mut audit, config).await?,
+            _ => self.list(&mut audit).await?,
         };
         if remaining == 0 {
             return Ok(());

@@ -8,11 +8,11 @@ use clap::Args;
 use tokio::time::Instant;
 
 use super::screen::{Screen, StatusLine, Tone, note, print_json};
-use super::{ConfigArgs, duration, runtime, unwritable};
+use super::{ConfigArgs, duration, prompt, runtime, unwritable};
 use crate::admin::clean::{self, CleanEvent};
-use crate::config::{Config, PostgresConfig, SourceConfig};
+use crate::config::{Config, PostgresConfig, SourceConfig, TableConfig};
 use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
+use crate::primitives::unit::{counted, show_duration};
 use crate::report::cleaning::CleaningReport;
 
 const EXAMPLES: &str = "\
@@ -41,6 +41,9 @@ pub(super) struct CleanArgs {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+    /// Do not wait 10 s after a warning at a terminal
+    #[arg(long)]
+    yes: bool,
 }
 
 /// Between two looks at how far it is.
@@ -48,8 +51,49 @@ const LOOK: Duration = Duration::from_secs(1);
 
 pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
+    let mut warnings = Vec::new();
+    if arguments.config.shard.is_some() {
+        warnings.push("`--shard` has no effect: `clean` deletes the rows of all shards".to_owned());
+    }
+    warnings.extend(arguments.keep.and_then(|keep| retention_warning(&config, keep)));
+    if !warnings.is_empty() {
+        prompt::warn_and_count_down(&warnings.join("; "), arguments.yes || arguments.dry_run);
+    }
     let done = runtime()?.block_on(arguments.clean(&config));
     done.map(|()| ExitCode::SUCCESS)
+}
+
+/// The warning for a `--keep` that deletes rows which the configuration would keep, as if `1m` was meant as a month.
+fn retention_warning(config: &Config, keep: Duration) -> Option<String> {
+    let periods: Vec<(String, Option<Duration>)> = match &config.source {
+        SourceConfig::Postgres(source) => {
+            // Logical messages have no schema, and no rows to delete.
+            let tables = source.kinds().filter(|table| !table.schema.is_empty());
+            let name_and_period = |table: &TableConfig| {
+                let period = table.retention.as_ref().map(|retention| retention.keep);
+                (format!("{}.{}", table.schema, table.table), period)
+            };
+            tables.map(name_and_period).collect()
+        }
+        #[cfg(feature = "cassandra")]
+        SourceConfig::Cassandra(source) => vec![("the outbox".to_owned(), source.keep)],
+    };
+    let mut shortened = Vec::new();
+    for (table, period) in periods {
+        match period {
+            Some(period) if period <= keep => {}
+            Some(period) => shortened.push(format!("{table} for {}", show_duration(period))),
+            None => shortened.push(format!("{table} forever")),
+        }
+    }
+    if shortened.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "`--keep` deletes the published rows that are older than {}, which cannot be resent afterwards; the configuration keeps those of {}",
+        show_duration(keep),
+        shortened.join(", ")
+    ))
 }
 
 impl CleanArgs {

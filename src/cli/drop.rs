@@ -4,16 +4,19 @@ use std::process::ExitCode;
 
 use clap::Args;
 
+use super::admin_url::warn_of_other_server;
 use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::drop::{self, DropOptions};
 use crate::config::{Config, Secret, SourceConfig};
 use crate::primitives::failure::Failure;
+use crate::primitives::terminal::escape_lines;
 use crate::report::teardown::DropStep;
 
 const EXAMPLES: &str = "\
 Removes the replication slot, the relay state and the parked events. The publication is removed if `init` created
 it and no other slot may use it; the `pgoutbox` schema is removed with the last relay. The outbox table is kept.
+Its indexes and the privileges of the relay's role are kept too; the command prints the statements that remove them.
 
 With Cassandra, removes the group's state and parked events, and keeps its offsets in the lock table.
 
@@ -41,6 +44,9 @@ pub(super) struct DropArgs {
     /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Do not wait 10 s after a warning at a terminal
+    #[arg(long)]
+    yes: bool,
 }
 
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
@@ -51,12 +57,14 @@ pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
 
 impl DropArgs {
     async fn drop(self, config: &Config) -> Result<(), Failure> {
-        let Self { url, slot, force, dry_run, config: file } = self;
+        let Self { url, slot, force, dry_run, yes, config: file } = self;
         let options = DropOptions { url, slot, force };
         match &config.source {
             SourceConfig::Postgres(source) => {
                 file.refuse_shard("drop")?;
-                let plan = drop::plan(&config.for_postgres(source), options).await?;
+                let config = config.for_postgres(source);
+                warn_of_other_server(&config, options.url.as_ref(), yes || dry_run).await;
+                let plan = drop::plan(&config, options).await?;
                 plan.warnings.iter().for_each(|it| note(&format!("warning: {it}")));
                 if !dry_run {
                     drop::apply(&plan).await?;
@@ -65,6 +73,10 @@ impl DropArgs {
             }
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {
+                if file.shard.is_some() {
+                    let warning = "`--shard` has no effect: `drop` removes all shards of the group";
+                    super::prompt::warn_and_count_down(warning, yes || dry_run);
+                }
                 let plan = crate::admin::cassandra::GroupDrop::plan(source, &options).await?;
                 if !dry_run {
                     plan.apply().await?;
@@ -86,5 +98,7 @@ fn show(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
         DropStep::Keep(what, why) => format!("{keep:8} {what}: {why}\n"),
     };
     let lines: String = steps.iter().map(line).collect();
-    print(if lines.is_empty() { "nothing to drop\n" } else { &lines }).map_err(unwritable)
+    let keeps_everything = steps.iter().all(|step| matches!(step, DropStep::Keep(..)));
+    let heading = if keeps_everything { "nothing to drop\n" } else { "" };
+    print(&format!("{heading}{}", escape_lines(&lines))).map_err(unwritable)
 }

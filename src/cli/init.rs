@@ -1,11 +1,14 @@
 //! `pgoutbox init`: arguments, progress lines and the backfill prompt.
 
+mod ignored;
+
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
+use super::admin_url::warn_of_other_server;
 use super::direct::{Direct, DirectArgs};
 use super::prompt::{self, Answer};
 use super::{ConfigArgs, duration, runtime, unwritable};
@@ -100,6 +103,9 @@ struct SetupArgs {
     /// Maximum time that slot creation waits for open transactions
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration, help_heading = SETUP)]
     timeout: Duration,
+    /// Do not wait 10 s after a warning at a terminal
+    #[arg(long, help_heading = SETUP)]
+    yes: bool,
     /// How to handle rows that exist before the relay first reads a table
     #[arg(long, value_name = "WHAT", help_heading = ROWS)]
     existing: Option<Existing>,
@@ -121,6 +127,7 @@ impl SetupArgs {
             timeout: self.timeout,
             backfill: self.existing.map(|existing| existing == Existing::Send),
             existing_where: self.existing_where,
+            skips_countdown: self.yes,
             is_manual: true,
             is_brief: false,
         }
@@ -136,6 +143,7 @@ pub(super) enum Existing {
 }
 
 pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
+    ignored::warn(&arguments);
     let InitArgs { config, print, migration, schedule_only, example, inbox, role, direct, setup } =
         arguments;
     let mut out = io::stdout();
@@ -178,7 +186,12 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     } else if print {
         write(&mut out, &script(&config, &options)?)?;
     } else {
-        runtime()?.block_on(init(&config, &options, &mut Console(&mut out)))?;
+        let runtime = runtime()?;
+        if let Some(config) = config.postgres() {
+            let url = options.url.as_ref();
+            runtime.block_on(warn_of_other_server(&config, url, options.skips_countdown));
+        }
+        runtime.block_on(init(&config, &options, &mut Console(&mut out)))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -215,6 +228,11 @@ pub(super) struct Console<'a>(pub(super) &'a mut dyn Write);
 impl InitObserver for Console<'_> {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
         write(self.0, &format!("{verb:8} {}\n", escape_lines(what)))
+    }
+
+    fn warn_before_change(&mut self, warning: &str, skips_countdown: bool) -> Result<(), Failure> {
+        prompt::warn_and_count_down(warning, skips_countdown);
+        Ok(())
     }
 
     fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure> {

@@ -157,6 +157,9 @@ struct RetryArgs {
     /// List the selected events without retrying them.
     #[arg(long)]
     dry_run: bool,
+    /// Do not wait 10 s after a warning at a terminal
+    #[arg(long)]
+    yes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -174,6 +177,9 @@ struct SkipArgs {
     /// List the selected events without skipping them.
     #[arg(long)]
     dry_run: bool,
+    /// Do not wait 10 s after a warning at a terminal
+    #[arg(long)]
+    yes: bool,
 }
 
 pub(super) fn run(ParkedArgs { what }: ParkedArgs) -> Result<ExitCode, Failure> {
@@ -251,8 +257,11 @@ async fn show(
 async fn retry(
     config: &Config,
     line: Result<RelayLine, Failure>,
-    RetryArgs { chosen, dry_run, .. }: RetryArgs,
+    RetryArgs { chosen, dry_run, yes, .. }: RetryArgs,
 ) -> Result<(), Failure> {
+    if let Ok(line) = &line {
+        line.warn_of_other_relay(yes || dry_run).await;
+    }
     let filter = chosen.filter();
     // What was given up comes back only by its id.
     let fates = if filter.ids.is_empty() {
@@ -273,8 +282,11 @@ async fn retry(
 async fn skip(
     config: &Config,
     line: Result<RelayLine, Failure>,
-    SkipArgs { chosen, reason, by, dry_run, .. }: SkipArgs,
+    SkipArgs { chosen, reason, by, dry_run, yes, .. }: SkipArgs,
 ) -> Result<(), Failure> {
+    if let Ok(line) = &line {
+        line.warn_of_other_relay(yes || dry_run).await;
+    }
     let filter = chosen.filter();
     if dry_run {
         return preview(config, line, &filter, &OPEN, "would skip").await;

@@ -4,9 +4,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 
+use super::admin_url::warn_of_other_server;
 use super::screen::print;
-use super::{ConfigArgs, runtime, unwritable};
-use crate::admin::recover::{self, RecoverOptions, RecoveryStart, SlotFate};
+use super::{ConfigArgs, prompt, runtime, unwritable};
+use crate::admin::recover::{self, RecoverOptions, RecoverPlan, RecoveryStart, SlotFate};
 use crate::config::{Config, PostgresConfig, Secret, SinkConfig};
 use crate::primitives::advice::{RESEND, RUN};
 use crate::primitives::failure::Failure;
@@ -58,6 +59,9 @@ pub(super) struct RecoverArgs {
     /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Do not wait 10 s after a warning at a terminal
+    #[arg(long)]
+    yes: bool,
 }
 
 pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
@@ -71,16 +75,55 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
             .fix("add `--shard` with the index of the affected shard"));
     }
     let runtime = runtime()?;
-    let done =
-        shards.iter().try_for_each(|shard| runtime.block_on(arguments.clone().recover(shard)));
-    done.map(|()| ExitCode::SUCCESS)
+    let mut skips_countdown = arguments.yes || arguments.dry_run;
+    runtime.block_on(warn_of_other_server(&config, arguments.url.as_ref(), skips_countdown));
+    for shard in &shards {
+        let plan = runtime.block_on(recover::plan(shard, arguments.options()))?;
+        if let Some(warning) = arguments.warning(&plan) {
+            prompt::warn_and_count_down(&warning, skips_countdown);
+            // One wait covers all shards.
+            skips_countdown = true;
+        }
+        runtime.block_on(arguments.recover(shard, plan))?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 impl RecoverArgs {
-    async fn recover(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
-        let Self { url, from, all, condition, tables, skip, accept, without, dry_run, .. } = self;
-        let options = RecoverOptions { url, from, all, condition, tables, skip, accept, without };
-        let plan = recover::plan(config, options).await?;
+    fn options(&self) -> RecoverOptions {
+        let Self { url, from, all, condition, tables, skip, accept, without, .. } = self.clone();
+        RecoverOptions { url, from, all, condition, tables, skip, accept, without }
+    }
+
+    /// The warning for a recovery that skips undelivered events, or repeats delivered ones. A dry run prints the plan instead.
+    fn warning(&self, plan: &RecoverPlan<'_>) -> Option<String> {
+        if self.dry_run {
+            return None;
+        }
+        let relay = plan.slot;
+        if let Some(notice) = &plan.skipped {
+            return Some(format!("relay `{relay}` will not send {}", notice.message));
+        }
+        if self.skip {
+            // Logical messages and deleted rows are only in the slot, so the plan cannot count them.
+            return Some(format!(
+                "relay `{relay}` will discard every event that it has not delivered yet"
+            ));
+        }
+        if plan.repeats && !plan.unsent.is_none() {
+            let rows = plan.unsent.rows();
+            return Some(format!(
+                "relay `{relay}` will send {rows}, including any that it has already delivered"
+            ));
+        }
+        None
+    }
+
+    async fn recover(
+        &self,
+        config: &Config<PostgresConfig>,
+        plan: RecoverPlan<'_>,
+    ) -> Result<(), Failure> {
         let (name, unsent) = (plan.slot, &plan.unsent);
         let mut lines =
             Vec::from_iter(config.source.sharding.own.label().map(|index| ("shard", index)));
@@ -109,7 +152,7 @@ impl RecoverArgs {
                 lines.push(("create", format!("slot {name}, after the backfill")));
             }
         }
-        if dry_run {
+        if self.dry_run {
             return say(&lines);
         }
         lines.push(match recover::apply(plan).await? {

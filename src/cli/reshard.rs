@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::admin_url::warn_of_other_server;
 use super::init::Console;
 use super::{ConfigArgs, duration, runtime};
 use crate::admin::init::InitObserver;
@@ -46,6 +47,9 @@ pub(super) struct ReshardArgs {
     /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Do not wait 10 s after a warning at a terminal
+    #[arg(long)]
+    yes: bool,
 }
 
 pub(super) fn run(arguments: ReshardArgs) -> Result<ExitCode, Failure> {
@@ -57,7 +61,8 @@ pub(super) fn run(arguments: ReshardArgs) -> Result<ExitCode, Failure> {
 
 impl ReshardArgs {
     async fn reshard(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
-        let Self { to, url, timeout, share_publication, dry_run, .. } = self;
+        let Self { to, url, timeout, share_publication, dry_run, yes, .. } = self;
+        warn_of_other_server(config, url.as_ref(), yes || dry_run).await;
         let (options, mut out) =
             (ReshardOptions { url, to, share_publication, timeout }, io::stdout());
         let mut console = Progress { console: Console(&mut out) };

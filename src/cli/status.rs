@@ -7,16 +7,18 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use serde_json::Value;
 use tokio::time::sleep;
 
 use super::endpoint::{ask, at, configured};
+use super::identity::ExpectedRelay;
 use super::screen::{Screen, StatusLine, note, print};
 use super::{ConfigArgs, report, runtime, unwritable};
 use crate::admin::shards::slots;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
-use crate::service::status::{lines, slot_summary};
+use crate::service::status::{StatusAnswer, lines, slot_summary};
 
 /// Where a relay answers whose configuration says nothing else.
 const USUAL: &str = "http://127.0.0.1:7432";
@@ -59,6 +61,7 @@ pub(super) struct StatusArgs {
 
 /// Asks the relay and prints the answer.
 pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
+    let mut expected = None;
     let (peer, config) = match &arguments.url {
         Some(url) => {
             // The file only adds trusted certificates here.
@@ -73,10 +76,11 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
             if let Some(config) = config.postgres().filter(|it| it.selected_shards().len() > 1) {
                 return runtime()?.block_on(set::run(&config, arguments.watch, arguments.json));
             }
+            expected = Some(ExpectedRelay::of(&config));
             (configured(&config)?, config.postgres())
         }
     };
-    let asked = AskedRelay { peer, config, json: arguments.json };
+    let asked = AskedRelay { peer, expected, config, json: arguments.json };
     runtime()?.block_on(async {
         if !arguments.watch {
             return asked.once().await;
@@ -94,6 +98,8 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
 /// Which relay is asked, and how it is shown.
 struct AskedRelay {
     peer: RelayPeer,
+    /// Set if the address comes from the configuration file.
+    expected: Option<ExpectedRelay>,
     /// For reading the slot while the relay is down.
     config: Option<Config<PostgresConfig>>,
 
@@ -101,8 +107,17 @@ struct AskedRelay {
 }
 
 impl AskedRelay {
+    /// Fails if another relay listens on the configured address, because its status says nothing about this one.
+    async fn ask(&self) -> Result<(Value, StatusAnswer), Failure> {
+        let (document, status) = ask(&self.peer).await?;
+        if let Some(expected) = &self.expected {
+            expected.require(&self.peer.url, &document)?;
+        }
+        Ok((document, status))
+    }
+
     async fn once(&self) -> Result<ExitCode, Failure> {
-        let answer = ask(&self.peer).await;
+        let answer = self.ask().await;
         if answer.is_err()
             && let Some(slot) = self.slot().await
         {
@@ -116,7 +131,7 @@ impl AskedRelay {
             print(&format!("{document:#}\n"))
         } else {
             sleep(INTERVAL).await;
-            let before = std::mem::replace(&mut status, ask(&self.peer).await?.1);
+            let before = std::mem::replace(&mut status, self.ask().await?.1);
             Screen::new(false).show(&lines(&status, Some(&before)))
         };
         shown.map_err(unwritable)?;
@@ -139,7 +154,7 @@ impl AskedRelay {
         let mut screen = Screen::new(true);
         let mut before = None;
         loop {
-            let answer = ask(&self.peer).await;
+            let answer = self.ask().await;
             let shown = match &answer {
                 Ok((document, _)) if self.json => print(&format!("{document}\n")),
                 Ok((_, status)) => screen.show(&lines(status, before.as_ref())),

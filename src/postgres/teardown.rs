@@ -4,6 +4,8 @@
 //! transaction. A ROLLBACK does not restore a dropped slot, so the slot is last.
 
 mod leaving;
+mod privileges;
+mod leftovers;
 mod steps;
 mod undelivered;
 

@@ -10,6 +10,7 @@ mod headline;
 mod line;
 mod lines;
 mod problem;
+mod source;
 
 use std::sync::Arc;
 
@@ -34,6 +35,7 @@ pub use headline::{Headline, WalRoom};
 pub use line::StatusLine;
 pub use lines::{lines, set_lines, slot_summary};
 pub use problem::{Problem, ProblemKind, ProblemTracker, causes_of};
+pub use source::SourceIdentity;
 
 /// A consumer group's status omits these fields, and its `monitor` has only those.
 const POSTGRES_FIELDS: [&str; 5] =
@@ -103,7 +105,8 @@ impl Status {
     pub fn json(&self) -> serde_json::Result<String> {
         let answer = self.answer();
         if answer.relay.group.is_none() {
-            return serde_json::to_string_pretty(&answer);
+            let source = SourceIdentity::of(&self.config);
+            return serde_json::to_string_pretty(&PostgresStatus { answer, source });
         }
         let mut json = serde_json::to_value(answer)?;
         if let Some(fields) = json.as_object_mut() {
@@ -176,6 +179,14 @@ pub struct StatusAnswer {
     pub problems: Vec<Problem>,
     /// Those that fire.
     pub alerts: Vec<AlertStatus>,
+}
+
+/// The object that `/status` gives for a PostgreSQL source.
+#[derive(Serialize)]
+struct PostgresStatus {
+    #[serde(flatten)]
+    answer: StatusAnswer,
+    source: Option<SourceIdentity>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]

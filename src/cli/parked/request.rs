@@ -1,6 +1,10 @@
 //! Requests to the running relay, at its HTTP endpoint.
 
+use serde_json::Value;
+
 use crate::cli::endpoint::{at, configured, unanswered};
+use crate::cli::identity::ExpectedRelay;
+use crate::cli::prompt;
 use crate::config::{Config, Credentials};
 use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
@@ -11,6 +15,9 @@ use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct RelayLine {
     peers: Vec<RelayPeer>,
+    expected: ExpectedRelay,
+    /// Whether the addresses come from `--url`, which may name any relay.
+    has_explicit_urls: bool,
 }
 
 impl RelayLine {
@@ -24,7 +31,35 @@ impl RelayLine {
             credentials: config.http_token.clone().map(Credentials::Token),
             ..peer
         };
-        Ok(Self { peers: peers?.into_iter().map(with_token).collect() })
+        Ok(Self {
+            peers: peers?.into_iter().map(with_token).collect(),
+            expected: ExpectedRelay::of(config),
+            has_explicit_urls: !given.is_empty(),
+        })
+    }
+
+    /// Warns and counts down if a request would reach a relay that may not be the configured one.
+    pub(super) async fn warn_of_other_relay(&self, skips_countdown: bool) {
+        let mut warnings = Vec::new();
+        for peer in &self.peers {
+            // The request itself reports a relay that is unreachable, or that it refuses to use.
+            if let Ok(status) = self.checked_status(peer).await {
+                warnings.extend(self.expected.warning(&peer.url, &status));
+            }
+        }
+        if !warnings.is_empty() {
+            prompt::warn_and_count_down(&warnings.join("; "), skips_countdown);
+        }
+    }
+
+    /// The answer to `/status`, or null if it is not JSON. Fails if another relay listens on the configured address.
+    async fn checked_status(&self, peer: &RelayPeer) -> Result<Value, Failure> {
+        let answer = peer.get("/status").await.map_err(|error| unanswered(&peer.url, error))?;
+        let status = serde_json::from_slice(answer.body()).unwrap_or_default();
+        if !self.has_explicit_urls {
+            self.expected.require(&peer.url, &status)?;
+        }
+        Ok(status)
     }
 
     /// Asks every shard, also after one has failed, and sums the answers.
@@ -34,7 +69,7 @@ impl RelayLine {
     ) -> Result<ParkedAnswer, Failure> {
         let (mut sum, mut failures) = (ParkedAnswer::default(), Vec::new());
         for peer in &self.peers {
-            match Self::ask_one(peer, request).await {
+            match self.ask_one(peer, request).await {
                 Ok(it) => {
                     sum.events += it.events;
                     sum.keys += it.keys;
@@ -55,7 +90,14 @@ impl RelayLine {
         }
     }
 
-    async fn ask_one(peer: &RelayPeer, request: &ParkedRequest) -> Result<ParkedAnswer, Failure> {
+    async fn ask_one(
+        &self,
+        peer: &RelayPeer,
+        request: &ParkedRequest,
+    ) -> Result<ParkedAnswer, Failure> {
+        if !self.has_explicit_urls {
+            self.checked_status(peer).await?;
+        }
         let url = &peer.url;
         let unreadable = |error| {
             Failure::definite(format!("invalid response from `{url}/parked`"))

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{INTERVAL, ask, configured};
+use super::{ExpectedRelay, INTERVAL, ask, configured};
 use crate::admin::shards::{overview, slots};
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
 use crate::cli::{report, unwritable};
@@ -72,9 +72,13 @@ impl SetAnswer {
         let (set, parked) = overview(config).await?;
         let slots = slots(config).await.unwrap_or_default();
         let is_in_force = set.of == config.source.sharding.own.of;
+        let expected = ExpectedRelay::of(&config.generic());
         let of_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
             let (index, answer) = (shard.source.sharding.own.index, async {
-                ask(&configured(&shard.generic())?).await
+                let peer = configured(&shard.generic())?;
+                let (document, status) = ask(&peer).await?;
+                expected.require(&peer.url, &document)?;
+                Ok::<_, Failure>((document, status))
             });
             let (status, relay) = answer.await.ok().unzip();
             let running = is_in_force && !set.inactive.contains(&index);

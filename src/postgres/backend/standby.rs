@@ -87,7 +87,8 @@ impl Standby {
 
         let held = format!("slot `{slot}` is held by {text}");
         let Some(holder) = holder else { return State::Blocked { reason: held } };
-        let end = format!("terminate it: `SELECT pg_terminate_backend({})`", holder.pid);
+        let end =
+            format!("terminate its connection: `SELECT pg_terminate_backend({})`", holder.pid);
         let reason = if holder.application_name != Some(format!("pgoutbox:{name}")) {
             format!(
                 "{held}, which is not a relay with this name: wait for it to disconnect, or {end}"
@@ -157,8 +158,6 @@ pub async fn wait_for_handover(
 fn text(holder: Option<&Holder>) -> String {
     match holder {
         None => "a process that has just released it".to_owned(),
-        Some(Holder { pid, application_name, .. }) => {
-            format!("pid {pid} (`{}`)", application_name.as_deref().unwrap_or(""))
-        }
+        Some(holder) => holder.to_string(),
     }
 }

@@ -248,8 +248,7 @@ mod tests {
     #[test]
     fn a_standby_slot_must_exist_and_be_in_use() {
         let idle = SlotInfo::default();
-        let holder =
-            slot::Holder { is_busy: false, pid: 1, application_name: None, reported: None };
+        let holder = slot::Holder::default();
         let busy = SlotInfo { holder: Some(holder), ..SlotInfo::default() };
         assert_eq!(standby_slot("s", None, "").unwrap().class, Class::Fixable);
         assert_eq!(standby_slot("s", Some(&idle), "").unwrap().class, Class::Transient);

@@ -209,16 +209,16 @@ fn state(relay: &str, name: &str, slot: &SlotInfo) -> Finding {
     let status = slot.wal_status.as_deref().unwrap_or("unknown");
     let state = format!("confirmed up to {position}, wal_status {status}{failover}");
     let Some(holder) = &slot.holder else { return Finding::ok(subject, state) };
-    let (pid, application) = (holder.pid, holder.application_name.as_deref());
-    let application = application.unwrap_or("no application name");
-    if application == format!("pgoutbox:{relay}") {
+    if holder.application_name == Some(format!("pgoutbox:{relay}")) {
         return Finding::ok(
             subject,
-            format!("a relay with this name is running (pid {pid}); {state}"),
+            format!("a relay with this name is running as {holder}; {state}"),
         );
     }
-    Finding::warning(subject, format!("is held by pid {pid} ({application}); `run` waits for it"))
-        .fix(format!("if that session is not needed: `SELECT pg_terminate_backend({pid})`"))
+    Finding::warning(subject, format!("is held by {holder}; `run` waits for it")).fix(format!(
+        "if that session is not needed: `SELECT pg_terminate_backend({})`",
+        holder.pid
+    ))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 mod waited_for;
 
+use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ SELECT slot.*, coalesce(slot.database = current_database(), false) AS is_here,
        CASE WHEN slot.active_pid IS NOT NULL THEN json_build_object(
            'pid', slot.active_pid,
            'application_name', nullif(activity.application_name, ''),
+           'client_address', host(activity.client_addr),
            'is_busy', $is_busy$ IS TRUE,
            'reported', CASE WHEN sender.state IS NOT NULL
                             THEN coalesce(sender.reply_time::text, 'never') END
@@ -91,15 +93,32 @@ pub struct SlotInfo {
 }
 
 /// The backend that holds a slot.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Holder {
+    /// The process on the database server. Killing it makes PostgreSQL restart, so never advise stopping it.
     pub pid: i32,
     pub application_name: Option<String>,
+    /// `None` for a Unix socket, and for another role's connection without `pg_monitor`.
+    pub client_address: Option<String>,
     /// When its client reported last, by the client's own clock, or `never`; unknown without
     /// `pg_monitor`.
     pub reported: Option<String>,
     /// It is decoding, and may not have read its client's reports yet.
     pub is_busy: bool,
+}
+
+/// Names the client, which is what an operator can stop, and says whose the pid is.
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.application_name {
+            Some(name) => write!(f, "client `{name}`")?,
+            None => f.write_str("a client without an application name")?,
+        }
+        if let Some(address) = &self.client_address {
+            write!(f, " at {address}")?;
+        }
+        write!(f, " (PostgreSQL backend pid {})", self.pid)
+    }
 }
 
 impl SlotInfo {

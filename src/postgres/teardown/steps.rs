@@ -5,6 +5,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 
 use super::leaving::Leaving;
+use super::leftovers::LeftoverSearch;
 use crate::postgres::client::SqlSession;
 use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::quote::{TableName, literal};
@@ -89,11 +90,13 @@ async fn transaction(session: &SqlSession, sql: &str) -> Result<(), Failure> {
     session.ddl("dropping the relay's database objects", sql, LOCK_RETRIES).await
 }
 
-/// The steps that remove a relay, or all shards of the set `set`, in the order in which they are done.
+/// The steps that remove a relay, or all shards of the set `set`, in the order in which they are done. They end with
+/// what stays, which includes the privileges of the relay's `role`, if that is known.
 pub async fn steps(
     session: &SqlSession,
     set: Option<&str>,
     all: &[Leaving],
+    role: Option<&str>,
 ) -> Result<Vec<DropStep>, Failure> {
     let (mut steps, mut others) = (Vec::new(), 0);
     let names: Vec<&str> = all.iter().filter_map(|it| it.name.as_deref()).collect();
@@ -110,6 +113,7 @@ pub async fn steps(
     if let Some(first) = all.first().filter(|_| has_receipts) {
         steps.extend(first.receipts(session, &names).await?);
     }
+    let mut drops_schema = false;
     if let Some(first) = all.first().filter(|it| others == 0 && !it.tables.is_empty()) {
         let kept = |name| {
             DropStep::Keep(
@@ -118,9 +122,12 @@ pub async fn steps(
             )
         };
         steps.extend(schedule::existing_tables(session).await?.into_iter().map(kept));
-        steps.push(first.schema(session, has_receipts).await?);
+        let schema_step = first.schema(session, has_receipts).await?;
+        drops_schema = matches!(schema_step, DropStep::Drop(..));
+        steps.push(schema_step);
     }
     steps.extend(all.iter().flat_map(Leaving::reader_and_slot));
+    steps.extend(LeftoverSearch { session, leaving: all, role, drops_schema }.steps().await);
     Ok(steps)
 }
 
@@ -258,7 +265,7 @@ impl Leaving {
         // Waits until it has ended: then nobody is as fast as the next statement.
         let end = slot.holder.as_ref().map(|holder| {
             let end = format!("SELECT pg_terminate_backend({}, 5000)", holder.pid);
-            DropStep::End(format!("pid {}, the reader of slot {name}", holder.pid), end)
+            DropStep::End(format!("the connection of {holder} to slot {name}"), end)
         });
         end.into_iter().chain([DropStep::DropSlot(what, drop)]).collect()
     }

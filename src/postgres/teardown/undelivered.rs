@@ -29,30 +29,34 @@ impl Leaving {
         if let Some(holder) =
             self.slot.as_ref().filter(|slot| slot.is_here).and_then(|slot| slot.holder.as_ref())
         {
-            let application = holder.application_name.as_deref().unwrap_or("no application name");
+            let application = holder.application_name.as_deref().unwrap_or_default();
             // A slot that stays may have any other reader.
             if self.drops_slot || application.starts_with("pgoutbox:") {
-                let pid = holder.pid;
-                let message = format!("slot `{name}` is in use by pid {pid} ({application})");
+                let message = format!("slot `{name}` is in use by {holder}");
                 return Ok(Some(
                     Failure::fixable(message)
-                        .fix("stop that process first, or terminate its connection:"),
+                        .fix("stop that client first, or terminate its connection:"),
                 ));
             }
         }
-        if self.has_marker
-            && let Some(holder) = lease::other_holder(session, name).await?
-        {
+        if let Some(holder) = self.polling_process(session).await? {
             let message = format!("the relay with slot `{name}` is running as {holder}");
             return Ok(Some(
-                Failure::fixable(message)
-                    .fix("stop that process first, or remove its state anyway:"),
+                Failure::fixable(message).fix("stop that relay first, or remove its state anyway:"),
             ));
         }
         let lost = self.undelivered(session, slots, name).await?;
         Ok(lost.map(|(lost, fix)| {
             Failure::fixable(format!("the relay with slot `{name}` {lost}")).fix(fix)
         }))
+    }
+
+    /// The relay process that holds the polling lease, as `pid 7 on web-1`.
+    pub async fn polling_process(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
+        match &self.name {
+            Some(name) if self.has_marker => lease::other_holder(session, name).await,
+            _ => Ok(None),
+        }
     }
 
     async fn undelivered(

@@ -10,6 +10,8 @@ use crate::support::{
 };
 
 mod drop;
+mod leftovers;
+mod mistakes;
 mod init;
 mod publication;
 mod migration;

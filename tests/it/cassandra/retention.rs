@@ -106,7 +106,7 @@ async fn a_dropped_group_or_pruned_topic_resumes_where_its_sweeps_were() {
     let (first, settings) = (scene.insert(1, 0).await, scene.settings.clone());
     let mut relay = Relay::streaming(&settings).await;
     scene.wait_committed("billing", &first).await;
-    fails(&settings, "drop", &["is in use by pid"]);
+    fails(&settings, "drop --shard 0", &["removes all shards", "is in use by pid"]);
     relay.terminate().await;
     succeeds(&settings, "drop");
     assert_eq!(

@@ -121,7 +121,7 @@ async fn every_state_is_shown_with_its_cause_and_what_to_type() {
     standby.wait_state("standby").await;
     browser.open(&address(&second)).await;
     browser.wait_for("#state", &["standby"]).await;
-    browser.wait_for("#sentence", &["lot", "is held by pid"]).await;
+    browser.wait_for("#sentence", &["lot", "is held by client"]).await;
     assert!(standby.terminate().await.success());
     browser.wait_for("#state", &["no response"]).await;
 

@@ -79,6 +79,11 @@ impl Relay {
         this
     }
 
+    /// Presses Ctrl-C at the terminal of [`Relay::typed_on_a_terminal`].
+    pub(crate) fn interrupt(&mut self) {
+        self.process.write("\x03");
+    }
+
     fn spawn(mut command: Command, port: u16, file: Option<ConfigFile>) -> Self {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let lines = Lines::default();

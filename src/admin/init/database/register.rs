@@ -68,6 +68,12 @@ impl Init<'_> {
         let backfill = self.options.backfill.or((!self.options.is_manual).then_some(true));
         let existing = self.existing(added, backfill).await?;
         let removed = self.removed_tables(&known, &catalog).await;
+        if !removed.is_empty() {
+            let warning = format!("`--prune` will remove {}", removed.join("; and "));
+            // One wait covers all shards.
+            let skips_countdown = self.options.skips_countdown || source.sharding.own.index > 0;
+            self.observer.warn_before_change(&warning, skips_countdown)?;
+        }
         let mut edit = Edit::begin(session, name).await?;
         let View { stored, catalog, .. } = View::require(session, source).await?;
         let mut state = stored.state(&catalog, Some(source));

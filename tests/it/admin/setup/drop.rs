@@ -20,7 +20,11 @@ async fn drop(database: &Database, settings: &Settings, arguments: &[&str]) -> E
 }
 
 /// The same where it must succeed, and what it said.
-async fn dropped(database: &Database, settings: &Settings, arguments: &[&str]) -> String {
+pub(super) async fn dropped(
+    database: &Database,
+    settings: &Settings,
+    arguments: &[&str],
+) -> String {
     let ended = drop(database, settings, arguments).await;
     assert!(ended.success, "{ended:?}");
     ended.stdout
@@ -55,18 +59,19 @@ async fn drop_removes_what_init_made_and_a_second_one_finds_nothing(server: Serv
     assert_eq!(there(&database).await, made);
 
     let said = dropped(&database, &settings, &[]).await;
+    let (removed, kept) = said.split_at(said.find("kept ").unwrap());
     assert_eq!(
-        said,
+        removed,
         format!(
             "dropped  publication {name}\ndropped  relay state for slot {name}\n\
              dropped  receipts of {name}\ndropped  schema pgoutbox: no relays remain\ndropped  slot {name}\n"
         )
     );
-    assert_eq!(planned, said.replace("dropped ", "drop    "));
+    assert_eq!(planned, said.replace("dropped ", "drop    ").replace("kept ", "keep "));
     assert_eq!(there(&database).await, [""; 0]);
     assert_eq!(database.sql().value("SELECT count(*) FROM outbox").await.as_deref(), Some("1"));
 
-    assert_eq!(dropped(&database, &settings, &[]).await, "nothing to drop\n");
+    assert_eq!(dropped(&database, &settings, &[]).await, format!("nothing to drop\n{kept}"));
     init(&database, &settings, &[]).await;
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
 }
@@ -78,8 +83,9 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     let made = there(&database).await;
     let mut relay = Relay::streaming(&settings).await;
     let held = database.walsender().await.unwrap().pid;
-    refuses(&database, &settings, &["is in use by pid", &held.to_string(), "pgoutbox:orders"])
-        .await;
+    // Killing the backend would restart PostgreSQL, so the fix must be about the client.
+    let client = format!("client `pgoutbox:orders` at 127.0.0.1 (PostgreSQL backend pid {held})");
+    refuses(&database, &settings, &[&client, "stop that client first"]).await;
     assert!(relay.terminate().await.success());
 
     insert(&database).await;
@@ -100,7 +106,10 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     // What it says to type also ends a reader.
     let _relay = Relay::streaming(&settings).await;
     let said = dropped(&database, &settings, &["--force"]).await;
-    assert!(said.contains("stopped  pid ") && said.contains("2 parked events"), "{said}");
+    assert!(
+        said.contains("stopped  the connection of client") && said.contains("2 parked events"),
+        "{said}"
+    );
     assert_eq!(there(&database).await, [""; 0]);
 }
 

@@ -42,7 +42,8 @@ async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
     outbox.says("wait", 1, &["`100` in `public.outbox`", "audit"]);
     assert_eq!(outbox.state(100), "unaccounted");
 
-    outbox.says("audit --resend", 0, &["1 event"]);
+    // A reason must not turn the resend into `--accept`.
+    outbox.says("audit --resend --reason repair", 0, &["1 event", "`--reason` has no effect"]);
     assert_eq!(payloads(&relay), ["1", "100"]);
     outbox.wait_cleaned("").await;
     relay
@@ -63,6 +64,7 @@ async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Serve
     outbox.says("audit", 1, &["2 in public.outbox"]);
     outbox.says("audit --accept --reason WHY", 2, &["a reason is required"]);
     outbox.says("audit --accept --reason copied --id 3", 1, &["no unaccounted row has the ID `3`"]);
+    outbox.says("audit --json --reason copied", 1, &["`--reason` has no effect", "unaccounted"]);
     outbox.says("audit --accept --reason copied", 0, &["1 row"]);
     outbox.says("audit", 0, &[]);
     outbox.wait_cleaned("").await;

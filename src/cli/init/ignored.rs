@@ -1,0 +1,41 @@
+//! Warns about options that the chosen form of `init` ignores.
+//!
+//! Released versions accept these combinations, so they cannot become errors. Some pass the parser only because it waives
+//! a required option if another option conflicts with it.
+
+use super::InitArgs;
+use crate::cli::prompt;
+
+/// Prints one warning that names all ignored options. It counts down if the command will then set up a relay.
+pub(super) fn warn(arguments: &InitArgs) {
+    let InitArgs { setup, print, migration, example, inbox, .. } = arguments;
+    let is_for_relay = !example && !inbox;
+    let options = [
+        // Each row has the option, whether it was given, and whether this form uses it.
+        ("--shard", arguments.config.shard.is_some(), false),
+        ("--role", arguments.role.is_some(), *inbox),
+        ("--schedule-only", arguments.schedule_only, *migration),
+        ("--partitioned", setup.partitioned, is_for_relay),
+        ("--notify", setup.notify, is_for_relay),
+        ("--share-publication", setup.share_publication, is_for_relay),
+        ("--prune", setup.prune, is_for_relay),
+        ("--existing", setup.existing.is_some(), is_for_relay),
+        ("--existing-where", setup.existing_where.is_some(), is_for_relay),
+    ];
+    let ignored = options.iter().filter(|(_, is_given, is_used)| *is_given && !is_used);
+    let names: Vec<String> = ignored.map(|(name, ..)| format!("`{name}`")).collect();
+    if names.is_empty() {
+        return;
+    }
+
+    let action = if *example {
+        "only prints a configuration"
+    } else if *inbox {
+        "only sets up an inbox"
+    } else {
+        "sets up the whole relay, with all its shards, for the configured role"
+    };
+    let warning = format!("ignoring {}: this command {action}", names.join(", "));
+    let changes_relay = is_for_relay && !print;
+    prompt::warn_and_count_down(&warning, setup.yes || !changes_relay);
+}

@@ -1,0 +1,163 @@
+//! Names what `drop` leaves on the application's tables: indexes, daily partitions and the privileges of the relay's role.
+//!
+//! `init` does not record what it has built or granted, and the application may have come to rely on it. So `drop`
+//! only prints the statements that remove these things.
+
+use serde::Deserialize;
+
+use super::leaving::Leaving;
+use super::privileges::Privileges;
+use crate::postgres::client::SqlSession;
+use crate::postgres::setup::live;
+use crate::postgres::store::Stored;
+use crate::postgres::table::{Catalog, Mark, Table};
+use crate::primitives::failure::Failure;
+use crate::report::teardown::DropStep;
+
+/// The indexes of table `$1` that `init` may have built for one of the columns `$2`. `init` lets PostgreSQL choose the
+/// name, which is predictable unless it is truncated or the index has an expression.
+const INDEXES: &str = "\
+SELECT format('%I.%I', nspname, index.relname) AS name
+FROM pg_index
+JOIN pg_class AS index ON index.oid = indexrelid
+JOIN pg_class AS outbox ON outbox.oid = indrelid
+JOIN pg_namespace AS schema ON schema.oid = index.relnamespace
+WHERE indrelid = $1 AND NOT indisunique AND index.relname ~ '_idx[0-9]*$'
+  AND EXISTS (SELECT FROM pg_attribute
+              WHERE attrelid = indrelid AND attname::text = ANY ($2::text[])
+                AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0]))
+  AND (octet_length(index.relname) > 60 OR indexprs IS NOT NULL
+       OR regexp_replace(index.relname, '_idx[0-9]*$', '') = (
+           SELECT outbox.relname || '_' || string_agg(attname, '_' ORDER BY place)
+           FROM unnest(indkey::int2[]) WITH ORDINALITY AS key (number, place)
+           JOIN pg_attribute ON attrelid = indrelid AND attnum = number))
+ORDER BY 1";
+
+/// Starts a line below the text of a step, so that a statement can be copied by itself.
+const STATEMENT_LINE: &str = "\n           ";
+
+/// Finds what stays after the `leaving` relay, or set of shards, is dropped.
+pub(super) struct LeftoverSearch<'a> {
+    pub(super) session: &'a SqlSession,
+    pub(super) leaving: &'a [Leaving],
+    /// The role that the relay connects as, if it is known.
+    pub(super) role: Option<&'a str>,
+    /// Whether the schema `pgoutbox` is dropped, and with it all privileges on its objects.
+    pub(super) drops_schema: bool,
+}
+
+#[derive(Deserialize)]
+struct FoundIndex {
+    /// Qualified and quoted for SQL.
+    name: String,
+}
+
+impl LeftoverSearch<'_> {
+    /// A failure to list them becomes a step too, because it must not keep an operator from dropping a slot.
+    pub(super) async fn steps(&self) -> Vec<DropStep> {
+        self.find().await.unwrap_or_else(|failure| {
+            let what = "any indexes and privileges from `init`".to_owned();
+            vec![DropStep::Keep(what, format!("cannot list them: {failure}"))]
+        })
+    }
+
+    async fn find(&self) -> Result<Vec<DropStep>, Failure> {
+        let Some(relay) = self.leaving.first() else { return Ok(Vec::new()) };
+        let Some(source) = &relay.source else { return Ok(Vec::new()) };
+        let (dropped, remaining): (Vec<_>, Vec<_>) =
+            relay.relays.iter().partition(|stored| self.is_leaving(stored));
+
+        // The state also knows the tables that were removed from the configuration.
+        let stored_oids = dropped.iter().flat_map(|stored| stored.oids()).collect();
+        let catalog = Catalog::read(self.session, source, stored_oids).await?;
+        let tables: Vec<_> = catalog.tables.values().chain(catalog.others.values()).collect();
+
+        let mut steps = Vec::new();
+        for table in &tables {
+            if !remaining.iter().any(|stored| stored.oids().contains(&table.oid)) {
+                steps.extend(self.indexes(table, &dropped).await?);
+                steps.extend(self.daily_partitions(table).await?);
+            }
+        }
+        if let Some(role) = self.role {
+            let oids: Vec<u32> = tables.iter().flat_map(|it| it.members.iter().copied()).collect();
+            let privileges = Privileges::read(self.session, role, &oids, self.drops_schema).await?;
+            steps.extend(privileges_step(role, &privileges, &remaining));
+        }
+        Ok(steps)
+    }
+
+    fn is_leaving(&self, stored: &Stored) -> bool {
+        self.leaving.iter().any(|it| it.name.as_ref() == Some(&stored.row.slot))
+    }
+
+    async fn indexes(&self, table: &Table, dropped: &[&Stored]) -> Result<Vec<DropStep>, Failure> {
+        let stored_marks = dropped.iter().filter_map(|stored| stored.entry(table)?.mark.clone());
+        let marks = stored_marks.chain(Mark::of(table).ok().flatten());
+        let mut columns: Vec<String> = marks.map(|mark| mark.column).collect();
+        columns.extend(table.xid.clone());
+        columns.extend(table.order.clone());
+
+        let found: Vec<FoundIndex> =
+            self.session.read("listing indexes", INDEXES, &[&table.oid, &columns]).await?;
+        // PostgreSQL cannot drop the index of a partitioned table concurrently.
+        let (caution, command) = match table.is_partitioned {
+            true => (", which locks the table", "SET lock_timeout = '500ms'; DROP INDEX"),
+            false => ("", "DROP INDEX CONCURRENTLY"),
+        };
+        let step = |FoundIndex { name }| {
+            let advice = format!(
+                "it matches an index that `init` builds; if the application does not need it, drop it{caution}:"
+            );
+            DropStep::Keep(
+                format!("index {name}"),
+                format!("{advice}{STATEMENT_LINE}{command} {name};"),
+            )
+        };
+        Ok(found.into_iter().map(step).collect())
+    }
+
+    async fn daily_partitions(&self, table: &Table) -> Result<Option<DropStep>, Failure> {
+        if !table.is_partitioned || !live::partitioning(self.session, &table.name).await?.is_daily {
+            return Ok(None);
+        }
+        let why = "no relay creates or drops them any more, so later rows will go to the default partition";
+        Ok(Some(DropStep::Keep(
+            format!("daily partitions of table {}", table.name),
+            why.to_owned(),
+        )))
+    }
+}
+
+/// The state does not record a relay's role, so only the operator knows whether a `remaining` relay shares it.
+fn privileges_step(role: &str, privileges: &Privileges, remaining: &[&Stored]) -> Option<DropStep> {
+    if privileges.revocations.is_empty() {
+        return None;
+    }
+    let what = format!("privileges of role {role}");
+    if privileges.is_application_role {
+        let why = "it owns or writes to an outbox table, so the application may need them";
+        return Some(DropStep::Keep(what, why.to_owned()));
+    }
+
+    let mut advice = String::new();
+    if let Some(object) = &privileges.other_use {
+        advice.push_str(&format!(
+            "it also owns or has privileges on {object}, which `init` does not grant; "
+        ));
+    }
+    let mut relay_names: Vec<&str> = remaining.iter().map(|stored| stored.set()).collect();
+    relay_names.dedup();
+    if relay_names.is_empty() {
+        advice.push_str("if nothing else connects as this role, revoke them:");
+    } else {
+        advice.push_str(&format!(
+            "revoke them only if no remaining relay ({}) or other client connects as this role:",
+            relay_names.join(", ")
+        ));
+    }
+    for statement in &privileges.revocations {
+        advice.push_str(&format!("{STATEMENT_LINE}{statement};"));
+    }
+    Some(DropStep::Keep(what, advice))
+}

@@ -1,0 +1,36 @@
+//! Reads which of a role's privileges exist for the sake of a relay, and builds the statements that revoke them.
+
+use serde::Deserialize;
+
+use crate::postgres::client::SqlSession;
+use crate::primitives::failure::Failure;
+
+const QUERY: &str = include_str!("privileges.sql");
+
+/// What a relay's role keeps after the relay is dropped.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Privileges {
+    /// Statements without a semicolon.
+    pub(super) revocations: Vec<String>,
+    /// Whether the role owns an outbox table or inserts into it, so that revoking could fail the application's writes.
+    pub(super) is_application_role: bool,
+    /// One other object that would still make `DROP ROLE` fail, in words.
+    pub(super) other_use: Option<String>,
+}
+
+impl Privileges {
+    /// `tables` are the OIDs of the outbox tables and their partitions. If `drops_schema`, the objects in the schema
+    /// `pgoutbox` are ignored, because they are about to be dropped.
+    pub(super) async fn read(
+        session: &SqlSession,
+        role: &str,
+        tables: &[u32],
+        drops_schema: bool,
+    ) -> Result<Self, Failure> {
+        let tables: Vec<i64> = tables.iter().copied().map(i64::from).collect();
+        let mut found: Vec<Self> =
+            session.read("listing privileges", QUERY, &[&role, &tables, &drops_schema]).await?;
+        // There is no row if the role does not exist.
+        Ok(found.pop().unwrap_or_default())
+    }
+}

@@ -1,0 +1,154 @@
+//! Commands that are aimed at the wrong relay or server, or whose options do more or less than they seem to.
+
+use std::fs;
+
+use super::*;
+use crate::support::run_parked;
+
+on_postgres!(
+    commands_do_not_act_on_another_relay_at_the_configured_address,
+    an_administrator_url_of_another_server_gets_a_warning,
+    irreversible_options_warn_first_and_count_down_at_a_terminal,
+    init_names_the_options_that_it_ignores
+);
+
+/// A database with the cases' outbox, and the configuration of its relay.
+async fn prepared(server: Server, mode: &str) -> (Database, Settings) {
+    let database = Database::create(server, "mistake").await;
+    database.create_outbox().await;
+    database
+        .sql()
+        .run("ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 DEFAULT pg_current_xact_id()")
+        .await;
+    let settings = settings(&database).with("source.postgres.mode", mode);
+    init(&database, &settings, &[]).await;
+    (database, settings)
+}
+
+fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: Server) {
+    // A polling relay has no replication slot to be recognized by.
+    let (database, running) = prepared(server, "table").await;
+    let routes = json!([{"sink": "out", "match": {"aggregate_type": "order"}}]);
+    let running = running.with("routes", routes).with_short_waits();
+    let _relay = Relay::streaming(&running).await;
+    database.insert("unrouted", "a", 1).await;
+    database.wait_parked([1]).await;
+
+    let stopped = running.clone().with("source.postgres.slot", "billing");
+    let skip = ["skip", "--all", "--reason", "a test"];
+    for words in [&skip[..], &["retry", "--all"]] {
+        let output = run_parked(&stopped, words);
+        assert!(!output.status.success(), "{output:?}");
+        assert!(stderr(&output).contains("another relay answers at"), "{output:?}");
+    }
+    assert_eq!(database.parked("parked").await, [1]);
+    let status = command(&stopped, "status", &["--json"]).await;
+    assert!(!status.success && status.stderr.contains("has slot `billing`"), "{status:?}");
+
+    // Another address may lead to the same database, so that is only a warning.
+    let moved_url = database.relay_url().replace("127.0.0.1", "localhost");
+    let moved = running.clone().with("source.postgres.url", moved_url);
+    let output = run_parked(&moved, &["retry", "--all"]);
+    assert!(output.status.success(), "{output:?}");
+    assert!(stderr(&output).contains("has database `localhost:"), "{output:?}");
+    let output = run_parked(&running, &["retry", "--all"]);
+    assert!(output.status.success() && !stderr(&output).contains("warning"), "{output:?}");
+
+    // `--url` may name any relay.
+    let url = format!("http://127.0.0.1:{}", running.http_port());
+    let output = run_parked(&stopped, &[&skip[..], &["--url", &url]].concat());
+    assert!(output.status.success(), "{output:?}");
+    assert!(stderr(&output).contains("warning: the relay at"), "{output:?}");
+    assert_eq!(database.parked("skipped").await, [1]);
+}
+
+async fn an_administrator_url_of_another_server_gets_a_warning(server: Server) {
+    let (staging, settings) = prepared(server, "table").await;
+    let name = staging.name();
+    let production = PrivatePostgres::start(server, &[]).await;
+    production.cluster().connect("postgres").await.run(&format!("CREATE DATABASE {name}")).await;
+    let other_server = production.cluster().url(name);
+    let same_server = staging.admin_url().replace("127.0.0.1", "localhost");
+
+    let commands: [(&'static str, &[&str]); 4] =
+        [("init", &[]), ("recover", &[]), ("reshard", &["--to", "1"]), ("drop", &[])];
+    for (name, arguments) in commands {
+        for (url, warns) in [(&other_server, true), (&same_server, false)] {
+            let ended = command(&settings, name, &[arguments, &["--url", url]].concat()).await;
+            let has_warning = ended.stderr.contains("which is not the server of the configuration");
+            assert_eq!(has_warning, warns, "{name}: {ended:?}");
+        }
+    }
+}
+
+async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Server) {
+    let (database, settings) = prepared(server, "table").await;
+    let retired = "CREATE TABLE retired (LIKE outbox INCLUDING ALL)";
+    database.sql().run(retired).await;
+    let table = json!({"table": "public.outbox", "retention": {"keep": "7d"}});
+    let both = settings.clone().with("source.postgres.tables", json!([table, "public.retired"]));
+    init(&database, &both, &[]).await;
+    database.sql().run(&format!("GRANT DELETE ON retired TO {}", database.name())).await;
+    database.insert("order", "a", 1).await;
+
+    let harmless: [(&'static str, &[&str]); 2] = [("recover", &[]), ("clean", &["--keep", "8d"])];
+    let one = settings.with("source.postgres.tables", json!([table]));
+    for (name, arguments) in harmless {
+        let ended = command(&one, name, arguments).await;
+        assert!(ended.success && !ended.stderr.contains("warning"), "{name}: {ended:?}");
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("relay.yaml");
+    let prune = format!("init --prune --url {}", database.admin_url());
+    let risky = [
+        (&both, "clean --keep 1m", "public.outbox for 7d, public.retired forever"),
+        (&both, "clean --shard 0", "deletes the rows of all shards"),
+        (&both, "recover --skip", "will not send 1 row of public.outbox"),
+        (&both, "recover --all", "will send 1 row, including any"),
+        (&one, &*prune, "`--prune` will remove table public.retired"),
+    ];
+    for (settings, line, warning) in risky {
+        fs::write(&file, settings.text()).unwrap();
+        let line = format!("{} {line} -c {}", settings.program.display(), file.display());
+
+        let mut waiting = Relay::typed_on_a_terminal(&line, "");
+        waiting.wait_for_log(&["warning: ", warning]).await;
+        waiting.interrupt();
+        assert!(!waiting.wait_exit().await.success(), "{}", waiting.whole_log());
+
+        // The same warning shows that the canceled command has changed nothing.
+        let mut confirmed = Relay::typed_on_a_terminal(&format!("{line} --yes"), "");
+        assert!(confirmed.wait_exit().await.success(), "{}", confirmed.whole_log());
+        let output = confirmed.whole_log();
+        assert!(output.contains(warning) && !output.contains("Continuing in"), "{output}");
+    }
+}
+
+async fn init_names_the_options_that_it_ignores(server: Server) {
+    let (database, settings) = prepared(server, "table").await;
+    let url = database.admin_url();
+    let cases: [(&[&str], &str); 3] = [
+        (&["--schedule-only"], "ignoring `--schedule-only`: this command sets up the whole relay"),
+        (&["--create-table", "--role", "app", "--shard", "0"], "ignoring `--shard`, `--role`"),
+        (
+            &["--inbox", "--partitioned"],
+            "ignoring `--partitioned`: this command only sets up an inbox",
+        ),
+    ];
+    for (arguments, warning) in cases {
+        let ended = command(&settings, "init", &[arguments, &["--url", &url]].concat()).await;
+        assert!(ended.success && ended.stderr.contains(warning), "{ended:?}");
+    }
+
+    let program = settings.program.display();
+    let mut example =
+        Relay::typed(&format!("{program} init --example --existing send --url {url}"));
+    assert!(example.wait_exit().await.success());
+    let output = example.whole_log();
+    assert!(output.contains("ignoring `--existing`: this command only prints"), "{output}");
+}
