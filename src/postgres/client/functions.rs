@@ -8,6 +8,9 @@ use crate::primitives::unit::parse_duration;
 
 const SNAPSHOT: &str = "SELECT coalesce($1::text::pg_snapshot, pg_current_snapshot())::text";
 
+/// The SQLSTATE class of invalid values.
+const DATA_EXCEPTION: &str = "22";
+
 const END: &str = "SELECT pg_terminate_backend($1)";
 
 /// Validates the given `pg_snapshot`, or returns the current one.
@@ -52,7 +55,11 @@ pub async fn parse_time(
     let sql = "SELECT (extract(epoch FROM $1::text::timestamptz) * 1000000)::bigint";
     let read = session.query_one(&format!("parsing the time `{text}`"), sql, &[&text]).await;
     let read = read.map_err(|failure| {
-        failure
+        // The server's message for a data exception is withheld, although it quotes only `text`.
+        if !failure.peer_code().is_some_and(|code| code.starts_with(DATA_EXCEPTION)) {
+            return failure;
+        }
+        Failure::fixable(format!("`{text}` is not a time"))
             .fix("use a timestamp or an age, such as `--since '2026-01-02 03:04'` or `--since 2h`")
     })?;
     Ok(Some(Timestamp::from_micros(read.get(0))))
