@@ -21,7 +21,6 @@ mod rows;
 
 pub use doctor::replication_connection;
 pub use kafka::compacted;
-pub use rows::destinations_of;
 pub(super) use sinks::RowSample;
 
 use std::time::Duration;

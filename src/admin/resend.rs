@@ -1,12 +1,17 @@
 //! `pgoutbox resend`: validates a request and stores it as a job for the relay.
 
+mod forecast;
+mod history;
 mod repair;
 
 use std::collections::BTreeSet;
 
+pub use self::forecast::{DestinationCount, ResendForecast};
+use self::history::note_on_previous;
 use super::connection;
-use crate::admin::check::{compacted, destinations_of};
+use crate::admin::check::compacted;
 use crate::config::{Config, NameRules, PostgresConfig, SinkConfig, TargetConfig};
+use crate::outbox::OutboxEvent;
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::functions::wal_end;
 use crate::postgres::client::{Settings, SqlSession};
@@ -15,13 +20,15 @@ use crate::postgres::resend::{
 };
 use crate::postgres::store::incomplete::{self, IncompleteEntry};
 use crate::postgres::store::resend_job::ResendLayout;
+use crate::postgres::store::{Stored, parked};
 use crate::primitives::advice::{INIT, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
+use crate::relay::parked::ParkedUnit;
 use crate::report::resend::{MAX_REASONS, ResendProgress, ResendStatus};
-use crate::routing::{Destination, ResendTarget, Router};
+use crate::routing::{Destination, ResendTarget, Router, ordering_hash};
 
 /// The events to resend and their destination; see `pgoutbox resend --help`.
 #[derive(Default)]
@@ -69,8 +76,12 @@ pub trait ResendStore {
 
 pub struct ResendPlan<R> {
     pub request: R,
+    /// The selected events, including those that will be omitted.
     pub events: u64,
     pub keys: u64,
+    pub forecast: ResendForecast,
+    /// Names the relay and its database, so that an operator notices a wrong configuration file.
+    pub relay: String,
     /// What the selection misses or adds.
     pub notes: Vec<String>,
 }
@@ -79,18 +90,27 @@ pub struct ResendPlan<R> {
 pub struct ResendJobs {
     session: SqlSession,
     set: String,
+    /// As in [`ResendPlan::relay`].
+    relay: String,
     shards: Vec<(String, Config<PostgresConfig>)>,
 }
 
 impl ResendJobs {
     pub async fn open(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let named = |shard: Config<PostgresConfig>| Some((shard.source.slot.clone()?, shard));
-        let shards: Option<_> = config.selected_shards().into_iter().map(named).collect();
+        let shards: Option<Vec<_>> = config.selected_shards().into_iter().map(named).collect();
         let shards = shards
             .ok_or_else(|| Failure::configuration("`resend` requires `source.postgres.slot`"))?;
-        let session =
-            connection::to_state(config, &Settings::of(config)?, "pgoutbox resend").await?;
-        Ok(Self { session, set: config.source.sharding.set.clone().unwrap_or_default(), shards })
+        let settings = Settings::of(config)?;
+        let session = connection::to_state(config, &settings, "pgoutbox resend").await?;
+
+        let mut relay = format!("`{}` on {settings}", config.name);
+        let shard_count = config.all_shards().len();
+        if shards.len() < shard_count {
+            relay.push_str(&format!(", only {} of its {shard_count} shards", shards.len()));
+        }
+        let set = config.source.sharding.set.clone().unwrap_or_default();
+        Ok(Self { session, set, relay, shards })
     }
 }
 
@@ -104,8 +124,9 @@ impl ResendStore for ResendJobs {
     ) -> Result<Option<ResendPlan<Self::Request>>, Failure> {
         let (mut request, mut no_events, asked_at) = (Vec::new(), None, Timestamp::now());
         let mut notes = BTreeSet::new();
+        let mut forecast = ResendForecast::new(options.redirect());
         for (slot, config) in &self.shards {
-            match plan(&self.session, config, options, &mut notes).await? {
+            match plan(&self.session, slot, config, options, &mut forecast, &mut notes).await? {
                 None => return Ok(None),
                 Some(Ok(job)) => request.push((slot.clone(), ResendJob { asked_at, ..job })),
                 Some(Err(failure)) => no_events = Some(failure),
@@ -114,17 +135,23 @@ impl ResendStore for ResendJobs {
         if let Some(failure) = no_events.filter(|_| request.is_empty()) {
             return Err(failure);
         }
-        let (count, mut events, mut keys) = (request.len(), 0, 0);
+        let shard_count = request.len();
+        let mut events = 0;
+        let mut keys = 0;
         for (_, job) in &mut request {
-            job.rate = job.rate.map(|rate| (rate / count).max(1));
-            (events, keys) = (events + job.events, keys + job.keys);
+            job.rate = job.rate.map(|rate| (rate / shard_count).max(1));
+            events += job.events;
+            keys += job.keys;
         }
-        Ok(Some(ResendPlan {
-            request,
-            events,
-            keys,
-            notes: notes.into_iter().take(MAX_REASONS).collect(),
-        }))
+
+        if options.only
+            && let Some((_, config)) = self.shards.first()
+        {
+            refuse_compacted(config, &forecast).await?;
+        }
+        let mut notes: Vec<_> = notes.into_iter().take(MAX_REASONS).collect();
+        notes.extend(forecast.note_on_later_events());
+        Ok(Some(ResendPlan { request, events, keys, forecast, relay: self.relay.clone(), notes }))
     }
 
     async fn apply(&self, jobs: &Self::Request) -> Result<(), Failure> {
@@ -166,8 +193,10 @@ impl ResendStore for ResendJobs {
 /// One relay's job, or why it has no events to resend. `None` if the options contain no selection.
 async fn plan(
     session: &SqlSession,
+    slot: &str,
     config: &Config<PostgresConfig>,
     options: &ResendOptions,
+    forecast: &mut ResendForecast,
     notes: &mut BTreeSet<String>,
 ) -> Result<Option<Result<ResendJob, Failure>>, Failure> {
     let filter = ResendFilter {
@@ -186,35 +215,30 @@ async fn plan(
     let to = options.target(config)?;
     let mut router = Router::new(config);
     let tables = ResendTable::all(session, config, &mut router, &filter, options.only).await?;
-    let mut totals = ResendTotals::default();
+    let is_initialized = Stored::read(session, slot).await?.is_some();
+    let parked_units =
+        if is_initialized { parked::units(session, slot).await? } else { Vec::new() };
+
+    let mut events = 0;
+    let mut keys = 0;
     for table in &tables {
-        let ResendTotals { events, keys } = table.count(session).await?;
-        if events > 0 && !table.has_order && !options.only {
+        let totals = count_table(session, table, &parked_units, &mut router, forecast).await?;
+        if totals.events > 0 && !table.has_order && !options.only {
             return Err(unordered(&table.table.name.to_string(), &table.table.name.sql()));
         }
-        if events > keys
+        if totals.events > totals.keys
             && !options.only
             && (table.table.order.is_none() || table.table.unordered_sequence.is_some())
         {
             notes.insert(format!("table `{}` does not record insertion order reliably, so a key can end on an old event; see docs/resend.md", table.table.name));
         }
-        totals = ResendTotals { events: totals.events + events, keys: totals.keys + keys };
+        events += totals.events;
+        keys += totals.keys;
     }
-    let ResendTotals { events, keys } = totals;
     if events == 0 {
         return Ok(Some(Err(none(&filter, &tables))));
     }
-    if options.only {
-        let mut destinations = Vec::new();
-        for it in &tables {
-            destinations.extend(
-                destinations_of(session, &mut router, &it.table.shape, &it.table.name, &it.rest())
-                    .await?,
-            );
-        }
-        refuse_compacted(config, &destinations, to.as_ref()).await?;
-    }
-    Ok(Some(Ok(ResendJob {
+    let job = ResendJob {
         filter,
         only: options.only,
         to,
@@ -226,26 +250,71 @@ async fn plan(
         is_canceled: false,
         progress: ResendProgress::default(),
         layout: Some(ResendLayout::default()),
-    })))
+    };
+
+    if !is_initialized {
+        notes.insert(format!("relay `{}` is not set up in this database: `{INIT}`", config.name));
+    } else if let Some(previous) = resend::read(session, slot).await? {
+        notes.extend(note_on_previous(&previous, &job));
+    }
+    Ok(Some(Ok(job)))
+}
+
+/// Adds the selected rows of one table to `forecast`.
+async fn count_table(
+    session: &SqlSession,
+    table: &ResendTable,
+    parked_units: &[ParkedUnit],
+    router: &mut Router,
+    forecast: &mut ResendForecast,
+) -> Result<ResendTotals, Failure> {
+    let shape = &table.table.shape;
+    let mut has_parked_keys = false;
+    for unit in parked_units {
+        if unit.schema == shape.schema
+            && unit.table == shape.table
+            && let Some(key) = &unit.key
+        {
+            forecast.omit_parked_key(ordering_hash(&unit.schema, &unit.table, key));
+            has_parked_keys = true;
+        }
+    }
+
+    // Grouping by key returns a row for every key, so it is done only if some keys will be omitted.
+    let mut parts = router.deciding_parts(shape);
+    if has_parked_keys {
+        parts.extend(router.key_columns(shape).parts);
+    }
+    let on_group = |event: &OutboxEvent, count: u64| forecast.add(router, event, count);
+    let totals = table.count(session, &parts, on_group).await?;
+    forecast.later_events += totals.events.saturating_sub(totals.matches);
+    Ok(totals)
 }
 
 impl ResendOptions {
+    fn redirect(&self) -> Option<ResendTarget> {
+        match (&self.topic, &self.exchange) {
+            (Some(topic), _) => Some(ResendTarget::Topic(topic.clone())),
+            (None, Some(exchange)) => {
+                Some(ResendTarget::Exchange(exchange.clone(), self.routing_key.clone()))
+            }
+            (None, None) => None,
+        }
+    }
+
+    /// Returns the redirect, after checking that some route has a destination of its kind.
     pub(super) fn target<S>(&self, config: &Config<S>) -> Result<Option<ResendTarget>, Failure> {
         let leads =
             |is_it: fn(&TargetConfig) -> bool| config.routes.iter().any(|it| is_it(&it.target));
         self.topic.iter().try_for_each(|name| check_destination(config, name))?;
         match (&self.topic, &self.exchange) {
             (Some(_), _) if !leads(|it| matches!(it, TargetConfig::Topic { .. })) => {
-                Err(Failure::configuration("no route sends to a topic").fix("use `--exchange`"))
+                Err(Failure::configuration("no route sends to a topic").fix("use `--to-exchange`"))
             }
             (_, Some(_)) if !leads(|it| matches!(it, TargetConfig::Exchange { .. })) => {
-                Err(Failure::configuration("no route sends to an exchange").fix("use `--topic`"))
+                Err(Failure::configuration("no route sends to an exchange").fix("use `--to-topic`"))
             }
-            (Some(topic), _) => Ok(Some(ResendTarget::Topic(topic.clone()))),
-            (_, Some(exchange)) => {
-                Ok(Some(ResendTarget::Exchange(exchange.clone(), self.routing_key.clone())))
-            }
-            (None, None) => Ok(None),
+            _ => Ok(self.redirect()),
         }
     }
 }
@@ -309,22 +378,20 @@ async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
     })
 }
 
-/// A compacted topic would keep the old event in place of the newest of its key. Each destination has the index of its sink.
+/// A compacted topic would keep the old event in place of the newest of its key.
 pub(super) async fn refuse_compacted<S>(
     config: &Config<S>,
-    destinations: &[(usize, Destination)],
-    to: Option<&ResendTarget>,
+    forecast: &ResendForecast,
 ) -> Result<(), Failure> {
+    let destinations = forecast.destinations();
     for (index, (name, sink)) in config.sinks.iter().enumerate() {
         let SinkConfig::Kafka(kafka) = sink else { continue };
-        let topic = |(sink, destination): &(usize, Destination)| match (destination, to) {
-            (Destination::Topic(_), Some(ResendTarget::Topic(topic))) if *sink == index => {
-                Some(topic.clone())
+        let mut topics = Vec::new();
+        for count in destinations.iter().filter(|count| usize::from(count.sink.0) == index) {
+            if let Destination::Topic(topic) = count.diverted_to.as_ref().unwrap_or(count.routed) {
+                topics.push(topic.to_string());
             }
-            (Destination::Topic(topic), _) if *sink == index => Some(topic.to_string()),
-            _ => None,
-        };
-        let mut topics: Vec<String> = destinations.iter().filter_map(topic).collect();
+        }
         topics.sort();
         topics.dedup();
         if let Some(topic) = compacted(kafka, &format!("pgoutbox-{name}"), topics).await?.first() {

@@ -3,6 +3,9 @@
 //! The command counts them, and leaves the request in the relay's row in `pgoutbox.relay`. The running relay does it, or the next
 //! one that runs; the command only watches.
 
+mod redirect;
+mod plan;
+mod requirement;
 mod progress;
 mod incomplete;
 
@@ -11,32 +14,35 @@ use std::process::ExitCode;
 use clap::{ArgGroup, Args};
 
 use self::progress::follow;
+use self::redirect::RedirectArgs;
+use self::requirement::Requirement;
 use super::parked::RelayLine;
-use super::screen::{note, print};
+use super::prompt::warn_and_count_down;
+use super::screen::{Screen, StatusLine, note};
 use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore};
 use crate::config::{Config, SourceConfig};
 use crate::postgres::resend::SelectedRow;
 use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
 use crate::relay::control::ParkedRequest;
 
 const EXAMPLES: &str = "\
 For each ordering key, the first selected event and all later events are resent. If a key may end on an old event,
 the command exits with code 1, and with PostgreSQL `status` names the key; see docs/resend.md.
 Resent records carry the `pgoutbox-resent` header. Live delivery continues.
+The command also exits with code 1 if it sends no event.
 
 Examples:
-  pgoutbox resend -c orders.yaml --key ord-17 --dry-run       # count the events
+  pgoutbox resend -c orders.yaml --key ord-17 --dry-run       # count the events per destination
   pgoutbox resend -c orders.yaml --key ord-17
   pgoutbox resend -c orders.yaml --aggregate-type order --since '2026-01-02 03:00' --rate 500
-  pgoutbox resend -c orders.yaml --since 2h --topic rebuild   # resend to another topic
+  pgoutbox resend -c orders.yaml --all --to-topic rebuild     # send all events to another topic
   pgoutbox resend -c orders.yaml                              # show the progress of the latest resend
   pgoutbox resend -c orders.yaml --incomplete                 # repair the keys that `status` names
   pgoutbox resend -c orders.yaml --cancel";
 
 /// The options that do not apply to incomplete keys.
-const OTHER_SELECTIONS: [&str; 10] = [
+const OTHER_SELECTIONS: [&str; 14] = [
     "id",
     "event_type",
     "aggregate_type",
@@ -44,7 +50,11 @@ const OTHER_SELECTIONS: [&str; 10] = [
     "until",
     "all",
     "only",
+    "to_topic",
+    "to_exchange",
     "topic",
+    "subject",
+    "path",
     "exchange",
     "no_wait",
 ];
@@ -85,21 +95,18 @@ pub(super) struct ResendArgs {
     /// Resend only the selected events, not later events with the same key; not allowed for compacted topics
     #[arg(long, requires = "wanted")]
     only: bool,
-    /// Resend to this topic, subject or path instead of the routed one
-    #[arg(long, requires = "wanted", conflicts_with = "exchange", visible_aliases = ["subject", "path"])]
-    topic: Option<String>,
-    /// Resend to this exchange instead of the routed one
-    #[arg(long, requires = "wanted")]
-    exchange: Option<String>,
-    /// Override each event's routing key
-    #[arg(long, value_name = "KEY", requires = "exchange")]
-    routing_key: Option<String>,
     /// Rate limit, in events per second
     #[arg(long, value_name = "NUMBER", requires = "wanted", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Count the events and keys without resending
+    /// Count the events per destination without resending
     #[arg(long, requires = "wanted")]
     dry_run: bool,
+    /// Exit with code 1 if any selected event is not sent; the others are still sent
+    #[arg(long, conflicts_with_all = ["no_wait", "cancel", "dismiss"])]
+    strict: bool,
+    /// Do not wait for 10 s after a warning at a terminal
+    #[arg(long)]
+    yes: bool,
     /// Return without waiting for the resend to finish
     #[arg(long)]
     no_wait: bool,
@@ -118,21 +125,34 @@ pub(super) struct ResendArgs {
     /// Why the keys are dismissed; it is printed with them
     #[arg(long, value_name = "TEXT", requires = "dismiss")]
     reason: Option<String>,
-    /// URL of the relay's HTTP endpoint; repeat it for several shards [default: from `http.listen`]
+    /// URL of the relay's HTTP endpoint, used only to wake it; repeat it for several shards [default: from `http.listen`]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     url: Vec<String>,
+    #[command(flatten)]
+    redirect: RedirectArgs,
+    #[arg(skip)]
+    caller: Caller,
+}
+
+/// The command that the user has run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Caller {
+    #[default]
+    Resend,
+    Audit,
 }
 
 pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
+    arguments.check_urls(&config)?;
     let done = runtime()?.block_on(arguments.resend(&config));
     done.map(|()| ExitCode::SUCCESS)
 }
 
 impl ResendArgs {
-    /// The arguments of a resend that another command starts.
+    /// The arguments of a resend that `audit` starts.
     pub(super) fn new(id: Vec<String>, only: bool, url: Vec<String>) -> Self {
-        Self { id, only, url, ..Self::default() }
+        Self { id, only, url, caller: Caller::Audit, ..Self::default() }
     }
 
     pub(super) fn with_rows(self, rows: Vec<SelectedRow>) -> Self {
@@ -180,7 +200,7 @@ impl ResendArgs {
         } else if let Some(plan) = jobs.plan(&self.options()).await? {
             return self.execute(jobs, config, &plan).await;
         }
-        self.watch(jobs, config).await
+        self.watch(jobs, config, &[]).await
     }
 
     pub(super) async fn execute<S: ResendStore>(
@@ -190,19 +210,32 @@ impl ResendArgs {
         plan: &ResendPlan<S::Request>,
     ) -> Result<(), Failure> {
         plan.notes.iter().for_each(|text| note(text));
-        let (events, keys) = (counted(plan.events, "event"), counted(plan.keys, "key"));
-        print(&format!("resend      {events} of {keys}\n")).map_err(unwritable)?;
+        let lines = plan::lines(plan, config);
+        Screen::new(false).show(&lines).map_err(unwritable)?;
+
+        if let Some(warning) = self.redirect.warning(config, &plan.forecast) {
+            warn_and_count_down(&warning, self.yes || self.dry_run);
+        }
+        // A plan that omits only some events is carried out, and `--strict` then judges its result.
+        if self.dry_run || plan.forecast.sendable == 0 {
+            self.requirement().check_plan(&plan.forecast)?;
+        }
         if self.dry_run {
             return Ok(());
         }
         jobs.apply(&plan.request).await?;
-        self.watch(jobs, config).await
+        self.watch(jobs, config, &lines).await
     }
 
-    async fn watch(&self, jobs: &impl ResendStore, config: &Config) -> Result<(), Failure> {
+    async fn watch(
+        &self,
+        jobs: &impl ResendStore,
+        config: &Config,
+        plan: &[StatusLine],
+    ) -> Result<(), Failure> {
         let heard = self.wake(config).await;
         if !self.no_wait {
-            return follow(jobs, || self.wake(config)).await;
+            return follow(jobs, plan, self.requirement(), || self.wake(config)).await;
         }
         if let Err(failure) = heard {
             let fix = failure.known_fix().map_or_else(String::new, |fix| format!("; {fix}"));
@@ -210,6 +243,26 @@ impl ResendArgs {
             note(&format!("{failure}{fix}"));
         }
         Ok(())
+    }
+
+    fn requirement(&self) -> Requirement {
+        if self.strict {
+            Requirement::EveryEvent
+        } else if self.caller == Caller::Audit || self.incomplete || self.cancel {
+            Requirement::Nothing
+        } else {
+            Requirement::AnyEvent
+        }
+    }
+
+    /// Other commands take a database as `--url`. Here, the request would be stored in the configured one.
+    fn check_urls(&self, config: &Config) -> Result<(), Failure> {
+        if self.url.is_empty() || RelayLine::new(config, &self.url).is_ok() {
+            return Ok(());
+        }
+        // The URL is not repeated, because a database URL can contain a password.
+        Err(Failure::configuration("`--url` must begin with `http://` or `https://`")
+            .fix("select the relay and its database with `-c FILE`; `--url` is its `http.listen` address"))
     }
 
     fn options(&self) -> ResendOptions {
@@ -222,9 +275,9 @@ impl ResendArgs {
             aggregate_type: self.aggregate_type.clone(),
             since: self.since.clone(),
             until: self.until.clone(),
-            topic: self.topic.clone(),
-            exchange: self.exchange.clone(),
-            routing_key: self.routing_key.clone(),
+            topic: self.redirect.topic(),
+            exchange: self.redirect.exchange(),
+            routing_key: self.redirect.routing_key.clone(),
             all: self.all,
             only: self.only,
             rate: self.rate,

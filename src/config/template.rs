@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use regex::Regex;
+
 use super::{ConfigError, Location, Rename, did_you_mean, nearest};
 
 /// The transaction's values, as a template names them.
@@ -94,6 +96,24 @@ impl TemplateText {
             Some(rename) => rename.apply(&text).into_owned(),
             None => text,
         })
+    }
+
+    /// Whether some row could make `name` of this template. Any name may result from renaming a row's value.
+    pub fn can_produce(&self, name: &str) -> bool {
+        if let Some(literal) = self.literal() {
+            return literal == name;
+        }
+        if self.rename.is_some() {
+            return true;
+        }
+        let mut pattern = String::new();
+        for part in &self.parts {
+            match part {
+                TemplatePart::Literal(text) => pattern.push_str(&regex::escape(text)),
+                TemplatePart::Placeholder(..) => pattern.push_str(".*"),
+            }
+        }
+        Regex::new(&format!("^{pattern}$")).is_ok_and(|regex| regex.is_match(name))
     }
 
     /// The text with `value` for every placeholder, before any renaming.

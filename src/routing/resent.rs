@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dead_letter::with;
 use super::event::{Destination, RoutedEvent};
+use crate::config::{RouteConfig, TargetConfig};
 
 /// The header that tells such a record from the first one. Its value is when that was asked for, so that a copy of the
 /// copy is the same.
@@ -21,8 +22,22 @@ pub enum ResendTarget {
 }
 
 impl ResendTarget {
-    /// `None` if the sink of this destination knows no such place.
-    fn of(&self, own: &Destination) -> Option<Destination> {
+    /// Whether one of `routes` can send events or dead letters to this topic or exchange.
+    pub fn overlaps(&self, routes: &[RouteConfig]) -> bool {
+        let can_send_here = |target: &TargetConfig| match (self, target) {
+            (Self::Topic(name), TargetConfig::Topic { topic, .. }) => topic.can_produce(name),
+            (Self::Exchange(name, _), TargetConfig::Exchange { exchange, .. }) => {
+                exchange.can_produce(name)
+            }
+            _ => false,
+        };
+        routes.iter().any(|route| {
+            can_send_here(&route.target) || route.dead_letter().is_some_and(can_send_here)
+        })
+    }
+
+    /// Where an event goes that is routed to `own`. Returns `None` if its sink has no such kind of destination.
+    pub fn instead_of(&self, own: &Destination) -> Option<Destination> {
         match (self, own) {
             (Self::Topic(topic), Destination::Topic(_)) => {
                 Some(Destination::Topic(topic.as_str().into()))
@@ -45,6 +60,11 @@ impl RoutedEvent {
         let headers = with(&self.headers, &[(RESENT, Some(at.to_owned()))]);
         let Some(to) = to else { return Some(Self { headers, ..self }) };
         // Another topic may have fewer partitions.
-        Some(Self { destination: to.of(&self.destination)?, headers, partition: None, ..self })
+        Some(Self {
+            destination: to.instead_of(&self.destination)?,
+            headers,
+            partition: None,
+            ..self
+        })
     }
 }

@@ -1,28 +1,31 @@
 //! `pgoutbox resend`: one request for all shards of a group.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::refuse_options;
-use crate::admin::resend::{ResendOptions, ResendPlan, ResendStore, nothing, refuse_compacted};
+use crate::admin::resend::{
+    ResendForecast, ResendOptions, ResendPlan, ResendStore, nothing, refuse_compacted,
+};
 use crate::cassandra::offset::{Cursor, Offset, ago, minute_of};
 use crate::cassandra::outbox::Row;
 use crate::cassandra::preflight::Connected;
 use crate::cassandra::resend::{ResendCount, count};
 use crate::cassandra::scan::{first_minute, whole};
+use crate::cassandra::store::parked::{ParkedIndex, Record};
 use crate::cassandra::store::progress::Progress;
 use crate::cassandra::store::requests::{ResendExtension, ResendRequest};
 use crate::cassandra::store::table::StatePartition;
 use crate::config::{CassandraConfig, Config};
-use crate::outbox::Transaction;
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, parse_duration};
+use crate::relay::parked::Fate;
 use crate::report::resend::{ResendProgress, ResendStatus};
-use crate::routing::{Destination, Routed, Router};
+use crate::routing::{Router, ordering_hash};
 
 pub struct GroupResends {
     pub(super) connected: Connected,
@@ -40,17 +43,16 @@ impl GroupResends {
         request: ResendRequest,
         mut notes: Vec<String>,
     ) -> Result<ResendPlan<ResendRequest>, Failure> {
-        let (ResendExtension { only, to, .. }, outbox) =
-            (&request.extension, &self.connected.outbox);
-        let (mut router, mut destinations) = (Router::new(&self.config), HashSet::new());
+        let outbox = &self.connected.outbox;
+        let mut forecast = ResendForecast::new(request.extension.to.clone());
+        // Without a redirect, the events of a parked key are parked behind it instead of being omitted.
+        if forecast.redirect.is_some() {
+            self.omit_parked_keys(&mut forecast).await?;
+        }
+
+        let mut router = Router::new(&self.config);
         let visit = |topic: &str, row: &Row| {
-            if *only
-                && let Routed::Deliver(event) =
-                    router.route(outbox.event(topic, row, None), &Transaction::default())
-                && matches!(event.destination, Destination::Topic(_))
-            {
-                destinations.insert((usize::from(event.sink.0), event.destination));
-            }
+            forecast.add(&mut router, &outbox.event(topic, row, None), 1);
         };
         let ResendCount { events, followers, keys } =
             count(&self.connected, &request, visit).await?;
@@ -58,17 +60,32 @@ impl GroupResends {
             notes.insert(0, "no delivered events match".to_owned());
             return Err(Failure::definite(notes.join("; ")));
         }
-        if *only {
-            refuse_compacted(&self.config, &Vec::from_iter(destinations), to.as_ref()).await?;
+        if request.extension.only {
+            refuse_compacted(&self.config, &forecast).await?;
         }
-        if followers > 0 {
-            let (selected, later) =
-                (counted(events - followers, "selected event"), counted(followers, "later event"));
-            notes.push(format!(
-                "{selected} will be followed by {later} of the same keys; `--only` omits those"
-            ));
+        forecast.later_events = followers;
+        notes.extend(forecast.note_on_later_events());
+
+        let relay = format!(
+            "`{}`, group `{}` in keyspace `{}`",
+            self.config.name, self.connected.group.name, outbox.config.keyspace
+        );
+        let request = ResendRequest { events, ..request };
+        Ok(ResendPlan { request, events, keys, forecast, relay, notes })
+    }
+
+    /// Tells `forecast` which keys have parked events in any shard.
+    async fn omit_parked_keys(&self, forecast: &mut ResendForecast) -> Result<(), Failure> {
+        let Connected { outbox, registry, group } = &self.connected;
+        for relay in registry.relays(group) {
+            let index = ParkedIndex::read(&relay, &outbox.config.events).await?;
+            let (keyspace, table) = index.table();
+            let parked = index.records.values().filter(|record| record.fate == Fate::Parked);
+            for key in parked.filter_map(Record::key) {
+                forecast.omit_parked_key(ordering_hash(&keyspace, &table, &key));
+            }
         }
-        Ok(ResendPlan { request: ResendRequest { events, ..request }, events, keys, notes })
+        Ok(())
     }
 
     /// Each shard with its last request.

@@ -115,18 +115,6 @@ async fn destinations(
     Ok(destinations)
 }
 
-/// The destinations of some rows of one table, each with the index of its sink; `rest` follows its name in SQL.
-pub async fn destinations_of(
-    session: &SqlSession,
-    router: &mut Router,
-    shape: &Arc<Shape>,
-    table: &TableName,
-    rest: &str,
-) -> Result<Vec<(usize, Destination)>, Failure> {
-    let events = route_rows(session, router, shape, table, rest).await?;
-    Ok(events.into_iter().map(|it| (usize::from(it.sink.0), it.destination)).collect())
-}
-
 /// One event for each combination of the values that decide the destination.
 async fn route_rows(
     session: &SqlSession,

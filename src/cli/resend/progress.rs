@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::requirement::Requirement;
 use crate::admin::resend::ResendStore;
 use crate::cli::screen::{Screen, StatusLine, Tone};
 use crate::cli::unwritable;
 use crate::postgres::resend::IncompleteStatus;
-use crate::primitives::advice::PARKED_LIST;
+use crate::primitives::advice::{PARKED_LIST, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_duration};
@@ -23,12 +24,16 @@ const LINE: u32 = 10;
 const STILL: u32 = 3;
 
 /// Shows how far the last request is until it is done. `wake` fails if no relay is there to do it.
+///
+/// On a terminal the progress replaces what was on the screen, so `plan` is repeated below it.
 pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
     jobs: &impl ResendStore,
-
+    plan: &[StatusLine],
+    requirement: Requirement,
     wake: impl Fn() -> F,
 ) -> Result<(), Failure> {
-    let every = if io::stdout().is_terminal() { 1 } else { LINE };
+    let is_terminal = io::stdout().is_terminal();
+    let every = if is_terminal { 1 } else { LINE };
     // What is done in a moment needs one line.
     let (mut screen, mut looks) = (Screen::new(true), u32::from(every > 1));
     let began = Timestamp::now();
@@ -41,8 +46,15 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
         let unheard = if !is_over && still >= STILL { wake().await.err() } else { None };
         if is_over || unheard.is_some() || looks.is_multiple_of(every) {
             let seconds = Timestamp::now().seconds_since(began);
-            let lines = lines(&job, job.progress.sent.saturating_sub(before), seconds);
-
+            let mut lines = lines(&job, job.progress.sent.saturating_sub(before), seconds);
+            if is_terminal && !is_over && !job.is_canceled {
+                let hint = format!("`{RESEND} --cancel`; Ctrl-C leaves the resend running");
+                lines.push(StatusLine::new("to stop", hint));
+            }
+            if is_terminal && !plan.is_empty() {
+                lines.push(StatusLine::whole(""));
+                lines.extend_from_slice(plan);
+            }
             screen.show(&lines).map_err(unwritable)?;
         }
         if is_over && job.progress.stopped > 0 {
@@ -57,7 +69,7 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
                 });
             return Err(Failure::fixable(message).fix(fix));
         } else if is_over {
-            return Ok(());
+            return requirement.check_result(&job);
         }
         if let Some(failure) = unheard {
             return Err(failure);

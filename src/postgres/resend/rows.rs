@@ -3,6 +3,8 @@
 //! An outbox table has no index that would find a key's events, so each look reads all of it, but of many rows only the ids.
 //! Keys come in the order of a hash: then one number says which are done.
 
+mod count;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,12 +12,13 @@ use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+pub use self::count::ResendTotals;
 use super::filter::condition;
 use super::machine::{BATCH_KEYS, ResendKey, ResendRow, SelectedTable};
 use super::routes::route_hashes;
 use super::{ResendFilter, ResendJob};
 use crate::config::{Config, PostgresConfig};
-use crate::outbox::{OutboxEvent, Role, RoleSource, Transaction, Tuple, Value};
+use crate::outbox::{Role, RoleSource, Transaction};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::View;
 use crate::postgres::store::resend_job::TableLayout;
@@ -51,13 +54,6 @@ pub struct ResendTable {
     pub(super) place: String,
     id: String,
     condition: String,
-}
-
-/// How many rows are meant.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct ResendTotals {
-    pub events: u64,
-    pub keys: u64,
 }
 
 #[derive(Deserialize)]
@@ -194,27 +190,6 @@ impl ResendTable {
         format!("WHERE {}", self.condition)
     }
 
-    /// How many rows will be sent, and of how many keys.
-    pub async fn count(&self, session: &SqlSession) -> Result<ResendTotals, Failure> {
-        let Self { key, place, condition, .. } = self;
-        let (table, are_events) = (self.table.name.sql(), &self.are_events);
-        let sql = if self.only {
-            format!(
-                "SELECT count(*) AS events, count(DISTINCT key) AS keys
-                 FROM (SELECT {key} AS key FROM {table} WHERE {condition}) AS chosen"
-            )
-        } else {
-            format!(
-                "SELECT count(*) AS events, count(DISTINCT its.key) AS keys
-                 FROM (SELECT {key} AS key, {place} AS place FROM {table} WHERE {are_events}) AS its
-                 JOIN (SELECT {key} AS key, min({place}) AS place FROM {table} WHERE {condition}
-                       GROUP BY 1) AS first USING (key)
-                 WHERE its.place >= first.place"
-            )
-        };
-        Ok(self.read(session, &sql).await?.pop().unwrap_or_default())
-    }
-
     /// The next keys behind `cursor`; none at the end. One that it has begun comes first, whatever has become of the rows for
     /// which it was chosen.
     pub async fn keys(
@@ -257,11 +232,7 @@ impl ResendTable {
         FoundKey { key, first, parts }: FoundKey,
     ) -> ResendKey {
         let shape = &self.table.shape;
-        let texts: Vec<_> =
-            (0..shape.columns.len()).map(|index| self.key_columns.value(index, &parts)).collect();
-        let values =
-            texts.iter().map(|it| it.as_ref().map_or(Value::Null, |it| Value::Text(it.as_bytes())));
-        let event = OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) };
+        let event = self.event_with(&self.key_columns, &parts);
         let parts = router.key_parts(&event, &Transaction::default());
         let ordering_key =
             parts.as_ref().map(|parts| ordering_hash(&shape.schema, &shape.table, parts));

@@ -72,7 +72,10 @@ fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: Resent
                     Unsettled::new(event, place, Origin::Resent(ticket), Share::default()),
                 );
             }
-            None => discarded(),
+            None => {
+                let reason = "an event cannot be redirected between an exchange and a topic, subject or path";
+                (ResendRejection::Discarded, Failure::definite(reason), None)
+            }
         },
         Routed::Dropped(event, route) => {
             cx.receipts.discarded(&event, cx.now, || dropped_by(Some(route), None));

@@ -8,8 +8,8 @@ use super::{Router, columns};
 use crate::config::{OnUnmatched, RouteConfig};
 use crate::outbox::{OutboxEvent, Role, Shape, Transaction};
 use crate::routing::obstacle::Obstacle;
-use crate::routing::row::Row;
-use crate::routing::{Destination, RouteIndex, SinkIndex};
+use crate::routing::row::{Row, ValueSource};
+use crate::routing::{Destination, KeyPart, RouteIndex, SinkIndex};
 
 #[derive(Debug)]
 pub enum Placed {
@@ -47,6 +47,17 @@ impl Router {
         let route =
             self.plans.of(&event.shape, &self.routes, &self.source).routes.first(&row).ok()??;
         Some((route.sink, route.target.as_ref()?.destination(&row, &mut self.names).ok()?))
+    }
+
+    /// The columns and JSON members that [`Router::destination`] needs of rows of this shape.
+    pub fn deciding_parts(&self, shape: &Shape) -> Vec<KeyPart> {
+        let names = self.routes_of(shape).flat_map(RouteConfig::names);
+        let deciding = names.filter(|(.., decides)| *decides);
+        let part = |name: &str| match ValueSource::of(name, shape) {
+            ValueSource::JsonMember(column, path) => Some(KeyPart { column, path }),
+            source => source.column().map(|column| KeyPart { column, path: Vec::new() }),
+        };
+        deciding.filter_map(|(name, ..)| part(name)).collect()
     }
 
     fn placed(&mut self, row: &Row<'_>) -> Result<Placed, Obstacle> {

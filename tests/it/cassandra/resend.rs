@@ -54,8 +54,10 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_stop() {
     succeeds(&scene.settings, &format!("{resend} --only"));
     assert_eq!(scene.resent(), [0]);
 
-    fails(&scene.settings, &format!("{resend} --only --topic {rebuild}"), &["is compacted"]);
-    has_words(&succeeds(&scene.settings, &format!("{resend} --topic {rebuild}")), &["300 of 300"]);
+    fails(&scene.settings, &format!("{resend} --only --to-topic {rebuild}"), &["is compacted"]);
+    let plan = format!("300 events to `{rebuild}` instead of");
+    let redirect = format!("{resend} --topic {rebuild} --strict");
+    has_words(&succeeds(&scene.settings, &redirect), &[&plan, "300 of 300"]);
     let records = scene.reader.read_to_end().iter().filter(|it| it.topic == rebuild);
     assert_eq!(records.map(number).collect::<Vec<_>>(), Vec::from_iter(0..300));
 
@@ -79,6 +81,6 @@ async fn a_redirected_resend_fails_if_the_newest_event_of_a_key_is_rejected() {
     succeeds(&scene.settings, "init");
     let _relay = Relay::streaming(&scene.settings).await;
     succeeds(&scene.settings, "wait --timeout 5m");
-    let resend = format!("resend --all --topic {}", scene.topics.name("small"));
+    let resend = format!("resend --all --to-topic {}", scene.topics.name("small"));
     fails(&scene.settings, &resend, &["may end with an old event"]);
 }

@@ -1,6 +1,8 @@
 //! `pgoutbox resend`: events that were delivered are sent again, while live ones of the same keys flow.
 
 mod chosen;
+mod plan;
+mod redirect;
 mod names;
 mod members;
 mod killed;
@@ -75,6 +77,19 @@ fn try_resend(settings: &Settings, arguments: &[&str]) -> Result<String, String>
 #[track_caller]
 fn resend(settings: &Settings, arguments: &[&str]) -> String {
     try_resend(settings, arguments).unwrap_or_else(|said| panic!("resend {arguments:?}: {said}"))
+}
+
+/// Runs `pgoutbox resend`, checks its exit code and parts of its output, and returns the output.
+#[track_caller]
+fn assert_resend(settings: &Settings, arguments: &str, code: i32, expected: &[&str]) -> String {
+    let words = Vec::from_iter(arguments.split_whitespace());
+    let result = tokio::task::block_in_place(|| Relay::command(settings, "resend", &words));
+    let output = String::from_utf8([result.stdout, result.stderr].concat()).unwrap();
+    assert_eq!(result.status.code(), Some(code), "resend {arguments}:\n{output}");
+    for text in expected {
+        assert!(output.contains(text), "resend {arguments} does not print {text:?}:\n{output}");
+    }
+    output
 }
 
 /// Whether everything that was asked for is done.

@@ -93,7 +93,7 @@ async fn events_are_chosen_by_time_and_sent_to_another_topic(server: Server) {
     let mut reader = Reader::new(&scene.topics);
     reader.read_count(9);
     let (topic, until) = (scene.topics.name("rebuild"), "2026-01-01T06:00:00+01:00");
-    let span = ["--since", "2026-01-01 03:00", "--until", until, "--topic", &topic];
+    let span = ["--since", "2026-01-01 03:00", "--until", until, "--to-topic", &topic];
     resend(&scene.settings, &span);
     let mut sent = again(&mut reader, &topic);
     sent.sort_unstable();

@@ -55,6 +55,9 @@ async fn parked_lists_and_skips_the_events_of_every_shard(server: Server) {
     assert_eq!(listed(&set.settings, &[]).len(), 2);
     assert_eq!(listed(&set.settings, &["--shard", "1"]).len(), 1);
 
+    let plan = command(&set.settings, "resend", &["--all"]).unwrap_err();
+    assert!(plan.contains("2 events whose key has parked events"), "{plan}");
+
     skip(&set.settings, &[&scene.database.id(1).await, &scene.database.id(2).await]);
     scene.database.wait_parked([]).await;
     assert_eq!(scene.database.parked("skipped").await, [1, 2]);
@@ -69,7 +72,10 @@ async fn resend_reaches_every_shard(server: Server) {
     let mut reader = Reader::new(&scene.topics);
     reader.read_count(2);
 
-    command(&set.settings, "resend", &["--all"]).unwrap();
+    let plan = command(&set.settings, "resend", &["--all", "--shard", "1", "--dry-run"]).unwrap();
+    assert!(plan.contains("1 event to") && plan.contains("only 1 of its 2 shards"), "{plan}");
+    let plan = command(&set.settings, "resend", &["--all", "--strict"]).unwrap();
+    assert!(plan.contains(&format!("2 events to `{}`", scene.topics.name("order"))), "{plan}");
     let resent = reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
     let mut resent: Vec<_> = resent.map(crate::support::Record::text).collect();
     resent.sort_unstable();

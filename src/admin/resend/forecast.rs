@@ -1,0 +1,118 @@
+//! Predicts what the relay will do with the events that a resend selects. Both backends fill one forecast
+//! while they count, and the command prints it as the plan.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use crate::outbox::OutboxEvent;
+use crate::primitives::unit::counted;
+use crate::routing::{Destination, ResendTarget, Router, SinkIndex};
+
+/// How many destinations of one sink are counted separately. A route can create one for every event.
+const MAX_DESTINATIONS_PER_SINK: usize = 1000;
+
+#[derive(Debug, Default)]
+pub struct ResendForecast {
+    pub redirect: Option<ResendTarget>,
+    /// The events that will be sent.
+    pub sendable: u64,
+    /// Those of the sendable events that the redirect takes away from their routed destination.
+    pub diverted: u64,
+    /// The events that are omitted because their key has parked events.
+    pub parked: u64,
+    /// The events that the routes drop, or give no destination.
+    pub unrouted: u64,
+    /// The events whose sink has no destination of the redirect's kind.
+    pub not_redirectable: u64,
+    /// The selected events that do not match the filter, but follow a match in their key.
+    pub later_events: u64,
+    by_destination: BTreeMap<SinkIndex, HashMap<Destination, u64>>,
+    /// The ordering keys that the relay will omit.
+    parked_keys: HashSet<u64>,
+}
+
+/// The sendable events that the routes assign to one destination.
+#[derive(Debug)]
+pub struct DestinationCount<'a> {
+    pub sink: SinkIndex,
+    pub routed: &'a Destination,
+    /// Where the redirect sends the events, if that is another destination.
+    pub diverted_to: Option<Destination>,
+    pub events: u64,
+}
+
+impl ResendForecast {
+    pub fn new(redirect: Option<ResendTarget>) -> Self {
+        Self { redirect, ..Self::default() }
+    }
+
+    /// Records that the relay will omit this ordering key. Call it before adding the key's events.
+    pub fn omit_parked_key(&mut self, ordering_key: u64) {
+        self.parked_keys.insert(ordering_key);
+    }
+
+    /// Adds `count` events that are routed like `event`.
+    pub fn add(&mut self, router: &mut Router, event: &OutboxEvent, count: u64) {
+        let Some((sink, routed)) = router.destination(event) else {
+            self.unrouted += count;
+            return;
+        };
+        let Some(actual) = self.actual_destination(&routed) else {
+            self.not_redirectable += count;
+            return;
+        };
+        if router.ordering_key(event).is_some_and(|key| self.parked_keys.contains(&key)) {
+            self.parked += count;
+            return;
+        }
+
+        self.sendable += count;
+        if actual != routed {
+            self.diverted += count;
+        }
+        let counts = self.by_destination.entry(sink).or_default();
+        if counts.len() < MAX_DESTINATIONS_PER_SINK || counts.contains_key(&routed) {
+            *counts.entry(routed).or_default() += count;
+        }
+    }
+
+    /// The selected events that will not be sent.
+    pub fn omitted(&self) -> u64 {
+        self.parked + self.unrouted + self.not_redirectable
+    }
+
+    /// Explains why the selection is larger than its filter suggests, if it is.
+    pub fn note_on_later_events(&self) -> Option<String> {
+        if self.later_events == 0 {
+            return None;
+        }
+        let matches = (self.sendable + self.omitted()).saturating_sub(self.later_events);
+        Some(format!(
+            "{} will be followed by {} of the same keys; `--only` omits those",
+            counted(matches, "selected event"),
+            counted(self.later_events, "later event")
+        ))
+    }
+
+    /// The routed destinations, those with the most events first. Beyond the limit per sink, some are missing.
+    pub fn destinations(&self) -> Vec<DestinationCount<'_>> {
+        let mut destinations = Vec::new();
+        for (&sink, counts) in &self.by_destination {
+            for (routed, &events) in counts {
+                let diverted_to = self.actual_destination(routed).filter(|actual| actual != routed);
+                destinations.push(DestinationCount { sink, routed, diverted_to, events });
+            }
+        }
+        destinations.sort_by_cached_key(|count| {
+            (std::cmp::Reverse(count.events), count.sink, count.routed.name().into_owned())
+        });
+        destinations
+    }
+
+    /// Returns `None` if the redirect does not apply to the sink of `routed`.
+    fn actual_destination(&self, routed: &Destination) -> Option<Destination> {
+        match &self.redirect {
+            Some(redirect) => redirect.instead_of(routed),
+            None => Some(routed.clone()),
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Formats the plan of a resend: how many events go to each destination, and how many are omitted.
+
+use crate::admin::resend::{DestinationCount, ResendForecast, ResendPlan};
+use crate::cli::screen::{StatusLine, Tone};
+use crate::config::Config;
+use crate::primitives::unit::counted;
+use crate::routing::{Destination, ResendTarget};
+
+/// How many destinations get a line of their own.
+const MAX_LISTED_DESTINATIONS: usize = 50;
+
+pub(super) fn lines<R>(plan: &ResendPlan<R>, config: &Config) -> Vec<StatusLine> {
+    let forecast = &plan.forecast;
+    let selected = format!("{} of {}", counted(plan.events, "event"), counted(plan.keys, "key"));
+
+    let mut lines = Vec::new();
+    if forecast.omitted() == 0 {
+        lines.push(StatusLine::new("resend", selected));
+    } else {
+        lines.push(StatusLine::new("selected", selected));
+        lines.push(StatusLine::new("resend", counted(forecast.sendable, "event")));
+    }
+
+    let mut unlisted = forecast.sendable;
+    for count in forecast.destinations().iter().take(MAX_LISTED_DESTINATIONS) {
+        lines.push(StatusLine::new("", describe_destination(count, config)));
+        unlisted -= count.events;
+    }
+    if unlisted > 0 {
+        let text = format!("{} routed to other destinations", counted(unlisted, "event"));
+        lines.push(StatusLine::new("", text));
+    }
+
+    for omission in omissions(forecast) {
+        lines.push(StatusLine::new("omit", omission).tone(Tone::Warning));
+    }
+    lines.push(StatusLine::new("relay", &plan.relay));
+    lines
+}
+
+/// Describes the events that will not be sent, with one entry for each cause.
+pub(super) fn omissions(forecast: &ResendForecast) -> Vec<String> {
+    let wrong_kind = match forecast.redirect {
+        Some(ResendTarget::Exchange(..)) => {
+            "not routed to RabbitMQ, which a redirect to an exchange requires"
+        }
+        _ => "routed to RabbitMQ, which a redirect to a topic, subject or path does not cover",
+    };
+    let causes = [
+        (forecast.parked, "whose key has parked events"),
+        (forecast.not_redirectable, wrong_kind),
+        (forecast.unrouted, "that no route delivers"),
+    ];
+    causes
+        .into_iter()
+        .filter(|(events, _)| *events > 0)
+        .map(|(events, cause)| format!("{} {cause}", counted(events, "event")))
+        .collect()
+}
+
+fn describe_destination(count: &DestinationCount<'_>, config: &Config) -> String {
+    let quoted =
+        |destination: &Destination| format!("`{}`", Destination::label(&destination.name()));
+    let events = counted(count.events, "event");
+    let routed = quoted(count.routed);
+    let mut text = match &count.diverted_to {
+        Some(target) => format!("{events} to {} instead of {routed}", quoted(target)),
+        None => format!("{events} to {routed}"),
+    };
+    if config.sinks.len() > 1
+        && let Some((sink, _)) = config.sinks.get(usize::from(count.sink.0))
+    {
+        text.push_str(&format!(", through sink `{sink}`"));
+    }
+    text
+}

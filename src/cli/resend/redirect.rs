@@ -1,0 +1,100 @@
+//! The options that send a resend to another destination.
+//!
+//! Their old names, such as `--topic`, look like filters. They still redirect, but they get a warning if
+//! that mixes events into a destination of the routes.
+
+use clap::{ArgGroup, Args};
+
+use crate::admin::resend::ResendForecast;
+use crate::config::Config;
+use crate::primitives::unit::counted;
+use crate::routing::Destination;
+
+const HEADING: &str = "Redirecting (these options do not select events)";
+
+/// How many of the diverted destinations the warning names.
+const MAX_NAMED_DESTINATIONS: usize = 3;
+
+#[derive(Debug, Default, Args)]
+#[command(
+    group = ArgGroup::new("redirect")
+        .args(["to_topic", "to_exchange", "topic", "subject", "path", "exchange"])
+        .requires("wanted"),
+)]
+pub(super) struct RedirectArgs {
+    /// Send every selected event to this topic, subject or path instead of its routed one
+    #[arg(long, value_name = "TOPIC", visible_aliases = ["to-subject", "to-path"], help_heading = HEADING)]
+    to_topic: Option<String>,
+    /// Send every selected event to this exchange instead of its routed one
+    #[arg(long, value_name = "EXCHANGE", help_heading = HEADING)]
+    to_exchange: Option<String>,
+    /// With --to-exchange: override each event's routing key
+    // `--exchange` satisfies the requirement too, because clap does not require a conflicting option.
+    #[arg(long, value_name = "KEY", requires = "to_exchange", help_heading = HEADING)]
+    pub(super) routing_key: Option<String>,
+    #[arg(long, hide = true)]
+    topic: Option<String>,
+    #[arg(long, hide = true)]
+    subject: Option<String>,
+    #[arg(long, hide = true)]
+    path: Option<String>,
+    #[arg(long, hide = true)]
+    exchange: Option<String>,
+}
+
+impl RedirectArgs {
+    /// The topic, subject or path, under any of the option's names.
+    pub(super) fn topic(&self) -> Option<String> {
+        [&self.to_topic, &self.topic, &self.subject, &self.path].into_iter().find_map(Clone::clone)
+    }
+
+    pub(super) fn exchange(&self) -> Option<String> {
+        self.to_exchange.clone().or_else(|| self.exchange.clone())
+    }
+
+    /// The warning for an old name that diverts events into a destination that a route can send to.
+    pub(super) fn warning(&self, config: &Config, forecast: &ResendForecast) -> Option<String> {
+        let (option, target) = self.old_option()?;
+        let redirect = forecast.redirect.as_ref()?;
+        if forecast.diverted == 0 || !redirect.overlaps(&config.routes) {
+            return None;
+        }
+        let events = counted(forecast.diverted, "event");
+        let sources = diverted_destinations(forecast);
+        Some(format!(
+            "`--{option}` does not select events: it redirects {events} from {sources} into \
+             `{target}`, which is also a destination of the routes. This cannot be undone.\n\
+             To resend only some events, select them with `--aggregate-type TYPE`, without \
+             `--{option}` and `--all`.\n\
+             To redirect them on purpose, use `--to-{option}`."
+        ))
+    }
+
+    /// The name and the value of the old option that was given.
+    fn old_option(&self) -> Option<(&'static str, &str)> {
+        let options = [
+            ("topic", &self.topic),
+            ("subject", &self.subject),
+            ("path", &self.path),
+            ("exchange", &self.exchange),
+        ];
+        options.into_iter().find_map(|(name, value)| Some((name, value.as_deref()?)))
+    }
+}
+
+/// Names the destinations that the most events are diverted from.
+fn diverted_destinations(forecast: &ResendForecast) -> String {
+    let destinations = forecast.destinations();
+    let diverted = destinations.iter().filter(|count| count.diverted_to.is_some());
+
+    let mut names = Vec::new();
+    let mut named_events = 0;
+    for count in diverted.take(MAX_NAMED_DESTINATIONS) {
+        names.push(format!("`{}`", Destination::label(&count.routed.name())));
+        named_events += count.events;
+    }
+    if named_events < forecast.diverted {
+        names.push("other destinations".to_owned());
+    }
+    names.join(", ")
+}

@@ -1,0 +1,82 @@
+//! Decides whether a resend that omits events has failed, from its plan or from its result.
+
+use super::plan::omissions;
+use crate::admin::resend::ResendForecast;
+use crate::primitives::advice::PARKED_LIST;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
+use crate::report::resend::ResendStatus;
+use crate::routing::ResendTarget;
+
+/// How many of the selected events must be sent for the command to succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Requirement {
+    /// The caller judges the result. For `audit`, a row that the routes drop is resolved without being sent.
+    Nothing,
+    AnyEvent,
+    /// `--strict`.
+    EveryEvent,
+}
+
+impl Requirement {
+    /// Fails if the plan already shows that the requirement will not be met.
+    pub(super) fn check_plan(self, forecast: &ResendForecast) -> Result<(), Failure> {
+        let summary = match self {
+            Self::AnyEvent | Self::EveryEvent if forecast.sendable == 0 => {
+                "no selected event can be resent"
+            }
+            Self::EveryEvent if forecast.omitted() > 0 => "some selected events cannot be resent",
+            _ => return Ok(()),
+        };
+
+        let mut fixes = Vec::new();
+        if forecast.parked > 0 {
+            fixes.push(parked_fix());
+        }
+        if forecast.not_redirectable > 0 {
+            let option = match forecast.redirect {
+                Some(ResendTarget::Exchange(..)) => "--to-topic",
+                _ => "--to-exchange",
+            };
+            fixes.push(format!(
+                "omit the redirect to use the routed destinations, or redirect with `{option}`"
+            ));
+        }
+        if forecast.unrouted > 0 {
+            fixes.push("add a route for the events, reload the relay, and resend them".to_owned());
+        }
+        let causes = omissions(forecast).join("; ");
+        Err(Failure::fixable(format!("{summary}: {causes}")).fix(fixes.join("; ")))
+    }
+
+    /// Fails if a resend that has ended did not meet the requirement.
+    pub(super) fn check_result(self, job: &ResendStatus) -> Result<(), Failure> {
+        let progress = &job.progress;
+        // The count of sent events includes live events, so it alone cannot rule out an omission.
+        let has_omissions =
+            progress.sent < job.events || progress.not_sent > 0 || progress.left_out > 0;
+        let summary = match self {
+            Self::AnyEvent if job.is_canceled => return Ok(()),
+            Self::AnyEvent | Self::EveryEvent if progress.sent == 0 => "no event was resent",
+            Self::EveryEvent if has_omissions => "some selected events were not resent",
+            _ => return Ok(()),
+        };
+
+        let (cause, fix) = if progress.left_out > 0 {
+            (format!("{} had parked events", counted(progress.left_out, "key")), parked_fix())
+        } else if progress.not_sent > 0 {
+            let cause = format!("{} could not be delivered", counted(progress.not_sent, "event"));
+            (cause, "fix the causes listed under `not sent`, and resend the events".to_owned())
+        } else if job.is_canceled {
+            ("the resend was canceled".to_owned(), "request it again".to_owned())
+        } else {
+            let cause = "their rows were deleted, or with Cassandra are skipped or dead events";
+            (cause.to_owned(), "write new events for the keys".to_owned())
+        };
+        Err(Failure::fixable(format!("{summary}: {cause}")).fix(fix))
+    }
+}
+
+fn parked_fix() -> String {
+    format!("retry or skip the events that `{PARKED_LIST}` shows, and then resend their keys")
+}

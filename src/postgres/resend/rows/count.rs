@@ -1,0 +1,162 @@
+//! Counts the rows of a resend for its plan, grouped by the values that decide their destination.
+//!
+//! One statement does the counting, and it locks the table no more than any `SELECT` does. The groups are
+//! streamed, so the command's memory does not grow with the table.
+
+use std::sync::Arc;
+
+use tokio_postgres::SimpleQueryRow;
+
+use super::{PINNED, ResendTable};
+use crate::outbox::{OutboxEvent, Tuple, Value, types};
+use crate::postgres::client::SqlSession;
+use crate::postgres::table::{key_part, output_text};
+use crate::primitives::failure::Failure;
+use crate::routing::{KeyColumns, KeyPart};
+
+/// Each row of the query has three counts, followed by the values of its group.
+const FIRST_VALUE_COLUMN: usize = 3;
+
+/// The size of a selection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ResendTotals {
+    /// The rows that match the filter, and the later rows of their keys.
+    pub events: u64,
+    /// The rows that match the filter.
+    pub matches: u64,
+    pub keys: u64,
+}
+
+impl ResendTable {
+    /// Counts the selected rows, and calls `on_group` with a sample event and the size of each group.
+    ///
+    /// The rows of a group are equal in `parts`. All other values of the sample event are NULL.
+    pub async fn count(
+        &self,
+        session: &SqlSession,
+        parts: &[KeyPart],
+        mut on_group: impl FnMut(&OutboxEvent, u64),
+    ) -> Result<ResendTotals, Failure> {
+        let doing = format!("counting events in `{}`", self.table.name);
+        let columns = KeyColumns { parts: self.readable_parts(parts), needed: None };
+        // A group for each document would make the server copy all of them to temporary files.
+        let reads_documents = parts.iter().any(|part| self.needs_whole_document(part, parts));
+        let sql = if reads_documents {
+            self.count_query(&columns.parts, "1")
+        } else {
+            self.count_query(&columns.parts, "count(*)") + &group_by(columns.parts.len())
+        };
+
+        let mut totals = ResendTotals::default();
+        let on_row = |row: &SimpleQueryRow| {
+            let number = |column: usize| {
+                let parsed = row.get(column).and_then(|text| text.parse::<u64>().ok());
+                parsed.ok_or_else(|| Failure::definite(format!("{doing}: unexpected query result")))
+            };
+            let events = number(0)?;
+            totals.events += events;
+            totals.matches = number(1)?;
+            totals.keys = number(2)?;
+            if events > 0 {
+                on_group(&self.sample_event(&columns, row), events);
+            }
+            Ok(())
+        };
+        session.each_text(&doing, &format!("{PINNED}; {sql}"), on_row).await?;
+        Ok(totals)
+    }
+
+    /// Replaces each JSON member that the server cannot extract with its whole column.
+    fn readable_parts(&self, parts: &[KeyPart]) -> Vec<KeyPart> {
+        let mut readable = Vec::new();
+        for part in parts {
+            let mut wanted = part.clone();
+            if self.needs_whole_document(part, parts) {
+                wanted.path.clear();
+            }
+            if !readable.contains(&wanted) {
+                readable.push(wanted);
+            }
+        }
+        readable
+    }
+
+    /// Whether `part` is a JSON member that only the router can extract. One invalid document in a column
+    /// other than `jsonb` would fail the query, and a sample event cannot have both a member and its parent.
+    fn needs_whole_document(&self, part: &KeyPart, parts: &[KeyPart]) -> bool {
+        if part.path.is_empty() {
+            return false;
+        }
+        let column = self.table.shape.columns.get(part.column);
+        let is_jsonb = column.is_some_and(|column| column.type_oid == types::JSONB);
+        let is_parent = |other: &KeyPart| {
+            other.column == part.column && other != part && part.path.starts_with(&other.path)
+        };
+        !is_jsonb || parts.iter().any(is_parent)
+    }
+
+    /// The query without its `GROUP BY`. `group_size` is the expression for the events in one result row.
+    fn count_query(&self, parts: &[KeyPart], group_size: &str) -> String {
+        let Self { key, place, condition, are_events, .. } = self;
+        let table = self.table.name.sql();
+
+        let mut definitions = String::new();
+        let mut names = String::new();
+        for (index, part) in parts.iter().enumerate() {
+            let value = output_text(&key_part(&self.table.shape, part));
+            // The column's own collation may treat texts as equal that the routes distinguish.
+            definitions.push_str(&format!(", ({value}) COLLATE \"C\" AS value_{index}"));
+            names.push_str(&format!(", value_{index}"));
+        }
+
+        let rows = format!("SELECT {key} AS key, {place} AS place{definitions} FROM {table}");
+        let adds_later_rows = !self.only && condition != are_events;
+        let selected = if adds_later_rows {
+            format!(
+                "({rows} WHERE {are_events}) AS event JOIN matching_keys USING (key)
+                 WHERE event.place >= matching_keys.first_place"
+            )
+        } else {
+            format!("({rows} WHERE {condition}) AS event")
+        };
+        format!(
+            "WITH matching_keys AS (
+                 SELECT {key} AS key, min({place}) AS first_place, count(*) AS matches
+                 FROM {table} WHERE {condition} GROUP BY 1)
+             SELECT {group_size},
+                    (SELECT coalesce(sum(matches), 0) FROM matching_keys),
+                    (SELECT count(key) FROM matching_keys){names}
+             FROM {selected}"
+        )
+    }
+
+    fn sample_event(&self, columns: &KeyColumns, row: &SimpleQueryRow) -> OutboxEvent {
+        let values =
+            (FIRST_VALUE_COLUMN..row.len()).map(|column| row.get(column).map(str::to_owned));
+        self.event_with(columns, &Vec::from_iter(values))
+    }
+
+    /// An event of this table that has `values` in the parts of `columns`, and NULL elsewhere.
+    pub(super) fn event_with(
+        &self,
+        columns: &KeyColumns,
+        values: &[Option<String>],
+    ) -> OutboxEvent {
+        let shape = &self.table.shape;
+        let texts: Vec<_> =
+            (0..shape.columns.len()).map(|index| columns.value(index, values)).collect();
+        let values = texts
+            .iter()
+            .map(|text| text.as_ref().map_or(Value::Null, |text| Value::Text(text.as_bytes())));
+        OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) }
+    }
+}
+
+/// The clause that groups by this many values. It is empty without any, which leaves one group.
+fn group_by(values: usize) -> String {
+    if values == 0 {
+        return String::new();
+    }
+    let names: Vec<_> = (0..values).map(|index| format!("value_{index}")).collect();
+    format!(" GROUP BY {}", names.join(", "))
+}

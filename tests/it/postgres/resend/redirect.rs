@@ -1,0 +1,163 @@
+//! The old and new names of the redirect, and the countdown after the warning for an old name.
+
+use std::io::{Read, Write};
+use std::process::{Child, Command, Stdio};
+
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use super::{MARKER, Scene, assert_resend};
+use crate::support::{Rabbit, RabbitVersion, Reader, Relay, Server, Settings};
+
+on_postgres!(
+    an_old_name_warns_and_still_redirects_without_a_terminal,
+    only_an_old_name_that_mixes_destinations_warns,
+    the_old_name_for_an_exchange_warns,
+    ctrl_c_in_the_countdown_requests_nothing_and_yes_skips_it,
+    the_resend_is_requested_when_the_countdown_ends,
+);
+
+const WARNING: &str = "does not select events";
+const COUNTDOWN: &str = "Continuing in";
+
+async fn an_old_name_warns_and_still_redirects_without_a_terminal(server: Server) {
+    let scene = orders_and_payments(server, "mixes").await;
+    let _relay = Relay::streaming(&scene.settings).await;
+    let mut reader = Reader::new(&scene.topics);
+    reader.read_count(3);
+    let orders = scene.topics.name("order");
+    let payments = scene.topics.name("payment");
+
+    let plan = format!("2 events to `{orders}` instead of `{payments}`");
+    let warning = format!("redirects 2 events from `{payments}` into `{orders}`");
+    let expected = [plan.as_str(), &warning, "--aggregate-type", "`--to-topic`", "3 of 3 events"];
+    let output = assert_resend(&scene.settings, &format!("--all --topic {orders}"), 0, &expected);
+    assert!(!output.contains(COUNTDOWN), "{output}");
+
+    let resent = reader.read_to_end().iter().filter(|record| record.header(MARKER).is_some());
+    assert_eq!(Vec::from_iter(resent.map(|record| &record.topic)), [&orders; 3]);
+}
+
+async fn only_an_old_name_that_mixes_destinations_warns(server: Server) {
+    let scene = orders_and_payments(server, "names").await;
+    let orders = scene.topics.name("order");
+    let warns = |arguments: &str| {
+        assert_resend(&scene.settings, &format!("{arguments} --dry-run"), 0, &[]).contains(WARNING)
+    };
+    for name in ["topic", "subject", "path"] {
+        assert!(warns(&format!("--aggregate-type payment --{name} {orders}")), "{name}");
+        assert!(!warns(&format!("--all --to-{name} {orders}")), "{name}");
+    }
+    assert!(!warns(&format!("--aggregate-type order --topic {orders}")));
+    assert!(!warns("--all --topic rebuild"));
+}
+
+async fn the_old_name_for_an_exchange_warns(server: Server) {
+    let scene = orders_and_payments(server, "exchange").await;
+    let rabbit = Rabbit::create(RabbitVersion::Newest, "exchange");
+    let routes = json!([
+        {"match": {"aggregate_type": "order"}, "exchange": "orders", "routing_key": "new"},
+        {"exchange": "payments", "routing_key": "new"},
+    ]);
+    let settings = Settings::rabbit(&scene.database, &rabbit).with("routes", routes);
+
+    let expected = [WARNING, "2 events from `exchange payments", "`--to-exchange`"];
+    assert_resend(&settings, "--all --exchange orders --dry-run", 0, &expected);
+    for redirect in ["--to-exchange orders", "--exchange rebuild"] {
+        let arguments = format!("--all {redirect} --routing-key old --dry-run");
+        let output = assert_resend(&settings, &arguments, 0, &["routing key old` instead of"]);
+        assert!(!output.contains(WARNING), "{output}");
+    }
+}
+
+async fn ctrl_c_in_the_countdown_requests_nothing_and_yes_skips_it(server: Server) {
+    let scene = orders_and_payments(server, "ctrlc").await;
+    let arguments = format!("--all --topic {} --no-wait", scene.topics.name("order"));
+
+    let mut terminal = Terminal::resend(&scene.settings, &arguments);
+    terminal.read_until(COUNTDOWN);
+    terminal.press_ctrl_c();
+    let (succeeded, screen) = terminal.finish();
+    assert!(!succeeded && screen.contains(WARNING), "{screen}");
+    assert!(!has_request(&scene).await);
+
+    for (option, is_requested) in [("--dry-run", false), ("--yes", true)] {
+        let terminal = Terminal::resend(&scene.settings, &format!("{arguments} {option}"));
+        let (succeeded, screen) = terminal.finish();
+        assert!(succeeded && screen.contains(WARNING) && !screen.contains(COUNTDOWN), "{screen}");
+        assert_eq!(has_request(&scene).await, is_requested, "{option}");
+    }
+}
+
+/// A script under a pseudo-terminal types nothing. The progress clears the screen, but keeps the plan.
+async fn the_resend_is_requested_when_the_countdown_ends(server: Server) {
+    let scene = orders_and_payments(server, "waits").await;
+    let _relay = Relay::streaming(&scene.settings).await;
+    let arguments = format!("--all --topic {}", scene.topics.name("order"));
+
+    let (succeeded, screen) = Terminal::resend(&scene.settings, &arguments).finish();
+    assert!(succeeded && screen.contains("Continuing in 1 s"), "{screen}");
+    let (_, last_screen) = screen.rsplit_once("3 of 3 events").expect(&screen);
+    assert!(last_screen.contains("2 events to"), "{screen}");
+}
+
+async fn orders_and_payments(server: Server, hint: &str) -> Scene {
+    let scene = Scene::new(server, hint).await;
+    scene.write("order", "a", 1..=1).await;
+    scene.write("payment", "a", 2..=3).await;
+    scene
+}
+
+async fn has_request(scene: &Scene) -> bool {
+    let request = "SELECT 1 FROM pgoutbox.relay WHERE resend -> 'asked_at' IS NOT NULL";
+    scene.database.sql().value(request).await.is_some()
+}
+
+/// `pgoutbox resend` on the pseudo-terminal of util-linux's `script`.
+struct Terminal {
+    script: Child,
+    screen: Vec<u8>,
+    _config: NamedTempFile,
+}
+
+impl Terminal {
+    fn resend(settings: &Settings, arguments: &str) -> Self {
+        let config = NamedTempFile::new().unwrap();
+        std::fs::write(config.path(), settings.text()).unwrap();
+        // A test suite that runs in the background ignores SIGINT, and its children inherit that.
+        let line =
+            format!(r#"exec env --default-signal=INT "$PROGRAM" resend -c "$CONFIG" {arguments}"#);
+        let script = Command::new("script")
+            .args(["-qec", &line, "/dev/null"])
+            .env("PROGRAM", &settings.program)
+            .env("CONFIG", config.path())
+            .env("SHELL", "/bin/sh")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        Self { script, screen: Vec::new(), _config: config }
+    }
+
+    fn read_until(&mut self, text: &str) {
+        let output = self.script.stdout.as_mut().unwrap();
+        let mut buffer = [0; 4096];
+        while !String::from_utf8_lossy(&self.screen).contains(text) {
+            let length = tokio::task::block_in_place(|| output.read(&mut buffer).unwrap());
+            assert!(length > 0, "no `{text}` in: {}", String::from_utf8_lossy(&self.screen));
+            self.screen.extend_from_slice(&buffer[..length]);
+        }
+    }
+
+    fn press_ctrl_c(&mut self) {
+        self.script.stdin.as_mut().unwrap().write_all(b"\x03").unwrap();
+    }
+
+    /// Returns whether the command succeeded, and everything that it printed.
+    fn finish(mut self) -> (bool, String) {
+        let output = self.script.stdout.as_mut().unwrap();
+        tokio::task::block_in_place(|| output.read_to_end(&mut self.screen).unwrap());
+        let status = self.script.wait().unwrap();
+        (status.success(), String::from_utf8_lossy(&self.screen).into_owned())
+    }
+}
