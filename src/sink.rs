@@ -34,7 +34,7 @@ use futures_util::future::BoxFuture;
 
 use crate::primitives::failure::Failure;
 use crate::routing::RoutedEvent;
-pub use kafka::MAX_IN_FLIGHT;
+pub use kafka::{ClusterIdentity, MAX_IN_FLIGHT};
 pub use mailbox::Mailbox;
 
 /// The code of a message that RabbitMQ returned because no queue is bound for it. The class is `Transient` if the sink is
@@ -168,6 +168,11 @@ pub trait SinkClient: Debug + Send + Sync {
     /// Topics that lost their records a short time ago.
     fn recreated_topics(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// The Kafka cluster that acknowledges the deliveries, for their receipts.
+    fn cluster(&self) -> Option<&ClusterIdentity> {
+        None
     }
 
     /// Gives events their new lanes. Call it only before everything that is not confirmed is handed over

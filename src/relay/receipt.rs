@@ -8,13 +8,13 @@ use siphasher::sip::SipHasher13;
 
 use crate::outbox::{OutboxEvent, Role, Shape};
 use crate::primitives::timestamp::Timestamp;
-use crate::sink::RecordOffset;
+use crate::sink::{ClusterIdentity, RecordOffset};
 
 /// The most events in one batch, which bounds the size of a stored row.
 const BATCH_EVENTS: usize = 4096;
 
 /// Identifies an event within its table. The digests are stored, so their computation must never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReceiptKey {
     pub id: u64,
     /// A digest of the creation time, which tells reused IDs apart. 0 if the time is unknown.
@@ -49,6 +49,9 @@ pub struct Disposition {
     /// A topic or an exchange.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destination: Option<String>,
+    /// Only Kafka sinks have one, and releases before 0.7.0 did not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterIdentity>,
     /// The route, setting or operator that decided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
@@ -141,7 +144,7 @@ impl ReceiptKey {
 
 impl Disposition {
     pub fn new(outcome: FinalOutcome, by: Option<String>, reason: Option<String>) -> Self {
-        Self { outcome, sink: None, destination: None, by, reason }
+        Self { outcome, sink: None, destination: None, cluster: None, by, reason }
     }
 }
 

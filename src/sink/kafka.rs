@@ -25,6 +25,7 @@ mod driver;
 mod error;
 mod failures;
 mod health;
+mod identity;
 mod inspector;
 pub mod log;
 mod monitor;
@@ -65,6 +66,7 @@ use tokio::time::Instant;
 
 use self::driver::ActivePool;
 use self::failures::Failed;
+pub use self::identity::ClusterIdentity;
 use self::pool::Command;
 use self::producer::Producer;
 use self::shared::Shared;
@@ -195,6 +197,10 @@ impl SinkClient for KafkaSink {
         let topics = self.shared.topics();
         let recreated = topics.list.iter().filter(|it| it.lock().recreated.is_some_and(is_recent));
         recreated.map(|topic| topic.name.to_string()).collect()
+    }
+
+    fn cluster(&self) -> Option<&ClusterIdentity> {
+        self.shared.cluster.get()
     }
 
     fn take_new_lanes(&mut self) {

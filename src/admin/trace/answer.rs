@@ -119,7 +119,7 @@ impl TracedEvent {
     }
 
     pub(super) fn with_receipt(self, Receipt { disposition, at, record, .. }: Receipt) -> Self {
-        let Disposition { outcome, sink, destination, by, reason } = disposition;
+        let Disposition { outcome, sink, destination, by, reason, .. } = disposition;
         let place = match (&destination, record) {
             (Some(topic), Some(it)) => {
                 format!(" to topic `{topic}`, partition {}, offset {}", it.partition, it.offset)

@@ -15,7 +15,7 @@ use crate::relay::receipt::{
 };
 use crate::relay::store::StoreJob;
 use crate::routing::{Destination, RouteIndex, RoutedEvent};
-use crate::sink::RecordOffset;
+use crate::sink::{ClusterIdentity, RecordOffset};
 
 /// The time between two writes. It also bounds the duplicates after a crash.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -61,6 +61,7 @@ impl Recorder {
         event: &RoutedEvent,
         created: Option<Timestamp>,
         sink: &str,
+        cluster: Option<&ClusterIdentity>,
         record: Option<RecordOffset>,
         at: Timestamp,
     ) {
@@ -77,6 +78,9 @@ impl Recorder {
         };
         sink.clone_into(disposition.sink.get_or_insert_default());
         str::clone_into(name, disposition.destination.get_or_insert_default());
+        if disposition.cluster.as_ref() != cluster {
+            disposition.cluster = cluster.cloned();
+        }
         let created = created.or_else(|| event.event.receipt_time());
         let identity = EventIdentity { shape: &event.event.shape, id: &event.id, created };
         self.pending.add_event(identity, disposition, at, record);

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 pub use self::sample::{SampleRange, WholeRecord};
 use super::admin::Quiet;
 use super::cluster::{Site, blocking};
+use super::identity::ClusterIdentity;
 use super::{error, partition, properties};
 use crate::config::KafkaConfig;
 use crate::primitives::failure::Failure;
@@ -40,6 +41,7 @@ impl ConsumerContext for Quiet {}
 pub struct TopicLogs {
     properties: ClientConfig,
     site: Site,
+    cluster: Option<ClusterIdentity>,
     /// How many partitions each topic has.
     partitions: HashMap<String, u32>,
 }
@@ -102,9 +104,16 @@ impl TopicLogs {
             let topics = found.topics().iter();
             let partitions =
                 topics.map(|it| (it.name().to_owned(), count(it.partitions().len()))).collect();
-            Ok(Self { properties, site, partitions })
+            let cluster_id = client.client().fetch_cluster_id(Duration::ZERO);
+            let cluster = cluster_id.map(|id| ClusterIdentity::new(id, &site.brokers));
+            Ok(Self { properties, site, cluster, partitions })
         })
         .await
+    }
+
+    /// `None` if the brokers report no cluster ID.
+    pub fn cluster(&self) -> Option<&ClusterIdentity> {
+        self.cluster.as_ref()
     }
 
     /// How many partitions a topic has; none if it does not exist, or may not be seen.

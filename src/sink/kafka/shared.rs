@@ -1,19 +1,22 @@
 //! What the relay's side of a sink, the client's callbacks and the driver share.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rdkafka::config::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::producer::Producer as _;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::admin::Admin;
 use super::error::Site;
 use super::failures::Suspects;
+use super::identity::ClusterIdentity;
 use super::login::Renewal;
+use super::producer::Producer;
 use super::topic::{Topic, Topics};
 use crate::config::CreateTopics;
 use crate::primitives::failure::{Class, Failure};
@@ -31,6 +34,8 @@ pub(super) struct Shared {
     /// Properties of producers.
     pub(super) producer: ClientConfig,
     pub(super) site: Site,
+    /// The cluster that answered first. It is known before any topic accepts events.
+    pub(super) cluster: OnceLock<ClusterIdentity>,
     /// What clients log in with, if that changes.
     pub(super) login: Option<Renewal>,
     /// How missing topics are created, if we do that.
@@ -67,6 +72,17 @@ impl Shared {
     /// The topic of this name, put into the table if it is new.
     pub(super) fn add_topic(&self, name: &Arc<str>) -> Arc<Topic> {
         Arc::make_mut(&mut self.topics.lock()).add(name)
+    }
+
+    /// Remembers the cluster of `producer`, if it has received metadata. It does not wait.
+    pub(super) fn identify_cluster(&self, producer: &Producer) {
+        // The client library leaks the ID each time it returns it.
+        if self.cluster.get().is_some() {
+            return;
+        }
+        if let Some(id) = producer.client().fetch_cluster_id(Duration::ZERO) {
+            self.cluster.get_or_init(|| ClusterIdentity::new(id, &self.site.brokers));
+        }
     }
 
     /// A broker answered.

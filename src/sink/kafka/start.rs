@@ -1,8 +1,8 @@
 //! Starting: a connection that answers, the topics that routes name, then the driver's thread.
 
 use std::cell::LazyCell;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -70,6 +70,7 @@ impl KafkaSink {
             name: start.name.to_owned(),
             producer: properties::producer(&client, start.window_bytes, start.max_event_size),
             site: Site::of(start.config),
+            cluster: OnceLock::new(),
             login: Renewal::start(start.config, start.name),
             create_topics: start.config.create_topics.clone(),
             max_event_size: start.max_event_size,
@@ -148,6 +149,7 @@ fn wait_for_brokers(shared: &Shared, producers: &Producers) -> Result<(), Failur
     loop {
         producers.poll();
         if producers.first.client().fetch_cluster_id(Duration::from_millis(50)).is_some() {
+            shared.identify_cluster(&producers.first);
             shared.connected();
             return Ok(());
         }

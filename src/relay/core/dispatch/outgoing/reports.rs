@@ -202,7 +202,7 @@ impl Outgoing {
     ) {
         let Some(Unsettled { event, origin, .. }) = self.settle(id, outcomes, now) else { return };
         let created = event.event.created_at_micros().map(Timestamp::from_micros);
-        receipts.acknowledged(&event, created, &self.name, record, now.wall);
+        receipts.acknowledged(&event, created, &self.name, self.sink.cluster(), record, now.wall);
         self.metrics.delivered.inc();
         // How long it took at first says nothing now.
         if !matches!(origin, Origin::Resent { .. }) {
